@@ -15,6 +15,9 @@ To enter one, in the commit that mends what was wrong, append to CORRECTIONS:
 `concerns` is asked about the configuration as composed, where what was left open (batch_size, device, optimizer.lr) is
 null. Let it hold for those whose numbers have changed, and for no others: they would be run again for nothing. An entry
 stays for good, as it is: run folders have its name.
+
+Some corrections depend on what the files hold. These are in OF_DATA, and a data set lists the ones that apply to it in
+its attribute `corrections`.
 """
 
 from __future__ import annotations
@@ -71,6 +74,14 @@ CORRECTIONS: tuple[Correction, ...] = (
         ),
     ),
 )
+OF_DATA = {
+    "text_markup": "JSON or a table was read as plain text, markup included",
+    "text_split": "validation files, test files or scripts were mixed into the text",
+    "token_width": "token files were read with the wrong number of bits",
+    "tokenizer_ids": "the model had fewer tokens than the tokenizer's largest id needs",
+    "document_marks": "the mark between documents was missing, or was read as ordinary characters",
+    "float_scale": "numbers that are not pixels were divided by 255",
+}
 
 
 def uses(config: Settings, *classes: str) -> bool:
@@ -104,5 +115,5 @@ def concerning(config: Settings) -> list[str]:
 
 def wrong(names: list[str]) -> str:
     """What was wrong before these."""
-    known = {each.name: each.wrong for each in CORRECTIONS}
+    known = {each.name: each.wrong for each in CORRECTIONS} | OF_DATA
     return "; ".join(known.get(name, name) for name in names)

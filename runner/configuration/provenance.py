@@ -50,6 +50,8 @@ def enter(config: Config, dataset: Dataset | None) -> None:
         config["code"] = code
     if dataset is not None and (told := _of_data(config, dataset)):
         config["data"], config["data_fingerprint"] = told
+    if corrected := [name for name in corrections.OF_DATA if name in getattr(dataset, "corrections", ())]:
+        config["corrections"] = list(dict.fromkeys([*config.get("corrections", []), *corrected]))
     noted = {key: UNKNOWN for key in ("code", "data_fingerprint") if config.get(key)}
     if noted and not config["rerun"] and not run_folder(config).exists():
         before = cast("Config", mapping(config) | noted)
