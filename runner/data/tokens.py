@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
 from typing import Any, Self
 
@@ -82,6 +82,7 @@ class Tokens:
         fingerprint: says what the data are; None: a hash of the tokens does.
         train_samples: only the first so many; None: all there are.
         test_samples: likewise.
+        corrections: the corrections that apply to these data (see runner/corrections.py).
 
     Raises:
         ValueError: a part is shorter than what is needed for its samples.
@@ -101,6 +102,7 @@ class Tokens:
         fingerprint: Callable[[], str | None] | None = None,
         train_samples: int | None = None,
         test_samples: int | None = None,
+        corrections: Iterable[str] = (),
     ) -> None:
         if length < 1:
             raise ValueError(f"dataset.length={length}: must be 1 or more tokens")
@@ -114,6 +116,7 @@ class Tokens:
         self.test = _first(test, test_samples, length, 1, "test_samples")
         self.length, self.classes = length, classes
         self.documents, self.bytes_per_token, self._tell = documents, bytes_per_token, fingerprint
+        self.corrections = tuple(sorted({*corrections}))
         self._device = torch.device("cpu")
 
     @property
