@@ -74,13 +74,17 @@ CORRECTIONS: tuple[Correction, ...] = (
         ),
     ),
 )
-OF_DATA = {
-    "text_markup": "JSON or a table was read as plain text, markup included",
+OF_READING = {
+    "text_markup": "JSON or a table was misread, for example as plain text with its markup",
     "text_split": "validation files, test files or scripts were mixed into the text",
     "token_width": "token files were read with the wrong number of bits",
-    "tokenizer_ids": "the model had fewer tokens than the tokenizer's largest id needs",
     "document_marks": "the mark between documents was missing, or was read as ordinary characters",
-    "float_scale": "numbers that are not pixels were divided by 255",
+    "sampled_evaluation": "evaluation now takes a sample of the held-out text (dataset.evaluated_samples=null: all)",
+}
+"""These change the data's fingerprint, so they stay out of the identity: the same tokens make the same run."""
+OF_DATA = OF_READING | {
+    "tokenizer_ids": "the model had fewer tokens than the tokenizer's largest id needs",
+    "float_scale": "the samples were scaled by a factor of 255 that their mean and std contradict",
 }
 
 

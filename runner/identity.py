@@ -17,6 +17,7 @@ from typing import Any
 from distsgd.runner import names
 from distsgd.runner.build import renamed, targets
 from distsgd.runner.config import follows_rule, has_cluster, timing_only
+from distsgd.runner.corrections import OF_READING
 from distsgd.runner.schema import Settings, mapping
 from distsgd.runner.yaml_files import read_yaml
 
@@ -34,6 +35,7 @@ OUTSIDE = {
     "record_every", "warmup_iterations", "tensorboard",
     "cluster.compute.trace",  # its content counts: trace_sha256
     "dataset.root", "dataset.download", "dataset.loader_processes", "dataset.tokenizer",
+    "dataset.evaluated_samples",  # part of data_fingerprint where it leaves something out
 }  # fmt: skip
 BY_SHAPE = {"distsgd.algorithms.decoupled_momentum.DeMo", "distsgd.algorithms.compression.power_sgd.PowerSGD"}
 """To all others it is nothing which network a cost is of."""
@@ -117,6 +119,8 @@ def content(config: Settings) -> dict[str, Any]:
             chosen[group] = {"": option} | kept
         else:
             chosen |= kept
+    if corrections := [name for name in chosen.pop("corrections", []) if name not in OF_READING]:
+        chosen["corrections"] = corrections
     return chosen
 
 

@@ -115,6 +115,7 @@ dataset/imagenet:
   augment: true
   crop: 224
   resize: 256
+  held_out: null
 dataset/synthetic:
   _target_: runner.data.synthetic.synthetic
   shape:
@@ -745,6 +746,10 @@ dataset/text:
   vocabulary: null
   train_samples: null
   test_samples: null
+  column: text
+  by_name: true
+  token_bits: null
+  evaluated_samples: null
 problem/*:
   accumulate: 1
 sampling/by_label:
@@ -1006,3 +1011,8 @@ cost/*:
   network.heads: 8
   network.width: 512
   network: null
+dataset/*:
+  column: text
+  by_name: true
+  token_bits: null
+  held_out: null
