@@ -7,12 +7,14 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property
 from typing import Protocol, Self
 
+import numpy as np
 import torch
 from torch import Tensor
 
 from distsgd.runner.data import fingerprint as fingerprints
 from distsgd.runner.data.augmentation import crop_and_flip
 from distsgd.runner.data.sampling import Sampler
+from distsgd.runner.data.scaling import check_finite, scale_of
 from distsgd.runner.randomness import uniform
 
 Batch = tuple[Tensor, Tensor]
@@ -82,21 +84,22 @@ class Normalisation:
 
 
 class InMemory:
-    """A data set held as uint8 tensors: a batch is a pure function, with no loader processes.
+    """Images or a table in memory. The network gets (value / white - mean) / std.
 
     Args:
-        train: images (N, C, H, W) uint8, or any type, and labels (N,) int64; tensors or arrays.
+        train: images (N, C, H, W) or a table (N, F) of any type, and labels (N,) int64; tensors or arrays. The network
+            gets a row of a table as an image (F, 1, 1), so each column is a channel.
         test: likewise.
         classes: number of classes.
-        white: the pixel value that stands for 1; None: 255, but 1 for floats that are no pixels from 0 to 255.
-        mean: per channel, of pixel / white.
+        white: the value that stands for 1. None: 1 for a table; for images 255 or 1, whichever fits `mean` and `std`.
+        mean: per channel, of value / white. None: computed from the training samples.
         std: likewise.
         crop_padding: training images are padded with this many black pixels on each side and cropped at random.
         flip: training images are mirrored with probability 1/2.
         fingerprint: says what the data are, see `fingerprint` below; None: a hash of the tensors does.
 
     Raises:
-        ValueError: images or labels have another form, or there is a label that is no class.
+        ValueError: samples or labels have another form, a label is no class, or nothing tells `white`.
     """
 
     def __init__(
@@ -106,8 +109,8 @@ class InMemory:
         *,
         classes: int,
         white: float | None = None,
-        mean: Sequence[float],
-        std: Sequence[float],
+        mean: Sequence[float] | None = None,
+        std: Sequence[float] | None = None,
         crop_padding: int = 0,
         flip: bool = False,
         fingerprint: Callable[[], str | None] | None = None,
@@ -117,8 +120,17 @@ class InMemory:
         self.classes = classes
         images = self._train[0]
         _, channels, height, width = images.shape
-        if white is None:
-            white = 1 if images.is_floating_point() and (images.min() < 0 or images.max() <= 2) else 255
+        if not images.numel():
+            raise ValueError(f"the training samples are empty: their shape is {tuple(np.shape(train[0]))}")
+        if (tested := self._test[0].shape[1]) != channels:
+            raise ValueError(f"training samples have {channels} columns or channels, but test samples have {tested}")
+        is_table = np.ndim(train[0]) == 2
+        if is_table and (crop_padding or flip):
+            raise ValueError("InMemory: crop_padding and flip are for images; leave them out for a table")
+        if is_table or white is None or mean is None or std is None:
+            check_finite(images, "training")
+            check_finite(self._test[0], "test")
+        white, mean, std, self.corrections = scale_of(images, 1 if is_table and white is None else white, mean, std)
         self.shape = (channels, height, width)
         self.crop_padding, self.flip = crop_padding, flip
         self._exact = Normalisation(white, mean, std)  # float64, so that .to(dtype=float64) is exact
@@ -186,8 +198,12 @@ class InMemory:
 
 def _checked(samples: Batch, part: str, classes: int) -> Batch:
     images, labels = map(torch.as_tensor, samples)
+    if images.dim() == 2:
+        images = images[:, :, None, None]
     if images.dim() != 4:
-        raise ValueError(f"{part} images have the shape {tuple(images.shape)}, and must have (N, C, H, W)")
+        raise ValueError(
+            f"{part} images have the shape {tuple(images.shape)}, and must have (N, C, H, W), or (N, F) for a table"
+        )
     if labels.shape != (len(images),) or labels.is_floating_point():
         form = f"{tuple(labels.shape)} {str(labels.dtype).removeprefix('torch.')}"
         raise ValueError(f"{part} labels are {form}, and must be ({len(images)},) int64, one for each image")
