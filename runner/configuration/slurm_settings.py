@@ -14,6 +14,7 @@ from typing import Any
 
 from distsgd.runner import config as configs
 from distsgd.runner.build import build
+from distsgd.runner.data import LOADERS
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.machine.slurm import why_no_slurm
 from distsgd.runner.schema import Config
@@ -185,7 +186,8 @@ def parameters(config: Config) -> dict[str, Any]:
     """What submitit's SlurmExecutor is told: the resources of one cell, in its words."""
     launcher = config["launcher"]
     nodes, tasks = shape(config)
-    loaders = config["dataset"].get("loader_processes") or 0
+    loaders = config["dataset"].get("loader_processes", 0)
+    loaders = LOADERS if loaders is None else loaders
     cpus = launcher["cpus_per_task"] or config["threads_per_worker"] + loaders
     gpus: dict[str, Any] = {}
     if config["device"] != "cpu":

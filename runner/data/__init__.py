@@ -12,6 +12,9 @@ from distsgd.runner.errors import ConfigError
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
 
+LOADERS = 4
+"""The most loader processes that dataset.loader_processes=null starts for one training process."""
+
 
 def prepare(node: Mapping[str, Any], *, dry_run: bool = False) -> Dataset:
     """The data set of conf/dataset, in the launching process: it may download, if dataset.download says so.

@@ -1,7 +1,8 @@
-"""Which images a folder holds, and of which class each is: train/<class>/* and val/<class>/*, as they lie about."""
+"""Which images a folder holds, and of which class each is: train/<class>/* and val/<class>/*, or only <class>/*."""
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
 from collections.abc import Sequence
@@ -19,8 +20,11 @@ from distsgd.runner.errors import DataError
 
 LAYOUT = (
     "expected train/<class>/ and val/<class>/, folders of images with the same classes; set dataset.root to the folder "
-    "of both"
+    "of both, or to a folder that has only the classes"
 )
+HELD_OUT = 0.1
+SPLIT = re.compile(r"(?<![a-z])(train(ing)?|val(id(ation)?)?|test(ing)?|dev|eval)(set)?(?![a-z])", re.IGNORECASE)
+"""A word in a folder's name that says that it is a part of a data set."""
 CLUTTER = {
     *("@eadir", "@tmp", "#recycle", "@recycle", "@recently-snapshot", "#snapshot"),  # network storage
     *("lost+found", "@lost+found", "__macosx", "$recycle.bin", "system volume information", "__pycache__"),
@@ -69,17 +73,22 @@ class Listing(NamedTuple):
         return [self.path(number) for number in np.linspace(0, size - 1, min(size, most)).astype(int).tolist()]
 
 
-def listed(root: Path) -> Listing:
+def listed(root: Path, held_out: float | None = None) -> Listing:
     """The images below train/ and val/; no file is opened.
 
     The folders in train/ are the classes, but for hidden ones and those that systems leave behind; images may lie
     deeper in them. A validation set that lies in one folder is sorted by the list that was published with it.
+    If the classes lie directly in `root`, the share `held_out` of each is the validation set.
 
     Raises:
         DataError: a part is missing, a class has no images in one, or looks like a copy of another.
     """
     train, val = root / "train", root / "val"
     try:
+        if _is_flat(root):
+            return _split(root, held_out or HELD_OUT)
+        if held_out is not None and val.is_dir():
+            raise DataError(f"{val} is the held-out part; leave out dataset.held_out={held_out}")
         classes, tested = _class_folders(train), _class_folders(val)
         if len(classes) < 2:
             has = f"one class alone, {next(iter(classes))}" if classes else "no class folders"
@@ -94,6 +103,48 @@ def listed(root: Path) -> Listing:
         raise DataError(
             f"{error.filename} cannot be read ({error.strerror}); make it readable, or delete it"
         ) from error
+
+
+def _is_flat(root: Path) -> bool:
+    """Whether the folders in `root` are classes, and no folder's name states a split. One class may be "train"."""
+    if not root.is_dir() or (root.name in ("train", "val") and _has_both(root.parent)):
+        return False
+    below = {folder: _folders(folder) for folder in _folders(root)}
+    named = [folder for folder in below if SPLIT.search(folder.name)]
+    words = {word[1].lower() for folder in named for word in SPLIT.finditer(folder.name)}
+    if any(below[folder] for folder in named) or (len(words) > 1 and 2 * len(named) >= len(below)):
+        return False
+    others = [folder for folder in named if folder.name.lower() != "train"]
+    others += [each for inner in below.values() for each in inner]
+    return len(below) > 1 and not any(SPLIT.fullmatch(each.name) or _has_both(each) for each in others)
+
+
+def _has_both(folder: Path) -> bool:
+    return (folder / "train").is_dir() and (folder / "val").is_dir()
+
+
+def _split(root: Path, share: float) -> Listing:
+    """Hold out a share of each class. A hash of the file names chooses it, the same for every seed and machine."""
+    classes = _class_folders(root)
+    images = _gathered(root, [*classes], _by_folder(classes))
+    keys = np.array(
+        [hashlib.sha256(normalize("NFC", os.fsdecode(name)).encode(errors="replace")).digest() for name in images.names]
+    )
+    held, start = np.zeros(len(keys), dtype=bool), 0
+    for folder, size in zip(classes.values(), np.bincount(images.labels).tolist(), strict=True):
+        if size < 2:
+            raise DataError(f"{folder} has only one image; a class needs one to train on and one to hold out")
+        count = min(max(1, round(share * size)), size - 1)
+        held[start + np.argsort(keys[start : start + size], kind="stable")[:count]] = True
+        start += size
+    notes[
+        f"{root} has {len(classes)} classes and no val/: training on {(~held).sum():,} images and holding out "
+        f"{held.sum():,} (dataset.held_out={share} of each class)"
+    ] = None
+    train, val = (
+        Images(images.folders, images.folder[its], images.names[its], images.labels[its]) for its in (~held, held)
+    )
+    return Listing([*classes], train, val)
 
 
 def _class_folders(part: Path) -> dict[str, str]:
@@ -132,12 +183,13 @@ def _missing(part: Path) -> DataError:
     for _ in range(3):
         level = [folder for above in level for folder in _folders(above)][:50]
         near += level
-    both = next((folder for folder in near if (folder / "train").is_dir() and (folder / "val").is_dir()), None)
+    both = next(filter(_has_both, near), None)
     if both is not None:
         return DataError(f"{part}: No such file or directory; did you mean dataset.root={both}?")
     beside = sorted(each.name for each in root.glob("*") if not _is_clutter(each.name))
     there = f", there are {', '.join(beside[:6])}" if beside else ""
-    held_out = "; a part of the images has to be held out, in val/" if (root / "train").is_dir() else ""
+    remedy = "; rename the held-out folder to val, or add /train to dataset.root to hold out a part of it"
+    held_out = remedy if (root / "train").is_dir() else ""
     return DataError(f"{part}: No such file or directory{there}; {LAYOUT}{held_out}")
 
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import multiprocessing
+import os
 import signal
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
@@ -77,6 +79,15 @@ class Readers:
             if self.processes and self._pool is None:
                 self._pool = ProcessPoolExecutor(self.processes, _context(), _start, (self.sources,))
                 self._threads = ThreadPoolExecutor(2, "batches")
+
+    def wait_until_ready(self) -> None:
+        """Start all processes and wait for them. The pool by itself starts one only when there is work for it."""
+        ready: set[int] = set()
+        while self._pool is not None and len(ready) < self.processes:
+            try:
+                ready.update(self._pool.map(_answer_after, [0.02] * 2 * self.processes))
+            except BrokenProcessPool:
+                raise self._one_was_killed() from None
 
     def leave(self) -> None:
         """One fewer."""
@@ -151,14 +162,23 @@ class Stream:
         self._ahead: deque[tuple[Callable[[], Tensor], int]] = deque()
         self._leave: Callable[[], object] | None = None
 
+    def start(self) -> None:
+        """Start the loader processes now, so that the first batch does not wait for them."""
+        with self._readers.lock:
+            self._join()
+            self._readers.wait_until_ready()
+
+    def _join(self) -> None:
+        if self._leave is None:
+            self._readers.join()
+            # Also where nobody closes it: at its end a process waits for its loaders, and they for work. Before the
+            # queue that tells them ends, which has priority 10.
+            self._leave = Finalize(self, self._readers.leave, exitpriority=100)
+
     def __call__(self, number: int) -> Tensor:
         """(B, 3, H, W) uint8, on the CPU."""
         with self._readers.lock:
-            if self._leave is None:
-                self._readers.join()
-                # Also where nobody closes it: at its end a process waits for its loaders, and they for work. Before the
-                # queue that tells them ends, which has priority 10.
-                self._leave = Finalize(self, self._readers.leave, exitpriority=100)
+            self._join()
             if number != self._next:
                 self._drop()
             self._next = number + 1
@@ -216,6 +236,12 @@ def _start(sources: Mapping[str, Source]) -> None:
         signal.signal(number, signal.SIG_IGN)
     die_with_parent()
     torch.set_num_threads(1)
+
+
+def _answer_after(seconds: float) -> int:
+    """Return this loader's process id. The delay leaves the next question to another loader."""
+    time.sleep(seconds)
+    return os.getpid()
 
 
 def _read(source: str, seed: int, epoch: int, numbers: Sequence[int]) -> np.ndarray:

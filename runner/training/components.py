@@ -18,6 +18,7 @@ from distsgd.runner.configuration.factories import make_algorithm, make_model, m
 from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.data import load as load_dataset
 from distsgd.runner.data.dataset import Batches, Dataset
+from distsgd.runner.data.imagenet import TrainingBatches
 from distsgd.runner.data.sampling import QueuedBatches, Sampler
 from distsgd.runner.machine.clock import TrainingClock
 from distsgd.runner.problem import Problem, make_problem
@@ -100,6 +101,8 @@ def assemble(config: Config, device: torch.device) -> Parts:
     sampler = make_sampler(config, dataset)
     shared = configs.shares_work(config)
     batches = dataset.batches(QueuedBatches(sampler, mesh.per_worker) if shared else sampler, mesh.rank, config["seed"])
+    if isinstance(batches, TrainingBatches) and not mesh.is_server:
+        batches.start()  # before the clock does
     per_epoch = sampler.iterations_per_epoch
     algorithm = make_algorithm(config)
     compression = make_compression(config, algorithm)

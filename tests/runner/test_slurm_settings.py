@@ -255,6 +255,8 @@ def test_cores_are_those_of_threads_and_loaders_and_srun_is_told_too() -> None:
     config = on_slurm("threads_per_worker=3", "device=cpu")
     config["dataset"]["loader_processes"] = 4
     assert parameters(config)["cpus_per_task"] == 7
+    config["dataset"]["loader_processes"] = None
+    assert parameters(config)["cpus_per_task"] == 7
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
