@@ -1,75 +1,73 @@
-"""Text files as people have them: plain or compressed, in any encoding that says what it is, or lines of JSON."""
+"""The documents in a file: plain text, JSON, a table or parquet, compressed or not."""
 
 from __future__ import annotations
 
-import bz2
-import contextlib
-import csv
-import gzip
-import io
-import json
-import lzma
-import zlib
-from collections.abc import Callable, Iterator
+import re
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any
 
+from distsgd.runner.data import formats, records
+from distsgd.runner.data.records import Reading
+from distsgd.runner.data.text_files import files
 from distsgd.runner.errors import ConfigError, DataError
 from distsgd.runner.text import decoded
 
-PACKED: dict[bytes, Callable[[bytes], bytes]] = {
-    b"\x1f\x8b": gzip.decompress,  # dictzip's files too
-    b"BZh": bz2.decompress,
-    b"\xfd7zXZ\0": lzma.decompress,
-}
-"""By the first bytes of a file, whatever it is called."""
-JSON_LINES = (".jsonl", ".ndjson")
-TABLES = {".csv": ",", ".tsv": "\t"}
-PACKED_ENDINGS = (".gz", ".bz2", ".xz", ".dz")
+__all__ = ["documents", "files"]
+
+JSON = (".json", ".jsonl", ".ndjson")
+TABLES = (".csv", ".tsv")
+MARKS = ("<|endoftext|>", "<|end_of_text|>", "</s>")
+"""What tokenizers call the end of a document."""
 
 
-def documents(path: Path) -> Iterator[str]:
-    r"""The documents of a file, without byte-order marks, and with \n at the ends of lines: one, or one for each line.
+def documents(path: Path, reading: Reading | None = None) -> Iterator[str]:
+    """The documents of a file: its whole text or the text of each record, cut at end-of-document marks.
+
+    Args:
+        reading: names the column, and collects what is noticed in the file.
 
     Raises:
-        DataError: it cannot be read, or is no text.
+        DataError: the file cannot be read, is not text, or has a record that could be misread.
     """
+    reading = reading or Reading()
+    is_empty = True
+    for text in filter(None, _texts(path, reading)):
+        is_empty = False
+        if marks := _marks(text):
+            reading.note(f"{' or '.join(marks)} separates documents", path)
+            reading.correct("document_marks")
+            yield from filter(str.strip, re.split(rf"\n?(?:{'|'.join(map(re.escape, marks))})\n?", text))
+        else:
+            yield text
+    if is_empty:
+        reading.note("files without any text are left out", path)
+
+
+def _marks(text: str) -> list[str]:
+    """The end-of-document marks in a text. A </s> that closes an HTML tag is not one."""
+    found = [mark for mark in MARKS if mark in text]
+    if "</s>" in found and re.search(r"[^\n](?<!</s>)<s[ >]|(?<![^\n])<s>[^<\n]*</s>(?!\n|<s>|\Z)", text):
+        found.remove("</s>")
+    return found
+
+
+def _texts(path: Path, reading: Reading) -> Iterable[str]:
+    data = formats.content(path)
+    if formats.is_parquet(path, data):
+        values = formats.parquet_column(path, data, lambda names: reading.choose(names, path))
+        return (records.unix_lines(reading.text(value, f"{path}, row {row}")) for row, value in enumerate(values, 1))
     try:
-        data = path.read_bytes()
-        unpack = next((each for begin, each in PACKED.items() if data.startswith(begin)), None)
-        text = decoded(unpack(data) if unpack is not None else data, path, nearly=True)
-    except (OSError, EOFError, lzma.LZMAError, zlib.error) as error:
-        raise DataError(f"dataset.root: {path} cannot be read ({error})") from error
+        text = decoded(data, path, nearly=True)
     except ConfigError as error:
         raise DataError(f"dataset.root: {error}") from error
-    name = path.with_suffix("") if path.suffix.lower() in PACKED_ENDINGS else path
-    if name.suffix.lower() not in JSON_LINES:
-        yield from _texts_of(text, name.suffix.lower())
-        return
-    for number, line in enumerate(text.split("\n"), start=1):
-        if line.strip():
-            yield _text_in(line, f"{path}:{number}")
-
-
-def _texts_of(content: str, ending: str) -> list[str]:
-    """The texts of a JSON list of them, or of a table's column `text`; the content of any other file, as it is."""
-    rows: Any = []
-    if ending == ".json":
-        with contextlib.suppress(ValueError):
-            rows = json.loads(content)
-    elif ending in TABLES:
-        csv.field_size_limit(1 << 30)
-        rows = [*csv.DictReader(io.StringIO(content), delimiter=TABLES[ending])]
-    rows = rows if isinstance(rows, list) else [rows]
-    texts: list[Any] = [row.get("text") if isinstance(row, dict) else row for row in rows]
-    return texts if texts and all(isinstance(text, str) for text in texts) else [content]
-
-
-def _text_in(line: str, place: str) -> str:
-    try:
-        text = json.loads(line)["text"]
-    except (ValueError, LookupError, TypeError):
-        text = None
-    if not isinstance(text, str):
-        raise DataError(f'dataset.root: {place}: is no JSON object with a text, as {{"text": "Once upon a time"}}')
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+    ending = formats.unpacked_name(path).suffix.lower()
+    record = {} if ending in JSON else records.first_record(text)
+    if ending in JSON or reading.find(record) is not None:
+        return records.of_json(text, path, ending, reading)
+    if (ending in TABLES and text.strip()) or records.has_header(text, reading):
+        return records.of_table(text, path, ending, reading)
+    if record:
+        reading.note(f"JSON without dataset.column={reading.column} is read as plain text, markup included", path)
+    elif reading.column != Reading.column:
+        reading.note(f"dataset.column={reading.column} has no effect on plain text", path)
+    return [text]

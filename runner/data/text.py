@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import bz2
+import math
 from collections.abc import Callable, Iterable
 from functools import partial
 from importlib import resources
@@ -13,14 +14,18 @@ import numpy as np
 
 from distsgd.runner.data import byte_pairs, token_files
 from distsgd.runner.data.documents import documents
+from distsgd.runner.data.files import notes
 from distsgd.runner.data.fingerprint import of_nothing
-from distsgd.runner.data.text_files import files
+from distsgd.runner.data.records import Reading
+from distsgd.runner.data.text_files import files, split
 from distsgd.runner.data.tokens import Row, Tokens
 from distsgd.runner.errors import ConfigError
 
 END = 0xFF
 """The token after each document, where a token is a byte. It is in no text: UTF-8 has no such byte."""
 HELD_OUT = 0.1
+READER = 2
+"""Part of the key of cached tokens. Raise it when the same files come to give other documents."""
 Bytes = np.ndarray[tuple[int], np.dtype[np.uint8]]
 
 
@@ -48,48 +53,77 @@ def text(
     tokenizer: str | None = None,
     train_samples: int | None = None,
     test_samples: int | None = None,
+    evaluated_samples: int | None = None,
+    column: str = "text",
+    by_name: bool = True,
+    token_bits: int | None = None,
 ) -> Tokens:
-    """Text files or token files: see `documents` and `token_files`.
+    """A data set of text files or token files: see `text_files`, `documents` and `token_files`.
 
     Args:
         root: a file, a folder, or a pattern.
         length: tokens of a sample.
-        held_out: share of the text, from its end, that is for evaluation; token files may have some of their own.
-        vocabulary: how many tokens to learn; None: each byte is one. Of token files, how many there may be; None: as
-            many as GPT-2 has.
+        held_out: the share at the end of the text that is held out, unless there are validation or test files.
+        vocabulary: how many tokens to learn; None: each byte is one. For token files, the size of their vocabulary;
+            None: GPT-2's.
         tokenizer: a tokenizer.json, in place of learning one.
-        train_samples: only the first so many; None: all there are.
-        test_samples: likewise; of token files, None: those in 10,485,760 tokens.
+        train_samples: train on the first so many samples; None: on all.
+        test_samples: evaluate the first so many held-out samples, whatever `evaluated_samples` says.
+        evaluated_samples: evaluate at most so many samples, spread evenly over the held-out text. None: all, but no
+            more than the first 10,485,760 tokens of token files.
+        column: the column or JSON key that holds the texts.
+        by_name: whether names decide which files are trained on, held out and left out.
+        token_bits: the width of a token in files without a header; None: detect it.
 
     Raises:
         ConfigError: an option is wrong.
-        DataError: there are no files, or one is no text.
+        DataError: there are no files, or one is not text.
         ValueError: there is less text than the samples need.
     """
     if root is None:
         raise ConfigError("dataset.root=null: name the text: a file, a folder, or a pattern such as 'texts/*.txt'")
     few: dict[str, Any] = {"length": length, "train_samples": train_samples, "test_samples": test_samples}
-    found = files(root)
-    if any(path.suffix in token_files.ENDINGS for path in found):
-        if tokenizer is not None:
-            raise ConfigError(f"dataset.tokenizer={tokenizer}: {root} has tokens already; leave it out")
-        train, test, classes = token_files.read(found, vocabulary)
+    few["evaluated_samples"] = evaluated_samples if test_samples is None else None
+    found = split(files(root), by_name=by_name)
+    if found.held_out and held_out != HELD_OUT:
+        raise ConfigError(
+            f"dataset.held_out={held_out}: {root} has a file that is held out, {found.held_out[0].name}; leave the "
+            "setting out, or ignore the names with dataset.by_name=false"
+        )
+    notes[found.describe(held_out)] = None
+    if found.has_tokens:
+        for key, value, default in (("tokenizer", tokenizer, None), ("column", column, Reading.column)):
+            if value != default:
+                raise ConfigError(f"dataset.{key}={value}: {root} has tokens already; leave it out")
+        train, test, classes, corrections = token_files.of_split(found, vocabulary, token_bits)
         if test is None:
             train, test = train.cut(_end_of_training(len(train), held_out))
-        elif held_out != HELD_OUT:
-            raise ConfigError(f"dataset.held_out={held_out}: {root} has a file that is held out; leave it out")
-        if test_samples is None and len(test) > token_files.MOST_EVALUATED + length:
+        if test_samples is None and evaluated_samples is None and len(test) > token_files.MOST_EVALUATED + length:
             few["test_samples"] = token_files.MOST_EVALUATED // length
-        return Tokens(train, test, classes=classes, **few)
+        data = Tokens(train, test, classes=classes, corrections=[*found.corrections, *corrections], **few)
+        return _announced(data, test, most=token_files.MOST_EVALUATED)
+    if token_bits is not None:
+        raise ConfigError(f"dataset.token_bits={token_bits}: {root} has no token files (*.bin, *.npy); leave it out")
+    reading = Reading(column)
 
-    def read() -> Bytes:
-        tokens = encode(each for path in found for each in documents(path))
+    def read(paths: list[Path]) -> Bytes:
+        tokens = encode(each for path in paths for each in documents(path, reading))
         if not len(tokens):
-            raise ConfigError(f"dataset.root={root}: there is no text in it; all its files are empty")
+            others = f", nor in the {len(paths) - 1} files after it" if paths[1:] else ""
+            raise ConfigError(f"dataset.root={root}: {paths[0]}: there is no text in it{others}")
         return tokens
 
-    told = [(str(path.absolute()), status.st_size, status.st_mtime_ns) for path in found for status in [path.stat()]]
-    return _cut(read, told, held_out, vocabulary, tokenizer, **few)
+    def parts() -> tuple[Bytes, Bytes]:
+        return (read(found.train), read(found.held_out)) if found.held_out else _cut(read(found.train), held_out)
+
+    stamps = [
+        [(str(path.absolute()), status.st_size, status.st_mtime_ns) for path in paths for status in [path.stat()]]
+        for paths in (found.train, found.held_out)
+    ]
+    train, test, about = _tokenized(parts, [READER, column, stamps, held_out], vocabulary, tokenizer, reading.findings)
+    about["corrections"] = [*about.get("corrections", ()), *found.corrections, *reading.findings["corrections"]]
+    notes.update({f"{what} (first in {place})": None for what, place in reading.findings["notes"].items()})
+    return _announced(Tokens(train, test, **about, **few), test)
 
 
 def shakespeare(
@@ -106,43 +140,61 @@ def shakespeare(
     Arguments and errors as those of `text`.
     """
     path = Path(str(resources.files("distsgd.runner.data") / "shakespeare.txt.bz2"))
-    return _cut(
-        lambda: encode(bz2.decompress(path.read_bytes()).decode().split("\f")),
-        *(["shakespeare"], held_out, vocabulary, tokenizer),
-        length=length,
-        train_samples=train_samples,
-        test_samples=test_samples,
-        fingerprint=of_nothing if tokenizer is None else None,
-    )
+
+    def parts() -> tuple[Bytes, Bytes]:
+        return _cut(encode(bz2.decompress(path.read_bytes()).decode().split("\f")), held_out)
+
+    train, test, about = _tokenized(parts, ["shakespeare", held_out], vocabulary, tokenizer)
+    about["fingerprint"] = of_nothing if tokenizer is None else None
+    data = Tokens(train, test, length=length, train_samples=train_samples, test_samples=test_samples, **about)
+    return _announced(data, test)
 
 
-def _cut(
-    read: Callable[[], Bytes],
-    told: list[Any],
-    held_out: float,
+def _tokenized(
+    parts: Callable[[], tuple[Bytes, Bytes]],
+    key: list[Any],
     vocabulary: int | None,
     tokenizer: str | None,
-    **more: Any,
-) -> Tokens:
-    """The data set of a text, whose end is held out: the same characters, whatever the tokens are."""
+    findings: dict[str, Any] | None = None,
+) -> tuple[Row, Row, dict[str, Any]]:
+    """The tokens of the training text and of the held-out text, and more arguments for `Tokens`.
 
-    def parts(text: Bytes) -> tuple[Bytes, Bytes]:
-        end = _end_of_training(len(text), held_out)
-        return text[:end], text[end:]
-
+    Args:
+        parts: reads the two texts, unless their tokens are cached under `key`.
+        findings: filled by `parts`, or from the cache.
+    """
     if vocabulary is None and tokenizer is None:
-        train, test = parts(read())
+        train, test = parts()
         begins = np.concatenate([[0], np.flatnonzero(train == END) + 1])
-        of_text = float(np.mean(test != END))  # the mark after a document is a token, and no byte of it
-        return Tokens(Row(train), Row(test), classes=256, documents=begins, bytes_per_token=of_text, **more)
+        of_text = np.count_nonzero(test != END) / max(1, len(test))  # END is a token, but not a byte of the text
+        return Row(train), Row(test), {"classes": 256, "documents": begins, "bytes_per_token": float(of_text)}
 
     def texts() -> tuple[list[str], list[str]]:
-        train, test = (part.tobytes().split(bytes([END])) for part in parts(read()))
+        train, test = (part.tobytes().split(bytes([END])) for part in parts())
         whole = partial(bytes.decode, errors="ignore")  # a character may have been cut in two
         return [*filter(None, map(whole, train))], [*filter(None, map(whole, test))]
 
-    encoded, held, about = byte_pairs.tokens(texts, [*told, held_out], vocabulary, tokenizer)
-    return Tokens(encoded, held, **about, **more)
+    return byte_pairs.tokens(texts, key, vocabulary, tokenizer, findings)
+
+
+def _announced(data: Tokens, held_out: Row, most: float = math.inf) -> Tokens:
+    """Notes what is evaluated, and returns `data`. It takes `test_samples` to evaluate more than `most` tokens."""
+    count = (len(held_out) - 1) // data.length
+    samples = f"{count:,} held-out samples of {data.length} tokens"
+    setting = "evaluated_samples=null" if data.is_sampled and len(held_out) <= most else f"test_samples={count}"
+    if data.test_size == count:
+        notes[f"evaluation uses all {samples}"] = None
+    else:
+        which = f"{data.test_size:,} of {samples}"
+        which = f"{which}, evenly spread" if data.is_sampled else f"the first {which}"
+        notes[f"evaluation uses {which}; dataset.{setting} uses all"] = None
+    return data
+
+
+def _cut(text: Bytes, held_out: float) -> tuple[Bytes, Bytes]:
+    """Cuts off the end of a text, so that the same characters are held out whatever the tokens are."""
+    end = _end_of_training(len(text), held_out)
+    return text[:end], text[end:]
 
 
 def _end_of_training(size: int, held_out: float) -> int:

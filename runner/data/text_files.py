@@ -1,11 +1,67 @@
-"""Which files are the text of a language model."""
+"""Which files are trained on, which are held out, and which are left out."""
 
 from __future__ import annotations
 
 import glob
+import os
+import re
+from dataclasses import dataclass
 from pathlib import Path
 
+from distsgd.runner.data.formats import unpacked_name
 from distsgd.runner.errors import DataError
+
+TOKEN_ENDINGS = (".bin", ".npy")
+VALIDATION = re.compile(r"(?<![a-z])val(id|idation)?(?![a-z])")
+SPLITS = {"train": "train", "training": "train", "val": "val", "valid": "val", "validation": "val", "test": "test"}
+RARE_SPLITS = {
+    **dict.fromkeys(("dev", "eval", "evaluation", "heldout", "holdout", "valset", "devset"), "val"),
+    "testing": "test",
+    "testset": "test",
+    "trainset": "train",
+}
+"""Words that state a split only beside files that are named for training."""
+SCRIPTS = (".py", ".pyc", ".ipynb", ".sh", ".bat", ".ps1", ".yaml", ".yml", ".toml", ".cfg", ".ini", ".lock")
+METADATA = re.compile(
+    r"(readme([._-]\w\w)?|licen[cs]e|copying|changelog|citation|(md5|sha\d+|check)sums?)(\.(md|txt|rst|cff))?"
+    r"|(dataset[_-](infos?|dict|metadata)|meta(data)?|state|config|vocab|tokenizer(_config)?|special_tokens_map)\.json"
+    r"|(requirements|merges|vocab)\.txt|makefile|meta\.pkl|thumbs\.db|.*\.(md5|sha256)",
+    re.IGNORECASE,
+)
+
+
+@dataclass(frozen=True)
+class Split:
+    """The files of a data set, by their use. Without `held_out` files, the end of the training text is held out."""
+
+    train: list[Path]
+    held_out: list[Path]
+    left_out: list[Path]
+
+    @property
+    def has_tokens(self) -> bool:
+        return self.train[0].suffix in TOKEN_ENDINGS
+
+    @property
+    def corrections(self) -> list[str]:
+        """The correction for runs that used all text files alike, or held out only token files named val."""
+        apart = [*self.held_out, *self.left_out]
+        if self.has_tokens:
+            apart = [path for path in apart if path.suffix in TOKEN_ENDINGS and not _is_validation_tokens(path)]
+        return ["text_split"] if apart else []
+
+    def describe(self, share: float) -> str:
+        """One line that names the files; `share` of the text is held out if no file is."""
+        base = _common_folder([*self.train, *self.held_out, *self.left_out])
+
+        def listed(paths: list[Path]) -> str:
+            names = [str(path.relative_to(base)) for path in paths]
+            return ", ".join(names) if len(names) <= 5 else f"{len(names):,} files ({names[0]} to {names[-1]})"
+
+        held_out = listed(self.held_out) or f"the last {100 * share:g} % of that text"
+        line = f"training on {listed(self.train)}; held out: {held_out}"
+        line += f"; left out: {listed(self.left_out)}" if self.left_out else ""
+        return line + (" (dataset.by_name=false ignores the names)" if self.corrections else "")
 
 
 def files(root: str) -> list[Path]:
@@ -25,3 +81,80 @@ def files(root: str) -> list[Path]:
     if texts := sorted(each for each in found if each.is_file()):
         return texts
     raise DataError(f"dataset.root={root}: no file there; name a file, a folder, or a pattern such as 'texts/*.txt'")
+
+
+def split(found: list[Path], *, by_name: bool = True) -> Split:
+    """Sorts files by the split that their names state. Test files are held out if there are no validation files.
+
+    Raises:
+        DataError: the names leave nothing to train on.
+    """
+    tokens = [path for path in found if path.suffix in TOKEN_ENDINGS]
+    train = tokens or (_without_extras(found) if by_name else found)
+    held_out: list[Path] = []
+    stated = _stated(train, are_tokens=bool(tokens)) if by_name else {}
+    if len({*stated.values()}) > 1 or (tokens and "val" in stated.values()):  # a test.txt alone is the whole text
+        train, val, test = ([path for path in stated if stated[path] == use] for use in ("train", "val", "test"))
+        held_out = val or test
+    if not train:
+        raise DataError(
+            f"dataset.root: {held_out[0]} is held out because of its name, and nothing is left to train on; add the "
+            "training files, or ignore the names with dataset.by_name=false"
+        )
+    return Split(train, held_out, sorted({*found} - {*train, *held_out}))
+
+
+def _without_extras(found: list[Path]) -> list[Path]:
+    """The files without metadata and scripts. Scripts stay if they are most of the text: then it is source code."""
+    rest = [path for path in found if not METADATA.fullmatch(path.name)] or found
+    texts = [path for path in rest if path.suffix.lower() not in SCRIPTS]
+    of_texts, of_all = (sum(path.stat().st_size for path in paths) for paths in (texts, rest))
+    is_code = len(rest) > 2 * len(texts) and of_all >= 2 * of_texts
+    return rest if is_code else texts
+
+
+def _stated(paths: list[Path], *, are_tokens: bool) -> dict[Path, str]:
+    """The use of each file: train, val, test, or "" for none. Folders that all files share do not count."""
+    base = _common_folder(paths)
+    names = {
+        path: [_words(name) for name in (unpacked_name(path).name, *reversed(path.relative_to(base).parent.parts))]
+        for path in paths
+    }
+    stated = {path: _split_in(names[path], SPLITS | RARE_SPLITS) for path in paths}
+    uses = [*stated.values()]
+    if "train" not in uses or 2 * uses.count("") > len(uses):
+        # Among many titles, turing_test.txt states no split. test.txt does, as does wiki_test.txt beside wiki.txt.
+        known = {(), *(tuple(word for word in name if word != "train") for each in names.values() for name in each)}
+
+        def counts(name: tuple[str, ...]) -> bool:
+            ends_in_split = name[-1:] == ("val",) or (len(paths) <= 3 and bool(name) and name[-1] in SPLITS)
+            return are_tokens or ends_in_split or tuple(word for word in name if word not in SPLITS) in known
+
+        stated = {path: _split_in([*filter(counts, names[path])], SPLITS) for path in paths}
+    elif not are_tokens and {"val", "test"} & {*uses}:
+        return stated  # an input.txt beside train.txt and val.txt probably holds both
+    return {path: "val" if _is_validation_tokens(path) else use or "train" for path, use in stated.items()}
+
+
+def _words(name: str) -> tuple[str, ...]:
+    """The words of a name, without its ending unless that is a split.
+
+    >>> _words("TinyStoriesValid-01.txt"), _words("news.test")
+    (('tiny', 'stories', 'valid'), ('news', 'test'))
+    """
+    name = name if Path(name).suffix[1:].lower() in SPLITS | RARE_SPLITS else Path(name).stem
+    return tuple(re.findall(r"[^\W\d_]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).lower()))
+
+
+def _split_in(names: list[tuple[str, ...]], splits: dict[str, str]) -> str:
+    """The split in the names of a file and its folders. One-word names go first: train/a_test.txt is for training."""
+    words = (word for name in sorted(names, key=lambda name: len(name) > 1) for word in reversed(name))
+    return next((splits[word] for word in words if word in splits), "")
+
+
+def _is_validation_tokens(path: Path) -> bool:
+    return path.suffix in TOKEN_ENDINGS and VALIDATION.search(path.stem.lower()) is not None
+
+
+def _common_folder(paths: list[Path]) -> str:
+    return os.path.commonpath([path.parent for path in paths])

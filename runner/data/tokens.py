@@ -82,6 +82,7 @@ class Tokens:
         fingerprint: says what the data are; None: a hash of the tokens does.
         train_samples: only the first so many; None: all there are.
         test_samples: likewise.
+        evaluated_samples: evaluate at most so many samples, spread evenly over the held-out text; None: all.
         corrections: the corrections that apply to these data (see runner/corrections.py).
 
     Raises:
@@ -102,10 +103,13 @@ class Tokens:
         fingerprint: Callable[[], str | None] | None = None,
         train_samples: int | None = None,
         test_samples: int | None = None,
+        evaluated_samples: int | None = None,
         corrections: Iterable[str] = (),
     ) -> None:
         if length < 1:
             raise ValueError(f"dataset.length={length}: must be 1 or more tokens")
+        if evaluated_samples is not None and evaluated_samples < 1:
+            raise ValueError(f"dataset.evaluated_samples={evaluated_samples}: must be 1 or more, or null for all")
         for tokens, part, least in ((train, "training", 2 * length), (test, "held-out", length + 1)):
             if len(tokens) < least:
                 raise ValueError(
@@ -116,7 +120,10 @@ class Tokens:
         self.test = _first(test, test_samples, length, 1, "test_samples")
         self.length, self.classes = length, classes
         self.documents, self.bytes_per_token, self._tell = documents, bytes_per_token, fingerprint
-        self.corrections = tuple(sorted({*corrections}))
+        self._available = (len(self.test) - 1) // length
+        self._evaluated = min(self._available, evaluated_samples or self._available)
+        self.is_sampled = self._evaluated < self._available
+        self.corrections = tuple(sorted({*corrections, *(["sampled_evaluation"] if self.is_sampled else [])}))
         self._device = torch.device("cpu")
 
     @property
@@ -129,7 +136,7 @@ class Tokens:
 
     @property
     def test_size(self) -> int:
-        return (len(self.test) - 1) // self.length
+        return self._evaluated
 
     @property
     def train_labels(self) -> Tensor:
@@ -140,14 +147,15 @@ class Tokens:
         return torch.from_numpy(np.searchsorted(self.documents, begins, side="right") - 1)
 
     def fingerprint(self) -> str | None:
-        """The same for the same tokens."""
+        """The same for the same tokens, if the same ones are evaluated."""
         return self._fingerprint
 
     @cached_property
     def _fingerprint(self) -> str | None:
         if self._tell is not None:
             return self._tell()
-        counts = torch.tensor([len(self.train), len(self.test), self.classes])
+        sample = [self._evaluated] if self.is_sampled else []
+        counts = torch.tensor([len(self.train), len(self.test), self.classes, *sample])
         some = [torch.from_numpy(part.some().astype(np.int64)) for part in (self.train, self.test)]
         return of_tensors(counts, *some)
 
@@ -176,7 +184,8 @@ class Tokens:
         start, stop = part_bounds(self.test_size, part, parts)
         size = max(1, min(batch_size, MOST_LOGITS // (self.length * self.classes)))
         for first in range(start, stop, size):
-            yield self._samples(self.test, np.arange(first, min(first + size, stop)) * self.length)
+            chosen = np.arange(first, min(first + size, stop)) * self._available // self._evaluated
+            yield self._samples(self.test, chosen * self.length)
 
     def _samples(self, tokens: Row, begins: Numbers) -> Batch:
         rows = torch.from_numpy(tokens.windows(begins, self.length + 1)).to(self._device, non_blocking=True)

@@ -298,7 +298,9 @@ def test_learnt_tokens_decode_to_the_text_again(texts):
     ends = [*begins[1:], len(whole)][: len(texts)]
     assert [TOKENIZER.decode(whole[a : b - 1].tolist()) for a, b in zip(begins, ends, strict=True)] == texts
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr(byte_pairs, "PIECES", re.compile(byte_pairs.PIECES.pattern.replace("65536", "4")))
+        patched.setattr(
+            byte_pairs, "PIECES", re.compile(byte_pairs.PIECES.pattern.replace(str(byte_pairs.LONGEST), "4"))
+        )
         patched.setattr(byte_pairs, "AT_ONCE", 3)
         pieces, places = byte_pairs._encode(TOKENIZER, texts, np.uint16, whole=False)
     assert np.array_equal(pieces, whole)

@@ -1,0 +1,230 @@
+"""Takes the texts out of JSON and tables. Whatever could be misread is refused with its line."""
+
+from __future__ import annotations
+
+import csv
+import json
+import re
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass, field
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+from distsgd.runner.errors import DataError
+
+SEPARATORS = ",;\t|"
+MOST_TITLE_LINES = 20
+LINE, NOT_BLANK = re.compile(r".*\n|.+"), re.compile(r"\S")
+QUOTING = 'put texts in double quotes, and write a quote inside a text as ""'
+
+
+@dataclass
+class Reading:
+    """What to look for in the files of one data set, and what was noticed in them.
+
+    Args:
+        column: the column or JSON key that holds the texts.
+        findings: the names of the `corrections` that apply, and `notes` for the user, each with its first place.
+    """
+
+    column: str = "text"
+    findings: dict[str, Any] = field(default_factory=lambda: {"corrections": [], "notes": {}})
+
+    def note(self, what: str, place: object) -> None:
+        self.findings["notes"].setdefault(what, str(place))
+
+    def correct(self, name: str) -> None:
+        if name not in self.findings["corrections"]:
+            self.findings["corrections"].append(name)
+
+    def find(self, names: Collection[str]) -> str | None:
+        """The column among these names. Case and spaces around it count only if several names match."""
+        if self.column in names:
+            return self.column
+        alike = [name for name in names if name.strip().casefold() == self.column.casefold()]
+        return alike[0] if len(alike) == 1 else None
+
+    def choose(self, names: Collection[str], place: object, problem: str = "has no such column") -> str:
+        """Like `find`, but raises a DataError that lists the names if the column is missing."""
+        if (name := self.find(names)) is None:
+            listed = ", ".join(repr(each[:30]) for each in islice(names, 12)) or "no names"
+            raise DataError(
+                f"dataset.column={self.column}: {place}: {problem}; it has {listed}. Name the one that holds the "
+                "texts with dataset.column=NAME, or rename the file to *.txt to train on it as it is"
+            )
+        return name
+
+    def text(self, value: Any, place: str) -> str:
+        """A value of the column as a text; "" for null and NaN."""
+        if isinstance(value, str):
+            return value
+        if value is None or value != value:
+            self.note("records whose text is null are left out", place)
+            return ""
+        raise DataError(
+            f"dataset.column={self.column}: {place}: {value!r:.60} is not a string; correct it, or name another column"
+        )
+
+
+def unix_lines(text: str) -> str:
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def first_record(content: str) -> dict[str, Any]:
+    """The first JSON object of a file of any name; {} if the file does not begin with JSON."""
+    try:
+        value = next(_values(content, Path()))[1] if re.match(r"\s*(\[\s*)?\{", content) else {}
+    except DataError:
+        return {}
+    return dict(value[0] if isinstance(value, list) else value)
+
+
+def of_json(content: str, path: Path, ending: str, reading: Reading) -> Iterator[str]:
+    """The texts of JSON Lines, or of one JSON value that holds all records."""
+    is_lines = ending in (".jsonl", ".ndjson")
+    for line, value, is_alone in _values(content, path):
+        records = _records(value, reading) if is_alone else None
+        is_simple = ending == ".json" and is_alone and (records is None or records is value)
+        for number, record in enumerate([value] if records is None else records, start=1):
+            place = f"{path}:{line}" if records is None else f"{path}, record {number}"
+            key, found = reading.column, record
+            if isinstance(record, dict | list):
+                key = reading.choose(record if isinstance(record, dict) else (), place, "is no JSON object with a text")
+                found = dict(record)[key]
+            if not is_lines and not (is_simple and key == "text" and isinstance(found, str)):
+                reading.correct("text_markup")
+            text = reading.text(found, place)
+            yield unix_lines(text) if is_lines or not is_alone else text
+
+
+def _values(content: str, path: Path) -> Iterator[tuple[int, Any, bool]]:
+    """For each JSON value of a file: its first line, the value, and whether it is the only one."""
+    decoder, line, counted = json.JSONDecoder(), 1, 0
+    first = ahead = NOT_BLANK.search(content)
+    while begin := ahead:
+        line, counted = line + content.count("\n", counted, begin.start()), begin.start()
+        try:
+            value, end = decoder.raw_decode(content, begin.start())
+        except json.JSONDecodeError as error:
+            within = f", in the value that begins in line {line}" if error.lineno != line else ""
+            raise DataError(
+                f"dataset.root: {path}:{error.lineno}: is not valid JSON ({error.msg}: column {error.colno}{within}); "
+                "correct or delete that record"
+            ) from error
+        ahead = NOT_BLANK.search(content, end)
+        yield line, value, begin is first and ahead is None
+
+
+def _records(value: Any, reading: Reading) -> list[Any] | None:
+    """The records in a list, in {"data": [...]}, or in a column as pandas writes it; None for a single record."""
+    if not isinstance(value, dict):
+        return value if isinstance(value, list) else None
+    if (key := reading.find(value)) is not None:
+        column = value[key]
+        if isinstance(column, dict) and all(index.isdigit() for index in column):
+            return [*column.values()]
+        return column if isinstance(column, list) else None
+    lists = [each for each in value.values() if isinstance(each, list) and each]
+    lists = [each for each in lists if isinstance(each[0], dict) or len(value) == 1]
+    return lists[0] if len(lists) == 1 else None
+
+
+def has_header(content: str, reading: Reading) -> bool:
+    """Whether a file of any name begins like a table with the column, as a spreadsheet's "Unicode text" does."""
+    header = re.match(r'[\w"]*([,;][\w"]+)+\n|[\w" ]*(\t[\w" ]+)+\n', content[:1000])
+    return header is not None and reading.find(re.split(r'[,;\t"\n]', header[0])) is not None
+
+
+def of_table(content: str, path: Path, ending: str, reading: Reading) -> list[str]:
+    """The texts in one column of a table."""
+    csv.field_size_limit(1 << 30)
+    lines, usual = LINE.findall(content), {".csv": ",", ".tsv": "\t"}.get(ending, "")
+    start, separator, names = _header(lines, usual + SEPARATORS, reading)
+    name = reading.choose(names, f"{path}:{start + 1}")
+    if names.count(name) > 1:
+        raise DataError(f"dataset.column={reading.column}: {path}:{start + 1}: two columns have this name; rename one")
+    if start:
+        reading.note("lines above a table's header are left out", f"{path}:1")
+    is_spaced = name not in _cells(lines[start], separator)
+    if start or separator != usual or name != "text" or is_spaced:
+        reading.correct("text_markup")
+    try:
+        rows = [*_rows(lines, start, path, separator, is_spaced)]
+    except DataError:
+        # Many programs write tab-separated files without quoting. Then every line has exactly the header's cells.
+        rows = [(at, line.rstrip("\n").split("\t")) for at, line in enumerate(lines, 1) if at > start and line.strip()]
+        if separator != "\t" or len(names) == 1 or '"' in lines[start] or {len(row) for _, row in rows} != {len(names)}:
+            raise
+        reading.note("quotes in a tab-separated file do not enclose its cells, and are read as text", path)
+        reading.correct("text_markup")
+    return [*_column(rows, names.index(name), path, reading)]
+
+
+def _cells(line: str, separator: str, *, is_spaced: bool = False) -> list[str]:
+    return next(csv.reader([line], delimiter=separator, skipinitialspace=is_spaced))
+
+
+def _header(lines: list[str], separators: str, reading: Reading) -> tuple[int, str, list[str]]:
+    """The header's line (from 0), separator and names. Without the column: the first line of several cells."""
+    tried: list[tuple[int, str, list[str]]] = []
+    widest = dict.fromkeys(separators, 0)
+    for number, line in enumerate(lines[:MOST_TITLE_LINES]):
+        for separator in widest:
+            names = _cells(line, separator, is_spaced=True)
+            width = sum(map(bool, names))
+            # A title is narrower than the header. Below a line as wide as this one, the word "text" is data.
+            if widest[separator] < max(width, 2) and reading.find(names) is not None:
+                return number, separator, names
+            if widest[separator] < 2:
+                tried.append((number, separator, names))
+            widest[separator] = max(widest[separator], width)
+    return max(tried, key=lambda each: min(2, sum(map(bool, each[2]))))
+
+
+def _rows(lines: list[str], start: int, path: Path, separator: str, is_spaced: bool) -> Iterator[tuple[int, list[str]]]:
+    """The header and the rows below it, each with the line in which it begins."""
+    reader = csv.reader(lines[start:], delimiter=separator, skipinitialspace=is_spaced, strict=True)
+    begin = start
+    try:
+        for row in reader:
+            end = start + reader.line_num
+            if end > begin + 1 and len(row) > 1 and _are_rows(lines[begin:end], separator, len(row)):
+                raise csv.Error(f"it takes in the rows up to line {end}")
+            yield begin + 1, row
+            begin = end
+    except csv.Error as error:
+        raise DataError(
+            f"dataset.root: {path}:{begin + 1}: a quote is not closed at the end of its cell ({error}); {QUOTING}"
+        ) from error
+
+
+def _are_rows(lines: list[str], separator: str, width: int) -> bool:
+    """Whether the lines between two quotes are rows of their own: each has all tabs, or they are numbered."""
+    if separator == "\t":
+        return all(line.count("\t") == width - 1 for line in lines)
+    numbers = [int(found[1]) for line in lines if (found := re.match(rf"(\d{{1,18}})[{separator}]", line))]
+    return bool(numbers) and numbers == [*range(numbers[0], numbers[0] + len(lines))]
+
+
+def _column(rows: list[tuple[int, list[str]]], index: int, path: Path, reading: Reading) -> Iterator[str]:
+    """One cell of each row below the header, provided that the row's cells line up with the header's."""
+    (_, header), *body = [(line, row) for line, row in rows if "".join(row).strip() or any(row[index : index + 1])]
+    if not body or any(0 < len(row) <= index for _, row in rows):
+        reading.correct("text_markup")
+    width = before = len(header)
+    is_padded = len({len(row) for _, row in body}) == 1 and not any(any(row[width:]) for _, row in body)
+    for line, row in body:
+        is_broken = max(before, len(row)) < width and before + len(row) == width + 1  # one row over two lines
+        if len(row) <= index or is_broken or (len(row) > width and not is_padded):
+            raise DataError(
+                f"dataset.root: {path}:{line}: the header has {width} cells and this row has {len(row)}; correct or "
+                f"delete the row. If a text holds separators or line breaks, {QUOTING}"
+            )
+        if (before := len(row)) < width:
+            reading.note("rows that lack their last cells are read too", f"{path}:{line}")
+        if row == header and width > 1:
+            reading.note("repeated headers are left out", f"{path}:{line}")
+            reading.correct("text_markup")
+        else:
+            yield row[index]

@@ -1,0 +1,288 @@
+"""Text files are read as they were meant or refused with the place; their names state the split."""
+
+import csv
+import gzip
+import io
+import json
+import re
+import shutil
+import sys
+
+import numpy as np
+import pyarrow.parquet
+import pytest
+import torch
+from harness import configure
+from hypothesis import given
+from hypothesis import strategies as st
+
+from distsgd.runner.data import records, text_files
+from distsgd.runner.data.documents import documents
+from distsgd.runner.data.files import notes
+from distsgd.runner.data.records import Reading
+from distsgd.runner.data.text import decode, shakespeare, text
+from distsgd.runner.errors import ConfigError, DataError
+from distsgd.runner.identity import identity
+
+TEXTS = ["One, two; three.", 'She said "no".', "Two\nlines"]
+RECORDS = [{"id": number, "text": each} for number, each in enumerate(TEXTS)]
+LINES = "".join(json.dumps(record) + "\n" for record in RECORDS)
+
+
+@pytest.fixture(autouse=True)
+def _no_notes():
+    notes.clear()
+    yield
+    notes.clear()
+
+
+def write(path, content):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_bytes(content.encode() if isinstance(content, str) else content)
+    return path
+
+
+def table(separator=",", name="text", texts=TEXTS):
+    out = io.StringIO()
+    csv.writer(out, delimiter=separator, lineterminator="\n").writerows([("id", name), *enumerate(texts)])
+    return out.getvalue()
+
+
+def parquet(**columns):
+    out = io.BytesIO()
+    pyarrow.parquet.write_table(pyarrow.table(columns), out, row_group_size=2)
+    return out.getvalue()
+
+
+def zstd(content):
+    return pyarrow.compress(content.encode(), "zstd", asbytes=True)
+
+
+USUAL = {
+    "a.jsonl": LINES,
+    "a.json": json.dumps(RECORDS, indent=1),
+    "a.csv": table(),
+    "a.tsv": table("\t"),
+    "empty_rows.csv": table() + "\n,\n",
+    "a.parquet": parquet(id=[0, 1, 2, 3], text=[*TEXTS, None]),
+    "two_frames.jsonl.zst": zstd(LINES[:20]) + zstd(LINES[20:]),
+}
+CORRECTED = {
+    "lines.json": LINES,
+    "c4.00000-of-01024.json.gz": gzip.compress(LINES.encode()),
+    "lines.txt": LINES,
+    "indented.json": "\n".join(json.dumps(record, indent=1) for record in RECORDS),
+    "wrapped.json": json.dumps({"tags": ["a"], "data": RECORDS}),
+    "null.json": json.dumps([*RECORDS, {"text": None}, {"text": float("nan")}, None]),
+    "pandas.json": json.dumps({"text": dict(enumerate(TEXTS))}),
+    "columns.json": json.dumps({"text": TEXTS}),
+    "semicolons.csv": table(";"),
+    "tabs.csv": table("\t"),
+    "capital.csv": table(name="Text"),
+    "spaces.csv": re.sub(r"(?m)^(id|\d),", r"\1, ", table()),
+    "title.csv": "My stories,\n\n" + table(),
+    "line_of_spaces.csv": table() + "  \n",
+    "hint.csv": "sep=;\n" + table(";"),
+    "joined.csv": table(texts=TEXTS[:1]) + table(texts=TEXTS[1:]),
+    "spreadsheet.txt": table("\t").encode("utf-16"),
+}
+
+
+@pytest.mark.parametrize("name", USUAL | CORRECTED)
+def test_every_form_gives_the_same_texts(name, tmp_path):
+    reading = Reading()
+    assert [*documents(write(tmp_path / name, (USUAL | CORRECTED)[name]), reading)] == TEXTS
+    assert reading.findings["corrections"] == ["text_markup"] * (name in CORRECTED)
+
+
+@given(st.lists(st.text('a ,;|"\n', min_size=1)), st.sampled_from(",;\t|"))
+def test_a_properly_quoted_table_is_always_read(texts, separator):
+    assert records.of_table(table(separator, texts=texts), "a.csv", ".csv", Reading()) == texts
+
+
+@pytest.mark.parametrize("texts", [['"It is late.', "Yes."], ['"Go," he said.'], ['"It is late.', "b", 'Go home."']])
+def test_tab_separated_files_need_no_quoting(texts, tmp_path):
+    path = write(tmp_path / "a.tsv", "id\ttext\n" + "".join(f"x\t{each}\n" for each in texts))
+    assert [*documents(path)] == texts
+
+
+REFUSED = {
+    "commas.csv": ("id,text\n1,a\n2,b, c\n", "commas.csv:3: the header has 2 cells and this row has 3"),
+    "short.csv": ('id,text\n1,"a\nb"\n2\n', "short.csv:4: the header has 2 cells and this row has 1"),
+    "broken.csv": ("id,text,label\n1,a\nb,good\n", "broken.csv:3: the header has 3 cells"),
+    "open.csv": ('id,text\n1,"a\n2,b\n', "open.csv:2: a quote is not closed"),
+    "closed_later.csv": ('id,text\n1,"a\n2,b\n3,c"\n', "closed_later.csv:2: a quote is not closed"),
+    "twice.csv": ("text,text\na,b\n", "twice.csv:1: two columns"),
+    "kind.csv": ("kind,body\ntext,a\nimage,b\n", "kind.csv:1: has no such column; it has 'kind', 'body'"),
+    "cut.json": (LINES[:-5], "cut.json:3: is not valid JSON"),
+    "number.json": ('[{"text": "a"}, {"text": 5}]', "number.json, record 2: 5 is not a string"),
+    "tags.json": ('{"story": "a", "tags": ["b"]}', "it has 'story', 'tags'"),
+    "splits.json": (json.dumps({"train": RECORDS, "test": RECORDS}), "it has 'train', 'test'"),
+    "cut.parquet": (USUAL["a.parquet"][:-9], "is a parquet file that cannot be read"),
+    "cut.jsonl.zst": (zstd(LINES)[:-9], "is a zstd file that cannot be read"),
+    "book.pdf": ("%PDF-1.4\n", "pdftotext"),
+    "book.docx": (b"PK\3\4\x14\0", "pandoc"),
+    "pointer.parquet": ("version https://git-lfs.github.com/spec/v1\n", "git lfs pull"),
+}
+
+
+@pytest.mark.parametrize("name", REFUSED)
+def test_what_could_be_misread_is_refused_with_its_place(name, tmp_path):
+    content, said = REFUSED[name]
+    with pytest.raises(DataError, match=re.escape(said)):
+        [*documents(write(tmp_path / name, content))]
+
+
+@pytest.mark.parametrize(("kind", "command"), [("zip", "unzip"), ("gztar", "tar -xf")])
+def test_an_archive_is_refused_with_the_command_that_unpacks_it(kind, command, tmp_path):
+    archive = shutil.make_archive(str(tmp_path / "all"), kind, write(tmp_path / "in/a.txt", "words").parent)
+    with pytest.raises(DataError, match=re.escape(f"`{command} {archive}`")):
+        text(root=archive)
+
+
+@pytest.mark.parametrize(("name", "command"), [("a.parquet", "duckdb"), ("two_frames.jsonl.zst", "zstd -d")])
+def test_without_pyarrow_the_extra_and_a_converter_are_named(name, command, tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "pyarrow.parquet", None)
+    with pytest.raises(DataError, match=rf"distsgd\[text\].*{command}"):
+        [*documents(write(tmp_path / name, USUAL[name]))]
+
+
+def test_another_column_can_be_named(tmp_path):
+    forms = {"a.csv": table(name="story"), "a.json": LINES.replace("text", "story"), "a.parquet": parquet(story=TEXTS)}
+    for name, content in forms.items():
+        root = str(write(tmp_path / name, content))
+        with pytest.raises(DataError, match=r"'story'.*dataset.column=NAME"):
+            text(root=root, length=2)
+        data = text(root=root, length=2, column="story")
+        assert decode(np.concatenate([data.train.some(), data.test.some()])) == TEXTS
+
+
+@pytest.mark.parametrize("mark", ["<|endoftext|>", "\n<|endoftext|>\n", "<|end_of_text|>\n", "</s>"])
+def test_end_marks_separate_documents(mark, tmp_path):
+    marked = text(root=str(write(tmp_path / "a.txt", mark.join(TEXTS) + mark)), length=2)
+    assert marked.fingerprint() == text(root=str(write(tmp_path / "a.jsonl", LINES)), length=2).fingerprint()
+    assert marked.corrections == ("document_marks",)
+
+
+@pytest.mark.parametrize("content", ["Now <s>9</s> 5", "<s>9</s> 5", "{a} b", "[1] A note", "text\nb", "Hello, text\n"])
+def test_plain_text_stays_as_it_is(content, tmp_path):
+    assert [*documents(write(tmp_path / "a.txt", content))] == [content]
+
+
+@pytest.mark.parametrize(
+    ("train", "held_out", "left_out"),
+    [
+        ("train.txt", "valid.txt", "input.txt"),
+        ("wiki.train.raw", "wiki.valid.raw", "README.md wiki.test.raw"),
+        ("c4-train.0-of-2.json.gz", "c4-validation.0-of-1.json.gz", "dataset_infos.json"),
+        ("news.train", "news.dev", "news.test"),
+        ("train/a.txt train/turing_test.txt", "test/night_train.txt", ""),
+        ("train/part-0.bin", "val/part-0.bin", "meta.pkl test/part-0.bin"),
+        ("extra.bin train.bin", "test.bin", ""),
+        ("corpus.txt", "my_validation.txt", ""),
+        ("a.txt b.txt wiki.txt", "wiki_test.txt", ""),
+        ("input.txt", "", "prepare.py readme.md"),
+        ("latest.txt medieval.txt testament.txt", "", ""),
+        ("a.txt b.txt c.txt d.txt dev/e.txt night_train.txt turing_test.txt", "", ""),
+        ("a.py b.py notes.txt", "", "LICENSE"),
+        ("valid.txt", "", ""),
+        ("README.md", "", ""),
+    ],
+)
+def test_names_state_the_split(train, held_out, left_out, tmp_path):
+    root = tmp_path / "val/test"
+    expected = [[write(root / name, "words") for name in names.split()] for names in (train, held_out, left_out)]
+    for named in (root, root / "**/*"):
+        assert text_files.split(text_files.files(str(named))) == text_files.Split(*expected)
+
+
+def test_validation_text_is_held_out_and_the_files_are_named(tmp_path):
+    for name in ("train", "valid", "test"):
+        write(tmp_path / f"{name}.txt", name * 20)
+    data = text(root=str(tmp_path), length=4)
+    assert (decode(data.train.some()), decode(data.test.some())) == (["train" * 20], ["valid" * 20])
+    assert data.corrections == ("text_split",)
+    assert next(iter(notes)).startswith("training on train.txt; held out: valid.txt; left out: test.txt")
+    alike = text(root=str(tmp_path), length=4, by_name=False)
+    assert (len(alike.train) + len(alike.test), alike.corrections) == (283, ())
+
+
+@pytest.mark.parametrize(("name", "corrections"), [("val", ()), ("test", ("text_split",))])
+def test_held_out_tokens_are_not_trained_on(name, corrections, tmp_path):
+    np.full(500, 5, "<u2").tofile(tmp_path / "train.bin")
+    np.full(500, 9, "<u2").tofile(tmp_path / f"{name}.bin")
+    write(tmp_path / "prepare.py", "import numpy")
+    data = text(root=str(tmp_path), length=4)
+    assert ({*data.train.some()}, {*data.test.some()}, data.corrections) == ({5}, {9}, corrections)
+
+
+def test_cached_tokens_follow_the_settings_and_keep_their_corrections(tmp_path, monkeypatch):
+    monkeypatch.setenv("DISTSGD_CACHE", str(tmp_path / "cache"))
+    root = write(tmp_path / "a.csv", "Title\nstory,text\n" + "a long story,words\n" * 99)
+    settings = {"root": str(root), "length": 2, "vocabulary": 260}
+    first, said = text(**settings), {*notes}
+    notes.clear()
+    assert text(**settings).corrections == first.corrections == ("text_markup",)
+    assert {*notes} == said
+    assert text(**settings, column="story").fingerprint() != first.fingerprint()
+
+
+@pytest.mark.parametrize("name", ["a.bin", "raw.npy"])
+@pytest.mark.parametrize(
+    ("kind", "vocabulary"),
+    [("u1", 4), ("u1", 65), ("<i8", 128_000), *((k, v) for k in ("<u2", "<i4", "<i8") for v in (4, 65, 300, 65_536))],
+)
+def test_the_width_of_tokens_is_detected(name, kind, vocabulary, tmp_path):
+    random = np.random.default_rng(0)
+    for tokens in (random.integers(0, vocabulary, 5001), random.zipf(1.2, 5000) % vocabulary):
+        data = text(root=str(write(tmp_path / name, tokens.astype(kind).tobytes())), length=4, vocabulary=vocabulary)
+        assert np.array_equal(np.concatenate([data.train.some(), data.test.some()]), tokens)
+        assert data.corrections == ("token_width",) * (kind in ("u1", "<i8"))
+
+
+@pytest.mark.parametrize("content", ["A boat goes down the river.\n", "Лодка плывёт вниз по реке.\n"])
+def test_an_unclear_width_is_asked_for(content, tmp_path):
+    root = str(write(tmp_path / "a.bin", content * 100))
+    with pytest.raises(ConfigError, match=r"set dataset\.token_bits=8 or"):
+        text(root=root, length=4)
+    data = text(root=root, length=4, token_bits=8)
+    assert data.classes == 256
+    assert data.train.some().tobytes().startswith(content.encode())
+    with pytest.raises(ConfigError, match="token_bits=12: must be 8, 16, 32 or 64"):
+        text(root=root, token_bits=12)
+
+
+def test_negative_tokens_are_refused(tmp_path):
+    tokens = np.array([*range(999), -100])
+    np.save(tmp_path / "16.npy", tokens.astype("<i2"))
+    tokens.astype("<i4").tofile(tmp_path / "32.bin")
+    tokens.tofile(tmp_path / "64.bin")
+    for path in tmp_path.iterdir():
+        with pytest.raises(DataError, match="negative token, -100"):
+            text(root=str(path), length=4)
+
+
+def test_the_evaluated_samples_are_spread_over_the_held_out_text(tmp_path):
+    for name in ("train", "val"):
+        np.save(tmp_path / name, np.arange(1001))
+    data = text(root=str(tmp_path), length=10, evaluated_samples=5)
+    for parts in (1, 3):
+        x = torch.cat([x for part in range(parts) for x, _ in data.test_batches(2, part, parts)])
+        assert x[:, 0].tolist() == [0, 200, 400, 600, 800]
+    assert re.fullmatch("evaluation uses 5 of 100 .* dataset.evaluated_samples=null uses all", [*notes][-1])
+    assert text(root=str(tmp_path), length=10, evaluated_samples=5, test_samples=40).test_size == 40
+    with pytest.raises(ValueError, match="evaluated_samples=0: must be 1 or more"):
+        text(root=str(tmp_path), evaluated_samples=0)
+
+
+@pytest.mark.parametrize(("words", "different"), [(1000, 1), (10_000, 3)])
+def test_sampling_changes_the_identity_only_of_long_texts(words, different, tmp_path):
+    root = write(tmp_path / "a.txt", "word " * words)
+    typed = ("dataset=text", f"dataset.root={root}", "dataset.length=8", "model=gpt", "model.layers=1", "device=cpu")
+    choices = ([], ["dataset.evaluated_samples=null"], ["dataset.evaluated_samples=300"])
+    assert len({identity(configure(*typed, *more)) for more in choices}) == different
+
+
+def test_shakespeare_is_evaluated_whole():
+    data = shakespeare()
+    assert (data.test_size, data.corrections) == ((len(data.test) - 1) // 128, ())
