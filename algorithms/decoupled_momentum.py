@@ -98,7 +98,9 @@ class DeMo(Stepwise):
                 part[:, begin:end].view(len(part), chunks, -1).transpose(0, 1).flatten(1) for part in (numbers, places)
             )
             index, transformed = index.long(), like.new_zeros(chunks, size)
-            transformed.scatter_add_(1, index, values)
+            # Add one worker at a time: a GPU adds repeated indices in any order, and the workers would drift apart.
+            for sent in zip(index.chunk(len(numbers), 1), values.chunk(len(numbers), 1), strict=True):
+                transformed.scatter_add_(1, *sent)
             if len(numbers) > 1:
                 senders = like.new_zeros(chunks, size).scatter_add_(1, index, torch.ones_like(values))
                 transformed.scatter_(1, index, transformed.gather(1, index) / senders.gather(1, index))

@@ -96,10 +96,12 @@ def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedEr
 
 
 def _told(error: BaseException) -> str:
-    """The error, with what to do where a method has taken something under way for a vector."""
+    """The error, with advice after a missing `await` or a timeout."""
     text = f"{type(error).__name__}: {error}"
     if isinstance(error, TypeError | AttributeError) and UNDER_WAY.search(text):
         text += "; what a worker is asked for has to be awaited: x = await worker.all_reduce(x, group)"
+    if isinstance(error, RuntimeError) and "Timed out waiting" in text:
+        text += "; another worker did not answer in time. If it is only slow, raise launcher.timeout_s"
     return text
 
 

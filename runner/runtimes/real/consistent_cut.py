@@ -54,7 +54,7 @@ class Cut:
             self._stands.clear()
         self._released.clear()
         self.asked = True
-        self._thread = threading.Thread(target=self._watched, name="cut", daemon=True)
+        self._thread = self.post.thread("cut", self._watched)
         self._thread.start()
 
     def stand(self) -> None:

@@ -10,6 +10,9 @@ import torch.distributed as dist
 from torch import Tensor
 
 from distsgd.algorithms.worker import Group
+from distsgd.runner.machine.halting import default_store
+
+NO_TIMEOUT = timedelta(days=365)
 
 
 class Mesh:
@@ -28,11 +31,14 @@ class Mesh:
         self.host_staged = backend == "gloo"  # gloo's point-to-point moves host memory only
         everybody = list(range(dist.get_world_size()))
         # For messages that may be long in coming: nothing is wrong where nobody sends any.
-        self.quiet = new_group(everybody, timedelta(days=365)) if asynchronous else None
+        self.quiet = new_group(everybody, NO_TIMEOUT) if asynchronous else None
         # Torch names a group by its members and by how many groups a process has made, so a server makes as many as
         # the others do, of itself alone.
         row = everybody[self.rank - self.lane :][:per_worker] if not self.is_server else [self.rank]
         self.inside = new_group(row) if per_worker > 1 else None
+        # The first process of an asynchronous worker sends the others their orders. The last order comes only when
+        # the slowest worker has finished.
+        self.orders = new_group(row, NO_TIMEOUT) if asynchronous and per_worker > 1 else None
         self.training: dist.ProcessGroup | None = None  # of all training processes; None: all there are
         if servers:
             self.training = new_group([self.rank] if self.is_server else everybody[: self.ranks])
@@ -83,7 +89,8 @@ class Mesh:
 
 
 def new_group(ranks: list[int], timeout: timedelta | None = None) -> dist.ProcessGroup:
-    """A process group, made by its members alone."""
+    """A process group, made by its members alone. The default timeout is the run's, `launcher.timeout_s`."""
+    timeout = timeout or default_store().timeout
     made = dist.new_group(ranks, timeout, use_local_synchronization=True)
     assert isinstance(made, dist.ProcessGroup)
     return made
@@ -101,7 +108,7 @@ class SharedBatchQueue:
     def __init__(self, total: int) -> None:
         self.total = total
         self.before = 0  # taken before this process began
-        self._store, self._key = dist.distributed_c10d._get_default_store(), f"claims of run {next(self._made)}"
+        self._store, self._key = default_store(), f"claims of run {next(self._made)}"
 
     def take(self) -> int | None:
         number = self.before + self._store.add(self._key, 1) - 1

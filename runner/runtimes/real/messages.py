@@ -97,7 +97,7 @@ class Post:
         self.looped: set[int] = set()  # their channels
         # What is sent must be waited for too, if only to let go of it.
         self.sending = ThreadPoolExecutor(1, thread_name_prefix="sending")
-        self.taking_in = threading.Thread(target=self._watched, args=(self._take_in,), name="taking in", daemon=True)
+        self.taking_in = self.thread("taking in", self._take_in)
         self.taking_in.start()
 
     # -- sending ---------------------------------------------------------------------------------------------------
@@ -141,9 +141,14 @@ class Post:
 
     # -- taking in -------------------------------------------------------------------------------------------------
 
+    def thread(self, name: str, task: Callable[[], None]) -> threading.Thread:
+        """A thread, not yet started, that runs a task on this process's device. Its errors reach whoever waits."""
+        return threading.Thread(target=self._watched, args=(task,), name=name, daemon=True)
+
     def _watched(self, task: Callable[[], None]) -> None:
-        """Run a task in a thread; whoever waits for something learns that it has failed."""
         try:
+            if self.device.type == "cuda" and self.device.index is not None:
+                torch.cuda.set_device(self.device)  # every new thread starts on GPU 0
             task()
         except BaseException as error:
             with self.changed:
@@ -226,7 +231,7 @@ class Post:
     # -- parting ---------------------------------------------------------------------------------------------------
 
     def run_beside(self, task: Callable[[], None]) -> None:
-        thread = threading.Thread(target=self._watched, args=(task,), name="beside", daemon=True)
+        thread = self.thread("beside", task)
         self.beside.append(thread)
         thread.start()
 

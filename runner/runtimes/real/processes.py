@@ -320,7 +320,7 @@ class ProcessWorker(Member):
     def _tell_followers(self, x: Vector | None, number: int = -1) -> None:
         """Tell the other processes of this worker to compute a gradient; without x, that there is none left."""
         inside, source = self.mesh.inside, self.mesh.process_of(self.rank)
-        dist.broadcast(torch.tensor([number]), source, group=inside)
+        dist.broadcast(torch.tensor([number]), source, group=self.mesh.orders)
         if x is not None:
             self.mesh.broadcast(x.to("cpu", copy=True), source, inside)
 
@@ -333,7 +333,7 @@ class ProcessWorker(Member):
         number = torch.zeros(1, dtype=torch.int64)
         x = self.problem.initial().to("cpu")
         while True:
-            dist.broadcast(number, source, group=inside)
+            dist.broadcast(number, source, group=self.mesh.orders)
             if number == HOLD:
                 yield True
                 continue
