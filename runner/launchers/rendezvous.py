@@ -1,23 +1,28 @@
-"""Several machines begin one run without a scheduler: the same command typed on each, meeting in the run's folder.
+"""The machines of a run find each other through its folder, which they must share.
 
-The machine with node_rank 0 owns the folder. The run is queued until every other one has answered this attempt in
-`log/`; only then does torch's rendezvous begin, which Ctrl-C cannot interrupt while someone is missing.
+Without a scheduler, the same command is typed on each machine, and the one with node_rank 0 owns the folder. The run
+is queued until every other one has answered this attempt in `log/`. Only then does torch's rendezvous begin, which
+Ctrl-C cannot interrupt while someone is missing.
+
+On SLURM, rank 0 writes its address into `log/`, and the other tasks wait for it.
 """
 
 from __future__ import annotations
 
 import contextlib
+import os
 import platform
 import time
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.runs.files import read_json, write_json
+from distsgd.runner.runs.files import Row, read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config
 
+ADDRESS = "address.json"
 POLL_S = 0.1
 LEAVE_S = 20.0
 """For the others to read their last word from node 0, which takes no time unless one is very busy."""
@@ -62,51 +67,93 @@ def store_kept(folder: Path, config: Config) -> Iterator[None]:
     del store
 
 
+def publish_address(folder: Path, attempt: Row, host: str) -> None:
+    """Tell the other tasks of this attempt on which host rank 0 runs."""
+    write_json(RunFolder(folder).log_folder / ADDRESS, {"attempt": attempt, "host": host})
+
+
+def wait_for_address(folder: Path, attempt: Row, config: Config) -> str:
+    """The host of rank 0. An address that another attempt left in the folder is ignored.
+
+    Raises:
+        RunFailedError: there is none after `launcher.timeout_s`.
+    """
+    path = RunFolder(folder).log_folder / ADDRESS
+    for _ in _polls(path.parent, config):
+        published = read_json(path) or {}
+        if published.get("attempt") == attempt:
+            return str(published["host"])
+    raise RunFailedError(
+        f"rank 0 did not write its address to {path} within launcher.timeout_s={config['launcher']['timeout_s']}; "
+        "check that its task started and that all nodes share results_dir"
+    )
+
+
 def _gather(folder: Path, config: Config) -> None:
-    attempt = uuid.uuid4().hex
+    run, attempt = RunFolder(folder), uuid.uuid4().hex
     missing = list(range(1, config["nodes"]))
-    RunFolder(folder).write_state("queued", "waiting for the other nodes", attempt=attempt)
-    for waiting in _polls(config):
-        missing = [node for node in missing if not _has_answered(folder, node, attempt)]
+    announced: list[int] = []
+    for _ in _polls(run.log_folder, config):
+        missing = _missing(folder, missing, attempt)
         if not missing:
-            break
-        if not waiting:
-            raise _absent(missing[0], config)
-    RunFolder(folder).write_state("running", attempt=attempt)
+            run.write_state("running", attempt=attempt)
+            return
+        if missing != announced:
+            waiting = f"waiting for {_named(missing)}"
+            print(waiting if announced else f"{waiting}. {_advice(folder, missing)}", flush=True)
+            run.write_state("queued", waiting, attempt=attempt)
+            announced = missing
+    raise _absent(folder, missing, config)
 
 
 def _join(folder: Path, config: Config, node: int) -> None:
-    answered = None  # an attempt of this life: what an earlier one has left in the folder is no invitation
-    for waiting in _polls(config):
+    print(f"waiting for node 0 to start the run. {_advice(folder, [0])}", flush=True)
+    answered = None  # a state "running" counts only for an attempt that this process has answered
+    for _ in _polls(folder, config):
         state = RunFolder(folder).state()
         if state.get("status") == "running" and answered is not None and state.get("attempt") == answered:
-            break
+            return
         if state.get("status") == "queued" and state.get("attempt") and state["attempt"] != answered:
             answered = state["attempt"]
             write_json(_mark(folder, node), {"attempt": answered, "host": platform.node()})
-        if not waiting:
-            raise _absent(0, config)
+            print("found node 0; the run starts when all nodes are there", flush=True)
+    missing = _missing(folder, range(1, config["nodes"]), answered) if answered else []
+    raise _absent(folder, missing or [0], config)
 
 
-def _has_answered(folder: Path, node: int, attempt: str) -> bool:
-    return (read_json(_mark(folder, node)) or {}).get("attempt") == attempt
+def _missing(folder: Path, nodes: Iterable[int], attempt: str) -> list[int]:
+    return [node for node in nodes if (read_json(_mark(folder, node)) or {}).get("attempt") != attempt]
 
 
-def _polls(config: Config) -> Iterator[bool]:
-    """True until launcher.timeout_s have passed, then False."""
+def _polls(watched: Path, config: Config) -> Iterator[None]:
+    """Yield whenever it is time to look into a folder again, until launcher.timeout_s has passed."""
     deadline = time.monotonic() + config["launcher"]["timeout_s"]
     while time.monotonic() < deadline:
-        yield True
+        yield
         time.sleep(POLL_S)
-    yield False
+        with contextlib.suppress(OSError):  # NFS caches "no such file" for up to a minute, unless the folder is opened
+            os.scandir(watched).close()
+    yield
 
 
 def _mark(folder: Path, node: int) -> Path:
     return RunFolder(folder).log_folder / f"node-{node:05d}.json"
 
 
-def _absent(node: int, config: Config) -> RunFailedError:
+def _named(nodes: Sequence[int]) -> str:
+    return f"node{'s' if len(nodes) > 1 else ''} {', '.join(map(str, nodes))}"
+
+
+def _advice(folder: Path, missing: Sequence[int]) -> str:
+    rank = f"launcher.node_rank={missing[0]}" if len(missing) == 1 else "each machine's own launcher.node_rank"
+    return (
+        f"Type the same command there, with {rank}. results_dir must be on a file system that all machines share, "
+        f"because they meet in {folder.absolute()}"
+    )
+
+
+def _absent(folder: Path, missing: Sequence[int], config: Config) -> RunFailedError:
     return RunFailedError(
-        f"node {node} has not come within launcher.timeout_s={config['launcher']['timeout_s']}; type the same command "
-        f"on its machine, with launcher.node_rank={node} and the same results_dir"
+        f"{_named(missing)} {'has' if len(missing) == 1 else 'have'} not come within "
+        f"launcher.timeout_s={config['launcher']['timeout_s']}. {_advice(folder, missing)}"
     )

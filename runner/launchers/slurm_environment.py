@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 KEPT = ("SLURM_CONF", "SLURM_JWT", "SLURM_SACK_SOCKET")
-"""How SLURM is reached, which is no matter of a job."""
+"""sbatch needs these to reach SLURM."""
 DEFAULTS = {
     **{f"SBATCH_{key.upper()}": key for key in ("account", "partition", "qos", "constraint", "reservation", "wckey")},
     **{f"SBATCH_MEM_PER_{unit}": "mem" for unit in ("NODE", "CPU", "GPU")},
@@ -23,8 +23,11 @@ DEFAULTS = {
     "SLURM_CLUSTERS": "clusters",
 }
 """Variables by which a site or a user says what holds where nothing is typed: the option that each stands for."""
-UNSET = "unset MASTER_ADDR MASTER_PORT RANK WORLD_SIZE LOCAL_RANK LOCAL_WORLD_SIZE ${!TORCHELASTIC_@}"
-"""In the batch script: a login shell's profile, which `--export=NONE` runs there, may set them too."""
+UNSET = "unset SLURM_JWT MASTER_ADDR MASTER_PORT RANK WORLD_SIZE LOCAL_RANK LOCAL_WORLD_SIZE ${!TORCHELASTIC_@}"
+"""A line of the batch script, because `--export=NONE` runs the user's profile there, which may set these too.
+
+SLURM_JWT is a login token that only sbatch needs: srun does not work with it, and it expires while the job waits.
+"""
 
 
 def asked(parameters: Mapping[str, Any], option: str) -> Any:

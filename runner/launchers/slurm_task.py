@@ -11,6 +11,7 @@ offer it, such as the first release has left in queues, gets it done by rank 0.
 from __future__ import annotations
 
 import os
+import platform
 import signal
 import sys
 import time
@@ -20,7 +21,7 @@ from pathlib import Path
 
 from distsgd.runner import config as configs
 from distsgd.runner.errors import HaltedError, QueueError
-from distsgd.runner.launchers import queue
+from distsgd.runner.launchers import queue, rendezvous
 from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.machine.open_files import allow_many
 from distsgd.runner.runs.files import Row
@@ -92,7 +93,7 @@ class SlurmTask:
         here = place(config, int(os.environ["SLURM_NODEID"]), int(os.environ["SLURM_LOCALID"]))
         if here.rank is None:
             return
-        _join(config, here)
+        _join(folder, config, here)
         if here.rank == 0:
             RunFolder(folder).write_state("running", **_about())
 
@@ -154,7 +155,7 @@ def job_id() -> str:
 
 
 def port(job: int) -> int:
-    """The port on the first node where the tasks of a job meet. Cells of an array have an id each, in SLURM_JOB_ID.
+    """The port on the node of rank 0 where the tasks of a job meet. Cells of an array have an id each, in SLURM_JOB_ID.
 
     Submitit draws from 20000 to 60000, where it may hit what an outgoing connection has, or had within a minute. A
     site that wants another port sets MASTER_PORT in launcher.setup.
@@ -162,11 +163,15 @@ def port(job: int) -> int:
     return FIRST_PORT + job % PORTS
 
 
-def _join(config: Config, here: Place) -> None:
-    """Put this process's place where torch looks for it."""
-    from submitit.helpers import TorchDistributedEnvironment
+def _join(folder: Path, config: Config, here: Place) -> None:
+    """Put this process's place, and the address of rank 0, where torch looks for them.
 
+    Rank 0 publishes its address: with a topology plugin it need not run on the first node of SLURM's list.
+    """
+    attempt = _about() | {"step": os.environ.get("SLURM_STEP_ID")}  # differs after a requeue
+    if here.rank == 0:
+        rendezvous.publish_address(folder, attempt, os.environ.get("SLURMD_NODENAME") or platform.node())
+    os.environ["MASTER_ADDR"] = rendezvous.wait_for_address(folder, attempt, config)
     os.environ.setdefault("MASTER_PORT", str(port(int(os.environ["SLURM_JOB_ID"]))))
-    TorchDistributedEnvironment().export(set_cuda_visible_devices=False, overwrite=True)
     os.environ["RANK"], os.environ["WORLD_SIZE"] = str(here.rank), str(configs.processes(config))
     os.environ["LOCAL_RANK"], os.environ["LOCAL_WORLD_SIZE"] = str(here.local_rank), str(config["gpus_per_node"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -100,3 +101,15 @@ def test_nothing_of_an_outer_job_is_handed_on(
     found = handed_over(slurm)
     assert not {*outer, *torch, *asked} & found.keys()
     assert set(kept) <= found.keys()
+
+
+def test_the_login_token_reaches_sbatch_but_not_the_tasks(
+    slurm: FakeSlurm, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SLURM_JWT", "made-up-token")
+    assert submit(capsys)[0] == 0
+    assert "SLURM_JWT" in handed_over(slurm)
+    (slurm.folder / "srun").write_text('#!/bin/sh\necho "token: ${SLURM_JWT-none}"\n')
+    [script] = Path("results/runs/.slurm").glob("*/*_submission.sh")
+    assert subprocess.run(["bash", script], check=True, capture_output=True, text=True).stdout == "token: none\n"
+    assert not [path for path in Path("results").rglob("*") if path.is_file() and b"made-up-token" in path.read_bytes()]
