@@ -9,12 +9,14 @@ from omegaconf import MISSING
 
 Node = dict[str, Any]
 """A group's settings: those of the option, or of the class in its place."""
+Count = int | float | str | None
+"""A whole number that may be written as 10k: `runner.yaml_numbers` reads it, and `runner.config` checks it."""
 
 
 @dataclass
 class EvaluationSchema:
     every: Any = 1  # a number; see runner/config.py
-    every_steps: int | None = None
+    every_steps: Count = None
     batch_size: int = 500
     batch_norm: str = "own"
     model: str = "auto"
@@ -48,8 +50,8 @@ class Schema:
     nodes: int = 4
     gpus_per_node: int | None = None
     epochs: int = 10
-    steps: int | float | None = None  # whole numbers; 1e9 is one
-    tokens: int | float | None = None
+    steps: Count = None
+    tokens: Count = None
     batch_size: int | None = None
     seed: int = 0
     device: str = "auto"
@@ -60,9 +62,9 @@ class Schema:
     results_dir: str = "results"
     rerun: bool = False
     dry_run: bool = False
-    checkpoint_every: int | None = None
-    record_every: int | None = None
-    warmup_iterations: int | None = None
+    checkpoint_every: Count = None
+    record_every: Count = None
+    warmup_iterations: Count = None
     tensorboard: bool = False
 
 

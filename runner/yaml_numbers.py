@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from distsgd.runner import names
+from distsgd.runner import names, quantities
 
 if TYPE_CHECKING:
     from omegaconf import DictConfig
@@ -23,6 +23,8 @@ DECIMAL = re.compile(
 TYPED = re.compile(r"\+{0,2}([\w.]+)=([0-9]+(?:_[0-9]+)+)")
 NAMES = ("root", "trace", "trace_sha256", "of")
 """Keys whose values are names, also those that look like numbers."""
+COUNTS = re.compile(r"(\w+_)?(steps|iterations|tokens|samples|period|tau|interval)|\w+_every|T|T_local|K[12]")
+"""Keys that count steps, tokens or samples, and take 10k or 1.5M. Sizes do not: a batch of 8k usually means 8,192."""
 GROUPS_OF_NUMBERS = {
     *("algorithm", "topology", "dataset", "sampling", "model", "problem", "optimizer", "schedule", "compression"),
     *("cluster", "cost", "failures", "evaluation"),
@@ -42,7 +44,7 @@ def put_back(config: DictConfig, overrides: Iterable[str]) -> None:
 
 
 def without_quotes(config: DictConfig) -> None:
-    """Take "0.1" for the number that it is, as in files of programs that put all values in quotes.
+    """Turn text into the number that it stands for: a quoted "0.1", or a count such as 10M.
 
     It stays text where it may be a name, and in what code of one's own is given.
     """
@@ -50,9 +52,9 @@ def without_quotes(config: DictConfig) -> None:
 
     plain = OmegaConf.to_container(config, resolve=False)
     assert isinstance(plain, dict)
-    for group in sorted({*plain} & GROUPS_OF_NUMBERS):
-        if (read := _read(plain[group])) != plain[group]:
-            OmegaConf.update(config, str(group), read, merge=False)
+    for key in map(str, plain):
+        if (key in GROUPS_OF_NUMBERS or COUNTS.fullmatch(key)) and (read := _read(plain[key], key)) != plain[key]:
+            OmegaConf.update(config, key, read, merge=key == "evaluation")  # a dict cannot replace a typed node
 
 
 def _read(value: Any, key: str = "") -> Any:
@@ -63,4 +65,10 @@ def _read(value: Any, key: str = "") -> Any:
         return [_read(each) for each in value]
     if not isinstance(value, str) or key in NAMES:
         return value
-    return int(value, 0) if WHOLE.match(value) else float(value) if DECIMAL.match(value) else value
+    if WHOLE.match(value):
+        return int(value, 0)
+    if COUNTS.fullmatch(key) and (count := quantities.parse(value)) is not None:
+        return count
+    if DECIMAL.match(value):
+        return float(re.sub(r"_|\.(?=[iInN])", "", value))  # YAML's .inf and .nan are Python's inf and nan
+    return value

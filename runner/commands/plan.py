@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Sequence
 from pathlib import Path
@@ -9,12 +10,13 @@ from typing import Annotated
 
 import typer
 
+from distsgd.runner import quantities
 from distsgd.runner.commands.options import Format, text_of, user_errors
 from distsgd.runner.configuration.typed import settings, without_folders
 from distsgd.runner.errors import ConfigError
 
-UNITS = {"": 1.0, "k": 1e3, "m": 1e6, "g": 1e9, "b": 1e9, "t": 1e12}
-QUANTITY = re.compile(r"\s*(?P<number>\d+(\.\d*)?(e[+-]?\d+)?)\s*(?P<unit>[kmgbt]?)\s*(bits?(/s|ps)?|bps|/s)?\s*", re.I)
+BITS_A_SECOND = re.compile(r"(bits?(/s|ps)?|bps|b?/s)\s*$", re.IGNORECASE)
+BYTES_A_SECOND = re.compile(r"B(ps|/[sS])\s*$")
 INTERVALS = "1,10,100,500"
 FIGURES = (".png", ".pdf", ".svg")
 LEAST_BITS = 1e6
@@ -30,11 +32,15 @@ def quantity(text: str, option: str, example: str, unit: str = "") -> float:
     Raises:
         ConfigError: it is none, or not above 0.
     """
-    found = QUANTITY.fullmatch(text.replace(",", "").replace("_", ""))
-    value = float(found["number"]) * UNITS[found["unit"].lower()] if found else 0.0
-    if not value > 0:
+    number = BITS_A_SECOND.sub("", text).strip()
+    if BYTES_A_SECOND.search(text):
+        raise ConfigError(f"{option} {text}: B means bytes; write it in bits a second (8 times as many), such as 1G")
+    value = quantities.parse(number)
+    if value is None and (written := quantities.without_commas(number)):
+        raise ConfigError(f"{option} {text}: decimals need a point, not a comma; write {written}")
+    if not value:
         raise ConfigError(f"{option} {text}: must be a number above 0{unit and f', in {unit}'}, such as {example}")
-    return value
+    return float(value)
 
 
 def _message_bytes(parameters: str) -> int:
@@ -121,7 +127,7 @@ def plan(
 
         words, told = _checked(typed or (), nodes, figure, methods), []
         for option, value in {"--seconds": seconds, "--price-per-hour": price_per_hour, "--watts": watts}.items():
-            if value is not None and not value > 0:
+            if value is not None and not 0 < value < math.inf:
                 raise ConfigError(f"{option} {value:g}: must be a number above 0")
             if value is not None and steps is None and samples is None and option != "--seconds":
                 raise ConfigError(f"{option} {value:g}: of how long a training? Add --steps, such as --steps 100k")

@@ -23,6 +23,7 @@ from omegaconf.errors import (
 
 from distsgd.runner.build import misplaced, nearest
 from distsgd.runner.config import conf_dir
+from distsgd.runner.configuration import letters
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import VIRTUAL_GROUPS
 from distsgd.runner.schema import EvaluationSchema, Schema
@@ -108,6 +109,7 @@ def _in_our_words(message: str, arguments: list[str]) -> str:
 def _kind_wanted(message: str) -> str:
     """OmegaConf's words on a value of another type, in ours."""
     kinds = {"converted to Integer": "a whole number", "converted to Float": "a number", "valid bool": "true or false"}
+    kinds["incompatible with type hint"] = "a whole number"  # counts are the schema's only unions
     told = next((f"must be {kind}" for words, kind in kinds.items() if words in message), message)
     is_range = re.search(r"'\d+(-|:|\.\.)\d+'", message)
     return f"{told}; several are typed -m key=0,1,2 or key=range(0,3)" if is_range else told
@@ -172,7 +174,9 @@ def _unknown_key(error: OmegaConfBaseException, arguments: list[str]) -> str:
     option = _composed(_typed(group, arguments), parent)
     of = f" of {option}" if group not in (key, option) else ""
     its: Any = OmegaConf.to_container(parent) if "." in key and isinstance(parent, DictConfig) else {}
-    return f"{key}: there is no such key{of}; {misplaced(leaf, its, key.rpartition('.')[0], known)}"
+    path = key.rpartition(".")[0]
+    advice = letters.advice(leaf, its, path) if group == "algorithm" else None
+    return f"{key}: there is no such key{of}; {advice or misplaced(leaf, its, path, known)}"
 
 
 def _has(option: Path, key: str) -> bool:

@@ -5,7 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
+from distsgd.runner import quantities
+from distsgd.runner.config import AT_LEAST
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.yaml_numbers import COUNTS
 
 MOST = 8
 """Told at once."""
@@ -28,7 +31,23 @@ def with_others(error: ConfigError, arguments: list[str], check: Callable[[list[
             told.append(str(another))
         else:
             break
-    return ConfigError("\n".join(dict.fromkeys(told)))
+    return ConfigError("\n".join(_with_comma_advice(message, arguments) for message in dict.fromkeys(told)))
+
+
+def _with_comma_advice(message: str, words: list[str]) -> str:
+    """The message, with advice if it is about a value like 0,1, which may be meant as one number."""
+    for word in words:
+        key, _, value = word.lstrip("+").partition("=")
+        written = quantities.without_commas(value)
+        if written is None or not message.lstrip("+").startswith(f"{key}="):
+            continue
+        is_whole = key in AT_LEAST or COUNTS.fullmatch(key.rpartition(".")[2])
+        if is_whole and not isinstance(quantities.parse(written), int):
+            continue
+        first, newline, rest = message.partition("\n")
+        sweep = "" if "needs -m" in first else f" The comma in {value} separates the values of a sweep (-m)."
+        return f"{first}.{sweep} If you mean one number, write {key}={written}{newline}{rest}"
+    return message
 
 
 def _without_culprit(message: str, words: list[str]) -> list[str]:
