@@ -69,6 +69,6 @@ def _read(value: Any, key: str = "") -> Any:
         return int(value, 0)
     if COUNTS.fullmatch(key) and (count := quantities.parse(value)) is not None:
         return count
-    if DECIMAL.match(value):
-        return float(re.sub(r"_|\.(?=[iInN])", "", value))  # YAML's .inf and .nan are Python's inf and nan
+    if DECIMAL.match(value) and value.lower() != ".nan":  # as text, .nan fails the type check of its key
+        return float(value.lower().replace("_", "").replace(".inf", "inf"))
     return value
