@@ -107,6 +107,7 @@ def open_folder(
     try:
         with writing(folder):
             run.log_folder.mkdir(parents=True, exist_ok=True)
+            run.evaluating_file.unlink(missing_ok=True)
             if run.environment_file.exists():  # of an earlier attempt, which goes on now
                 run.environment_file.rename(folder / f"environment-{len(list(folder.glob('environment*.json')))}.json")
         write_text(run.config_file, configs.freeze(config))

@@ -18,7 +18,7 @@ from rich.table import Column
 
 from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
-from distsgd.runner.runs.files import Row
+from distsgd.runner.runs.files import Row, read_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import duration, score_key, score_written
 
@@ -119,7 +119,9 @@ def shown(folder: Path, title: str, view: View, progress: Progress) -> Iterator[
                     say(view.words(evaluation))
                     silence.broken(time.monotonic())
             view.trained(trained)
-            if view.row and not view.awaited and not last and silence.is_long(time.monotonic()):
+            view.note_evaluating(read_json(RunFolder(folder).evaluating_file))
+            has_news = view.evaluating or (view.row and not view.awaited)
+            if has_news and not last and silence.is_long(time.monotonic()):
                 say(view.words())
                 silence.broken(time.monotonic())
             left = "wall time left" if view.virtual else "left"
@@ -167,6 +169,8 @@ class View:
         self.losses: dict[int, dict[int, float | None]] = {}  # the last of each worker, by the next evaluation's step
         self.evaluation: Row | None = None
         self.rate = 0.0
+        self.evaluating: Row | None = None  # step and epoch of a slow evaluation that is under way
+        self._noted: Row | None = None
 
     @property
     def virtual(self) -> bool:
@@ -183,6 +187,10 @@ class View:
             return False
         steps = self._steps(self.row)
         return steps.is_due(step) and steps.before(step) == evaluated
+
+    def note_evaluating(self, place: Row | None) -> None:
+        """Note which evaluation is under way. It is shown when seen twice, so that quick ones do not flicker."""
+        self.evaluating, self._noted = place if place == self._noted else None, place
 
     def evaluated(self, row: Row) -> None:
         self.evaluation = row
@@ -223,12 +231,14 @@ class View:
 
     def words(self, evaluation: Row | None = None) -> str:
         """Where the run is, or was at an evaluation."""
-        place = evaluation or self.row
+        place = evaluation or self.evaluating or self.row
         if not place:
             return "starting"
         parts = [f"epoch {place['epoch']:.{1 if float(self.every).is_integer() else 2}f}/{round(self.epochs, 2):g}"]
         if self.in_steps:
             parts = [f"step {place['step']}/{self._all_steps(place)}"]
+        if place is self.evaluating:
+            return f"{parts[0]}  evaluating"
         if (loss := self.loss(place)) is not None:
             parts.append(f"loss {loss:.4g}")
         score = (self.evaluation or {}).get(score_key(self.judged_by, self.model))

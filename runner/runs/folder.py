@@ -46,6 +46,7 @@ class RunFolder:
     state_file = _Inside("state.json")
     summary_file = _Inside("summary.json")
     evaluations_file = _Inside("evaluations.jsonl")
+    evaluating_file = _Inside(".evaluating")  # exists during an evaluation, and holds its step
     attempts_file = _Inside("attempts.json")
     job_file = _Inside("job.json")
     log_folder = _Inside("log")

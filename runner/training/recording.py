@@ -10,7 +10,7 @@ from torch import Tensor
 
 from distsgd.runner.machine.clock import Split
 from distsgd.runner.runs.divergence import has_diverged
-from distsgd.runner.runs.files import Row, RowWriter, finite
+from distsgd.runner.runs.files import Row, RowWriter, finite, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config
 
@@ -83,6 +83,7 @@ class Journal:
         self.evaluations: RowWriter | None = None
         if process == 0:
             self.evaluations = RowWriter(RunFolder(folder).evaluations_file, flush_s=0.0, kept=kept["evaluations"])
+        self.evaluating_file = RunFolder(folder).evaluating_file
         self.board: Any = None
         if tensorboard and process == 0:
             from torch.utils.tensorboard import SummaryWriter
@@ -99,10 +100,16 @@ class Journal:
         if self.board is not None and row["worker"] == 0:
             self._show({"loss/training": row["loss"], "lr": row["lr"]}, row["step"])
 
+    def evaluating(self, place: Row) -> None:
+        if self.evaluations is not None:
+            self.rows.flush()
+            write_json(self.evaluating_file, place)
+
     def evaluation(self, row: Row, scores: Row) -> None:
         self.rows.flush()  # whoever follows finds the rows that led here
         if self.evaluations is not None:
             self.evaluations.write({**row, **scores})
+            self.evaluating_file.unlink(missing_ok=True)
         if self.board is not None:
             self._show({f"evaluation/{name}": value for name, value in scores.items()}, row["step"])
 
@@ -209,6 +216,10 @@ class Recorder:
         compute_s = self.end_s - self.wait_s - self.data_s
         bytes_sent = self.worker.split.bytes_sent
         return {"compute_s": compute_s, "wait_s": self.wait_s, "data_s": self.data_s, "bytes_sent": bytes_sent}
+
+    def evaluating(self, draw: int | None = None) -> None:
+        """Tell the progress line that an evaluation begins; `evaluation` ends it."""
+        self.journal.evaluating(self._place(self.worker.draw if draw is None else draw))
 
     def evaluation(self, scores: Row, draw: int | None = None, time_s: float | None = None) -> Row:
         """Record an evaluation, of where the worker is or was; return its scores."""

@@ -174,7 +174,7 @@ class Epochs:
     def evaluate(self, there: dict[int, Snapshot]) -> None:
         """Score the next end on these, and go on to the one after it."""
         if there:
-            scores = self.evaluator.evaluate(there, self.centre)
+            scores = self._scores(there)
             if self.stops and has_diverged(scores):
                 self.steps = replace(self.steps, last=self.next_end)  # `final` follows
                 self.engine.stop()
@@ -188,10 +188,14 @@ class Epochs:
         every = self.everyone()
         while self.next_end < self.steps.last:  # a worker found nothing left to do before it got there
             there = {**every, **those_there(self.reached.pop(self.next_end, {}))}
-            self.recorder.evaluation(self.evaluator.evaluate(there, self.centre), self.next_end, self.engine.now)
+            self.recorder.evaluation(self._scores(there), self.next_end, self.engine.now)
             self.next_end = self.steps.after(self.next_end)
         there = {**every, **those_there(self.reached.get(self.steps.last, {}))}
-        return self.evaluator.evaluate(there, self.centre, last=True)
+        return self._scores(there, last=True)
+
+    def _scores(self, there: dict[int, Snapshot], last: bool = False) -> Row:
+        self.recorder.evaluating(self.next_end)
+        return self.evaluator.evaluate(there, self.centre, last)
 
 
 def those_there(reached: dict[int, Snapshot | None]) -> dict[int, Snapshot]:
