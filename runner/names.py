@@ -70,7 +70,10 @@ def _ours(name: str) -> ModuleSpec | None:
 def _outside(name: str) -> ModuleSpec | None:
     *outer, _ = name.split(".")
     places = [Path(entry) for entry in sys.path if not Path(entry, "runner/ledger.yaml").exists()]
-    return PathFinder.find_spec(name, [str(place.joinpath(*outer)) for place in places])
+    try:
+        return PathFinder.find_spec(name, [str(place.joinpath(*outer)) for place in places])
+    except KeyError:  # a folder without __init__.py, whose parent has not been imported
+        return None
 
 
 class _Moved(MetaPathFinder, Loader):

@@ -9,18 +9,21 @@ from __future__ import annotations
 
 import ast
 import codecs
+import contextlib
 import hashlib
 import importlib.util
 import sys
 from collections.abc import Iterator
 from functools import lru_cache
+from importlib import metadata
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from distsgd.runner import corrections, names
-from distsgd.runner.build import targets
-from distsgd.runner.config import has_cluster, select, timing_only
+from distsgd.runner.build import locate, targets
+from distsgd.runner.config import has_cluster, on_slurm, select, timing_only
+from distsgd.runner.data import load as load_dataset
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.identity import GROUPS, PROVENANCE, UNKNOWN, VIRTUAL_GROUPS, WITHOUT_TRAINING, flat
 from distsgd.runner.runs import checkpoints, configured
@@ -39,6 +42,8 @@ OURS = {
 }
 """This project's packages, and their modules; others in the same folders have been added by the user."""
 INSTALLED = {"site-packages", "dist-packages"}
+LIBRARIES = {"torch", "torchvision", "torchaudio", "torchgen", "functorch", "triton", "numpy", "scipy", "PIL"}
+"""Never the user's code, even when they are imported from the source tree in which they were built."""
 
 
 def enter(config: Config, dataset: Dataset | None) -> None:
@@ -50,13 +55,17 @@ def enter(config: Config, dataset: Dataset | None) -> None:
         config["code"] = code
     if dataset is not None and (told := _of_data(config, dataset)):
         config["data"], config["data_fingerprint"] = told
-    if corrected := [name for name in corrections.OF_DATA if name in getattr(dataset, "corrections", ())]:
+    if corrected := _corrections(dataset):
         config["corrections"] = list(dict.fromkeys([*config.get("corrections", []), *corrected]))
     noted = {key: UNKNOWN for key in ("code", "data_fingerprint") if config.get(key)}
     if noted and not config["rerun"] and not run_folder(config).exists():
         before = cast("Config", mapping(config) | noted)
         if _is_taken_up(run_folder(before), config):
             mapping(config).update(noted)
+
+
+def _corrections(dataset: Dataset | None) -> list[str]:
+    return [name for name in corrections.OF_DATA if name in getattr(dataset, "corrections", ())]
 
 
 def _is_taken_up(folder: Path, config: Config) -> bool:
@@ -110,12 +119,83 @@ def check(config: Config) -> None:
     Raises:
         RunFailedError: the code is another than the run's folder says.
     """
-    if config.get("code", UNKNOWN) != UNKNOWN and of_code(config) != config["code"]:
-        modules = ", ".join(sorted({target.rpartition(".")[0] for target in _own_targets(config)}))
+    if config.get("code", UNKNOWN) == UNKNOWN or of_code(config) == config["code"]:
+        return
+    if missing := [target for target in _outside_targets(config) if not any(map(_source, _with_parents(target)))]:
         raise RunFailedError(
-            f"your code ({modules}, or what it imports) has changed since this run was asked for; type the command "
-            "again for a run with the code as it is"
+            f"your code ({_modules(missing)}) is neither in {Path.cwd()} nor on PYTHONPATH; put it back, or add its "
+            "folder to PYTHONPATH"
         )
+    modules = _modules(_own_targets(config) or _outside_targets(config))
+    raise RunFailedError(
+        f"your code ({modules}, or what it imports) has changed since this run was asked for; type the command "
+        "again for a run with the code as it is"
+    )
+
+
+def _modules(named: list[str]) -> str:
+    return ", ".join(sorted({target.rpartition(".")[0] for target in named}))
+
+
+def check_data(config: Config, dataset: Dataset) -> None:
+    """Check that a data set is still the one that the run was configured with.
+
+    Raises:
+        RunFailedError: the data have been edited, or a correction has changed how they are read.
+    """
+    name = config.get("data") or config["choices"]["dataset"]
+    if new := [each for each in _corrections(dataset) if each not in config.get("corrections", [])]:
+        raise RunFailedError(
+            f"this run cannot continue: it is from a version of distsgd that read {name} differently "
+            f"({corrections.wrong(new)}); type the run-experiment command again for a corrected run"
+        )
+    expected = config.get("data_fingerprint", UNKNOWN)
+    if expected == UNKNOWN:
+        return
+    found = _of_data(config, dataset)
+    if found is not None and found[1] == expected:
+        return
+    if found == _of_data(config, load_dataset(config["dataset"])):  # unseeded random data differ at every load
+        raise RunFailedError(
+            f"your data ({name}) have changed since this run was asked for; restore them to continue it, or type the "
+            "run-experiment command again for a new run on the data as they are"
+        )
+
+
+def load_checked(config: Config, rank: int = 0) -> Dataset:
+    """Load the data in a process of a run, which may have waited in a queue or a sweep. Rank 0 calls `check_data`."""
+    dataset = load_dataset(config["dataset"])
+    if rank == 0 and hasattr(dataset, "fingerprint"):
+        check_data(config, dataset)
+    elif rank == 0 and on_slurm(config):  # this takes a second copy: drawing batches may change a user's class
+        check_data(config, load_dataset(config["dataset"]))
+    return dataset
+
+
+@contextlib.contextmanager
+def code_from(folder: Path) -> Iterator[None]:
+    """Work in a folder and import the user's code from it, as `run-experiment` does when it is typed there.
+
+    The code is unloaded afterwards, because another folder may have modules of the same names.
+    """
+    path, loaded = [*sys.path], {*sys.modules}
+    sys.path.append(str(folder))
+    try:
+        with contextlib.chdir(folder):
+            yield
+    finally:
+        for name in [name for name in sys.modules.keys() - loaded if _is_own(name) or name in names.ROOMS]:
+            del sys.modules[name]
+        sys.path[:] = path
+        _of_files.cache_clear()  # its paths may be relative
+
+
+def import_code(config: Config) -> None:
+    """Import the user's code that a run names: the snapshot for a SLURM job copies what has been imported."""
+    own = {*_own_targets(config)}
+    for group, node in config.items():
+        for target in own.intersection(targets(node)):
+            locate(target, group)
 
 
 def of_code(config: Config) -> str | None:
@@ -137,10 +217,15 @@ def of_code(config: Config) -> str | None:
 
 def _own_targets(config: Config) -> list[str]:
     """The `_target_`s that have an effect, and are neither installed nor this project's."""
+    return [target for target in _outside_targets(config) if _is_users(target)]
+
+
+def _outside_targets(config: Config) -> list[str]:
+    """The `_target_`s that have an effect, and are not this project's."""
     groups = (*GROUPS, *VIRTUAL_GROUPS) if has_cluster(config) else GROUPS
     idle = WITHOUT_TRAINING if timing_only(config) else ()
     every = {target for group in groups if group not in idle for target in targets(mapping(config).get(group))}
-    return [target for target in every if not _is_ours(target.rpartition(".")[0]) and _is_users(target)]
+    return [target for target in every if not _is_ours(target.rpartition(".")[0])]
 
 
 def _is_ours(name: str) -> bool:
@@ -156,11 +241,26 @@ def _is_ours(name: str) -> bool:
 def _is_users(name: str) -> bool:
     """Whether a module, or what is in it, is neither Python's nor installed."""
     top, *inside = name.split(".")
-    if top in sys.stdlib_module_names:
+    if top in sys.stdlib_module_names or top in LIBRARIES:
         return False
     spec = (_find(f"{top}.{inside[0]}") if top in names.ROOMS and inside else None) or _find(top)
-    places = [*(spec.submodule_search_locations or []), spec.origin] if spec else []
-    return any(place and INSTALLED.isdisjoint(Path(place).parts) for place in places)
+    places = (spec.submodule_search_locations or [spec.origin]) if spec else []
+    return any(place and not _is_installed(Path(place)) for place in places)
+
+
+def _is_installed(place: Path) -> bool:
+    return not INSTALLED.isdisjoint(place.parts) or place.name in _installed_in(place.parent)
+
+
+@lru_cache(maxsize=100)
+def _installed_in(folder: Path) -> set[str]:
+    """The packages and modules that an installer has copied into a folder: `pip install --target`, a module system.
+
+    An editable install copies nothing, so the user's project stays theirs. So do the files they add to this project.
+    """
+    records = (each.read_text("RECORD") or "" for each in metadata.distributions(path=[str(folder)]))
+    found = {line.partition(",")[0].partition("/")[0] for record in records for line in record.splitlines()}
+    return found - {names.PACKAGE}
 
 
 def _is_own(name: str) -> bool:
@@ -177,7 +277,7 @@ def _with_parents(name: str) -> Iterator[str]:
 
 def _find(name: str) -> ModuleSpec | None:
     """Where a module is; neither it nor what it lies in is imported."""
-    parent = name.rpartition(".")[0]
+    parent, _, last = name.rpartition(".")
     if name.partition(".")[0] in names.ROOMS:
         return names.FINDER.find_spec(name)
     if not parent:
@@ -187,7 +287,8 @@ def _find(name: str) -> ModuleSpec | None:
             return None
     outer = _find(parent)
     inside = outer and outer.submodule_search_locations
-    return PathFinder.find_spec(name, list(inside)) if inside else None
+    # Given the full name of a folder without __init__.py, Python would look for its parent in sys.modules.
+    return PathFinder.find_spec(last, list(inside)) if inside else None
 
 
 def _source(name: str) -> Path | None:

@@ -15,7 +15,7 @@ from distsgd.runner.cluster import make
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm, make_model, make_optimizer, make_sampler
 from distsgd.runner.configuration.graphs import make_graph
-from distsgd.runner.data import load as load_dataset
+from distsgd.runner.configuration.provenance import load_checked
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.layered import placed
@@ -87,7 +87,7 @@ class Simulation:
 
     def _make_source(self, device: torch.device) -> Source:
         config = self.config
-        dataset = load_dataset(config["dataset"])
+        dataset = load_checked(config)
         problem = make_problem(config, make_model(config, dataset), device)
         self.dataset: Dataset = dataset.to(device, problem.dtype)
         self.sampler = make_sampler(config, dataset)
