@@ -8,6 +8,6 @@ held_out: 0.1              # share at the end of the text that is held out, unle
 vocabulary: null           # how many tokens to learn (byte pair encoding); null: bytes, or GPT-2's for token files
 tokenizer: null            # a tokenizer.json, in place of learning one
 token_bits: null           # 8 | 16 | 32 | 64, for token files without a header; null: detect it
-evaluated_samples: 200     # evaluate at most so many samples, spread evenly over the held-out text; null: all
+evaluated_samples: 100     # evaluate at most so many samples, spread evenly over the held-out text; null: all
 train_samples: null        # train on the first so many samples only
 test_samples: null         # evaluate the first so many samples, in place of evaluated_samples
