@@ -16,7 +16,7 @@ from distsgd.runner.cluster import make
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm, make_model, make_optimizer, make_sampler
 from distsgd.runner.configuration.graphs import make_graph
-from distsgd.runner.data import load as load_dataset
+from distsgd.runner.configuration.provenance import load_checked
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.data.imagenet import TrainingBatches
 from distsgd.runner.data.sampling import QueuedBatches, Sampler
@@ -95,7 +95,7 @@ def assemble(config: Config, device: torch.device) -> Parts:
     servers, asynchronous = configs.servers(config), config["asynchronous"]
     mesh = Mesh(configs.gpus_per_worker(config), str(config["backend"]), servers, asynchronous)
     assert mesh.ranks == configs.ranks(config), f"{mesh.ranks} training processes, {configs.ranks(config)} are wanted"
-    dataset = load_dataset(config["dataset"])
+    dataset = load_checked(config, mesh.rank)
     problem = make_problem(config, make_model(config, dataset), device)
     dataset = dataset.to(device, problem.dtype)
     sampler = make_sampler(config, dataset)

@@ -39,6 +39,7 @@ def train(config: Config, folder: Path, device: torch.device) -> None:
     stops = ends_runs(config)
 
     def evaluate(x: Vector, last: bool = False) -> Row:
+        recorder.evaluating()
         is_away = None if parts.attendance is None else worker.is_away
         return evaluator.evaluate(x, parts.centre, last, worker.split.bytes_sent, is_away)
 
