@@ -253,6 +253,6 @@ def _encode(
             found.append(np.array(each.ids, dtype=kind))
             ends[number] += len(each.ids)
     tokens, ends = np.concatenate(found), np.cumsum(ends)
-    if mark is not None:
-        tokens, ends = np.insert(tokens, ends, tokenizer.token_to_id(mark)), ends + np.arange(1, len(texts) + 1)
+    if mark is not None and (end := tokenizer.token_to_id(mark)) is not None:
+        tokens, ends = np.insert(tokens, ends, end), ends + np.arange(1, len(texts) + 1)
     return tokens, np.concatenate([[0], ends])[:-1]
