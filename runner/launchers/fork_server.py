@@ -18,6 +18,7 @@ from typing import NoReturn
 import distsgd
 
 HOME = Path(distsgd.__file__).parents[1]
+PRELOADED = ("distsgd.runner.launchers.quiet_start", "distsgd.runner.training.preload")
 
 
 def start(libraries: Sequence[str]) -> None:
@@ -29,14 +30,24 @@ def start(libraries: Sequence[str]) -> None:
     It starts where the code of this process lies, and a new process imports from there first: the user may stand in
     another checkout. A rank goes back to the user's folder and takes this process's `sys.path`.
     """
-    multiprocessing.set_forkserver_preload(["distsgd.runner.training.preload", *libraries])
+    multiprocessing.set_forkserver_preload([*PRELOADED, *libraries])
     forked = can_fork()
     if forked:
         import distsgd.runner.training.preload  # noqa: F401
-    handler = signal.signal(signal.SIGINT, signal.SIG_IGN)  # which the server inherits
     with contextlib.chdir(HOME), _forked() if forked else contextlib.nullcontext():
-        forkserver.ensure_running()
-    signal.signal(signal.SIGINT, handler)
+        resource_tracker.ensure_running()  # first, because it unblocks SIGINT
+        # The server and its children inherit the mask. A blocked Ctrl-C arrives later; an ignored one would be lost.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+        try:
+            forkserver.ensure_running()
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def accept_ctrl_c() -> None:
+    """Let Ctrl-C end this child of the server; at once, if it was pressed while the child was starting."""
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
 
 
 def can_fork() -> bool:
@@ -77,6 +88,8 @@ def _serve(code: str, kept: Sequence[int]) -> NoReturn:
                     os.close(number)
         gc.freeze()  # no rank looks for garbage in what all share
         exec(code, {})
+    except EOFError:  # the launcher was stopped in the middle of a request
+        pass
     except Exception:  # whoever waits for a rank would see a closed socket alone
         traceback.print_exc()
     finally:

@@ -11,7 +11,7 @@ import logging
 import os
 import signal
 from collections.abc import Iterable
-from multiprocessing import util
+from multiprocessing import active_children, util
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, cast
@@ -83,8 +83,7 @@ def launch(folder: Path, config: Config) -> None:
     from torch.distributed.elastic.multiprocessing.errors import ChildFailedError
     from torch.distributed.launcher.api import elastic_launch
 
-    from distsgd.runner.training.process import main_rank
-
+    others = active_children()
     logging.disable(logging.CRITICAL)  # what happened is told below, in our words
     handlers = {number: signal.signal(number, _stop) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
     try:
@@ -97,11 +96,7 @@ def launch(folder: Path, config: Config) -> None:
             store_kept(folder, config) if several else contextlib.nullcontext(),
             TemporaryDirectory(prefix="distsgd-", dir=util.get_temp_dir()) as scratch,
         ):
-            run = str(folder.resolve())
-            if hosts is None:
-                elastic_launch(_launch_config(folder, config, scratch), main_rank)(run)
-            else:
-                elastic_launch(_launch_config(folder, config, scratch), main_rank_on_host)(run, hosts)
+            elastic_launch(_launch_config(folder, config, scratch), main_rank_on_host)(str(folder.resolve()), hosts)
     except ChildFailedError as error:
         if any(failure.exitcode == -signal.SIGINT for failure in error.failures.values()):
             raise InterruptedRunError(signal.SIGINT) from error
@@ -113,6 +108,8 @@ def launch(folder: Path, config: Config) -> None:
         for number in handlers:  # at once: a second Ctrl-C leaves the end of this process alone
             signal.signal(number, signal.SIG_IGN)
         handlers = {}  # none to go back to
+        for process in {*active_children()} - {*others}:  # elastic launch stops no rank until it has started all
+            process.kill()
         raise InterruptedRunError(error.sigval) from error
     finally:
         logging.disable(logging.NOTSET)
@@ -120,9 +117,11 @@ def launch(folder: Path, config: Config) -> None:
             signal.signal(number, handler)
 
 
-def main_rank_on_host(folder: str, hosts: Hosts) -> None:
-    """`main_rank` of a process that first moves onto the host of its node."""
-    hosts.enter(int(os.environ["RANK"]))
+def main_rank_on_host(folder: str, hosts: Hosts | None) -> None:
+    """`main_rank` in a child of the fork server. With emulated hosts, it first moves onto that of its node."""
+    fork_server.accept_ctrl_c()
+    if hosts is not None:
+        hosts.enter(int(os.environ["RANK"]))
     from distsgd.runner.training.process import main_rank
 
     main_rank(folder)

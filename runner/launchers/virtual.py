@@ -12,6 +12,7 @@ from pathlib import Path
 
 from distsgd.runner.errors import InterruptedRunError
 from distsgd.runner.launchers.failures import error_of, first_failure
+from distsgd.runner.launchers.fork_server import accept_ctrl_c
 from distsgd.runner.runs.folder import RunFolder
 
 
@@ -62,6 +63,7 @@ OUT_OF_MEMORY = "\nIf memory ran out: launcher.at_once=1 runs a sweep's cells on
 
 def _only_rank(folder: str) -> None:
     """What elastic launch would set for the only process of a run, then that process."""
+    accept_ctrl_c()
     os.environ |= {"RANK": "0", "LOCAL_RANK": "0"}
     from distsgd.runner.training.process import main_rank
 
