@@ -33,10 +33,10 @@ DEAD_S = 180.0
 def lock(folder: Path) -> Iterator[bool]:
     """Hold the run against other launchers, on this machine or a shared file system; False where one holds it.
 
-    Who leaves by an OSError could perhaps not write what became of the run: then the lock's file stays, for `deserted`.
+    After an OSError or a KeyboardInterrupt the run's state may be out of date, so the file stays, for `deserted`.
     """
     folder.parent.mkdir(parents=True, exist_ok=True)
-    path = _lock_file(folder)
+    path = lock_file(folder)
     file, unwritten = _locked(path), False
     if file is None:
         yield False
@@ -44,7 +44,7 @@ def lock(folder: Path) -> Iterator[bool]:
     with file:
         try:
             yield True
-        except OSError:
+        except (OSError, KeyboardInterrupt):
             unwritten = True
             raise
         finally:
@@ -56,7 +56,7 @@ def lock(folder: Path) -> Iterator[bool]:
 
 def deserted(folder: Path) -> bool:
     """Whether a run's launcher was killed before it could say so: its lock is there, and nobody holds it."""
-    path = _lock_file(folder)
+    path = lock_file(folder)
     try:
         file = path.open("rb")
     except OSError:  # it was never there, or cannot be asked
@@ -75,7 +75,8 @@ def has_flock(folder: Path) -> bool:
         path.unlink(missing_ok=True)
 
 
-def _lock_file(folder: Path) -> Path:
+def lock_file(folder: Path) -> Path:
+    """The file that exists while a launcher holds the run, or after one was killed."""
     return folder.parent / f".{folder.name}.lock"
 
 

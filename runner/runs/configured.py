@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
 from functools import lru_cache
@@ -10,17 +11,12 @@ from typing import Any, cast
 
 import yaml
 
-from distsgd.runner.identity import NAMED, chosen
+from distsgd.runner.identity import NAMED, chosen, provenance, settings, variant
 from distsgd.runner.schema import Config, mapping
 from distsgd.runner.text import read_text
 
-_NEEDED = re.compile(
-    rb"^\w+: .*\n|^(?:algorithm|choices):\n(?:  .*\n)+"
-    rb"|^(?:launcher|problem|cost|topology|dataset|model|optimizer|schedule|sampling):\n"
-    rb"(?:  .*\n)*?  (?:kind|of|_target_): .*\n",
-    re.MULTILINE,
-)
-"""Of a configuration as the runner writes it, what `as_summarised` reads."""
+_ENTRY = re.compile(rb"^\w+:.*\n(?:[ -].*\n|\n)*", re.MULTILINE)
+"""A top-level key with its value, as the runner writes it. Entries are parsed one by one, because runs share most."""
 
 
 @lru_cache(maxsize=1000)
@@ -80,6 +76,16 @@ def part(path: Path, key: str) -> dict[str, Any]:
     return found if isinstance(found, dict) else mapping(whole(path))
 
 
+def _labels(config: Config) -> dict[str, str]:
+    """What tells the run from others, as its summary will have it; less if the file is incomplete."""
+    found: dict[str, str] = {}
+    with contextlib.suppress(LookupError, TypeError, AttributeError, ValueError):
+        found |= provenance(config)
+        found["variant"] = variant(config)
+        found["settings"] = settings(config)
+    return found
+
+
 def as_summarised(path: Path) -> dict[str, Any]:
     """What the configuration of an unfinished run says under a summary's keys; nothing where it cannot be read.
 
@@ -87,7 +93,7 @@ def as_summarised(path: Path) -> dict[str, Any]:
     """
     try:
         text = _content(path)
-        entries = _NEEDED.findall(text)
+        entries = _ENTRY.findall(text)
         try:
             config = {key: value for entry in entries for key, value in parsed(entry).items()} or parsed(text)
         except (yaml.YAMLError, AttributeError):  # not as the runner writes it
@@ -101,7 +107,7 @@ def as_summarised(path: Path) -> dict[str, Any]:
         for key in ("algorithm", "choices", "launcher", "problem", "cost")
     )
     named = {group: chosen(cast("Config", config | {"choices": choices}), group) for group in NAMED if group in choices}
-    config = config | choices | named | {"launcher": launcher.get("kind")}  # another one: the parsed is kept
+    config = config | choices | named | _labels(cast("Config", config)) | {"launcher": launcher.get("kind")}
     if problem.get("kind") == "none":
         config |= {"dataset": None, "model": None}
     if launcher.get("kind") in ("simulated", "emulated"):

@@ -9,8 +9,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from distsgd.runner.identity import method, named_today
-from distsgd.runner.machine.locks import deserted
+from distsgd.runner.identity import PROVENANCE, method, named_today
+from distsgd.runner.machine.locks import deserted, lock_file
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.divergence import diverged_since, has_diverged, without_scores
 from distsgd.runner.runs.folder import RunFolder
@@ -21,6 +21,7 @@ from distsgd.runner.text import read_text
 STATUSES = ("queued", "running", "finished", "failed", "interrupted")
 ACTIVE = ("queued", "running")
 DESERTED = "its launcher was killed, or its machine went down; the same command takes it up again"
+NEVER_STARTED = "stopped before its processes started; the same command runs it again"
 _OF_A_STUDY = re.compile(r"/(?:tuning_)?(paper|virtual|laptop)$")
 """Among experiments; its group is the scale: see `runner.studies`."""
 # What a summary must hold where it holds it at all; null is always allowed, other keys are nobody's business here.
@@ -30,6 +31,7 @@ _TEXTS = (
     *("evaluated_model", "judged_by"),
 )
 COUNTS = ("nodes", "gpus_per_node", "workers", "batch_size", "global_batch_size", "seed")
+_IF_KNOWN = ("optimizer", "schedule", "sampling", "data", *PROVENANCE)
 _NUMBERS = ("epochs", *METRICS)
 
 
@@ -82,8 +84,9 @@ class Run:
         else:
             found = configured.as_summarised(RunFolder(self.folder).config_file)
             values = {key: found.get(key) for key in (*_TEXTS, *COUNTS, "epochs") if is_scalar(found.get(key))}
+            values |= {key: found[key] for key in _IF_KNOWN if isinstance(found.get(key), str)}
         algorithm = str(values.get("algorithm") or "?")
-        variant = named_today(algorithm, values.get("variant") or "")
+        variant = "" if values.get("variant") is None else named_today(algorithm, values["variant"])
         values |= {"identity": self.identity, "status": self.status, "group": self.group}
         values |= {"variant": variant, "method": method(algorithm, variant)}
         of_a_study = _OF_A_STUDY.search(values.get("experiment") or "")
@@ -159,6 +162,9 @@ def read(folder: Path, group: str, inside: Iterable[str]) -> Run:
     # A job needs no launcher any more.
     if problem is None and status in ACTIVE and not submitted and deserted(folder):
         status, state = "interrupted", state | {"reason": DESERTED}
+    # A launcher makes log/ first, and holds the lock until it has written a state.
+    if "state.json" not in inside and "log" in inside and (deserted(folder) or not lock_file(folder).exists()):
+        status, state = "interrupted", {"reason": NEVER_STARTED}
     return Run(folder, group, "corrupt" if problem else status, state, problem=problem, submitted=submitted)
 
 
