@@ -168,12 +168,15 @@ def choose(
     named = [Path(name) for name in which or () if _is_run(Path(name))]
     names = [name for name in which or () if not _is_run(Path(name))]
     runs = [read_run(Run(folder, folder.parent.name, "unknown")) for folder in named]
+    _tell_of_problems(runs)
     if names or not named:
         found = find_runs(results_dir)
         _tell_of_problems(found)
         there = [run for run in found if run.readable]
         runs += [run for name in names for run in _called(name, there)] if names else there
     runs = list({run.folder.absolute(): run for run in runs if run.readable}.values())
+    if not runs:
+        raise LookupError("none of these runs can be read")
     runs, queue = settled(runs)
     chosen = filter_runs(runs, where or (), say)
     _tell_of_problems(run for run in chosen if not run.readable)
@@ -191,7 +194,8 @@ def the_run(results_dir: Path, which: str) -> tuple[Run, Mapping[Path, Job]]:
 
 
 def _is_run(folder: Path) -> bool:
-    return len(folder.parts) > 1 and RunFolder(folder).state_file.exists()
+    run = RunFolder(folder)
+    return len(folder.parts) > 1 and (run.state_file.exists() or run.overrides_file.exists())
 
 
 def _called(name: str, runs: Sequence[Run]) -> list[Run]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from distsgd.runner.commands.options import say
 from distsgd.runner.errors import QueueError
 from distsgd.runner.runs.files import Row, write_json
-from distsgd.runner.runs.folder import RunFolder, run_folder
+from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import ACTIVE, Run
 
@@ -91,31 +91,7 @@ def cancel(chosen: Mapping[Path, Row]) -> list[str]:
 
 
 def resubmit(runs: Sequence[Run], results_dir: Path) -> int:
-    """Run again, or go on with, the failed and interrupted ones among these, as they were configured then.
+    """Continue these runs; see `resubmitting`, which is slow to import."""
+    from distsgd.runner.commands import resubmitting
 
-    Returns:
-        The exit status, as of `run-experiment`.
-    """
-    from rich.console import Console
-
-    from distsgd.runner.launchers.launch import run_all
-
-    cells = []
-    for run in runs:
-        config = RunFolder(run.folder).config()
-        config["results_dir"] = str(_results_dir(run.folder, results_dir))
-        config["rerun"] = False  # or what it has reached would be set aside once more
-        if run_folder(config).resolve() != run.folder.resolve():
-            say(f"{run.folder}: is not where its configuration belongs ({run_folder(config)}); left alone")
-            continue
-        cells.append((config, RunFolder(run.folder).overrides()))
-    return run_all(cells, Console(highlight=False)) if cells else 1
-
-
-def _results_dir(folder: Path, asked: Path) -> Path:
-    """The results folder of a run: the one asked for, unless the run was named by its folder elsewhere."""
-    if (asked / "runs").resolve() in folder.resolve().parents:
-        return asked
-    from distsgd.runner.launchers import jobs
-
-    return jobs.results_dir(folder) or asked
+    return resubmitting.resubmit(runs, results_dir)

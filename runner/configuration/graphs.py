@@ -8,6 +8,7 @@ from distsgd.algorithms.topologies import sequence
 from distsgd.algorithms.topology import Graph, Phases, Topology
 from distsgd.runner.build import build
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.identity import chosen
 from distsgd.runner.schema import Config
 
 if TYPE_CHECKING:
@@ -57,7 +58,7 @@ def make_graph(config: Config, algorithm: Algorithm, size: int, iterations_per_e
     Raises:
         ConfigError: see `make_schedule`; or the topology does not mix as the method needs.
     """
-    node, name, method = config["topology"], config["choices"]["topology"], config["choices"]["algorithm"]
+    node, name, method = config["topology"], config["choices"]["topology"], chosen(config, "algorithm")
     if node.get("_target_") is None and not {"phases", "sequence"} & set(node):
         if algorithm.topology != "none":
             raise ConfigError(f"topology={name}: {method} needs one, e.g. topology=ring")

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from distsgd.runner import config as configs
 from distsgd.runner.configuration.factories import methods_in
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.identity import chosen
 from distsgd.runner.schema import Config
 
 if TYPE_CHECKING:
@@ -27,7 +28,7 @@ def _check_absences(config: Config, algorithm: Algorithm, is_compressed: bool) -
     if not configs.has_cluster(config) or config["failures"]["collective"] != "continue":
         return
     if is_compressed or not _goes_on(algorithm):
-        who = f"compression={config['choices'].get('compression')}" if is_compressed else config["choices"]["algorithm"]
+        who = f"compression={config['choices'].get('compression')}" if is_compressed else chosen(config, "algorithm")
         settings = " with these settings" if getattr(type(algorithm), "goes_on", False) and not is_compressed else ""
         raise ConfigError(
             f"failures.collective=continue: {who} cannot do without a worker{settings}; it is for methods that take "
@@ -53,5 +54,5 @@ def _check_losses(config: Config, algorithm: Algorithm, is_compressed: bool) -> 
     losing = [f"cluster.{link}.loss" for link in ("inter", "intra") if (config["cluster"].get(link) or {}).get("loss")]
     losing += ["failures.plan" for event in config["failures"]["plan"] if {"loss", "dies_at_s"} & {*event}]
     if losing:
-        who = f"compression={config['choices'].get('compression')}" if is_compressed else config["choices"]["algorithm"]
+        who = f"compression={config['choices'].get('compression')}" if is_compressed else chosen(config, "algorithm")
         raise ConfigError(f"{losing[0]}: {who} needs every message; leave one of them out, or pause workers instead")

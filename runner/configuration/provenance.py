@@ -12,6 +12,7 @@ import codecs
 import contextlib
 import hashlib
 import importlib.util
+import os
 import sys
 from collections.abc import Iterator
 from functools import lru_cache
@@ -27,7 +28,8 @@ from distsgd.runner.data import load as load_dataset
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.identity import GROUPS, PROVENANCE, UNKNOWN, VIRTUAL_GROUPS, WITHOUT_TRAINING, flat
 from distsgd.runner.runs import checkpoints, configured
-from distsgd.runner.runs.folder import RunFolder, run_folder
+from distsgd.runner.runs.folder import RunFolder, group_folders, run_folder
+from distsgd.runner.runs.permissions import exists
 from distsgd.runner.schema import Config, mapping
 
 if TYPE_CHECKING:
@@ -58,7 +60,7 @@ def enter(config: Config, dataset: Dataset | None) -> None:
     if corrected := _corrections(dataset):
         config["corrections"] = list(dict.fromkeys([*config.get("corrections", []), *corrected]))
     noted = {key: UNKNOWN for key in ("code", "data_fingerprint") if config.get(key)}
-    if noted and not config["rerun"] and not run_folder(config).exists():
+    if noted and not config["rerun"] and not exists(run_folder(config)):
         before = cast("Config", mapping(config) | noted)
         if _is_taken_up(run_folder(before), config):
             mapping(config).update(noted)
@@ -70,7 +72,7 @@ def _corrections(dataset: Dataset | None) -> list[str]:
 
 def _is_taken_up(folder: Path, config: Config) -> bool:
     """Whether there is such a run, finished or to be gone on with, of data from the same place."""
-    if (
+    if not os.access(folder, os.X_OK) or (
         RunFolder(folder).status() != "finished"
         and not checkpoints.newest(folder)
         and not RunFolder(folder).job_file.exists()
@@ -98,7 +100,8 @@ def succeeds(folder: Path, config: Config) -> str:
     if not any(config.get(key) for key in PROVENANCE):
         return ""
     name = folder.name.partition("-")[0]
-    kin = [path for path in folder.parent.glob(f"{name}*") if path.name != folder.name and RunFolder(path).status()]
+    alike = [path for group in group_folders(config) for path in group.glob(f"{name}*")]
+    kin = [path for path in alike if path.name != folder.name and RunFolder(path).status()]
     for earlier in sorted(kin, key=lambda path: path.stat().st_mtime, reverse=True):
         try:
             its = configured.whole(RunFolder(earlier).config_file)

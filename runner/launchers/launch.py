@@ -21,10 +21,11 @@ from distsgd.runner.launchers.progress import View, bars, count, shown
 from distsgd.runner.launchers.virtual import SideBySide
 from distsgd.runner.machine import locks
 from distsgd.runner.machine.resources import cores
-from distsgd.runner.runs import checkpoints
+from distsgd.runner.runs import checkpoints, permissions
 from distsgd.runner.runs.files import Row, unwritable
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.metrics import EVALUATED, duration, late_share, score_key, score_written
+from distsgd.runner.runs.run import ACTIVE
 from distsgd.runner.schema import Cell, Config
 
 Launch = Callable[[Path, Config], None]
@@ -39,12 +40,12 @@ def run_all(cells: list[Cell], console: Console) -> int:
     Returns:
         The exit status: 0, 1 where a run failed, 128 and the signal's number where one interrupted (Ctrl-C: 130).
     """
-    exit_status = 0
+    cells, exit_status = _permitted(cells, console)
     jobs = [cell for cell in cells if configs.on_slurm(cell[0])]
     if jobs:
         from distsgd.runner.launchers import slurm
 
-        exit_status = slurm.submit(jobs, console)
+        exit_status = max(exit_status, slurm.submit(jobs, console))
         cells = [cell for cell in cells if not configs.on_slurm(cell[0])]
     if cells:
         local.warm_up(config for config, _ in cells)  # unless that has been done
@@ -58,6 +59,26 @@ def run_all(cells: list[Cell], console: Console) -> int:
             if not sweep.told:
                 say(console, f"{error}, between two runs; the same command goes on")
     return max(exit_status, sweep.exit_status)
+
+
+def _permitted(cells: list[Cell], console: Console) -> tuple[list[Cell], int]:
+    """The cells whose folders this user may write, and the exit status for the others, which get a line each."""
+    permitted, exit_status = [], 0
+    for title, (config, overrides) in zip(titles(cells), cells, strict=True):
+        folder = run_folder(config)
+        run, needed = RunFolder(folder), [folder.parent, folder, locks.lock_file(folder)]
+        if configs.on_slurm(config):
+            needed.append(Path(config["results_dir"]).expanduser() / "runs" / ".slurm")
+        if (refusal := permissions.refusal(needed)) is None:
+            permitted.append((config, overrides))
+        elif run.summary() is not None and not config["rerun"]:
+            say(console, f"{title}: {finished_before(folder, config)}  {folder}")
+        elif run.status() in ACTIVE and not locks.deserted(folder):
+            say(console, f"{title}: is already {run.status()}, skipped  {folder}")
+        else:
+            say(console, f"{title}: not started: {refusal}", style="red")
+            exit_status = 1
+    return permitted, exit_status
 
 
 @contextlib.contextmanager

@@ -110,9 +110,9 @@ def open_folder(
             run.evaluating_file.unlink(missing_ok=True)
             if run.environment_file.exists():  # of an earlier attempt, which goes on now
                 run.environment_file.rename(folder / f"environment-{len(list(folder.glob('environment*.json')))}.json")
-        write_text(run.config_file, configs.freeze(config))
         write_text(run.overrides_file, "".join(f"{override}\n" for override in overrides))
         write_json(run.environment_file, environment(config))
+        write_text(run.config_file, configs.freeze(config))  # from here on the folder is listed as a run
         run.write_state(status, reason)
     except UnwritableError:
         if last is None:
@@ -137,6 +137,7 @@ def environment(config: Config) -> Row:
         **_packages(config),
         "host": platform.node(),
         "command": shlex.join(sys.argv),
+        "working_folder": str(Path.cwd()),
         "distsgd": version.VERSION,
         "commit": commit,
         "dirty": dirty,

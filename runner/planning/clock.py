@@ -14,6 +14,7 @@ from distsgd.algorithms.streaming_diloco import StreamingDiLoCo
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.errors import ConfigError, DistsgdError
+from distsgd.runner.identity import chosen
 from distsgd.runner.schema import Config
 from distsgd.runner.training import repetition
 from distsgd.runner.training.simulation import Simulation
@@ -78,7 +79,7 @@ class Asked:
                 raise
             except Exception as error:  # a method of the user's may raise anything
                 raise ConfigError(
-                    f"{self.config['choices']['algorithm']}: fails in a plan ({type(error).__name__}: {error}). A plan "
+                    f"{chosen(self.config, 'algorithm')}: fails in a plan ({type(error).__name__}: {error}). A plan "
                     "trains nothing and has no named layers, see problem=none in docs/virtual-cluster.md; to time a "
                     "method that needs them, run it with launcher=simulated and a model"
                 ) from error

@@ -20,6 +20,7 @@ from distsgd.runner.runs.run import Run, is_scalar, read
 
 _RUN_FILES = {"config.yaml", "state.json", "summary.json"}
 _OF_SYSTEMS = {"desktop.ini", "Thumbs.db", "Icon\r", "__MACOSX", "lost+found"}
+_STRAY = "not part of a run"
 _DEEPEST = 8  # levels below runs/
 
 
@@ -44,6 +45,8 @@ def find_runs(results_dir: Path | str, experiment: str | None = None, where: Ite
     start = root / experiment if experiment is not None else root
     runs = without_copies(sorted(_below(start, root), key=lambda run: run.folder))
     if not any(run.status != "foreign" for run in runs):
+        if problems := [run.problem for run in runs if run.problem and not run.problem.endswith(_STRAY)]:
+            raise LookupError("\n".join([f"nothing in {start} can be read:", *problems]))
         raise LookupError(
             f"no runs in {start}. Make one with `run-experiment {_makes_one(experiment)}`, "
             "or say where they are with --results-dir."
@@ -72,8 +75,15 @@ def finished(preset: str, results_dirs: Iterable[Path]) -> tuple[dict[str, Run],
 
 def read_run(run: Run) -> Run:
     """The run as it stands now."""
-    with os.scandir(run.folder) as entries:
-        return read(run.folder, run.group, [entry.name for entry in entries])
+    try:
+        inside = [path.name for path in run.folder.iterdir()]
+    except OSError as error:
+        return _unreadable(run.folder, run.group, error)
+    return read(run.folder, run.group, inside)
+
+
+def _unreadable(path: Path, group: str, error: OSError) -> Run:
+    return Run(path, group, "foreign", problem=f"{path}: {error.strerror}")
 
 
 def filter_runs(runs: list[Run], where: Iterable[str], tell: Callable[[str], None] = lambda problem: None) -> list[Run]:
@@ -146,11 +156,20 @@ def _below(folder: Path, root: Path) -> Iterator[Run]:
     yield from _walk(folder, root, 0)
     for above in (folder, *folder.parents):
         if above != root and above.is_relative_to(root) and (archive := archives.archive_of(above)).is_file():
-            yield from (run for run in _archived(archive, root) if folder in (above, *run.folder.parents))
+            yield from (
+                run
+                for run in _archived(archive, root)
+                if run.folder == archive or folder in (above, *run.folder.parents)
+            )
 
 
 def _archived(archive: Path, root: Path) -> Iterator[Run]:
-    status = archive.stat()
+    try:
+        with archive.open("rb"):
+            status = archive.stat()
+    except OSError as error:
+        yield _unreadable(archive, _group(archive, root), error)
+        return
     for run in _packed(archive, root, status.st_mtime_ns, status.st_size):
         if run.folder == archive or not Path(run.folder).exists():  # or else it has been unpacked, and may be newer
             yield run
@@ -174,7 +193,7 @@ def _walk(folder: Path, root: Path, depth: int) -> Iterator[Run]:
     except FileNotFoundError:
         return
     except OSError as error:
-        yield Run(folder, _group(folder, root), "foreign", problem=f"{folder}: {error.strerror}")
+        yield _unreadable(folder, _group(folder, root), error)
         return
     if folder != root and not _RUN_FILES.isdisjoint(inside):
         yield read(folder, _group(folder, root), inside)
@@ -183,7 +202,7 @@ def _walk(folder: Path, root: Path, depth: int) -> Iterator[Run]:
         if name.endswith(archives.ENDING) and not is_folder:
             yield from _archived(folder / name, root)
         elif not is_folder:
-            problem = f"{folder / name}: not part of a run"
+            problem = f"{folder / name}: {_STRAY}"
             yield Run(folder / name, _group(folder / name, root), "foreign", problem=problem)
         elif depth < _DEEPEST:
             yield from _walk(folder / name, root, depth + 1)

@@ -22,8 +22,9 @@ from omegaconf import OmegaConf
 from distsgd.runner import names
 from distsgd.runner.build import renamed
 from distsgd.runner.errors import ConfigError, UnwritableError
-from distsgd.runner.identity import identity
+from distsgd.runner.identity import chosen, identity
 from distsgd.runner.runs.files import BLOCK, Row, read_json, unwritable, write_json, writing
+from distsgd.runner.runs.permissions import exists, refusal
 from distsgd.runner.schema import Config, Settings
 
 
@@ -94,7 +95,7 @@ class RunFolder:
 
     def status(self) -> str | None:
         """None where there is no run."""
-        if self.summary_file.exists():
+        if exists(self.summary_file):
             return "finished"
         state = read_json(self.state_file)
         return None if state is None else str(state.get("status"))
@@ -121,6 +122,8 @@ class RunFolder:
     def set_aside(self) -> None:
         """Move an earlier attempt out of the way, losing nothing: to .earlier/<identity>-<k> beside it."""
         attic = self.path.parent / ".earlier"
+        if why := refusal([attic]):
+            raise ConfigError(f"the earlier attempt in {self.path} cannot be set aside: {why}")
         attic.mkdir(exist_ok=True)
         k = 1
         while (attic / f"{self.path.name}-{k}").exists():
@@ -130,8 +133,21 @@ class RunFolder:
 
 def run_folder(config: Settings) -> Path:
     """Where the run of this resolved configuration lives."""
-    name = config["choices"].get("experiment") or config["choices"]["algorithm"]
-    return Path(config["results_dir"]).expanduser() / "runs" / str(name) / identity(config)
+    name = identity(config)
+    folders = [group / name for group in group_folders(config)]
+    return next(filter(exists, folders), folders[0])
+
+
+def group_folders(config: Settings) -> list[Path]:
+    """The folders that may hold a run; a new run goes into the first.
+
+    Released versions filed a run of `algorithm._target_=...` under the option that the class replaced.
+    """
+    choices, runs = config["choices"], Path(config["results_dir"]).expanduser() / "runs"
+    groups = (
+        [choices["experiment"]] if choices.get("experiment") else [chosen(config, "algorithm"), choices["algorithm"]]
+    )
+    return [runs / str(group) for group in dict.fromkeys(groups)]
 
 
 def check_writable(results_dir: str) -> None:

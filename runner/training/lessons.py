@@ -8,6 +8,7 @@ trains; so does whatever is made of the user's own code, for what that sends mig
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import json
 import math
@@ -41,6 +42,7 @@ def key_of(config: Config, folder: Path) -> str | None:
     if made_by.pop("dirty"):
         return None  # by code that nothing tells from earlier one
     made_by.pop("command")
+    made_by.pop("working_folder", None)
     of = {key: value for key, value in content(config).items() if key not in VIRTUAL_GROUPS}
     text = json.dumps([of, made_by, config["record_every"]], sort_keys=True)
     return hashlib.sha256(text.encode()).hexdigest()[:16]
@@ -56,8 +58,9 @@ def keep(config: Config, folder: Path) -> None:
     summary = RunFolder(folder).summary()
     if summary and summary["diverged_at"] is None and (key := key_of(config, folder)):
         note = _note_of(config, key)
-        note.parent.mkdir(exist_ok=True)
-        write_text(note, os.path.relpath(folder, note.parent.parent))
+        with contextlib.suppress(OSError):  # the note only saves time, and its folder may be another user's
+            note.parent.mkdir(exist_ok=True)
+            write_text(note, os.path.relpath(folder, note.parent.parent))
 
 
 def find(config: Config, folder: Path) -> Lesson | None:

@@ -128,3 +128,14 @@ def test_a_run_that_has_diverged_shows_no_accuracy() -> None:
     view = View(epochs=2)
     view.evaluated(evaluation(10, top1=0.1) | {"loss_mean_model": None})
     assert view.words() == "epoch 1.0/2  diverged  virtual time 2.5 s"
+
+
+@pytest.mark.parametrize("clock", ["wall", "virtual"])
+def test_a_slow_evaluation_is_shown_at_its_own_step(clock: str) -> None:
+    view = View(epochs=4, in_steps=True)
+    view.trained([row(7, clock=clock)])
+    training, shown = view.words(), []
+    for place in (row(10), row(10), None):
+        view.note_evaluating(place)
+        shown.append(view.words())
+    assert shown == [training, "step 10/40  evaluating", training]

@@ -209,3 +209,42 @@ def test_what_has_changed_since_the_earlier_run_is_said(tmp_path):
     assert provenance.succeeds(run_folder(first), first) == ""
     told = provenance.succeeds(run_folder(second), second)
     assert told == f"your code has changed since {run_folder(first)}, which is kept"
+
+
+def test_the_fingerprint_of_ordinary_code_is_as_released(package):
+    assert provenance.of_code(MINE) == "e1c766"
+
+
+@pytest.mark.parametrize(
+    ("name", "record", "counts"),
+    [("triton", "", False), ("shelf", "shelf/__init__.py,,", False), ("shelf", "__editable__.shelf.pth,,", True)],
+    ids=["built from source", "installed elsewhere", "the user's editable project"],
+)
+def test_libraries_outside_site_packages_are_not_the_users_code(package, name, record, counts):
+    (package / "deep.py").write_text(f"import {name}.plain_folder.inner")
+    library, about = package.with_name(name), package.with_name(f"{name}-1.dist-info")
+    (library / "plain_folder").mkdir(parents=True)
+    (library / "__init__.py").touch()
+    (library / "plain_folder/inner.py").touch()
+    about.mkdir()
+    (about / "RECORD").write_text(record)
+    before = provenance.of_code(MINE)
+    (library / "plain_folder/inner.py").write_text("x = 1")
+    assert (provenance.of_code(MINE) != before) == counts
+
+
+def test_a_correction_is_named_instead_of_blaming_the_user():
+    dataset = Wrapped(1)
+    dataset.corrections = ("token_width",)
+    with pytest.raises(RunFailedError, match=r"version of distsgd that read a.bin differently \(token files"):
+        provenance.check_data(naming(data="a.bin", data_fingerprint="123456"), dataset)
+
+
+def unseeded() -> InMemory:
+    part = torch.from_numpy(np.random.default_rng().random((64, 1, 4, 4), np.float32)), torch.arange(64) % 2
+    return InMemory(part, part, classes=2, white=1.0, mean=[0.0], std=[1.0])
+
+
+def test_data_that_differ_at_every_load_are_not_called_edited():
+    config = configure(f"dataset._target_={__name__}.unseeded", "nodes=2")
+    assert not provenance.load_checked(config).fingerprint().startswith(config["data_fingerprint"])

@@ -1,0 +1,80 @@
+"""`experiments resubmit`: continue stopped runs with the configuration, code and data that they started with."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from pathlib import Path
+
+from rich.console import Console
+
+from distsgd.runner import data
+from distsgd.runner.commands.options import say
+from distsgd.runner.config import on_slurm, timing_only
+from distsgd.runner.configuration import provenance
+from distsgd.runner.errors import ConfigError, RunFailedError
+from distsgd.runner.launchers import jobs, local
+from distsgd.runner.launchers.launch import run_all
+from distsgd.runner.runs.files import read_json
+from distsgd.runner.runs.folder import RunFolder, run_folder
+from distsgd.runner.runs.run import Run
+from distsgd.runner.schema import Cell
+
+
+def resubmit(runs: Sequence[Run], results_dir: Path) -> int:
+    """Continue each run from the working folder in which it was started; return the exit status."""
+    by_folder: dict[Path, list[Cell]] = defaultdict(list)
+    for run in runs:
+        files, results = RunFolder(run.folder), _results_dir(run.folder, results_dir)
+        config = files.config()
+        working = _working_folder(files, config["results_dir"], results.resolve())
+        config["results_dir"] = str(results if working == Path.cwd() else results.resolve())
+        config["rerun"] = False  # or its checkpoints would be set aside
+        if run_folder(config).resolve() != run.folder.resolve():
+            say(f"{run.folder}: is not where its configuration belongs ({run_folder(config)}); left alone")
+            continue
+        by_folder[working].append((config, files.overrides() if files.overrides_file.exists() else []))
+    if here := [config for cells in by_folder.values() for config, _ in cells if not on_slurm(config)]:
+        local.warm_up(here)  # before any code of the user's is imported
+    exit_status = 0 if by_folder else 1
+    for working, cells in by_folder.items():
+        with provenance.code_from(working):
+            ready = list(_unchanged(cells))
+            exit_status = max(exit_status, int(len(ready) < len(cells)), run_all(ready, Console(highlight=False)))
+        if exit_status >= 128:  # stopped by a signal
+            break
+    return exit_status
+
+
+def _unchanged(cells: Sequence[Cell]) -> Iterator[Cell]:
+    """The runs whose code and data are as they were. The others are reported, and their folders stay untouched."""
+    prepare = lru_cache(maxsize=1)(lambda node: data.prepare(json.loads(node)))
+    for config, overrides in cells:
+        try:
+            provenance.check(config)
+            provenance.import_code(config)
+            if not timing_only(config):
+                provenance.check_data(config, prepare(json.dumps(config["dataset"])))
+        except (ConfigError, RunFailedError) as error:
+            say(f"{run_folder(config)}: not resubmitted: {error}")
+        else:
+            yield config, overrides
+
+
+def _results_dir(folder: Path, asked: Path) -> Path:
+    """The results folder of a run: the one asked for, unless the run was named by its folder elsewhere."""
+    return asked if (asked / "runs").resolve() in folder.resolve().parents else jobs.results_dir(folder) or asked
+
+
+def _working_folder(run: RunFolder, configured: str, results: Path) -> Path:
+    """The folder that a run's code and relative paths start from.
+
+    Older runs did not record it, and a project may have been moved or copied. So a folder is preferred if the
+    `configured` results_dir leads from there to `results`, where the run is now.
+    """
+    recorded = (read_json(run.environment_file) or {}).get("working_folder")
+    folders = [Path(each) for each in (recorded, Path.cwd(), *results.parents) if each and os.access(each, os.X_OK)]
+    return next((each for each in folders if (each / Path(configured).expanduser()).resolve() == results), folders[0])

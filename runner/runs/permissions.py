@@ -1,0 +1,33 @@
+"""What a user may not write in a results folder that is shared with others."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from pathlib import Path
+
+
+def exists(path: Path) -> bool:
+    """Like `Path.exists`, but False inside a folder that this user may not enter."""
+    return os.access(path, os.F_OK)
+
+
+def refusal(paths: Iterable[Path]) -> str | None:
+    """Why this user cannot write or create one of these paths, and what to do; None if all are allowed."""
+    for path in paths:
+        nearest = next(filter(exists, (path, *path.parents)), None)
+        if nearest is not None and not os.access(nearest, os.R_OK | os.W_OK) and (owner := _owner(nearest)):
+            return (
+                f"{nearest} belongs to {owner}, and you may not write to it; ask for access (chmod -R g+rwX, and "
+                "umask 002 for new runs), or choose another results_dir"
+            )
+    return None
+
+
+def _owner(path: Path) -> str | None:
+    try:
+        return path.owner()
+    except KeyError:
+        return f"user {path.stat().st_uid}"
+    except FileNotFoundError:  # a lock that has just been released
+        return None

@@ -1,0 +1,32 @@
+"""Every kind of run tells the progress line when it evaluates."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from commandline import rows, the_run, type_in
+
+WATCHING = """
+from pathlib import Path
+import json, torch
+
+class Net(torch.nn.Linear):
+    def __init__(self, num_classes):
+        super().__init__(64, num_classes)
+
+    def forward(self, x):
+        for path in Path().glob("results/runs/*/*/.evaluating"):
+            Path(f"seen {json.loads(path.read_text())['step']} {self.training}").touch()
+        return super().forward(x.flatten(1))
+"""
+
+
+@pytest.mark.multiproc
+@pytest.mark.parametrize("kind", ["launcher=simulated", "launcher=local", "algorithm=downpour"])
+def test_evaluations_are_announced_while_they_last(tmp_path: Path, kind: str) -> None:
+    (tmp_path / "watching.py").write_text(WATCHING)
+    done = type_in("model._target_=watching.Net", "nodes=1", "epochs=2", "device=cpu", kind, cwd=tmp_path)
+    assert done.status == 0, done
+    first, second = (row["step"] for row in rows(the_run(tmp_path) / "evaluations.jsonl"))
+    assert {path.name for path in tmp_path.glob("seen *")} == {f"seen {first} False", f"seen {second} False"}
