@@ -37,6 +37,7 @@ METRICS = {
     "bytes_to_target": Metric("sent to target", "bytes to"),
     "samples_per_s": Metric("samples per second", "number"),
     "speedup": Metric("speed-up", "number"),  # in samples per second, over the fewest workers of the same method
+    "speedup_over_one": Metric("speed-up over one machine", "number"),  # in time to the same score
     "scaling_efficiency": Metric("scaling efficiency (%)", "share"),
     "tokens": Metric("tokens trained on", "count"),
     "iterations": Metric("iterations", "count"),
