@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from distsgd.runner.build import nearest
-from distsgd.runner.runs.finding import filter_runs, find_runs, read_run
+from distsgd.runner.runs.finding import filter_runs, find_runs, in_place_of, read_run
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import Run
 from distsgd.runner.studies import catalogue
@@ -131,7 +131,7 @@ def read(results_dir: Path, experiment: str | None, where: Sequence[str] | None)
             f"{experiment}: is a study, whose runs lie with those of others below {paper}/<scale>; name that, or type "
             f"`run-experiment experiment={experiment}` for its table, or `experiments report {paper}`"
         )
-    runs, _ = settled(find_runs(results_dir, experiment))
+    runs, _ = settled(find_runs(results_dir, experiment, tell=say))
     unreadable = {run.folder for run in runs if not run.readable}
     _tell_of_problems(run for run in runs if run.folder in unreadable)  # also where no other is left
     chosen = filter_runs(runs, where or (), say)
@@ -203,6 +203,8 @@ def _called(name: str, runs: Sequence[Run]) -> list[Run]:
     if found := [run for run in runs if run.group == group or run.group.startswith(f"{group}/")]:
         return found
     found = [run for run in runs if run.identity.startswith(name)]
+    if not found and (replacing := in_place_of(group, runs, say)):
+        return replacing
     identities = sorted({run.identity for run in found})
     if len(identities) > 1 and name not in identities:
         few = ", ".join(identities[:5]) + (f", and {len(identities) - 5} more" if len(identities) > 5 else "")

@@ -26,7 +26,16 @@ from distsgd.runner.build import locate, targets
 from distsgd.runner.config import has_cluster, on_slurm, select, timing_only
 from distsgd.runner.data import load as load_dataset
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.identity import GROUPS, PROVENANCE, UNKNOWN, VIRTUAL_GROUPS, WITHOUT_TRAINING, flat
+from distsgd.runner.identity import (
+    GROUPS,
+    PROVENANCE,
+    UNKNOWN,
+    VIRTUAL_GROUPS,
+    WITHOUT_TRAINING,
+    content,
+    flat,
+    following_from_steps,
+)
 from distsgd.runner.runs import checkpoints, configured
 from distsgd.runner.runs.folder import RunFolder, group_folders, run_folder
 from distsgd.runner.runs.permissions import exists
@@ -100,9 +109,8 @@ def succeeds(folder: Path, config: Config) -> str:
     """
     if not any(config.get(key) for key in PROVENANCE):
         return ""
-    name = folder.name.partition("-")[0]
-    alike = [path for group in group_folders(config) for path in group.glob(f"{name}*")]
-    kin = [path for path in alike if path.name != folder.name and RunFolder(path).status()]
+    beside = [path for group in group_folders(config) for path in group.glob("[!.]*")]
+    kin = [path for path in beside if _differs_in_provenance(path, folder, config) and RunFolder(path).status()]
     for earlier in sorted(kin, key=lambda path: path.stat().st_mtime, reverse=True):
         try:
             its = configured.whole(RunFolder(earlier).config_file)
@@ -115,6 +123,22 @@ def succeeds(folder: Path, config: Config) -> str:
             what = "data have" if known else "code has"
             return f"your {what} changed since {earlier}, which is kept"
     return ""
+
+
+def _differs_in_provenance(other: Path, folder: Path, config: Config) -> bool:
+    """Whether the run in `other` has the settings of the run in `folder`, but other code, data or corrections."""
+    (its_settings, *its_origin), (settings, *origin) = other.name.split("-"), folder.name.split("-")
+    if its_origin == origin:
+        return False
+    derived = following_from_steps(config)  # epochs, which change with the size of the data
+    if its_settings == settings or not derived:
+        return its_settings == settings
+    try:
+        its = configured.whole(RunFolder(other).config_file)
+        theirs, ours = (dict(flat(content(each))) | dict.fromkeys((*derived, *PROVENANCE)) for each in (its, config))
+    except (ValueError, LookupError, TypeError, AttributeError):  # not a configuration
+        return False
+    return theirs == ours and its.get("data") == config.get("data")
 
 
 def check(config: Config) -> None:

@@ -3,6 +3,7 @@
 A report must come out whatever lies there: what cannot be read becomes a `Run` with a `problem`, never an exception.
 """
 
+import contextlib
 import os
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
@@ -29,7 +30,12 @@ def _makes_one(experiment: str | None) -> str:
     return f"experiment={experiment}" if experiment else "algorithm=sgp nodes=4"
 
 
-def find_runs(results_dir: Path | str, experiment: str | None = None, where: Iterable[str] = ()) -> list[Run]:
+def find_runs(
+    results_dir: Path | str,
+    experiment: str | None = None,
+    where: Iterable[str] = (),
+    tell: Callable[[str], None] = lambda note: None,
+) -> list[Run]:
     """Return the runs below `results_dir`/runs, in the order of their paths.
 
     `experiment` keeps the runs of an experiment or algorithm and of everything below it (`sgp` keeps `sgp/table1`).
@@ -39,7 +45,10 @@ def find_runs(results_dir: Path | str, experiment: str | None = None, where: Ite
     """
     root = Path(results_dir) / "runs"
     if experiment is not None and not (_is_below(experiment) and _is_there(root / experiment, root)):
-        known = sorted({run.group for run in _walk(root, root, 0)} - {"."})
+        every = sorted(_walk(root, root, 0), key=lambda run: run.folder)
+        if found := in_place_of(experiment, every, tell):
+            return filter_runs(found, where)
+        known = sorted({run.group for run in every} - {"."})
         if known:
             raise unknown_name("experiment", experiment, known)
     start = root / experiment if experiment is not None else root
@@ -52,6 +61,21 @@ def find_runs(results_dir: Path | str, experiment: str | None = None, where: Ite
             "or say where they are with --results-dir."
         )
     return filter_runs(runs, where)
+
+
+def in_place_of(option: str, runs: Iterable[Run], tell: Callable[[str], None]) -> list[Run]:
+    """The runs whose `algorithm._target_` replaced this option. Scripts for released versions call them by its name."""
+    found = []
+    for run in runs:
+        if "." in run.group and run.readable and run.group == run.values.get("algorithm"):
+            with contextlib.suppress(ValueError):
+                choices = configured.part(RunFolder(run.folder).config_file, "choices")
+                if configs.select(choices, "choices.algorithm") == option:
+                    found.append(run)
+    if found:
+        classes = shorten(sorted({run.group for run in found}))
+        tell(f"{option} has no runs; using those of {classes}, which replaced it through algorithm._target_")
+    return found
 
 
 def _is_below(name: str) -> bool:

@@ -248,3 +248,12 @@ def unseeded() -> InMemory:
 def test_data_that_differ_at_every_load_are_not_called_edited():
     config = configure(f"dataset._target_={__name__}.unseeded", "nodes=2")
     assert not provenance.load_checked(config).fingerprint().startswith(config["data_fingerprint"])
+
+
+def test_a_correction_is_explained_although_it_changes_the_derived_epochs(tmp_path):
+    before = configure("nodes=2", "steps=10", results_dir=tmp_path) | {"data": "a.json", "data_fingerprint": "3fa9c1"}
+    open_folder(run_folder(before), before, [])
+    now = before | {"epochs": 2 * before["epochs"], "data_fingerprint": "77b2aa", "corrections": ["text_markup"]}
+    assert provenance.succeeds(run_folder(now), now).startswith("made again, because")
+    for other in (now | {"seed": 1}, now | {"steps": 20}, now | {"data": "b.json"}):
+        assert provenance.succeeds(run_folder(other), other) == ""

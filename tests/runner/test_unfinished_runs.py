@@ -7,6 +7,7 @@ import contextlib
 import pytest
 from harness import configure
 
+from distsgd.runner.commands import options
 from distsgd.runner.launchers.planned_runs import open_folder
 from distsgd.runner.machine import locks
 from distsgd.runner.runs.finding import find_runs
@@ -48,3 +49,11 @@ def test_ctrl_c_before_sbatch_leaves_no_run_queued(tmp_path):
         open_folder(run_folder(config), config, [], "queued")
         raise KeyboardInterrupt
     assert find_runs(tmp_path)[0].status == "interrupted"
+
+
+def test_a_class_has_its_own_folder_and_is_also_found_by_the_option_it_replaced(tmp_path, capsys):
+    config = configure("algorithm._target_=distsgd.algorithms.local_sgd.LocalSGD", "nodes=2", results_dir=tmp_path)
+    open_folder(run_folder(config), config, [])
+    for [run] in (options.read(tmp_path, "allreduce", None), options.choose(tmp_path, ["allreduce"], None)[0]):
+        assert run.group == "algorithms.local_sgd.LocalSGD"
+    assert capsys.readouterr().err.count("allreduce has no runs; using those of algorithms.local_sgd.LocalSGD") == 2
