@@ -85,12 +85,13 @@ def _evaluate(parts: Parts, config: Config, kept: Mapping[int, Kept], recorder: 
         x = x.to(problem.device)
         for name, buffer in problem.buffers().items():
             buffer.copy_(there.buffers[name])
+        assert recorder is not None
+        recorder.evaluating(end)
         final = evaluator.evaluate(x, centre, last=end == max(kept), bytes_sent=there.bytes_sent)
         times = gather([there.time_s], mesh.training)
         # The centre is that of the moment when so many mini-batches had been taken.
         is_moment = configs.shares_work(config) and end < max(kept) and config["evaluated_model"] == "centre"
         time_s = float(times.min() if is_moment else times.max())
-        assert recorder is not None
         recorder.evaluation(final, end, time_s)
     calibration.close()
     return {**final, "batch_norm": config["evaluation"]["batch_norm"] if problem.buffers() else None}
