@@ -5,8 +5,9 @@ All others see the parameters as one flat vector, which is faster, and the same 
 
 from __future__ import annotations
 
+import contextlib
 import inspect
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
 import torch
@@ -107,6 +108,28 @@ _adamw_step = inspect.unwrap(torch.optim.AdamW.step)
 """Without what torch wraps around it, which takes longer than a small step itself."""
 
 
+class ProductsInFloat32(torch.overrides.TorchFunctionMode):
+    """Multiplies large bfloat16 matrices in float32 and rounds the result, as hardware for bfloat16 does.
+
+    On a CPU without such hardware, torch's own kernel makes Muon's step take far longer than the gradient.
+    """
+
+    PRODUCTS = (torch.Tensor.matmul, torch.Tensor.__matmul__, torch.addmm)
+    SMALLEST = 64  # rows
+
+    def __torch_function__(
+        self, func: Callable[..., Any], types: Any, args: Sequence[Any] = (), kwargs: dict[str, Any] | None = None
+    ) -> Any:
+        if func in self.PRODUCTS and args[0].dtype == torch.bfloat16 and len(args[0]) >= self.SMALLEST:
+            return func(*(each.float() for each in args), **kwargs or {}).bfloat16()
+        return func(*args, **kwargs or {})
+
+
+def lacks_bfloat16(device: torch.device) -> bool:
+    """Whether this is an x86 CPU for which torch has no fast bfloat16 kernels."""
+    return device.type == "cpu" and torch.backends.cpu.get_cpu_capability() == "AVX2"
+
+
 class Muon(torch.optim.Optimizer):
     """Muon for matrices, AdamW for embeddings and the rest. Jordan et al. 2024; Liu et al. 2025, arXiv:2502.16982.
 
@@ -167,7 +190,8 @@ class Muon(torch.optim.Optimizer):
         for optimizer in self.inner:
             for part in optimizer.param_groups:
                 part["lr"] = group["lr"]
-            optimizer.step()
+            with ProductsInFloat32() if lacks_bfloat16(whole.device) else contextlib.nullcontext():
+                optimizer.step()
 
     def state_dict(self) -> dict[str, Any]:
         """What both remember."""

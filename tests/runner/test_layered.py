@@ -13,7 +13,7 @@ from torch import nn
 from distsgd import models
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.layered import Layer
+from distsgd.runner.layered import Layer, ProductsInFloat32
 from distsgd.runner.main import announcements
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.problem import Problem
@@ -154,3 +154,14 @@ def test_how_long_a_run_is() -> None:
             configure(*TEXT, *typed)
     with pytest.raises(ConfigError, match="tokens=100: is for text"):
         configure("tokens=100", "device=cpu")
+
+
+def test_products_in_float32_are_the_exact_ones_rounded_to_bfloat16():
+    a, b = torch.randint(-9, 10, (2, 64, 64), generator=torch.Generator().manual_seed(0)).double()
+    with ProductsInFloat32():
+        product = a.bfloat16() @ b.bfloat16()
+        added = torch.addmm(a.bfloat16(), a.bfloat16(), b.bfloat16(), beta=3, alpha=2)
+        untouched = a @ b
+    assert torch.equal(product, (a @ b).bfloat16())
+    assert torch.equal(added, (3 * a + 2 * a @ b).bfloat16())
+    assert torch.equal(untouched, a @ b)
