@@ -191,6 +191,9 @@ class Worker(Protocol):
                 is not added to another.
         """
 
+    def with_unsent(self, x: Vector, of: str = "") -> Vector:
+        """X plus this worker's changes that compression has so far left out of `all_reduce(..., since=..., of=of)`."""
+
     def compressed(self, x: Vector) -> Payload:
         """What a message holds of x with the run's `compression`: for methods that send differences to neighbours."""
 

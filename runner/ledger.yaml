@@ -1016,3 +1016,6 @@ dataset/*:
   by_name: true
   token_bits: null
   held_out: null
+algorithm/error_reset:
+  _target_: algorithms.error_reset.ErrorReset
+  worker: node

@@ -32,6 +32,7 @@ class PowerSGD(Compression):
     """
 
     suits = frozenset({"gradients"})
+    unsent = "left out"
     rank: int = 4
     feedback: bool = True
 

@@ -45,6 +45,7 @@ _OF_METHODS = {
     **dict.fromkeys(("eager_diloco", "decoupled_momentum", "grouping_sgd"), _GREEN),
     **dict.fromkeys(("async_local_sgd", "muloco"), _PINK),
     "choco": _BLACK,
+    "error_reset": _SKY,
     **dict.fromkeys(("async_sgd", "slowmo_osgp", "post_local_sgd", "streaming_diloco"), _BLACK),
     **dict.fromkeys(("sync_sgd", "bmuf", "allreduce_then_sgp"), _GREY),
 }

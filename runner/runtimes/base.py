@@ -261,6 +261,11 @@ class Member(ABC):
     async def _mean_change(self, since: Vector | float, x: Vector, group: Group, of: str) -> Vector:
         return since - await self._compressed_mean(f"changes {of}".strip(), since - x, group)
 
+    def with_unsent(self, x: Vector, of: str = "") -> Vector:
+        memory = self.left_out.get(f"changes {of}".strip(), {})
+        unsent = None if self.compression is None else memory.get(self.compression.unsent)
+        return x if unsent is None else x - unsent.flatten()[: len(x)]
+
     async def _compressed_mean(self, of: str, x: Vector, group: Group) -> Vector:
         assert self.compression is not None
         self.is_trusted = True

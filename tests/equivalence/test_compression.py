@@ -203,6 +203,7 @@ def test_power_sgd_finds_what_has_so_low_a_rank_and_keeps_the_rest():
 METHODS = {
     **{f"allreduce {name}": ("algorithm=allreduce", f"compression={name}") for name in OPTIONS},
     **{f"choco {name}": ("algorithm=choco", f"compression={name}") for name in ENCODINGS},
+    **{f"error_reset {name}": ("algorithm=error_reset", f"compression={name}") for name in ("sign", "top_k")},
     "diloco int4": ("algorithm=diloco", "algorithm.period=2", "compression=int4"),
     "streaming_diloco int4": ("algorithm=streaming_diloco", "algorithm.period=4", "compression=int4"),
     "eager_diloco int8": ("algorithm=eager_diloco", "algorithm.period=3", "compression=int8"),

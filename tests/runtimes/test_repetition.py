@@ -30,6 +30,7 @@ METHODS = {
     "sasgd": ("algorithm.T=4",),
     "gossip_pga": ("algorithm.period=4",),
     "choco": (),
+    "error_reset": (),
     "easgd_sync": (),
     "decoupled_momentum": (),
 }
