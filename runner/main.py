@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from distsgd.runner import version
 from distsgd.runner.commands import help as helps
 from distsgd.runner.config import on_slurm
+from distsgd.runner.configuration import one_machine
 from distsgd.runner.configuration.compose import compose_all, naming
 from distsgd.runner.configuration.mistakes import with_others
 from distsgd.runner.configuration.short_names import in_full
@@ -51,8 +52,11 @@ def _main(arguments: list[str]) -> int:
     if "--version" in arguments:
         print(f"distsgd {version.full()}")
         return 0
-    arguments = in_full(settings(arguments), _lines)
+    with_baseline = one_machine.FLAG in arguments
+    arguments = in_full(settings([word for word in arguments if word != one_machine.FLAG]), _lines)
     asked = catalogue.asked(arguments)
+    if asked and with_baseline:
+        raise ConfigError(f"{one_machine.FLAG}: a study lists its own runs; leave the flag out")
     if asked and any(word.partition("=")[0] in ("--cfg", "-c") for word in arguments):
         raise ConfigError(
             "--cfg: a study is several runs; dry_run=true shows them, and --cfg job the whole of one line"
@@ -62,6 +66,9 @@ def _main(arguments: list[str]) -> int:
         composed = [[cell for line in compose_all(each) for cell in line] for each in lines]
     except ConfigError as error:
         raise with_others(error, arguments, lambda words: compose_all(_lines(words))) from error
+    if with_baseline and any(composed):
+        with naming(alone := one_machine.alone(arguments)):
+            composed += compose_all([alone])
     if asked:
         from distsgd.runner.studies.presentation import check
 

@@ -17,6 +17,7 @@ Try
   run-experiment algorithm=sgp nodes=4
   run-experiment algorithm=sgp nodes=4 dataset=fashion_mnist model=lenet epochs=5
   run-experiment -m algorithm=allreduce,dpsgd,sgp nodes=2,4 seed=0,1       a sweep: every combination
+  run-experiment algorithm=sgp nodes=4 --baseline                          and one machine alone, to compare with
   run-experiment algorithm=sgp nodes=32 launcher=simulated cluster=10gbe   virtual workers, modelled time
   run-experiment experiment=sgp/scaling                                    what a figure of a paper needs
   experiments table                                                        what came of it

@@ -115,6 +115,13 @@ def spent_to(run: Run, target: float) -> tuple[float | None, float | None, str |
     return seconds, sent, problem
 
 
+def rising_curve(run: Run) -> Heights:
+    """Time and score at each evaluation, where more is better: the top-1, or minus the loss of text."""
+    judged_by = run.values.get("judged_by")
+    curve, _ = _score_curve(run, score_key(judged_by, run.values.get("evaluated_model")))
+    return [(seconds, -score if judged_by == "loss" else score) for seconds, score in curve]
+
+
 def _score_curve(run: Run, key: str) -> tuple[Heights, str | None]:
     evaluations, problem = _faultless_evaluations(run)
     return _curve_in(evaluations, "time_s", key), problem

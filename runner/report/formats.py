@@ -63,7 +63,8 @@ class Table:
 
         def rank(row: list[Cell], place: int) -> tuple[bool, Any]:
             value = row[place].value
-            if self.columns[place].kind == "accuracy" and isinstance(value, int | float):
+            more_is_better = self.columns[place].kind == "accuracy" or known[place].startswith("speedup_over_one")
+            if more_is_better and isinstance(value, int | float):
                 value = -value
             return value is None or (isinstance(value, float) and math.isnan(value)), natural_order(value)
 

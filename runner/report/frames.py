@@ -61,6 +61,8 @@ def summaries(runs: Iterable[Run], asked: Iterable[str] = ()) -> "pd.DataFrame":
     """
     import pandas as pd
 
+    from distsgd.runner.report import baseline
+
     finished = [run for run in runs if run.summary is not None]
     rows = tell_apart(run.values for run in finished)
     if not rows:
@@ -76,6 +78,8 @@ def summaries(runs: Iterable[Run], asked: Iterable[str] = ()) -> "pd.DataFrame":
         if ("." in key or key in GROUPS) and key not in frame:
             _, its = configured_values(finished, key, SETTINGS, "a row, a column or a line")
             frame[key] = pd.Series([its.get(run.folder) for run in finished], dtype=object)
+    if (speedups := baseline.speedups(finished)) is not None:
+        frame["speedup_over_one"] = pd.Series(speedups, dtype=object)
     return with_scaling(frame, ("method", "topology", "settings", *_SHOWN))
 
 
@@ -227,6 +231,11 @@ def check_values(option: str, values: Sequence[str], frame: "pd.DataFrame") -> N
     others = [str(key) for key in frame if key not in (*METRICS, *COUNTS, "epochs") and _holds_numbers(frame[key])]
     allowed = [key for key in METRICS if key in frame] + others
     for value in values:
+        if value == "speedup_over_one" and value not in allowed:
+            raise ValueError(
+                f"{option} {value}: needs runs on one machine and on several, with the same data, model and length; "
+                "type your run-experiment command again with --baseline"
+            )
         if value not in allowed:
             raise unknown_name(option, value, allowed)
 

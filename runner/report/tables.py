@@ -202,7 +202,7 @@ def target_note(target: "Target", judged_by: Sequence[str] = ("top1",)) -> str:
 
 
 def _notes(frame: "pd.DataFrame", keys: Sequence[str], values: Sequence[str], rows: list[list[Cell]]) -> list[str]:
-    from distsgd.runner.report import frames
+    from distsgd.runner.report import baseline, frames
 
     notes = [*frames.seeds_note(frame, keys), *frames.diverged_note(frame)]
     if any(cell.std is not None for row in rows for cell in row):
@@ -216,6 +216,8 @@ def _notes(frame: "pd.DataFrame", keys: Sequence[str], values: Sequence[str], ro
         notes.append(
             "Speed-up and scaling efficiency: in samples per second, over the same method's fewest workers here."
         )
+    if "speedup_over_one" in values:
+        notes += [baseline.NOTE, *([baseline.UNKNOWN] if frame["speedup_over_one"].isna().any() else [])]
     if "staleness_mean" in values:
         notes.append("Staleness: by how many steps or updates what was merged lagged behind, in the mean.")
     if "bytes_sent" in values:
@@ -244,7 +246,7 @@ def _default_metrics(frame: "pd.DataFrame") -> list[str]:
     from distsgd.runner.report import frames
 
     scores = frames.shown_scores(frame.to_dict("records"))
-    shown = [*scores, *DEFAULT_METRICS]
+    shown = [*scores, "speedup_over_one", *DEFAULT_METRICS]
     if "staleness_mean" in frame and (frame["staleness_mean"].dropna() > 0).any():
         shown.append("staleness_mean")
     diverged = {*scores} if "diverged_at" in frame and frame["diverged_at"].notna().any() else set()
