@@ -12,7 +12,7 @@ from distsgd.runner.configuration import losses
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm, methods_in
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import later, ledger
+from distsgd.runner.identity import chosen, later, ledger
 from distsgd.runner.schema import Config
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 def resolve(config: Config) -> None:
     """What kind of method this is, and what follows from that."""
     _drop_defaults_of_other_parts(config)
-    algorithm, name = make_algorithm(config), config["choices"]["algorithm"]
+    algorithm, name = make_algorithm(config), chosen(config, "algorithm")
     is_compressed = make_compression(config, algorithm) is not None
     _check_optimizer(config, algorithm)
     losses.check(config, algorithm, is_compressed)
@@ -87,7 +87,7 @@ def _check_optimizer(config: Config, algorithm: Algorithm) -> None:
     steps = {getattr(each, "optimizer_steps", "any") for each in methods_in(algorithm)} - {"any"}
     if not steps:
         return
-    name, option = config["choices"]["algorithm"], config["choices"]["optimizer"]
+    name, option = chosen(config, "algorithm"), config["choices"]["optimizer"]
     plain = "signed_sgd" if "signs" in steps else "plain_sgd"
     if optimizer.get("momentum") or "betas" in optimizer:
         typed, instead = f"optimizer={option}", f"use optimizer={plain}"

@@ -215,7 +215,7 @@ def local_ranks(config: Config) -> int:
         return configs.processes(config)
     if servers:
         raise ConfigError(
-            f"launcher.rendezvous={config['launcher']['rendezvous']}: {config['choices']['algorithm']} has a parameter "
+            f"launcher.rendezvous={config['launcher']['rendezvous']}: {chosen(config, 'algorithm')} has a parameter "
             "server, which launcher=local can start on one machine only; leave it out, or use launcher=simulated"
         )
     return int(config["gpus_per_node"])

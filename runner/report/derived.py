@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from distsgd.runner.corrections import OF_DATA
 from distsgd.runner.identity import DEFAULTS_SINCE, PROVENANCE, as_typed, ledger, settings_in
 
 if TYPE_CHECKING:
@@ -45,9 +46,13 @@ def with_provenance(rows: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
     differing = {
         key: {name for name in PROVENANCE if len({row.get(name) for row in group}) > 1} for key, group in alike.items()
     }
-    corrections = {key: {_names(row) for row in group} for key, group in alike.items()}
+    corrections: dict[tuple[Any, ...], set[str]] = defaultdict(set)  # by settings and data
+    for key, group in alike.items():
+        for row in group:
+            corrections[key] |= _names(row) - OF_DATA.keys()
+            corrections[key, row.get("data")] |= _names(row)
     return [
-        row | {"provenance": _provenance(row, differing[key], set().union(*corrections[key]))}
+        row | {"provenance": _provenance(row, differing[key], corrections[key] | corrections[key, row.get("data")])}
         for row in rows
         for key in [tuple(map(row.get, _MAKE_ALIKE))]
     ]
@@ -60,7 +65,9 @@ def _names(row: dict[str, Any]) -> frozenset[str]:
 
 def _provenance(row: dict[str, Any], differing: set[str], corrections: set[str]) -> str:
     told = []
-    if missing := sorted(corrections - _names(row)):
+    if "sampled_evaluation" in corrections - _names(row):
+        told.append("evaluated on all held-out text")
+    if missing := sorted(corrections - _names(row) - {"sampled_evaluation"}):
         told.append(f"before correction {', '.join(missing)}")
     if "code" in differing:
         told.append(f"code {row.get('code') or 'unknown'}")

@@ -36,8 +36,8 @@ def run_list(runs: Sequence[Run]) -> Table:
     )
     finished = [run for run in shown if run.summary is not None]
     rows = derived.with_provenance(run.values for run in shown)
-    told = iter(derived.share_settings(row for row, run in zip(rows, shown, strict=True) if run.summary is not None))
-    values = [row if run.summary is None else next(told) for row, run in zip(rows, shown, strict=True)]
+    told = iter(derived.share_settings(row for row in rows if row.get("settings") is not None))
+    values = [row if row.get("settings") is None else next(told) for row in rows]
     settings = ["workers", "dataset", "model", "seed"]
     if any(run.values["method"] not in (run.group, "?") for run in shown):
         settings.insert(0, "method")

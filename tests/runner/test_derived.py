@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 
 from distsgd.runner.experiments import app
 from distsgd.runner.report.curves import mean_height, time_to, top1_curve
-from distsgd.runner.report.derived import name_alike, share_settings, with_scaling
+from distsgd.runner.report.derived import name_alike, share_settings, with_provenance, with_scaling
 from distsgd.runner.runs.order import natural_order
 from distsgd.runner.runs.run import Run
 
@@ -126,3 +126,14 @@ def test_bytes_to_a_target_are_those_of_that_evaluation(tmp_path: Path) -> None:
     )
     assert sent("0.6") == "800.0"
     assert sent("0.95") == "inf"
+
+
+def test_a_correction_of_one_text_says_nothing_about_another():
+    rows = [
+        {"data": "wiki", "corrections": "text_split, sampled_evaluation"},
+        {"data": "wiki", "corrections": "text_split"},
+        {"data": "wiki", "corrections": "sampled_evaluation"},
+        {"data": "poems"},
+    ]
+    told = [row["provenance"] for row in with_provenance(rows)]
+    assert told == ["", "evaluated on all held-out text", "before correction text_split", ""]
