@@ -272,7 +272,7 @@ def _is_users(name: str) -> bool:
     if top in sys.stdlib_module_names or top in LIBRARIES:
         return False
     spec = (_find(f"{top}.{inside[0]}") if top in names.ROOMS and inside else None) or _find(top)
-    places = (spec.submodule_search_locations or [spec.origin]) if spec else []
+    places = (spec.submodule_search_locations or [spec.origin or ""]) if spec else []
     return any(place and not _is_installed(Path(place)) for place in places)
 
 
