@@ -86,6 +86,7 @@ def _main(arguments: list[str]) -> int:
 
     from rich.console import Console
 
+    from distsgd.runner.configuration import advice
     from distsgd.runner.configuration.resolve import Resolver
     from distsgd.runner.launchers.launch import dry_run, run_all
 
@@ -102,7 +103,8 @@ def _main(arguments: list[str]) -> int:
         for (study, scale), each in zip(asked, composed, strict=False)
         for line in _about(study, scale, [config for config, _ in each])
     ]
-    for line in [*told, *announcements(configs)]:
+    warned = {} if asked else {line: None for config in configs for line in advice.warnings(config)}
+    for line in [*told, *announcements(configs), *warned]:
         console.print(line, soft_wrap=True, markup=False)
     signal.signal(signal.SIGINT, on_interrupt)
     if any(config["dry_run"] for config in configs):
@@ -158,7 +160,7 @@ def announcements(cells: list[Config]) -> list[str]:
     """What was derived rather than typed: batch sizes and learning rates, each said once."""
     from distsgd.runner.config import batch_of_lr, global_batch_size, simulated, timing_only
     from distsgd.runner.data.files import notes
-    from distsgd.runner.identity import WITHOUT_TRAINING
+    from distsgd.runner.identity import WITHOUT_TRAINING, chosen
 
     lines = {**notes}
     for config in cells:
@@ -173,12 +175,12 @@ def announcements(cells: list[Config]) -> list[str]:
             if reference is not None and batch != 256 and optimizer["lr"] == reference * batch / 256:
                 line += f" = reference_lr {reference:g} x {batch} / 256"
         lines[line] = None
-        chosen, typed = config["choices"]["optimizer"], any(key.startswith("optimizer") for key in config["typed"])
-        if config.get("judged_by") == "loss" and chosen in OF_IMAGES and not typed:
-            line = f"optimizer={chosen}: is for images, and learns little from text; add optimizer=adamw_matrices"
+        option, typed = config["choices"]["optimizer"], any(key.startswith("optimizer") for key in config["typed"])
+        if config.get("judged_by") == "loss" and option in OF_IMAGES and not typed:
+            line = f"optimizer={option}: is for images, and learns little from text; add optimizer=adamw_matrices"
             lines[line] = None
         if config["asynchronous"] and not simulated(config):
-            name = config["choices"]["algorithm"]
+            name = chosen(config, "algorithm")
             staged = ", and its messages are staged through the host" if config["device"] == "cuda" else ""
             lines[f"{name} is asynchronous: it is evaluated once all training is done{staged}"] = None
         if (slower := config["launcher"].get("slower") or 1) != 1:
@@ -192,7 +194,7 @@ def announcements(cells: list[Config]) -> list[str]:
             by_steps = algorithm.get("after_steps") is not None
             key, end = ("after_steps", config["steps"]) if by_steps else ("epoch", config["epochs"])
             if algorithm[key] >= (end or math.inf):
-                name = config["choices"]["algorithm"]
+                name = chosen(config, "algorithm")
                 lines[f"{name}: the switch at algorithm.{key}={algorithm[key]} is never reached"] = None
         for phase in config["topology"].get("phases", []):
             if phase["epoch"] >= config["epochs"]:

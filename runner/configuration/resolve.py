@@ -98,6 +98,14 @@ class Resolver:
         return resolved
 
 
+def steps_of(config: Config) -> int:
+    """How many steps each worker takes, in a resolved configuration that trains."""
+    if config["steps"] is not None:
+        return config["steps"]
+    dataset = _prepared_dataset(json.dumps(config["dataset"]), config["dry_run"])
+    return configs.iterations(config, make_sampler(config, dataset).iterations_per_epoch)
+
+
 def _own_defaults(config: Config, group: str) -> dict[str, Any]:
     """What the option that was chosen has, where another `_target_` was put in its place; else nothing."""
     option = config["choices"].get(group)
