@@ -81,5 +81,5 @@ def _seconds_to(score: float, curve: Heights) -> float | None:
 def _task(run: Run) -> tuple[Any, ...]:
     """What two runs must share to be compared: data, model, length and the kind of machine."""
     settings = str(run.values.get("settings") or "").split(", ")
-    length = [each for each in settings if each.startswith(("steps=", "tokens="))] or [run.values.get("epochs")]
-    return (*map(run.values.get, _TASK), *length, *(each for each in settings if each.startswith(_TASK_SETTINGS)))
+    length = next((each for each in settings if each.startswith(("steps=", "tokens="))), run.values.get("epochs"))
+    return (*map(run.values.get, _TASK), length, *(each for each in settings if each.startswith(_TASK_SETTINGS)))

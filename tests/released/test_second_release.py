@@ -1,0 +1,52 @@
+"""Runs of the second release on a user's text: right ones are found and continued, wrong ones are made again."""
+
+import io
+import os
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+
+import pytest
+from continued import numbers
+from typed import said
+
+from distsgd.runner import experiments
+from distsgd.runner.main import main
+from distsgd.runner.runs.folder import RunFolder
+
+pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
+
+RELEASED = "512cb8e8"
+LINE = (
+    *("algorithm=diloco", "algorithm.period=2", "compression=sign", "nodes=2", "launcher=local", "device=cpu"),
+    *("dataset=text", "dataset.length=16", "model=gpt", "model.layers=1", "model.width=16"),
+    *("batch_size=2", "steps=8", "checkpoint_every=5"),
+)
+
+
+def test_right_runs_are_found_and_continued_and_wrong_ones_are_made_again(tmp_path, monkeypatch):
+    archive = subprocess.run(["git", "archive", RELEASED], cwd=Path(__file__).parents[2], capture_output=True)
+    if archive.returncode != 0:
+        pytest.skip(f"the release's commit {RELEASED} is not in this clone")
+    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+        files.extractall(tmp_path / "release", filter="data")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    Path("split").mkdir()
+    for name in ("plain.txt", "split/train.txt", "split/valid.txt"):
+        Path(name).write_text("".join(f"Line {number} of {name}.\n" for number in range(200)))
+    command = [sys.executable, "-m", "distsgd", "-m", *LINE, "dataset.root=plain.txt,split"]
+    subprocess.run(command, env=os.environ | {"PYTHONPATH": str(tmp_path / "release")}, check=True)
+
+    found = said(main, *LINE, "dataset.root=plain.txt")
+    assert "already finished" in found
+    [run] = [run for run in Path("results/runs/diloco").glob("*/") if str(run) in found]
+    whole = numbers(run)
+    (run / "summary.json").unlink()
+    RunFolder(run).write_state("running")
+    assert "goes on from step 5" in said(main, *LINE, "dataset.root=plain.txt")
+    assert numbers(run) == whole
+
+    assert "made again, because validation files" in said(main, *LINE, "dataset.root=split")
+    assert said(experiments.main, "table", "--format", "csv").count("before correction text_split") == 1
