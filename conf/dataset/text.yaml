@@ -1,7 +1,7 @@
 # Your own text: plain files, JSON, tables, parquet, or token files (*.bin, *.npy). See docs/text.md
 _target_: distsgd.runner.data.text.text
 root: null                 # a file, a folder, or a pattern in quotes: 'texts/*.txt'
-column: text               # the column or JSON key that holds the texts
+column: text               # the column or JSON key that holds the texts; null: read every file as plain text
 by_name: true              # hold out files named val or test, and leave out scripts and READMEs; false: use all alike
 length: 128                # tokens of a sample, which the model sees at once
 held_out: 0.1              # share at the end of the text that is held out, unless there are validation or test files

@@ -91,7 +91,7 @@ class InMemory:
             gets a row of a table as an image (F, 1, 1), so each column is a channel.
         test: likewise.
         classes: number of classes.
-        white: the value that stands for 1. None: 1 for a table; for images 255 or 1, whichever fits `mean` and `std`.
+        white: the value that stands for 1. None: 255 or 1, whichever fits `mean` and `std`; else 1 for a table.
         mean: per channel, of value / white. None: computed from the training samples.
         std: likewise.
         crop_padding: training images are padded with this many black pixels on each side and cropped at random.
@@ -130,7 +130,7 @@ class InMemory:
         if is_table or white is None or mean is None or std is None:
             check_finite(images, "training")
             check_finite(self._test[0], "test")
-        white, mean, std, self.corrections = scale_of(images, 1 if is_table and white is None else white, mean, std)
+        white, mean, std, self.corrections = scale_of(images, white, mean, std, is_table=is_table)
         self.shape = (channels, height, width)
         self.crop_padding, self.flip = crop_padding, flip
         self._exact = Normalisation(white, mean, std)  # float64, so that .to(dtype=float64) is exact

@@ -60,13 +60,15 @@ def _texts(path: Path, reading: Reading) -> Iterable[str]:
         text = decoded(data, path, nearly=True)
     except ConfigError as error:
         raise DataError(f"dataset.root: {error}") from error
+    if not reading.column:
+        return [text]
     ending = formats.unpacked_name(path).suffix.lower()
     record = {} if ending in JSON else records.first_record(text)
     if ending in JSON or reading.find(record) is not None:
         return records.of_json(text, path, ending, reading)
     if (ending in TABLES and text.strip()) or records.has_header(text, reading):
         return records.of_table(text, path, ending, reading)
-    if record:
+    if record or re.match(r'\s*\[\s*"', text):
         reading.note(f"JSON without dataset.column={reading.column} is read as plain text, markup included", path)
     elif reading.column != Reading.column:
         reading.note(f"dataset.column={reading.column} has no effect on plain text", path)

@@ -24,7 +24,7 @@ class Reading:
     """What to look for in the files of one data set, and what was noticed in them.
 
     Args:
-        column: the column or JSON key that holds the texts.
+        column: the column or JSON key that holds the texts; "": every file is plain text.
         findings: the names of the `corrections` that apply, and `notes` for the user, each with its first place.
     """
 
@@ -51,7 +51,7 @@ class Reading:
             listed = ", ".join(repr(each[:30]) for each in islice(names, 12)) or "no names"
             raise DataError(
                 f"dataset.column={self.column}: {place}: {problem}; it has {listed}. Name the one that holds the "
-                "texts with dataset.column=NAME, or rename the file to *.txt to train on it as it is"
+                "texts with dataset.column=NAME, or train on the file as it is with dataset.column=null"
             )
         return name
 
@@ -132,7 +132,7 @@ def _records(value: Any, reading: Reading) -> list[Any] | None:
 
 def has_header(content: str, reading: Reading) -> bool:
     """Whether a file of any name begins like a table with the column, as a spreadsheet's "Unicode text" does."""
-    header = re.match(r'[\w"]*([,;][\w"]+)+\n|[\w" ]*(\t[\w" ]+)+\n', content[:1000])
+    header = re.match(r'[\w"]*([,;][\w"]+( [\w"]+)?)+\n|[\w" ]*(\t[\w" ]+)+\n', content[:1000])
     return header is not None and reading.find(re.split(r'[,;\t"\n]', header[0])) is not None
 
 
@@ -158,6 +158,10 @@ def of_table(content: str, path: Path, ending: str, reading: Reading) -> list[st
             raise
         reading.note("quotes in a tab-separated file do not enclose its cells, and are read as text", path)
         reading.correct("text_markup")
+    for line, row in rows if len(names) > 1 else ():
+        spanned = lines[line - 1 : line + sum(cell.count("\n") for cell in row)]
+        if spanned[1:] and all(each.count(separator) == len(names) - 1 for each in spanned):
+            reading.note("a quoted text spans lines that look like rows; check for a stray quote", f"{path}:{line}")
     return [*_column(rows, names.index(name), path, reading)]
 
 
@@ -169,6 +173,12 @@ def _header(lines: list[str], separators: str, reading: Reading) -> tuple[int, s
     """The header's line (from 0), separator and names. Without the column: the first line of several cells."""
     tried: list[tuple[int, str, list[str]]] = []
     widest = dict.fromkeys(separators, 0)
+    filled = [(at, line) for at, line in enumerate(lines[:MOST_TITLE_LINES]) if line.strip(f"{separators} \n")]
+    if filled[1:] and reading.find([filled[0][1].strip(f"{separators} \n")]) is not None:  # a title such as "Text"?
+        for separator in widest:
+            names = _cells(filled[1][1], separator, is_spaced=True)
+            if sum(map(bool, names)) > 1 and reading.find(names) is not None:
+                return filled[1][0], separator, names
     for number, line in enumerate(lines[:MOST_TITLE_LINES]):
         for separator in widest:
             names = _cells(line, separator, is_spaced=True)
@@ -202,7 +212,7 @@ def _rows(lines: list[str], start: int, path: Path, separator: str, is_spaced: b
 def _are_rows(lines: list[str], separator: str, width: int) -> bool:
     """Whether the lines between two quotes are rows of their own: each has all tabs, or they are numbered."""
     if separator == "\t":
-        return all(line.count("\t") == width - 1 for line in lines)
+        return all(line.count("\t") == width - 1 and not line.startswith(("\t", " ")) for line in lines)
     numbers = [int(found[1]) for line in lines if (found := re.match(rf"(\d{{1,18}})[{separator}]", line))]
     return bool(numbers) and numbers == [*range(numbers[0], numbers[0] + len(lines))]
 
@@ -222,7 +232,9 @@ def _column(rows: list[tuple[int, list[str]]], index: int, path: Path, reading: 
                 f"delete the row. If a text holds separators or line breaks, {QUOTING}"
             )
         if (before := len(row)) < width:
-            reading.note("rows that lack their last cells are read too", f"{path}:{line}")
+            reading.note(
+                "some rows lack their last cells; check that texts with separators are quoted", f"{path}:{line}"
+            )
         if row == header and width > 1:
             reading.note("repeated headers are left out", f"{path}:{line}")
             reading.correct("text_markup")

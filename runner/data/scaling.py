@@ -25,7 +25,14 @@ class Scale(NamedTuple):
     corrections: tuple[str, ...] = ()
 
 
-def scale_of(samples: Tensor, white: float | None, mean: Sequence[float] | None, std: Sequence[float] | None) -> Scale:
+def scale_of(
+    samples: Tensor,
+    white: float | None,
+    mean: Sequence[float] | None,
+    std: Sequence[float] | None,
+    *,
+    is_table: bool = False,
+) -> Scale:
     """Fill in what was not given, from the training samples (N, C, H, W).
 
     Raises:
@@ -37,8 +44,8 @@ def scale_of(samples: Tensor, white: float | None, mean: Sequence[float] | None,
     if 0 in stds:
         raise ValueError(f"InMemory: std[{stds.index(0)}] is 0; use 1 there, or leave std out to have it computed")
     if means and stds:
-        return _inferred(samples, means, stds) if white is None else Scale(white, means, stds)
-    if white is None and (means or stds):
+        return _inferred(samples, means, stds, is_table) if white is None else Scale(white, means, stds)
+    if white is None and (means or stds) and not is_table:
         raise ValueError("InMemory: mean or std alone does not tell the scale; pass both, neither, or also white=")
     white = white or 1
     centre, spread = (each / white for each in _moments(samples))
@@ -72,13 +79,13 @@ def _moments(samples: Tensor) -> tuple[np.ndarray, np.ndarray]:
     return mean.ravel(), np.sqrt(squares / count)
 
 
-def _inferred(samples: Tensor, mean: list[float], std: list[float]) -> Scale:
+def _inferred(samples: Tensor, mean: list[float], std: list[float], is_table: bool) -> Scale:
     """Choose between white=1 and white=255: by `mean` and `std`, or else by the type and range of the values."""
     low, high = 0.0, 255.0
     if samples.dtype != torch.uint8:
         ranges = np.array([(block.min(), block.max()) for block in _blocks(samples)])
         low, high = ranges.min(), ranges.max()
-    usual, other = (1, 255) if samples.is_floating_point() and (low < 0 or high <= 2) else (255, 1)
+    usual, other = (1, 255) if is_table or (samples.is_floating_point() and (low < 0 or high <= 2)) else (255, 1)
     some = samples[:: max(1, min(len(samples) // 64, samples.numel() // AT_ONCE))]
     centre, spread = _moments(some)
 
@@ -93,7 +100,7 @@ def _inferred(samples: Tensor, mean: list[float], std: list[float]) -> Scale:
         is_raw_mean = other == 1 and max(mean) > 2 and np.allclose(mean, centre, rtol=0.5)
         is_possible = other == 1 or low > -high / 4  # resized pixels overshoot, but only a little
         if is_raw_mean or (is_possible and standardises(other, 3)):
-            return Scale(other, mean, std, ("float_scale",))
+            return Scale(other, mean, std, () if is_table else ("float_scale",))
     if usual == 255 and samples.dtype != torch.uint8:
         found = f"the values lie between {low:g} and {high:g}, and mean and std do not tell their scale"
         if not _look_like_pixels(some, low, high):
@@ -106,12 +113,9 @@ def _inferred(samples: Tensor, mean: list[float], std: list[float]) -> Scale:
 
 
 def _look_like_pixels(some: Tensor, low: float, high: float) -> bool:
-    """Images must be bright or have whole numbers. Single rows, which may be a table's, must reach white."""
-    if low < 0 or high >= 256:
-        return False
-    if sum(side > 1 for side in some.shape[1:]) == 1:
-        return high >= 250
-    return high >= 128 or not any((block % 1).any() for block in _blocks(some))
+    """Images may be dark. Single rows, which may be a table's, must reach white."""
+    is_row = sum(side > 1 for side in some.shape[1:]) == 1
+    return low >= 0 and (250 if is_row else 0) <= high < 256
 
 
 def check_finite(samples: Tensor, part: str) -> None:

@@ -54,7 +54,7 @@ def text(
     train_samples: int | None = None,
     test_samples: int | None = None,
     evaluated_samples: int | None = None,
-    column: str = "text",
+    column: str | None = "text",
     by_name: bool = True,
     token_bits: int | None = None,
 ) -> Tokens:
@@ -71,7 +71,7 @@ def text(
         test_samples: evaluate the first so many held-out samples, whatever `evaluated_samples` says.
         evaluated_samples: evaluate at most so many samples, spread evenly over the held-out text. None: all, but no
             more than the first 10,485,760 tokens of token files.
-        column: the column or JSON key that holds the texts.
+        column: the column or JSON key that holds the texts; None: read every file as plain text.
         by_name: whether names decide which files are trained on, held out and left out.
         token_bits: the width of a token in files without a header; None: detect it.
 
@@ -104,7 +104,7 @@ def text(
         return _announced(data, test, most=token_files.MOST_EVALUATED)
     if token_bits is not None:
         raise ConfigError(f"dataset.token_bits={token_bits}: {root} has no token files (*.bin, *.npy); leave it out")
-    reading = Reading(column)
+    reading = Reading(column or "")
 
     def read(paths: list[Path]) -> Bytes:
         tokens = encode(each for path in paths for each in documents(path, reading))

@@ -5,6 +5,8 @@ from __future__ import annotations
 import glob
 import os
 import re
+from collections import defaultdict
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -13,17 +15,20 @@ from distsgd.runner.errors import DataError
 
 TOKEN_ENDINGS = (".bin", ".npy")
 VALIDATION = re.compile(r"(?<![a-z])val(id|idation)?(?![a-z])")
-SPLITS = {"train": "train", "training": "train", "val": "val", "valid": "val", "validation": "val", "test": "test"}
-RARE_SPLITS = {
-    **dict.fromkeys(("dev", "eval", "evaluation", "heldout", "holdout", "valset", "devset"), "val"),
-    "testing": "test",
-    "testset": "test",
-    "trainset": "train",
+SPLITS = {
+    **dict.fromkeys(("train", "training"), "train"),
+    **dict.fromkeys(("val", "valid", "validation", "dev", "eval", "evaluation", "heldout", "holdout"), "val"),
+    **dict.fromkeys(("test", "testing"), "test"),
 }
-"""Words that state a split only beside files that are named for training."""
-SCRIPTS = (".py", ".pyc", ".ipynb", ".sh", ".bat", ".ps1", ".yaml", ".yml", ".toml", ".cfg", ".ini", ".lock")
+RARE = {"dev", "eval", "evaluation", "testing"}
+"""A folder with such a name states a split only beside a folder for training."""
+FILLER = re.compile(r"(dataset|data|set|split)$")
+SCRIPTS = (
+    *(".py", ".pyc", ".ipynb", ".r", ".js", ".sh", ".bat", ".ps1"),
+    *(".yaml", ".yml", ".toml", ".cfg", ".ini", ".lock"),
+)
 METADATA = re.compile(
-    r"(readme([._-]\w\w)?|licen[cs]e|copying|changelog|citation|(md5|sha\d+|check)sums?)(\.(md|txt|rst|cff))?"
+    r"(readme([._-]\w+)?|licen[cs]e(-\w+)?|copying|changelog|citation|(md5|sha\d+|check)sums?)(\.(md|txt|rst|cff))?"
     r"|(dataset[_-](infos?|dict|metadata)|meta(data)?|state|config|vocab|tokenizer(_config)?|special_tokens_map)\.json"
     r"|(requirements|merges|vocab)\.txt|makefile|meta\.pkl|thumbs\.db|.*\.(md5|sha256)",
     re.IGNORECASE,
@@ -116,40 +121,50 @@ def _without_extras(found: list[Path]) -> list[Path]:
 def _stated(paths: list[Path], *, are_tokens: bool) -> dict[Path, str]:
     """The use of each file: train, val, test, or "" for none. Folders that all files share do not count."""
     base = _common_folder(paths)
-    names = {
-        path: [_words(name) for name in (unpacked_name(path).name, *reversed(path.relative_to(base).parent.parts))]
-        for path in paths
-    }
-    stated = {path: _split_in(names[path], SPLITS | RARE_SPLITS) for path in paths}
+    own = {path: () if path.suffix.lower() in SCRIPTS else _words(unpacked_name(path).name) for path in paths}
+    folders = {path: [*map(_words, reversed(path.relative_to(base).parent.parts))] for path in paths}
+    if not any(_split_in(each) == "train" for each in folders.values()):
+        folders = {path: [name for name in each if RARE.isdisjoint(name)] for path, each in folders.items()}
+    names = {path: [own[path], *folders[path]] for path in paths}
+    siblings: dict[tuple[str, ...], set[str]] = defaultdict(set)
+    for name in {name for each in names.values() for name in each}:
+        siblings[_rest(name)].add(_split_in([name]))
+    is_certain = are_tokens or all(map(_split_in, names.values()))
+
+    def counts(name: tuple[str, ...]) -> bool:
+        """Among many titles, turing_test.txt states no split. test.txt does, as does wiki_test.txt beside wiki.txt."""
+        if is_certain or not _rest(name) or len(siblings[_rest(name)]) > 1:
+            return True
+        return "val" in name or name[0] == "train" or (len(paths) <= 3 and name[-1] in SPLITS.keys() - RARE)
+
+    stated = {path: "val" if _is_validation_tokens(path) else _split_in(filter(counts, names[path])) for path in paths}
     uses = [*stated.values()]
-    if "train" not in uses or 2 * uses.count("") > len(uses):
-        # Among many titles, turing_test.txt states no split. test.txt does, as does wiki_test.txt beside wiki.txt.
-        known = {(), *(tuple(word for word in name if word != "train") for each in names.values() for name in each)}
+    if "train" in uses and {"val", "test"} & {*uses} and not are_tokens and 2 * uses.count("") <= len(uses):
+        size = sum(path.stat().st_size for path in paths if stated[path] == "train")
+        # An input.txt that is as large as train.txt probably holds the validation text too.
+        return {path: use or ("train" if path.stat().st_size < size else "") for path, use in stated.items()}
+    return {path: use or "train" for path, use in stated.items()}
 
-        def counts(name: tuple[str, ...]) -> bool:
-            ends_in_split = name[-1:] == ("val",) or (len(paths) <= 3 and bool(name) and name[-1] in SPLITS)
-            return are_tokens or ends_in_split or tuple(word for word in name if word not in SPLITS) in known
 
-        stated = {path: _split_in([*filter(counts, names[path])], SPLITS) for path in paths}
-    elif not are_tokens and {"val", "test"} & {*uses}:
-        return stated  # an input.txt beside train.txt and val.txt probably holds both
-    return {path: "val" if _is_validation_tokens(path) else use or "train" for path, use in stated.items()}
+def _rest(name: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(word for word in name if word not in SPLITS)
 
 
 def _words(name: str) -> tuple[str, ...]:
-    """The words of a name, without its ending unless that is a split.
+    """The words of a name, without fillers such as "set", and without its ending unless that is a split.
 
     >>> _words("TinyStoriesValid-01.txt"), _words("news.test")
     (('tiny', 'stories', 'valid'), ('news', 'test'))
     """
-    name = name if Path(name).suffix[1:].lower() in SPLITS | RARE_SPLITS else Path(name).stem
-    return tuple(re.findall(r"[^\W\d_]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).lower()))
+    name = name if Path(name).suffix[1:].lower() in SPLITS else Path(name).stem
+    words = re.findall(r"[^\W\d_]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).lower())
+    return tuple(filter(None, (FILLER.sub("", word) for word in words)))
 
 
-def _split_in(names: list[tuple[str, ...]], splits: dict[str, str]) -> str:
+def _split_in(names: Iterable[tuple[str, ...]]) -> str:
     """The split in the names of a file and its folders. One-word names go first: train/a_test.txt is for training."""
     words = (word for name in sorted(names, key=lambda name: len(name) > 1) for word in reversed(name))
-    return next((splits[word] for word in words if word in splits), "")
+    return next((SPLITS[word] for word in words if word in SPLITS), "")
 
 
 def _is_validation_tokens(path: Path) -> bool:

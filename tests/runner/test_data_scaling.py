@@ -39,6 +39,8 @@ def seen(data):
         (UNIT * 255, 0.5, 0.25, 255, False),
         (UNIT * 90, 0.5, 0.5, 255, False),
         ((UNIT * 90).byte(), 0, 1, 255, False),
+        ((TABLE * 255).byte(), 0.5, 0.25, 255, False),
+        (TABLE * 90, 45, 26, 1, False),
         (UNIT, 0.5, 0.25, 1, False),
         (UNIT * 200 - 100, 0.5, 0.5, 1, False),
     ],
@@ -50,14 +52,14 @@ def test_mean_and_std_tell_the_scale(samples, mean, std, white, corrected, notes
     assert not notes
 
 
-@pytest.mark.parametrize("samples", [ROWS * 90, (ROWS * 90).round(), ROWS * 200, UNIT * 90, (UNIT * 4000).int()])
+@pytest.mark.parametrize("samples", [ROWS * 90, (ROWS * 90).round(), ROWS * 200, (UNIT * 4000).int()])
 def test_white_is_asked_for_where_nothing_tells_it(samples):
     with pytest.raises(ValueError, match=r"lie between .* pass white=255 .* white=1"):
         made(samples, mean=[0], std=[1])
     assert torch.equal(seen(made(samples, white=1, mean=[0], std=[1])), samples.float())
 
 
-@pytest.mark.parametrize("samples", [UNIT * 200, (UNIT * 90).round(), ROWS * 255])
+@pytest.mark.parametrize("samples", [UNIT * 200, UNIT * 90, (UNIT * 90).round(), ROWS * 255])
 def test_floats_that_look_like_pixels_keep_their_scale_and_say_so(samples, notes):
     data = made(samples, mean=[0], std=[1])
     assert torch.equal(seen(data), samples * (1 / 255))
@@ -73,7 +75,7 @@ def test_each_column_is_standardised_by_the_training_rows(monkeypatch):
     assert np.allclose(found.flatten(1).numpy(), (2 * rows - rows.mean(0)) / [*rows.std(0)[:2], 1])
 
 
-def test_a_table_is_never_taken_for_pixels():
+def test_a_table_is_not_taken_for_pixels_without_evidence():
     rows = (TABLE * 255).byte()
     assert torch.equal(seen(made(rows, mean=torch.zeros(3), std=np.ones(3))).flatten(1), rows.float())
 

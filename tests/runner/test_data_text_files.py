@@ -81,6 +81,7 @@ CORRECTED = {
     "capital.csv": table(name="Text"),
     "spaces.csv": re.sub(r"(?m)^(id|\d),", r"\1, ", table()),
     "title.csv": "My stories,\n\n" + table(),
+    "titled_text.csv": "Text;\n" + table(";"),
     "line_of_spaces.csv": table() + "  \n",
     "hint.csv": "sep=;\n" + table(";"),
     "joined.csv": table(texts=TEXTS[:1]) + table(texts=TEXTS[1:]),
@@ -104,6 +105,22 @@ def test_a_properly_quoted_table_is_always_read(texts, separator):
 def test_tab_separated_files_need_no_quoting(texts, tmp_path):
     path = write(tmp_path / "a.tsv", "id\ttext\n" + "".join(f"x\t{each}\n" for each in texts))
     assert [*documents(path)] == texts
+
+
+def test_quoted_code_with_tabs_stays_one_text(tmp_path):
+    texts = ["def f():\n\treturn 1", "b"]
+    assert [*documents(write(tmp_path / "a.tsv", table("\t", texts=texts)))] == texts
+
+
+def test_a_quoted_text_that_may_have_swallowed_rows_is_pointed_out(tmp_path):
+    path, reading = write(tmp_path / "a.csv", 'text,label\n"open,a\nsecond,b\nis 5",c\n'), Reading()
+    assert len([*documents(path, reading)]) == 1
+    assert [*reading.findings["notes"].values()] == [f"{path}:2"]
+
+
+def test_without_a_column_a_file_is_plain_text(tmp_path):
+    data = text(root=str(write(tmp_path / "a.json", LINES)), length=2, column=None)
+    assert (decode(np.concatenate([data.train.some(), data.test.some()])), data.corrections) == ([LINES], ())
 
 
 REFUSED = {
@@ -185,6 +202,13 @@ def test_plain_text_stays_as_it_is(content, tmp_path):
         ("latest.txt medieval.txt testament.txt", "", ""),
         ("a.txt b.txt c.txt d.txt dev/e.txt night_train.txt turing_test.txt", "", ""),
         ("a.py b.py notes.txt", "", "LICENSE"),
+        ("emma.txt the_great_train_robbery.txt the_turing_test.txt ulysses.txt", "", ""),
+        ("model.py test.py train.py utils.py", "", ""),
+        ("corpus.txt", "dev.txt validation_set.txt", "LICENSE-MIT README_data.md prep.R test_data.txt"),
+        ("traindata.txt", "valdata.txt", "testdata.txt"),
+        ("a.txt b.txt c.txt", "wiki_valid.txt", "wiki_test.txt"),
+        ("a.txt b.txt c.txt train.txt", "dev.txt", ""),
+        ("shard0.bin shard1.bin", "eval.bin", ""),
         ("valid.txt", "", ""),
         ("README.md", "", ""),
     ],
