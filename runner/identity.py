@@ -72,6 +72,11 @@ def chosen(config: Settings, group: str) -> Any:
     return option if ledger().get(f"{group}/{option}", {}).get("_target_", target) == target else target
 
 
+def has_own_dataset(config: Settings) -> bool:
+    """Whether the data set is made by code from outside this project."""
+    return not names.short(str(config["dataset"].get("_target_"))).startswith("runner.")
+
+
 def as_before(key: str, choices: Mapping[str, Any]) -> dict[str, Any]:
     """What a dotted key stands at in a run from before it was there, by that key; {} where it is none of the run's."""
     group = key.partition(".")[0]
@@ -113,7 +118,10 @@ def content(config: Settings) -> dict[str, Any]:
     chosen: dict[str, Any] = {"launcher": config["launcher"]["kind"]}
     for section, values in scoped(config).items():
         always = {k: v for k, v in values.items() if k in ALWAYS}
-        kept = always | off_default(values, ledger().get(section) or later(section.split("/")[0]))
+        defaults = ledger().get(section) or later(section.split("/")[0])
+        if section.startswith("dataset/") and has_own_dataset(config):  # its `column` is not ours
+            defaults = off_default(defaults, later("dataset"))
+        kept = always | off_default(values, defaults)
         if section:
             group, option = section.split("/", 1)
             chosen[group] = {"": option} | kept

@@ -67,8 +67,7 @@ def _main(arguments: list[str]) -> int:
     except ConfigError as error:
         raise with_others(error, arguments, lambda words: compose_all(_lines(words))) from error
     if with_baseline and any(composed):
-        with naming(alone := one_machine.alone(arguments)):
-            composed += compose_all([alone])
+        composed.append(one_machine.baselines(arguments, composed[0]))
     if asked:
         from distsgd.runner.studies.presentation import check
 

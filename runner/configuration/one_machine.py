@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
+
+from distsgd.runner.configuration.compose import compose, naming
+from distsgd.runner.schema import ComposedCell
 
 FLAG = "--baseline"
 _OF_SEVERAL = re.compile(
@@ -19,3 +23,18 @@ def alone(line: list[str]) -> list[str]:
     ['-m', 'steps=300', 'seed=0,1', 'algorithm=allreduce', 'nodes=1']
     """
     return [*(word for word in line if not _OF_SEVERAL.match(word)), "algorithm=allreduce", "nodes=1"]
+
+
+def baselines(line: list[str], cells: Sequence[ComposedCell]) -> list[ComposedCell]:
+    """The one-machine runs for the cells of a command line."""
+    line = alone(line)
+    keys = {word.lstrip("+").partition("=")[0] for word in line}
+    if "optimizer" not in keys and any(key.startswith("optimizer.") for key in keys):  # typed for the method's own
+        line += ["-m", f"optimizer={','.join(sorted({str(config['choices']['optimizer']) for config, _ in cells}))}"]
+    with naming(line):
+        found = compose(line)
+    for config, _ in found:  # without what a preset has set for its method
+        config["algorithm"] = {"_target_": "distsgd.algorithms.allreduce.AllReduce", "worker": "node"}
+        config["topology"], config["compression"] = {"_target_": None}, {}
+        config["choices"] |= {"topology": "none", "compression": "none"}
+    return found

@@ -96,6 +96,19 @@ def _is_taken_up(folder: Path, config: Config) -> bool:
     return len(places) == 0 or places == [places[0]] * 2
 
 
+def predates_sampling(config: Config) -> bool:
+    """Whether the same settings have made a run before evaluations took a sample of the held-out text."""
+    name = run_folder(config).name.partition("-")[0]
+    for folder in (path for group in group_folders(config) for path in group.glob(f"{name}-*")):
+        with contextlib.suppress(ValueError):
+            if (
+                _is_taken_up(folder, config)
+                and "evaluated_samples" not in configured.whole(RunFolder(folder).config_file)["dataset"]
+            ):
+                return True
+    return False
+
+
 def is_unknown(config: Config) -> bool:
     """Whether it is a run from before what it is made from was noted."""
     return UNKNOWN in (config.get("code"), config.get("data_fingerprint"))
@@ -116,7 +129,10 @@ def succeeds(folder: Path, config: Config) -> str:
             its = configured.whole(RunFolder(earlier).config_file)
         except ValueError:
             continue
-        if missing := [each for each in config.get("corrections", []) if each not in its.get("corrections", [])]:
+        settled = {*its.get("corrections", [])}
+        if its.get("data") not in (None, config.get("data")):
+            settled |= corrections.OF_DATA.keys()
+        if missing := [each for each in config.get("corrections", []) if each not in settled]:
             return f"made again, because {corrections.wrong(missing)}; the earlier run is kept in {earlier}"
         if its.get("data") == config.get("data"):
             known = its.get("code") == config.get("code")
@@ -134,11 +150,21 @@ def _differs_in_provenance(other: Path, folder: Path, config: Config) -> bool:
     if its_settings == settings or not derived:
         return its_settings == settings
     try:
-        its = configured.whole(RunFolder(other).config_file)
-        theirs, ours = (dict(flat(content(each))) | dict.fromkeys((*derived, *PROVENANCE)) for each in (its, config))
-    except (ValueError, LookupError, TypeError, AttributeError):  # not a configuration
+        file = RunFolder(other).config_file
+        return _stored_settings(file, file.stat().st_mtime_ns) == _settings(config)
+    except (OSError, ValueError, LookupError, TypeError, AttributeError):  # not a configuration
         return False
-    return theirs == ours and its.get("data") == config.get("data")
+
+
+@lru_cache(maxsize=10_000)
+def _stored_settings(file: Path, changed_ns: int) -> dict[str, Any]:
+    return _settings(configured.whole(file))
+
+
+def _settings(config: Config) -> dict[str, Any]:
+    """The settings that were chosen rather than derived, and the name of the data."""
+    ignored = dict.fromkeys((*following_from_steps(config), *PROVENANCE))
+    return dict(flat(content(config))) | ignored | {"data": config.get("data")}
 
 
 def check(config: Config) -> None:

@@ -6,6 +6,7 @@ it is reported.
 
 from __future__ import annotations
 
+import copy
 import inspect
 import json
 import pickle
@@ -18,13 +19,14 @@ from distsgd.runner.cluster import make
 from distsgd.runner.configuration import method, provenance, run_length, slurm_settings
 from distsgd.runner.configuration.factories import make_algorithm, make_sampler, make_span
 from distsgd.runner.configuration.graphs import make_graph
+from distsgd.runner.data import LOADERS
 from distsgd.runner.data import prepare as prepare_dataset
 from distsgd.runner.data.files import notes
 from distsgd.runner.emulation import limits
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import PROVENANCE, VIRTUAL_GROUPS, chosen, ledger
+from distsgd.runner.identity import PROVENANCE, VIRTUAL_GROUPS, chosen, has_own_dataset, later, ledger
 from distsgd.runner.machine.resources import cores, memory
-from distsgd.runner.runs.folder import check_writable
+from distsgd.runner.runs.folder import check_writable, run_folder
 from distsgd.runner.schema import Composed, Config, Node, mapping
 
 if TYPE_CHECKING:
@@ -42,6 +44,7 @@ def resolve(composed: Composed) -> Config:
     run_length.choose(config, config["typed"])
     for group in ("dataset", "model", "topology", "sampling", "schedule", "compression"):
         _drop_settings_of_another(config, group)
+    _drop_newer_settings(config)
     if configs.on_slurm(config):
         slurm_settings.resolve(config)
     elif config["gpus_per_node"] is None:
@@ -74,6 +77,8 @@ def resolve(composed: Composed) -> Config:
         make.check(config)
     if configs.emulated(config):
         limits.check(config)
+    if getattr(dataset, "is_sampled", False):
+        dataset = _evaluated_as_before(config) or dataset
     provenance.enter(config, dataset)
     if not config["dry_run"]:
         check_writable(config["results_dir"])
@@ -128,6 +133,40 @@ def _drop_settings_of_another(config: Config, group: str) -> None:
         for key in defaults.keys() & node.keys() - needed - {"_target_"}:
             if f"{group}.{key}" not in config["typed"]:
                 del node[key]
+
+
+def _drop_newer_settings(config: Config) -> None:
+    """A user's data set that is based on `text` or `imagenet` does not inherit the settings that these got later."""
+    node = config["dataset"]
+    if not has_own_dataset(config):
+        return
+    if "loader_processes" in node and node["loader_processes"] is None:
+        node["loader_processes"] = LOADERS
+    newer = later("dataset") | {"evaluated_samples": node.get("evaluated_samples")}
+    if {"by_name", "token_bits"} <= node.keys() or {"loader_processes", "resize"} <= node.keys():
+        named = inspect.signature(locate(node["_target_"], "dataset")).parameters
+        for key in newer.keys() & node.keys():
+            is_wanted = f"dataset.{key}" in config["typed"] or (key in named and node[key] is not None)
+            if node[key] == newer[key] and not is_wanted:
+                del node[key]
+
+
+def _evaluated_as_before(config: Config) -> Dataset | None:
+    """The text without sampling, if a released version has made this very run: then it is found, or continued."""
+    is_default = "evaluated_samples" in config["dataset"] and "dataset.evaluated_samples" not in config["typed"]
+    if config["rerun"] or not is_default or not provenance.predates_sampling(config):
+        return None
+    before, said = copy.deepcopy(config), {**notes}
+    before["dataset"]["evaluated_samples"] = None
+    dataset = _prepared_dataset(json.dumps(before["dataset"]), config["dry_run"])
+    notes.clear()
+    notes.update(said)
+    provenance.enter(before, dataset)
+    if not run_folder(before).exists():
+        return None
+    notes["runs from an earlier version keep evaluating all held-out text; rerun=true makes them again"] = None
+    config["dataset"] = before["dataset"]
+    return dataset
 
 
 def _chosen(config: Config, group: str) -> str:

@@ -2,6 +2,7 @@
 
 import io
 import os
+import re
 import subprocess
 import sys
 import tarfile
@@ -23,6 +24,15 @@ LINE = (
     *("dataset=text", "dataset.length=16", "model=gpt", "model.layers=1", "model.width=16"),
     *("batch_size=2", "steps=8", "checkpoint_every=5"),
 )
+OWN = """
+from distsgd.runner.data.text import text
+
+def based(root, length, held_out, vocabulary, tokenizer, train_samples, test_samples):
+    return text(root=root)
+
+def own(column):
+    return text(root="plain.txt")
+"""
 
 
 def test_right_runs_are_found_and_continued_and_wrong_ones_are_made_again(tmp_path, monkeypatch):
@@ -35,9 +45,19 @@ def test_right_runs_are_found_and_continued_and_wrong_ones_are_made_again(tmp_pa
     monkeypatch.setattr(sys, "path", [*sys.path])
     Path("split").mkdir()
     for name in ("plain.txt", "split/train.txt", "split/valid.txt"):
-        Path(name).write_text("".join(f"Line {number} of {name}.\n" for number in range(200)))
-    command = [sys.executable, "-m", "distsgd", "-m", *LINE, "dataset.root=plain.txt,split"]
-    subprocess.run(command, env=os.environ | {"PYTHONPATH": str(tmp_path / "release")}, check=True)
+        Path(name).write_text("".join(f"Line {number} of {name}.\n" for number in range(1000)))
+    Path("mine.py").write_text(OWN)
+    Path("conf/dataset").mkdir(parents=True)
+    Path("conf/dataset/based.yaml").write_text("defaults: [text]\n_target_: mine.based\nroot: plain.txt\n")
+    Path("conf/dataset/own.yaml").write_text("_target_: mine.own\ncolumn: text\n")
+    own = ("-m", "dataset=based,own", "model=gpt", "launcher=local", "dry_run=true", "--config-dir", "conf")
+    release = {"env": os.environ | {"PYTHONPATH": str(tmp_path / "release")}, "text": True}
+    subprocess.check_output([sys.executable, "-m", "distsgd", "-m", *LINE, "dataset.root=plain.txt,split"], **release)
+    before, now = (
+        subprocess.check_output([sys.executable, "-m", "distsgd", *own], **how) for how in (release, {"text": True})
+    )
+    assert len(folders := re.findall(r"results/runs/\S+", before)) == 2
+    assert re.findall(r"results/runs/\S+", now) == folders
 
     found = said(main, *LINE, "dataset.root=plain.txt")
     assert "already finished" in found
@@ -49,4 +69,6 @@ def test_right_runs_are_found_and_continued_and_wrong_ones_are_made_again(tmp_pa
     assert numbers(run) == whole
 
     assert "made again, because validation files" in said(main, *LINE, "dataset.root=split")
+    Path("other.txt").write_text(Path("plain.txt").read_text().upper())
+    assert "made again" not in said(main, *LINE, "dataset.root=other.txt")
     assert said(experiments.main, "table", "--format", "csv").count("before correction text_split") == 1

@@ -7,8 +7,10 @@ from fake_runs import write_run
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distsgd.runner.configuration.one_machine import alone
+from distsgd.runner.configuration.compose import compose
+from distsgd.runner.configuration.one_machine import alone, baselines
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.identity import identity
 from distsgd.runner.main import _main
 from distsgd.runner.report import baseline, frames, tables
 from distsgd.runner.runs.finding import find_runs
@@ -75,3 +77,20 @@ def test_the_flag_adds_a_row_and_a_column(tmp_path):
 def test_a_study_refuses_the_flag():
     with pytest.raises(ConfigError, match="--baseline: a study"):
         _main(["experiment=sgp/scaling", "--baseline"])
+
+
+def test_a_typed_learning_rate_stays_with_its_optimiser():
+    line = ["algorithm=sasgd", "model=gpt", "optimizer.lr=0.3"]
+    [(config, _)] = baselines(line, compose(line))
+    assert (config["choices"]["optimizer"], config["optimizer"]["lr"]) == ("plain_sgd", 0.3)
+
+
+def test_the_baseline_of_a_preset_has_nothing_of_its_method(tmp_path):
+    (tmp_path / "experiment").mkdir()
+    (tmp_path / "experiment/mine.yaml").write_text(
+        "# @package _global_\ndefaults: [override /algorithm: choco, override /topology: torus]\n"
+        "algorithm: {consensus: 0.1}\ncompression: {kept: 0.2}\n"
+    )
+    line = ["experiment=mine", "--config-dir", str(tmp_path)]
+    [(config, _)], [(plain, _)] = baselines(line, compose(line)), compose(["nodes=1"])
+    assert identity(config) == identity(plain)
