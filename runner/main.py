@@ -103,6 +103,8 @@ def _main(arguments: list[str]) -> int:
         for line in _about(study, scale, [config for config, _ in each])
     ]
     warned = {} if asked else {line: None for config in configs for line in advice.warnings(config)}
+    if with_baseline and any(config["evaluation"]["every"] >= config["epochs"] for config in configs):
+        warned[f"{one_machine.FLAG}: a speed-up needs evaluations during the run; set evaluation.every_steps"] = None
     for line in [*told, *announcements(configs), *warned]:
         console.print(line, soft_wrap=True, markup=False)
     signal.signal(signal.SIGINT, on_interrupt)

@@ -18,11 +18,13 @@ SAFE_MOMENTUM = {"outer_momentum": 0.5, "slow_momentum": 0.3, "block_momentum": 
 MEMORIES = 20
 """A momentum m remembers 1 / (1 - m) outer steps. As a rule of thumb, a run should be this many times as long."""
 PLAIN_STEPS = "takes plain SGD steps, with which a language model learns far less than with AdamW"
+STALE = "lets its server take AdamW steps along gradients that are several steps old"
 POOR_ON_TEXT = {
     "sasgd": (PLAIN_STEPS, "local_sgd"),
     "hier_sasgd": (PLAIN_STEPS, "hier_avg"),
     "eamsgd": (PLAIN_STEPS, "easgd"),
     "qg_dsgdm": (PLAIN_STEPS, "dpsgd"),
+    **dict.fromkeys(("async_sgd", "downpour", "grouping_sgd"), (STALE, "async_local_sgd")),
     "decoupled_momentum": ("takes sign steps, at a learning rate that was chosen for images", "error_reset"),
 }
 """Why a method learns little from text with its default optimiser, and the nearest method that learns well."""
@@ -74,6 +76,9 @@ def _outer_steps(config: Config) -> Iterator[str]:
     momentum = 1 - 1 / configs.workers(config) if method[key] is None else method[key]
     outer_steps = steps_of(config) // method["period"]
     reasons, remedies = [], []
+    if outer_steps < 2:
+        reasons.append(f"algorithm.period={method['period']} lets the workers meet at most once before the end")
+        remedies.append(f"algorithm.period={max(1, steps_of(config) // 30)}")
     if 0.5 < momentum < 1 and outer_steps < (needed := round(MEMORIES / (1 - momentum))):
         reasons.append(f"an outer momentum of {momentum:g} needs about {needed} outer steps, and has {outer_steps}")
         remedies.append(f"algorithm.{key}={SAFE_MOMENTUM[key]}")

@@ -125,6 +125,10 @@ def _missing_option(error: MissingConfigException, folders: Sequence[Path]) -> s
         return f"DISTSGD_LAUNCHER={option}: there is no such launcher; --help lists them"
     if not group or not options:
         return _first_line(error)
+    if option.endswith(".py"):
+        return f"{group}={option}: name the class or function in it: {group}._target_={Path(option).stem}.NAME"
+    if group == "dataset" and Path(option).is_file() and Path(option).suffix not in (".yaml", ".yml"):
+        return f"dataset={option}: must be the name of an option; for a text, write dataset=text dataset.root={option}"
     if re.fullmatch(r"\w+(\.\w+)+", option):
         return f"{group}={option}: must be the name of an option; code of your own is {group}._target_={option}"
     none = f"{group}={option}: there is no such {group}"
@@ -157,6 +161,8 @@ def _unknown_key(error: OmegaConfBaseException, arguments: list[str]) -> str:
         return (
             f"{key}: a file has no keys with dots; write `{group}:` and below it, indented, `{key[len(group) + 1 :]}:`"
         )
+    if difflib.get_close_matches(key, ["baseline"], cutoff=0.85):
+        return f"{key}: there is no such key; write --baseline to train on one machine too"
     alike = difflib.get_close_matches(key, known, n=1, cutoff=0.85)  # epoch is a slip of the pen for epochs
     if (
         key == group

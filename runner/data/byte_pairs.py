@@ -140,9 +140,20 @@ def _make(train: list[str], test: list[str], vocabulary: int | None, given: str 
             f"dataset.tokenizer={given}: cannot encode the text ({error}); add a token for unknown words to its "
             "vocabulary, or use dataset.vocabulary=4096 instead to learn tokens from the text"
         ) from error
+    if (share := _unknown_share(tokenizer, held_out)) >= 0.01:
+        remarks.append(
+            f"{100 * share:.0f} % of the held-out tokens are its token for unknown text, so the loss will look too "
+            "good; use dataset.vocabulary=4096 instead to learn tokens from the text"
+        )
     per_token = sum(len(text.encode()) for text in test) / max(1, len(held_out))
     about = {"classes": size, "bytes_per_token": per_token, "corrections": corrections, "notes": remarks}
     return Encoded([encoded, held_out, documents], about, tokenizer.to_str(pretty=True).encode())
+
+
+def _unknown_share(tokenizer: Tokenizer, ids: np.ndarray[Any, Any]) -> float:
+    """The share of these tokens that stand for text which the tokenizer does not know."""
+    unknown = tokenizer.token_to_id(getattr(tokenizer.model, "unk_token", None) or "<unk>")
+    return 0.0 if unknown is None else int(np.count_nonzero(ids == unknown)) / max(1, len(ids))
 
 
 def _end_mark(tokenizer: Tokenizer) -> str | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import json
 import re
+import reprlib
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
@@ -63,7 +64,8 @@ class Reading:
             self.note("records whose text is null are left out", place)
             return ""
         raise DataError(
-            f"dataset.column={self.column}: {place}: {value!r:.60} is not a string; correct it, or name another column"
+            f"dataset.column={self.column}: {place}: {reprlib.repr(value)} is not a string; name another column, or "
+            "convert the file so that each record has one string (join the turns of a chat)"
         )
 
 

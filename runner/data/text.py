@@ -94,7 +94,10 @@ def text(
     if found.has_tokens:
         for key, value, default in (("tokenizer", tokenizer, None), ("column", column, Reading.column)):
             if value != default:
-                raise ConfigError(f"dataset.{key}={value}: {root} has tokens already; leave it out")
+                raise ConfigError(
+                    f"dataset.{key}={value}: {root} has tokens already; leave it out. "
+                    "dataset.vocabulary gives the size of their vocabulary"
+                )
         train, test, classes, corrections = token_files.of_split(found, vocabulary, token_bits)
         if test is None:
             train, test = train.cut(_end_of_training(len(train), held_out))

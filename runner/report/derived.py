@@ -46,6 +46,9 @@ def with_provenance(rows: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
     differing = {
         key: {name for name in PROVENANCE if len({row.get(name) for row in group}) > 1} for key, group in alike.items()
     }
+    if len({row.get("data") for row in rows} - {None}) > 1:  # beside other data, each run names its own
+        for key, group in alike.items():
+            differing[key] |= {"data_fingerprint"} if group[0].get("data") else set()
     corrections: dict[tuple[Any, ...], set[str]] = defaultdict(set)  # by settings and data
     for key, group in alike.items():
         for row in group:

@@ -94,3 +94,9 @@ def test_the_baseline_of_a_preset_has_nothing_of_its_method(tmp_path):
     line = ["experiment=mine", "--config-dir", str(tmp_path)]
     [(config, _)], [(plain, _)] = baselines(line, compose(line)), compose(["nodes=1"])
     assert identity(config) == identity(plain)
+
+
+@pytest.mark.parametrize("word", ["--basline", "baseline=true"])
+def test_a_mistyped_flag_is_corrected(word):
+    with pytest.raises(ConfigError, match="write --baseline"):
+        _main([word])

@@ -211,3 +211,12 @@ def test_a_mistake_leaves_nothing_behind(tmp_path, monkeypatch):
         except ConfigError:
             continue
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_file_in_place_of_an_option_gets_advice_that_works(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "a.txt").write_text("words")
+    with pytest.raises(ConfigError, match=r"dataset=text dataset\.root=a\.txt"):
+        compose(["dataset=a.txt"])
+    with pytest.raises(ConfigError, match=r"algorithm\._target_=mine\.NAME"):
+        compose(["algorithm=mine.py"])

@@ -186,3 +186,8 @@ def test_findings_of_the_reader_come_back_from_the_cache():
     byte_pairs.tokens(lambda: first.update(rows=[3]) or ([PROSE], ["a"]), [], 270, None, first)
     byte_pairs.tokens(pytest.fail, [], 270, None, second)
     assert second == {"rows": [3]}
+
+
+def test_many_unknown_words_are_pointed_out():
+    byte_pairs.tokens(lambda: (["a b"], ["a b a z"]), [], None, words({"<unk>": 2}))
+    assert [note for note in notes if "25 % of the held-out tokens" in note]

@@ -136,4 +136,9 @@ def test_a_correction_of_one_text_says_nothing_about_another():
         {"data": "poems"},
     ]
     told = [row["provenance"] for row in with_provenance(rows)]
-    assert told == ["", "evaluated on all held-out text", "before correction text_split", ""]
+    assert told == [
+        "data wiki",
+        "evaluated on all held-out text, data wiki",
+        "before correction text_split, data wiki",
+        "data poems",
+    ]
