@@ -7,6 +7,7 @@
 Error feedback on gradients hands Adam a gradient that is late and wrongly scaled, and Adam's variance keeps the error.
 Here the optimiser's steps are compressed instead. Each worker takes its gradient at x - e, so its own steps are never
 late. The paper uses SGD and two compressors; this is the case with one compressor, at every step, for any optimiser.
+PowerSGD does not fit: it subtracts the mean from every p, so the differences between the workers' e would only grow.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from distsgd.algorithms.worker import Worker
 class ErrorReset(Stepwise):
     """See the module. The compression's feedback keeps e."""
 
-    sends = frozenset({"gradients"})  # a single step can be compressed in every way that a gradient can
+    sends = frozenset({"changes"})
     begins_alike = True
     cycle = 1
 

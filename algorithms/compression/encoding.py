@@ -32,8 +32,6 @@ class Compression(ABC):
 
     suits: ClassVar[frozenset[str]] = frozenset({"gradients", "changes", "differences"})
     """What it may be used for: see `Algorithm.sends`."""
-    unsent: ClassVar[str] = "vectors"
-    """The key in its memory of what it has left out of this worker's vectors, which may be padded at the end."""
     feedback: bool
 
     @abstractmethod

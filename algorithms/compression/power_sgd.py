@@ -32,7 +32,6 @@ class PowerSGD(Compression):
     """
 
     suits = frozenset({"gradients"})
-    unsent = "left out"
     rank: int = 4
     feedback: bool = True
 

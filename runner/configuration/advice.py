@@ -50,10 +50,11 @@ def _feedback_with_adam(config: Config) -> Iterator[str]:
     name = chosen(config, "compression")
     is_coarse = name in ("sign", "top_k", "random_k", "power_sgd") and config["compression"]["feedback"]
     if is_coarse and _is_adam(config) and any(type(each) is AllReduce for each in methods_in(make_algorithm(config))):
+        steps = f"algorithm=error_reset compression={name}, which compresses Adam's steps"
         yield (
             f"compression={name} with optimizer={chosen(config, 'optimizer')} learns less per step than no "
             "compression: error feedback hands Adam gradients that are late and wrongly scaled. "
-            f"To compress Adam's steps instead, type algorithm=error_reset compression={name}"
+            f"Type {'compression=int8, which needs no feedback' if name == 'power_sgd' else steps}"
         )
 
 

@@ -262,8 +262,7 @@ class Member(ABC):
         return since - await self._compressed_mean(f"changes {of}".strip(), since - x, group)
 
     def with_unsent(self, x: Vector, of: str = "") -> Vector:
-        memory = self.left_out.get(f"changes {of}".strip(), {})
-        unsent = None if self.compression is None else memory.get(self.compression.unsent)
+        unsent = self.left_out.get(f"changes {of}".strip(), {}).get("vectors")  # padded at its end
         return x if unsent is None else x - unsent.flatten()[: len(x)]
 
     async def _compressed_mean(self, of: str, x: Vector, group: Group) -> Vector:

@@ -7,6 +7,7 @@ from references import Reference
 from test_formulas import SETTINGS, STEPS
 
 from distsgd.algorithms.compression.sparsification import RandomK
+from distsgd.runner.errors import ConfigError
 from distsgd.runner.training.simulation import Simulation
 
 pytestmark = pytest.mark.usefixtures("one_thread")
@@ -33,9 +34,14 @@ def test_without_compression_it_is_local_sgd_that_averages_at_every_step():
     assert torch.equal(ours, theirs)
 
 
-@pytest.mark.parametrize("compression", ["sign", "top_k", "random_k", "power_sgd"])
+@pytest.mark.parametrize("compression", ["sign", "top_k", "random_k"])
 def test_workers_share_one_model_and_each_sees_its_own_unsent_steps(compression):
     simulation = Simulation(configure("algorithm=error_reset", f"compression={compression}", *ADAMW), CPU)
     first, second, *_ = simulated(simulation, STEPS)[:, -1]
     assert torch.equal(first, second)
     assert not torch.equal(*(worker.with_unsent(first) for worker in simulation.cluster.workers[:2]))
+
+
+def test_power_sgd_is_refused():
+    with pytest.raises(ConfigError, match="compression=power_sgd"):
+        configure("algorithm=error_reset", "compression=power_sgd")

@@ -9,6 +9,6 @@ common:
   virtual: seed=0,1,2 optimizer.lr=0.0125
 virtual:
   - algorithm=allreduce nodes=1
-  - algorithm=error_reset compression=sign,top_k,random_k,power_sgd
+  - algorithm=error_reset compression=sign,top_k,random_k
   - algorithm=diloco,streaming_diloco algorithm.outer_momentum=0.5 compression=int4
   - algorithm=slowmo algorithm.slow_momentum=0.3 algorithm.momentum=keep
