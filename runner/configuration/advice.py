@@ -68,11 +68,13 @@ def _poor_on_text(config: Config) -> Iterator[str]:
 def _outer_steps(config: Config) -> Iterator[str]:
     """A run that is too short for its outer momentum, or that resets Adam at every outer step.
 
-    After a switch from AllReduce, and with Muon inside, a high outer momentum did no harm.
+    With Muon inside, with gossip inside a block, and in Streaming DiLoCo, the defaults beat one machine.
     """
     method = config["algorithm"]
     key = next((key for key in SAFE_MOMENTUM if key in method), None)
     if key is None or "period" not in method or not method["_target_"].startswith("distsgd.") or not _is_adam(config):
+        return
+    if "fragments" in method or config["topology"].get("_target_"):
         return
     momentum = 1 - 1 / configs.workers(config) if method[key] is None else method[key]
     outer_steps = steps_of(config) // method["period"]

@@ -205,6 +205,8 @@ def test_each_dataset_file_states_the_defaults_of_its_function(file):
     function = locate(node.pop("_target_"), "dataset")
     defaults = {name: parameter.default for name, parameter in inspect.signature(function).parameters.items()}
     assert function.__name__ == file.stem
+    if file.stem == "text":  # stored runs and users' code that lack this key must keep evaluating everything
+        assert (node.pop("evaluated_samples"), defaults.pop("evaluated_samples")) == (100, None)
     assert node == {name: list(value) if isinstance(value, tuple) else value for name, value in defaults.items()}
 
 

@@ -56,7 +56,7 @@ class Sure(AllReduce):
 def test_a_class_of_ones_own_says_itself_that_it_goes_on():
     typed = (*VIRTUAL, "algorithm=allreduce", CONTINUE)
     configure(*typed, f"algorithm._target_={__name__}.Sure")
-    with pytest.raises(ConfigError, match="allreduce cannot do without a worker"):
+    with pytest.raises(ConfigError, match="Chatty cannot do without a worker"):
         configure(*typed, f"algorithm._target_={__name__}.Chatty")
     with pytest.raises(ConfigError, match="local_sgd cannot do without a worker with these settings"):
         configure(*VIRTUAL, "algorithm=local_sgd", CONTINUE, f"algorithm.base._target_={__name__}.ChattyBase")
