@@ -25,7 +25,7 @@ POOR_ON_TEXT = {
     "eamsgd": (PLAIN_STEPS, "easgd"),
     "qg_dsgdm": (PLAIN_STEPS, "dpsgd"),
     **dict.fromkeys(("async_sgd", "downpour", "grouping_sgd"), (STALE, "async_local_sgd")),
-    "decoupled_momentum": ("takes sign steps, at a learning rate that was chosen for images", "error_reset"),
+    "decoupled_momentum": ("takes sign steps, which learnt far less than AdamW in short runs on text", "error_reset"),
 }
 """Why a method learns little from text with its default optimiser, and the nearest method that learns well."""
 
@@ -60,9 +60,9 @@ def _feedback_with_adam(config: Config) -> Iterator[str]:
 
 def _poor_on_text(config: Config) -> Iterator[str]:
     name = chosen(config, "algorithm")
-    if name in POOR_ON_TEXT and not any(key.startswith("optimizer") for key in config["typed"]):
+    if name in POOR_ON_TEXT and "optimizer" not in config["typed"]:
         why, instead = POOR_ON_TEXT[name]
-        yield f"{name} may learn less than one machine alone: it {why}. Tune optimizer.lr, or type algorithm={instead}"
+        yield f"{name} may learn less than one machine alone: it {why}. Type algorithm={instead}"
 
 
 def _outer_steps(config: Config) -> Iterator[str]:

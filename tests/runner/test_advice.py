@@ -1,0 +1,68 @@
+"""A run that learns less than one machine is warned about before it starts, and the advice works."""
+
+import re
+from functools import cache
+
+import pytest
+from harness import configure
+
+from distsgd.runner.config import conf_dir
+from distsgd.runner.configuration.advice import warnings
+from distsgd.runner.identity import method_name
+from distsgd.runner.main import _main
+from distsgd.runner.runs.archives import COME_ALONG
+from distsgd.runner.runs.finding import finished
+
+EXAMPLE = "experiment=text/example_virtual"
+SAME_AS = {
+    **dict.fromkeys(("allreduce_then_diloco", "allreduce_then_noloco", "allreduce_then_sgp"), "allreduce"),
+    **dict.fromkeys(("post_local_sgd", "sync_sgd"), "allreduce"),
+    **dict.fromkeys(("k_avg", "hier_avg"), "local_sgd"),
+    "hier_sasgd": "sasgd",
+    "grouping_sgd": "async_sgd",
+}
+"""In this example no switch of methods is reached, and every group has one worker."""
+LINES = [*sorted(f"algorithm={path.stem}" for path in (conf_dir() / "algorithm").glob("*.yaml")), "compression=sign"]
+
+
+@cache
+def losses(method, nodes):
+    """The kept runs' losses, by seed."""
+    kept = [run.values for run in finished("text/example_virtual", [COME_ALONG])[0].values()]
+    return {run["seed"]: run["loss"] for run in kept if (run["method"], run["nodes"]) == (method, nodes)}
+
+
+def beats_one_machine(config):
+    name = method_name(config)
+    if not (four := losses(SAME_AS.get(name, name), 4)):
+        pytest.skip(f"the study text/example has no run of {name}")
+    return all(loss < losses("allreduce", 1)[seed] for seed, loss in four.items())
+
+
+@pytest.mark.parametrize("line", LINES)
+def test_a_method_beats_one_machine_or_says_what_does(line):
+    config = configure(EXAMPLE, line)
+    assert bool(warnings(config)) != beats_one_machine(config)
+    for warning in warnings(config):
+        advice = re.findall(r"[\w.]+=[\w.]+", warning.rpartition(". ")[2])
+        better = configure(EXAMPLE, *([line] if ". Add " in warning else []), *advice)
+        assert not warnings(better)
+        assert beats_one_machine(better)
+
+
+@pytest.mark.parametrize("compression", ["sign", "top_k", "random_k", "power_sgd"])
+def test_error_feedback_is_warned_about_with_adam_alone(compression):
+    line = (f"compression={compression}", "device=cpu")
+    [warning] = warnings(configure(*line, "optimizer=adamw"))
+    assert f"compression={compression} with optimizer=adamw" in warning
+    assert not warnings(configure(*line))
+
+
+@pytest.mark.parametrize("setting", ["steps=2000", "tokens=10M", "epochs=4", "nodes=1"])
+def test_a_long_run_or_a_single_worker_needs_no_warning(setting):
+    assert not warnings(configure(EXAMPLE, "algorithm=diloco", setting))
+
+
+def test_a_sweep_prints_each_warning_once(capsys):
+    assert _main(["-m", EXAMPLE, "algorithm=diloco", "seed=0,1", "dry_run=true"]) == 0
+    assert capsys.readouterr().out.count("Add algorithm.outer_momentum=0.5") == 1
