@@ -196,13 +196,17 @@ def _header(lines: list[str], separators: str, reading: Reading) -> tuple[int, s
 
 def _rows(lines: list[str], start: int, path: Path, separator: str, is_spaced: bool) -> Iterator[tuple[int, list[str]]]:
     """The header and the rows below it, each with the line in which it begins."""
-    reader = csv.reader(lines[start:], delimiter=separator, skipinitialspace=is_spaced, strict=True)
+    padded = re.compile(rf'" +(?=[{separator}]|$)')  # spaces after a closing quote, which a strict reader refuses
+    trimmed = [padded.sub('"', line) for line in lines]
+    reader = csv.reader(trimmed[start:], delimiter=separator, skipinitialspace=is_spaced, strict=True)
     begin = start
     try:
         for row in reader:
             end = start + reader.line_num
             if end > begin + 1 and len(row) > 1 and _are_rows(lines[begin:end], separator, len(row)):
                 raise csv.Error(f"it takes in the rows up to line {end}")
+            if trimmed[begin:end] != lines[begin:end]:  # the text keeps its spaces
+                row = next(csv.reader(lines[begin:end], delimiter=separator, skipinitialspace=is_spaced))
             yield begin + 1, row
             begin = end
     except csv.Error as error:

@@ -107,6 +107,10 @@ def test_tab_separated_files_need_no_quoting(texts, tmp_path):
     assert [*documents(path)] == texts
 
 
+def test_a_space_after_a_closing_quote_is_read_as_released(tmp_path):
+    assert [*documents(write(tmp_path / "a.csv", 'id,text\n"1" ,"a, b" \n2,c\n'))] == ["a, b ", "c"]
+
+
 def test_quoted_code_with_tabs_stays_one_text(tmp_path):
     texts = ["def f():\n\treturn 1", "b"]
     assert [*documents(write(tmp_path / "a.tsv", table("\t", texts=texts)))] == texts
