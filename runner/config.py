@@ -6,16 +6,17 @@ Nothing here imports torch before `resolve` has passed its cheap checks.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from operator import attrgetter
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 from omegaconf import DictConfig, OmegaConf
 
 from distsgd.runner import corrections, names
 from distsgd.runner.build import renamed
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.schema import Composed, Config, Settings, mapping
+from distsgd.runner.schema import Composed, Config, Settings
 
 CHOICES = {
     "device": ("auto", "cpu", "cuda"),
@@ -83,7 +84,7 @@ def plain(composed: DictConfig, choices: dict[str, str | None]) -> Composed:
     """Plain containers from what Hydra composed."""
     container = OmegaConf.to_container(composed, resolve=True)
     assert isinstance(container, dict)
-    config = cast("Composed", {str(key): renamed(value, names.full) for key, value in container.items()})
+    config = Composed({str(key): renamed(value, names.full) for key, value in container.items()})
     config["choices"] = {group: option for group, option in choices.items() if not group.startswith("hydra/")}
     return config
 
@@ -95,23 +96,23 @@ def checked(config: Composed, overrides: Sequence[str] = ()) -> Composed:
         ConfigError: a value outside its range or choices.
     """
     config["typed"] = [override.lstrip("+").partition("=")[0] for override in overrides]  # the keys alone
-    for group, option in config["choices"].items():
+    for group, option in config.choices.items():
         if ".." in str(option).split("/"):  # the names of some are part of a run's folder
             raise ConfigError(f"{group}={option}: must be below the folder {group}/ of conf or --config-dir")
-    if "'_target_'" in config["results_dir"]:
+    if "'_target_'" in config.results_dir:
         raise ConfigError(
-            f"results_dir={config['results_dir']}: names a folder by all settings of an option; "
+            f"results_dir={config.results_dir}: names a folder by all settings of an option; "
             "each method's runs have one of their own below it"
         )
     if not isinstance(config["launcher"], dict) or "kind" not in config["launcher"]:
-        name = config["choices"].get("launcher")
+        name = config.choices.get("launcher")
         raise ConfigError(
             f"launcher={name}: has no kind; a file of your own begins with `defaults: [slurm]`, or [local]"
         )
     for key in ("steps", "tokens"):
-        value = mapping(config)[key]
+        value = config[key]
         if isinstance(value, float) and value.is_integer():
-            mapping(config)[key] = int(value)
+            config[key] = int(value)
     for key, least in AT_LEAST.items():
         value = select(config, key)
         if value is not None and (isinstance(value, bool) or not isinstance(value, int) or value < least):
@@ -124,7 +125,7 @@ def checked(config: Composed, overrides: Sequence[str] = ()) -> Composed:
         value = select(config, key)
         if value is not None and not _is_positive(value):
             raise ConfigError(f"{key}={value}: must be a positive number")
-    if not _is_positive(every := config["evaluation"]["every"]):
+    if not _is_positive(every := config.evaluation.every):
         raise ConfigError(f"evaluation.every={every}: must be a positive number of epochs, 2 or 0.25")
     if float(every).is_integer():
         config["evaluation"]["every"] = int(every)  # 1.0 is the same run as 1
@@ -141,76 +142,29 @@ def _as_yaml(value: str | bool | None) -> str:
     return "null" if value is None else str(value).lower() if isinstance(value, bool) else value
 
 
-def simulated(config: Settings) -> bool:
-    """Whether a resolved configuration runs on the virtual cluster."""
-    return bool(config["launcher"]["kind"] == "simulated")
+def _function_of(attribute: str) -> Callable[..., Any]:
+    return lambda config: attrgetter(attribute)(Config(config))
 
 
-def emulated(config: Settings) -> bool:
-    """Whether each node of a resolved configuration is a host of its own on this machine, with links as asked for."""
-    return bool(config["launcher"]["kind"] == "emulated")
-
-
-def has_cluster(config: Settings) -> bool:
-    """Whether `cluster`, `cost` and `failures` have an effect."""
-    return simulated(config) or emulated(config)
-
-
-def on_slurm(config: Settings) -> bool:
-    """Whether a resolved configuration runs as a job of a SLURM cluster."""
-    return bool(config["launcher"]["kind"] == "slurm")
-
-
-def timing_only(config: Settings) -> bool:
-    """Whether there are no gradients, only their time."""
-    return bool(config["problem"].get("kind") == "none")
+# Released code calls these attributes of `Config` as functions.
+simulated, emulated = _function_of("launcher.simulated"), _function_of("launcher.emulated")
+on_slurm, has_cluster = _function_of("launcher.on_slurm"), _function_of("launcher.has_cluster")
+timing_only, shares_work, global_batch_size = map(_function_of, ("timing_only", "shares_work", "global_batch_size"))
+workers, gpus_per_worker, ranks = map(_function_of, ("workers", "gpus_per_worker", "ranks"))
+servers, processes = map(_function_of, ("servers", "processes"))
 
 
 def time_as_for(config: Settings) -> str | None:
     """What a virtual clock tells the time of, if that is not what is trained: "ResNet-50 on V100"."""
-    cost = config["cost"]
+    cost = config.cost
     modelled = cost["message_bytes"] is not None or cost["seconds_per_gradient"] is not None
     return cost["of"] or ("work of a given cost" if modelled else None)
 
 
 def iterations(config: Settings, per_epoch: int) -> int:
     """Of each worker, in all."""
-    return round(config["epochs"] * per_epoch)
-
-
-def workers(config: Config) -> int:
-    """How many workers a resolved configuration has."""
-    return ranks(config) // gpus_per_worker(config)
-
-
-def gpus_per_worker(config: Config) -> int:
-    """Processes that act as one worker: all of a node's, or one."""
-    return int(config["gpus_per_node"]) if (config["algorithm"].get("worker") or "node") == "node" else 1
-
-
-def ranks(config: Config) -> int:
-    """Processes in total."""
-    return int(config["nodes"] * config["gpus_per_node"])
-
-
-def servers(config: Config) -> int:
-    """How many shards of a parameter server a resolved configuration has beside its workers."""
-    return int(config["servers"])
-
-
-def processes(config: Config) -> int:
-    """Real processes in total: training ones, then servers."""
-    return ranks(config) + servers(config)
-
-
-def shares_work(config: Settings) -> bool:
-    """Whether the workers take mini-batches from one another, instead of having equal shares of them."""
-    return bool(config["algorithm"].get("budget") == "shared")
-
-
-def global_batch_size(config: Config) -> int:
-    """Samples per iteration over all processes."""
-    return int(ranks(config) * config["batch_size"])
+    config = Settings.of(config)
+    return round(config.epochs * per_epoch)
 
 
 def scaled_lr(config: Config) -> float:
@@ -219,7 +173,8 @@ def scaled_lr(config: Config) -> float:
     Raises:
         ConfigError: neither lr nor reference_lr is set.
     """
-    optimizer = config["optimizer"]
+    config = Config.of(config)
+    optimizer = config.optimizer
     if optimizer.get("lr") is not None:
         return float(optimizer["lr"])
     if optimizer.get("reference_lr") is None:
@@ -229,26 +184,27 @@ def scaled_lr(config: Config) -> float:
 
 def known_lr(config: Settings) -> float | None:
     """The learning rate of a configuration that need not be resolved; None where it follows from what is left open."""
-    optimizer, its = config["optimizer"], mapping(config)
+    config = Settings.of(config)
+    optimizer, its = config.optimizer, config
     open_keys = (its["batch_size"], its["gpus_per_node"], optimizer.get("reference_lr"))
-    return None if optimizer.get("lr") is None and None in open_keys else scaled_lr(cast("Config", config))
+    return None if optimizer.get("lr") is None and None in open_keys else scaled_lr(Config(config))
 
 
 def follows_rule(config: Settings) -> bool:
     """Whether the learning rate is the linear-scaling rule's, filled in or not."""
-    optimizer = config["optimizer"]
-    by_rule = cast("Settings", mapping(config) | {"optimizer": optimizer | {"lr": None}})
+    optimizer = config.optimizer
+    by_rule = Settings(config | {"optimizer": optimizer | {"lr": None}})
     return optimizer.get("lr") in (None, known_lr(by_rule))
 
 
 def batch_of_lr(config: Config) -> int:
     """Samples that the linear-scaling rule counts: of all workers, or of those with whose mean a step is taken."""
-    algorithm = config["algorithm"]
-    groups, S = algorithm.get("groups"), algorithm.get("S") or workers(config) // config["nodes"]
-    together = {"worker_batch": 1, "group_batch": workers(config) // len(groups) if groups else S}
-    return global_batch_size(config) * together.get(str(algorithm.get("lr_per")), workers(config)) // workers(config)
+    algorithm = config.algorithm
+    groups, S = algorithm.get("groups"), algorithm.get("S") or config.workers // config.nodes
+    together = {"worker_batch": 1, "group_batch": config.workers // len(groups) if groups else S}
+    return config.global_batch_size * together.get(str(algorithm.get("lr_per")), config.workers) // config.workers
 
 
 def freeze(config: Config) -> str:
     """The text of config.yaml."""
-    return OmegaConf.to_yaml(OmegaConf.create(mapping(config)))
+    return OmegaConf.to_yaml(OmegaConf.create(dict(config)))

@@ -1,68 +1,62 @@
-"""What goes wrong, told to the user.
+"""The errors that the commands report without a traceback.
 
 DistsgdError
-├── ConfigError           what is asked for cannot be; found before anything begins
-│   ├── DataError         of a data set's files
-│   └── UnreachableError  SLURM cannot be asked
-├── SubmissionError       SLURM did not take a job
-│   └── LimitError        for now
-├── QueueError            SLURM did not say how jobs stand
-├── RunFailedError        a run did not come to its end
-│   └── UnwritableError   one of its files cannot be written
-├── InterruptedRunError   a run was stopped from outside
-├── HaltedError           a run has stopped at a step, and goes on from there
+├── ConfigError           wrong input, found before anything starts
+│   ├── DataError         a data set's files are wrong
+│   └── UnreachableError  SLURM does not answer
+├── SubmissionError       SLURM rejected a job
+│   └── LimitError        because of a limit on the number of jobs
+├── QueueError            SLURM did not report the state of jobs
+├── RunFailedError        a run failed
+│   └── UnwritableError   because a file cannot be written
+├── InterruptedRunError   a signal stopped a run
+├── HaltedError           a run saved a checkpoint and stopped
 ├── DeadlockError         virtual workers wait for each other
-└── MissingRunsError      a claim has no runs to be judged by
+└── MissingRunsError      a claim lacks the runs that it needs
 """
-
-from __future__ import annotations
 
 import signal
 
-
-class DistsgdError(Exception):
-    """Any of them."""
-
-
-class ConfigError(DistsgdError, ValueError):
-    """The configuration asks for what cannot be: the message names key, value, what is allowed, what to do."""
+from distsgd.errors import ConfigError as ConfigError
+from distsgd.errors import DistsgdError as DistsgdError
+from distsgd.errors import require as require
 
 
 class DataError(ConfigError):
-    """A data set is missing, incomplete or corrupt; the message says where, what is expected and what to do."""
+    """A data set is missing, incomplete or corrupt."""
 
 
 class UnreachableError(ConfigError):
-    """SLURM does not answer, so that it cannot be asked."""
+    """SLURM does not answer."""
 
 
 class SubmissionError(DistsgdError):
-    """SLURM did not take a job; the message holds what sbatch said, and what to change."""
+    """SLURM rejected a job. The message has sbatch's output and says what to change."""
 
 
 class LimitError(SubmissionError):
-    """SLURM may take fewer jobs, or some later."""
+    """SLURM's limit on jobs is reached. It may accept fewer jobs now, or more later."""
 
 
 class QueueError(DistsgdError):
-    """SLURM did not answer; the message is what it said instead."""
+    """SLURM did not report the state of jobs. The message is its output."""
 
 
 class RunFailedError(DistsgdError):
-    """A run did not come to its end; the message says which rank failed first, and how."""
+    """A run failed. The message says which rank failed first, and how."""
 
     rank: int | None = None
 
 
 class UnwritableError(RunFailedError, OSError):
-    """A file of a run cannot be written: the disk or a quota is full, or the file system has become read-only."""
+    """A file of a run cannot be written: the disk or a quota is full, or the file system is read-only."""
 
     def __str__(self) -> str:
         return f"{self.filename}: cannot be written ({self.strerror}); make room there, or choose another results_dir"
 
 
 class InterruptedRunError(DistsgdError):
-    """A run was stopped from outside by a signal (Ctrl-C, SIGTERM)."""
+    """A signal (Ctrl-C, SIGTERM) stopped a run."""
 
     def __init__(self, number: int, how: str | None = None) -> None:
         self.number = signal.Signals(number)
@@ -70,11 +64,7 @@ class InterruptedRunError(DistsgdError):
 
 
 class HaltedError(DistsgdError):
-    """The run has stopped at a step, after a signal, and its checkpoint is complete.
-
-    Args:
-        number: of the signal.
-    """
+    """A run got the signal `number`, saved a checkpoint at `step` and stopped."""
 
     def __init__(self, step: int, number: int) -> None:
         self.step, self.signal = step, signal.Signals(number)
@@ -85,8 +75,8 @@ class HaltedError(DistsgdError):
 
 
 class DeadlockError(DistsgdError):
-    """Nothing is left to happen, and some tasks still wait; the message says who waits for what."""
+    """No event is left, but some tasks still wait. The message says who waits for what."""
 
 
 class MissingRunsError(DistsgdError, LookupError):
-    """There are no runs, or too few seeds, of what was asked for."""
+    """The requested runs do not exist, or have too few seeds."""

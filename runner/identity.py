@@ -14,6 +14,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from distsgd.errors import as_typed as as_typed
 from distsgd.runner import names
 from distsgd.runner.build import renamed, targets
 from distsgd.runner.config import follows_rule, has_cluster, timing_only
@@ -264,17 +265,6 @@ def _has_rate_of_its_own(config: Settings) -> bool:
 def _typed(key: str, config: Settings) -> bool:
     """Whether a dotted key, or a node above it, was set on the command line."""
     return any(key == typed or key.startswith(f"{typed}.") for typed in config.get("typed", []) if "." in typed)
-
-
-def as_typed(value: Any) -> str:
-    """A value as one would type it on the command line: true, null, [1,2], {worker:3,dies_at_s:5}."""
-    if isinstance(value, dict):
-        return "{" + ",".join(f"{key}:{as_typed(each)}" for key, each in value.items()) + "}"
-    if isinstance(value, list):
-        return "[" + ",".join(map(as_typed, value)) + "]"
-    if value is None:
-        return "null"
-    return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def is_outside(key: str) -> bool:

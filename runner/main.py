@@ -80,7 +80,7 @@ def _main(arguments: list[str]) -> int:
 
     # An exception that is raised while torch is imported may be swallowed there, so Ctrl-C leaves without one.
     on_interrupt = signal.signal(signal.SIGINT, lambda *_: os._exit(130))
-    if here := [config for each in composed for config, _ in each if not (on_slurm(config) or config["dry_run"])]:
+    if here := [config for each in composed for config, _ in each if not (config.launcher.on_slurm or config.dry_run)]:
         local.warm_up(here)
 
     from rich.console import Console
@@ -103,12 +103,12 @@ def _main(arguments: list[str]) -> int:
         for line in _about(study, scale, [config for config, _ in each])
     ]
     warned = {} if asked else {line: None for config in configs for line in advice.warnings(config)}
-    if with_baseline and any(config["evaluation"]["every"] >= config["epochs"] for config in configs):
+    if with_baseline and any(config.evaluation.every >= config.epochs for config in configs):
         warned[f"{one_machine.FLAG}: a speed-up needs evaluations during the run; set evaluation.every_steps"] = None
     for line in [*told, *announcements(configs), *warned]:
         console.print(line, soft_wrap=True, markup=False)
     signal.signal(signal.SIGINT, on_interrupt)
-    if any(config["dry_run"] for config in configs):
+    if any(config.dry_run for config in configs):
         return dry_run(cells, console)
     exit_status = run_all(cells, console)
     if exit_status < 128 and not any(map(on_slurm, configs)):
@@ -159,59 +159,59 @@ def _about(study: catalogue.Study, scale: str, cells: Sequence[Settings]) -> lis
 
 def announcements(cells: list[Config]) -> list[str]:
     """What was derived rather than typed: batch sizes and learning rates, each said once."""
-    from distsgd.runner.config import batch_of_lr, global_batch_size, simulated, timing_only
+    from distsgd.runner.config import batch_of_lr
     from distsgd.runner.data.files import notes
     from distsgd.runner.identity import WITHOUT_TRAINING, chosen
 
     lines = {**notes}
     for config in cells:
-        for key in config["typed"]:
-            if timing_only(config) and key.partition(".")[0] in WITHOUT_TRAINING:
+        for key in config.typed:
+            if config.timing_only and key.partition(".")[0] in WITHOUT_TRAINING:
                 lines[f"{key}: has no effect, problem=none trains nothing"] = None
-        total, optimizer = global_batch_size(config), config["optimizer"]
-        line = f"batch {config['batch_size']} per process, {total} in all"
-        if not timing_only(config):
+        total, optimizer = config.global_batch_size, config.optimizer
+        line = f"batch {config.batch_size} per process, {total} in all"
+        if not config.timing_only:
             line += f"; lr {optimizer['lr']:.4g}"
             reference, batch = optimizer.get("reference_lr"), batch_of_lr(config)
             if reference is not None and batch != 256 and optimizer["lr"] == reference * batch / 256:
                 line += f" = reference_lr {reference:g} x {batch} / 256"
         lines[line] = None
-        option, typed = config["choices"]["optimizer"], any(key.startswith("optimizer") for key in config["typed"])
+        option, typed = config.choices["optimizer"], any(key.startswith("optimizer") for key in config.typed)
         if config.get("judged_by") == "loss" and option in OF_IMAGES and not typed:
             line = f"optimizer={option}: is for images, and learns little from text; add optimizer=adamw_matrices"
             lines[line] = None
-        if config["asynchronous"] and not simulated(config):
+        if config.asynchronous and not config.launcher.simulated:
             name = chosen(config, "algorithm")
-            staged = ", and its messages are staged through the host" if config["device"] == "cuda" else ""
+            staged = ", and its messages are staged through the host" if config.device == "cuda" else ""
             lines[f"{name} is asynchronous: it is evaluated once all training is done{staged}"] = None
         if (slower := config["launcher"].get("slower") or 1) != 1:
             lines[
                 f"emulated hosts {slower:g} times slower than asked for (launcher.slower); times are as asked for"
             ] = None
-        if simulated(config):
-            lines[f"virtual clock, cluster={config['choices']['cluster']}: {_time_and_accuracy(config)}"] = None
-        algorithm = config["algorithm"]
+        if config.launcher.simulated:
+            lines[f"virtual clock, cluster={config.choices['cluster']}: {_time_and_accuracy(config)}"] = None
+        algorithm = config.algorithm
         if "then" in algorithm:
             by_steps = algorithm.get("after_steps") is not None
-            key, end = ("after_steps", config["steps"]) if by_steps else ("epoch", config["epochs"])
+            key, end = ("after_steps", config.steps) if by_steps else ("epoch", config.epochs)
             if algorithm[key] >= (end or math.inf):
                 name = chosen(config, "algorithm")
                 lines[f"{name}: the switch at algorithm.{key}={algorithm[key]} is never reached"] = None
-        for phase in config["topology"].get("phases", []):
-            if phase["epoch"] >= config["epochs"]:
-                name = config["choices"]["topology"]
+        for phase in config.topology.get("phases", []):
+            if phase["epoch"] >= config.epochs:
+                name = config.choices["topology"]
                 lines[f"topology={name}: its phase from epoch {phase['epoch']} on is never reached"] = None
     return list(lines)
 
 
 def _time_and_accuracy(config: Config) -> str:
     """What a virtual clock's times and the accuracies are of: "time as for ResNet-50 on V100, accuracy of mlp ..."."""
-    from distsgd.runner.config import time_as_for, timing_only
+    from distsgd.runner.config import time_as_for
     from distsgd.runner.identity import chosen
     from distsgd.runner.runs.metrics import whose_score
 
     of = time_as_for(config)
     score = whose_score(config.get("judged_by"), chosen(config, "model"), chosen(config, "dataset"))
-    if timing_only(config):
+    if config.timing_only:
         return f"time as for {of}, no accuracy"
     return f"time as for {of}, {score}" if of else f"time and {score}"

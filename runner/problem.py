@@ -248,10 +248,11 @@ def cross_entropy(logits: Tensor, labels: Tensor, reduction: str = "mean") -> Te
 
 def make_problem(config: Config, model: nn.Module, device: torch.device | str) -> Problem:
     """The problem of a resolved configuration."""
+    config = Config.of(config)
     node = config["problem"]
     return Problem(
         model,
-        seed=config["seed"],
+        seed=config.seed,
         device=device,
         dtype=getattr(torch, node["dtype"]),
         autocast=node["autocast"],

@@ -1,16 +1,19 @@
-"""What a configuration holds: as it is composed, and as it is resolved."""
+"""The types of a configuration: `Schema` for Hydra, `Composed` after composing, `Config` after resolving.
 
-from __future__ import annotations
+Code reads a configuration through typed, read-only attributes: `config.nodes`, `config.launcher.simulated`. Underneath
+it is the tree that config.yaml stores and identities hash. Only composing and resolving write to that tree, by key.
+"""
 
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NotRequired, TypedDict, cast
+from typing import Any, Self, cast
 
 from omegaconf import MISSING
 
 Node = dict[str, Any]
-"""A group's settings: those of the option, or of the class in its place."""
+"""The settings of a group. The keys depend on the class or function that `_target_` names."""
 Count = int | float | str | None
-"""A whole number that may be written as 10k: `runner.yaml_numbers` reads it, and `runner.config` checks it."""
+"""A whole number that may be written as 10k."""
 
 
 @dataclass
@@ -68,32 +71,118 @@ class Schema:
     tensorboard: bool = False
 
 
-class Settings(TypedDict):
-    """The tree of conf/ in plain containers, but for the keys that may be left open."""
+class _Attributes:
+    """Turns each annotation of a mapping into a read-only attribute. A default is for a key that may be absent."""
+
+    def __init_subclass__(cls) -> None:
+        for name, kind in cls.__annotations__.items():
+            setattr(cls, name, _attribute(name, kind, vars(cls).get(name, ...)))
+
+
+def _attribute(name: str, kind: Any, default: Any) -> property:
+    if isinstance(kind, type) and issubclass(kind, Section):
+        return property(lambda tree: kind(tree[name]))
+    return property(lambda tree: tree[name] if default is ... else tree.get(name, default))
+
+
+class Section(_Attributes, Mapping[str, Any]):
+    """A read-only view of a part of the configuration whose keys are fixed."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+
+    def __getitem__(self, key: str) -> Any:
+        return self._node[key]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._node)
+
+    def __len__(self) -> int:
+        return len(self._node)
+
+
+class Launcher(Section):
+    """Where and how a run's processes start. conf/launcher explains the keys; sbatch's options are read by key."""
+
+    kind: str
+    timeout_s: int
+    rendezvous: str | None = None
+    node_rank: int = 0
+    slower: float = 1  # filled in by `resolve`
+    at_once: int | None = None
+    threads: int | None = None
+    snapshot: bool = False
+
+    @property
+    def simulated(self) -> bool:
+        return self.kind == "simulated"
+
+    @property
+    def emulated(self) -> bool:
+        return self.kind == "emulated"
+
+    @property
+    def on_slurm(self) -> bool:
+        return self.kind == "slurm"
+
+    @property
+    def has_cluster(self) -> bool:
+        """Whether the groups `cluster`, `cost` and `failures` have an effect."""
+        return self.kind in ("simulated", "emulated")
+
+
+class EvaluationSettings(Section):
+    every: float
+    every_steps: int | None = None
+    batch_size: int
+    batch_norm: str
+    model: str
+    own: str = "always"
+    stop_diverged: bool = False
+
+
+class ServerSettings(Section):
+    placement: str
+    shards: int
+
+
+class ProblemSettings(Section):
+    kind: str = "supervised"
+    dtype: str
+    autocast: str | None
+    channels_last: bool
+    accumulate: int = 1
+    compile: bool
+    batched: bool
+    train_samples: int  # only with problem=none
+
+
+class Settings(_Attributes, dict[str, Any]):
+    """What composed and resolved configurations share. conf/config.yaml explains the keys."""
 
     algorithm: Node
     topology: Node
     dataset: Node
     sampling: Node
     model: Node
-    problem: Node
     optimizer: Node
     schedule: Node
-    compression: NotRequired[Node]  # not in runs from before it was there
+    compression: Node | None = None
     cluster: Node
     cost: Node
     failures: Node
-    launcher: Node
+    problem: ProblemSettings
+    launcher: Launcher
+    evaluation: EvaluationSettings
+    server: ServerSettings
     nodes: int
-    epochs: float  # not whole where steps or tokens say how many
-    steps: int | None
-    tokens: int | None
+    epochs: float  # may be a fraction if `steps` or `tokens` gives the length
+    steps: int | None = None
+    tokens: int | None = None
     seed: int
     device: str
     backend: str | None
     threads_per_worker: int
-    evaluation: Node
-    server: Node
     results_dir: str
     rerun: bool
     dry_run: bool
@@ -101,12 +190,35 @@ class Settings(TypedDict):
     record_every: int | None
     tensorboard: bool
     choices: dict[str, str | None]  # group -> option
-    typed: list[str]  # keys of what was typed
-    corrections: NotRequired[list[str]]
+    typed: Sequence[str] = ()  # the keys on the command line
+    corrections: Sequence[str] = ()
+    code: str | None = None  # the hash of the user's own code, once resolved
+
+    @classmethod
+    def of(cls, tree: Mapping[str, Any]) -> Self:
+        """Accept a plain dict as a configuration. Released functions begin with this."""
+        return cast("Self", tree) if isinstance(tree, Settings) else cls(tree)
+
+    def __or__(self, changes: Mapping[str, Any]) -> Self:  # type: ignore[override]
+        """Return a copy with other values for some top-level keys."""
+        return type(self)({**self, **changes})
+
+    def copy(self) -> Self:
+        return self | {}
+
+    @property
+    def timing_only(self) -> bool:
+        """Whether the run only simulates time and computes no gradients (problem=none)."""
+        return self.problem.kind == "none"
+
+    @property
+    def shares_work(self) -> bool:
+        """Whether workers draw mini-batches from a common pool, so that fast workers take more."""
+        return self.algorithm.get("budget") == "shared"
 
 
 class Composed(Settings):
-    """What was typed, and the defaults."""
+    """The command line merged with the defaults. Some values are still open."""
 
     gpus_per_node: int | None
     batch_size: int | None
@@ -114,7 +226,7 @@ class Composed(Settings):
 
 
 class Config(Settings):
-    """A resolved configuration, which a run has: see `runner.configuration.resolve`."""
+    """The complete, checked configuration of one run. `runner.configuration.resolve` makes it."""
 
     gpus_per_node: int
     batch_size: int
@@ -122,12 +234,34 @@ class Config(Settings):
     asynchronous: bool
     servers: int
     evaluated_model: str
-    judged_by: NotRequired[str]  # of text: "loss"
-    tokens_per_sample: NotRequired[int]  # of text
-    bytes_per_token: NotRequired[float]  # likewise, where it is known
-    code: NotRequired[str]
-    data: NotRequired[str]
-    data_fingerprint: NotRequired[str]
+    judged_by: str | None = None  # "loss" for text
+    tokens_per_sample: int  # only for text
+    bytes_per_token: float | None = None
+    data: str | None = None
+    data_fingerprint: str | None = None
+
+    @property
+    def ranks(self) -> int:
+        """The number of training processes."""
+        return self.nodes * self.gpus_per_node
+
+    @property
+    def gpus_per_worker(self) -> int:
+        """The number of processes that act as one worker."""
+        return self.gpus_per_node if (self.algorithm.get("worker") or "node") == "node" else 1
+
+    @property
+    def workers(self) -> int:
+        return self.ranks // self.gpus_per_worker
+
+    @property
+    def processes(self) -> int:
+        """The number of training processes and parameter servers."""
+        return self.ranks + self.servers
+
+    @property
+    def global_batch_size(self) -> int:
+        return self.ranks * self.batch_size
 
 
 Cell = tuple[Config, list[str]]
@@ -136,5 +270,5 @@ ComposedCell = tuple[Composed, list[str]]
 
 
 def mapping(config: Settings) -> dict[str, Any]:
-    """The same, for keys that are known by name only."""
-    return cast("dict[str, Any]", config)
+    """Return the configuration as a tree, for keys that are only known by name."""
+    return config

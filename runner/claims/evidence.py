@@ -20,7 +20,6 @@ from distsgd.runner.runs.finding import finished
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import Run
-from distsgd.runner.schema import mapping
 
 
 @dataclass(frozen=True)
@@ -220,7 +219,7 @@ def _settings(run: Run) -> dict[str, Any] | None:
     """
     try:
         config = configured.whole(RunFolder(run.folder).config_file)
-        return _nodes(mapping(config), "") | config["choices"] | {"problem": config["problem"]["kind"]}
+        return _nodes(config, "") | config.choices | {"problem": config.problem.kind}
     except (ValueError, LookupError, TypeError, AttributeError):
         return None
 

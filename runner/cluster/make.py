@@ -7,7 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from distsgd.runner import config as configs
 from distsgd.runner.build import build, misplaced
 from distsgd.runner.cluster.compute import Compute, digest, make_clock, read_trace
 from distsgd.runner.cluster.cost import Cost
@@ -15,7 +14,7 @@ from distsgd.runner.cluster.failures import Failures, each_of
 from distsgd.runner.cluster.links import LEAST_BANDWIDTH, TOO_SLOW, UNIT, Link, Network, is_number, make_link
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import ledger
-from distsgd.runner.schema import Config, mapping
+from distsgd.runner.schema import Config
 
 NEEDED = ("inter", "intra", "reduction", "compute")
 KEYS = {*NEEDED, "gpus_per_node", "links", "core_bandwidth", "reduction_link", "protocol"}
@@ -24,6 +23,7 @@ BEGIN = "begin your cluster file with `defaults: [10gbe]`"
 
 def cost(config: Config) -> Cost:
     """What the modelled work costs."""
+    config = Config.of(config)
     node = _whole_group(config, "cost", "_target_", "of", "message_bytes", "seconds_per_gradient")
     # 1e8 is a whole number of bytes, though YAML reads it as a float
     whole = {k: int(v) for k, v in node.items() if k.endswith("_bytes") and isinstance(v, float) and v.is_integer()}
@@ -34,7 +34,7 @@ def cost(config: Config) -> Cost:
 
 def _whole_group(config: Config, group: str, *needed: str) -> dict[str, Any]:
     """The node of a group whose file may be the user's own."""
-    node: dict[str, Any] = mapping(config)[group]
+    node: dict[str, Any] = config[group]
     for key in needed:
         if key not in node:
             raise ConfigError(f"{group}.{key}: is missing; begin your {group} file with `defaults: [none]`")
@@ -54,18 +54,19 @@ def vector_bytes(cost: Cost, own: int | None) -> int:
 
 
 def workers_per_node(config: Config) -> int:
-    return int(config["gpus_per_node"]) // configs.gpus_per_worker(config)
+    return int(config.gpus_per_node) // config.gpus_per_worker
 
 
 def server_nodes(config: Config) -> list[int]:
     """The node of each server: node 0, or nodes of their own after the others."""
-    beside = config["server"]["placement"] == "beside_0"
-    return [0 if beside else config["nodes"] + shard for shard in range(configs.servers(config))]
+    beside = config.server.placement == "beside_0"
+    return [0 if beside else config.nodes + shard for shard in range(config.servers)]
 
 
 def network(config: Config) -> Network:
     """The links, with what the plan of failures does to them."""
-    node, nodes = config["cluster"], config["nodes"]
+    config = Config.of(config)
+    node, nodes = config.cluster, config.nodes
     unknown = sorted(set(node) - KEYS)
     if unknown:
         hint = misplaced(unknown[0], node, "cluster", KEYS)
@@ -91,7 +92,7 @@ def network(config: Config) -> Network:
     return Network(
         nodes,
         workers_per_node(config),
-        configs.gpus_per_worker(config),
+        config.gpus_per_worker,
         inter,
         intra,
         _overrides(node.get("links") or [], nodes, inter, reduction_link or inter),
@@ -106,13 +107,13 @@ def network(config: Config) -> Network:
 
 def _is_one_node(config: Config) -> bool:
     """Whether the cluster has no links between nodes."""
-    if config["cluster"]["inter"] is None and any([config["nodes"] > 1, *server_nodes(config)]):
+    if config.cluster["inter"] is None and any([config.nodes > 1, *server_nodes(config)]):
         raise ConfigError(
-            f"nodes={config['nodes']}: cluster={config['choices'].get('cluster')} is one node (cluster.inter=null); "
+            f"nodes={config.nodes}: cluster={config.choices.get('cluster')} is one node (cluster.inter=null); "
             "use nodes=1 (a server beside_0), a cluster of nodes such as cluster=10gbe, or say what is between them, "
             "e.g. 'cluster.inter={latency_s: 5e-5, bandwidth: 1.25e9}'"
         )
-    return config["cluster"]["inter"] is None
+    return config.cluster["inter"] is None
 
 
 def _overrides(entries: Any, nodes: int, inter: Link, reducing: Link) -> dict[tuple[int, int], Link]:
@@ -145,7 +146,7 @@ def _overrides(entries: Any, nodes: int, inter: Link, reducing: Link) -> dict[tu
 
 def compute(config: Config) -> Compute:
     """How the GPUs compute; a cost group's seconds per gradient take the place of the cluster's."""
-    node = config["cluster"]["compute"]
+    node = config.cluster["compute"]
     if not isinstance(node, dict):
         raise ConfigError(f"cluster.compute={node}: must hold the settings of runner.cluster.compute.Compute")
     if "_target_" not in node:
@@ -154,13 +155,14 @@ def compute(config: Config) -> Compute:
     if seconds is not None:
         node = {**node, "seconds": seconds}
     made: Compute = build(node, "cluster.compute")
-    made.check_ranks(configs.ranks(config))
+    made.check_ranks(config.ranks)
     return made
 
 
 def seconds_of(config: Config) -> Callable[[int, int], float]:
     """(worker, draw) -> seconds of its gradient."""
-    return make_clock(compute(config), config["seed"], configs.workers(config), configs.gpus_per_worker(config))
+    config = Config.of(config)
+    return make_clock(compute(config), config.seed, config.workers, config.gpus_per_worker)
 
 
 def failures(config: Config) -> Failures:
@@ -174,7 +176,8 @@ def iterations_per_epoch(config: Config) -> int:
     Raises:
         ConfigError: a global batch is larger than that.
     """
-    samples, batch = config["problem"]["train_samples"], configs.global_batch_size(config)
+    config = Config.of(config)
+    samples, batch = config.problem.train_samples, config.global_batch_size
     if batch > samples:
         raise ConfigError(
             f"problem.train_samples={samples}: one global batch of {batch} samples is more; use a smaller batch_size "
@@ -189,28 +192,29 @@ def check(config: Config) -> None:
     Raises:
         ConfigError: one of them cannot be.
     """
+    config = Config.of(config)
     network(config)
-    node = config["cluster"]["compute"]
+    node = config.cluster["compute"]
     if isinstance(node, dict) and isinstance(node.get("trace"), str):
         node["trace_sha256"] = digest(read_trace(node["trace"]))
         node["trace"] = str(Path(node["trace"]).expanduser().resolve())  # found from wherever the run is started
     seconds_of(config)(0, 0)
     _check_seconds(config)
-    vector_bytes(cost(config), None if configs.timing_only(config) else 1)
-    if configs.servers(config) and config["server"]["placement"] == "beside_0":
-        for entry in config["failures"]["plan"]:
+    vector_bytes(cost(config), None if config.timing_only else 1)
+    if config.servers and config.server.placement == "beside_0":
+        for entry in config.failures["plan"]:
             if isinstance(entry, dict) and 0 in each_of(entry, "node") and "dies_at_s" in entry:
                 raise ConfigError(
                     f"failures.plan: {entry} takes the parameter server with it, which runs beside node 0, and no "
                     "method goes on without it; name the workers ({worker: 0, ...}), or add server.placement=own"
                 )
-    failures(config).happenings(configs.workers(config), workers_per_node(config))
+    failures(config).happenings(config.workers, workers_per_node(config))
 
 
 def _check_seconds(config: Config) -> None:
     """Refuse two times for one gradient; that of a cluster file of the user's own gives way in silence."""
-    typed, of_cost = config["cluster"]["compute"].get("seconds"), cost(config).seconds_per_gradient
-    default = ledger().get(f"cluster/{config['choices'].get('cluster')}", {}).get("compute.seconds")
+    typed, of_cost = config.cluster["compute"].get("seconds"), cost(config).seconds_per_gradient
+    default = ledger().get(f"cluster/{config.choices.get('cluster')}", {}).get("compute.seconds")
     if of_cost is not None and default is not None and typed not in (None, default):
         raise ConfigError(
             f"cluster.compute.seconds={typed}: has no effect beside cost.seconds_per_gradient={of_cost}; leave it out, "

@@ -78,12 +78,12 @@ def calibrate(
                 typer.echo(f"  {nbytes / 1e6:9.3f} MB   measured {1e3 * measured_s:8.3f} ms   {told}")
         compute = fit_compute(_columns(RunFolder(folder), "compute_s", "data_s"))
         typer.echo(f"compute: {1e3 * compute.seconds:.3f} ms an iteration, sigma {compute.sigma:.2f}")
-        choices = config["choices"]
+        choices = config.choices
         about = [
-            f"Measured by `experiments calibrate` on {nodes} nodes, launcher={config['launcher']['kind']}:",
-            f"{choices['algorithm']}, {choices['model']} on {choices['dataset']}, batch {config['batch_size']}.",
+            f"Measured by `experiments calibrate` on {nodes} nodes, launcher={config.launcher.kind}:",
+            f"{choices['algorithm']}, {choices['model']} on {choices['dataset']}, batch {config.batch_size}.",
         ]
-        text = cluster_file(about, links["exchange"], compute, links["all-reduce"], config["gpus_per_node"])
+        text = cluster_file(about, links["exchange"], compute, links["all-reduce"], config.gpus_per_node)
         path = directory / "cluster" / f"{name}.yaml"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")
@@ -100,18 +100,17 @@ def _nodes(typed: list[str]) -> int:
     Raises:
         ConfigError: it cannot run, or has no messages between nodes.
     """
-    from distsgd.runner.config import gpus_per_worker
     from distsgd.runner.configuration.compose import compose
     from distsgd.runner.configuration.resolve import resolve
 
     [(composed, _), *_] = compose([*typed, "dry_run=true"])
     config = resolve(composed)
-    if config["nodes"] < 2 or gpus_per_worker(config) != config["gpus_per_node"]:
+    if config.nodes < 2 or config.gpus_per_worker != config.gpus_per_node:
         raise ConfigError(
-            f"nodes={config['nodes']} gpus_per_node={config['gpus_per_node']}: messages are measured between nodes "
+            f"nodes={config.nodes} gpus_per_node={config.gpus_per_node}: messages are measured between nodes "
             "that are one worker each; use two or more, and algorithm.worker=node"
         )
-    return config["nodes"]
+    return config.nodes
 
 
 def _run(typed: Sequence[str], results: Path) -> list[tuple[Config, Path]]:

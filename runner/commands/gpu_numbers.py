@@ -24,7 +24,7 @@ def methods() -> list[str]:
     from distsgd.runner.planning.methods import on_cluster
 
     every = on_cluster(["nodes=2", "cost.message_bytes=4", "cost.seconds_per_gradient=1"])
-    return [name for name, config in every if not config["asynchronous"] and not _is_timed(config["algorithm"])]
+    return [name for name, config in every if not config.asynchronous and not _is_timed(config.algorithm)]
 
 
 def _is_timed(settings: dict[str, Any]) -> bool:

@@ -153,16 +153,16 @@ def plan(
         ways = planning.ways(words, chosen, [*map(int, every)], left_out)
         config = ways[0].asked.config
         if length is not None and samples is not None:
-            length /= config["nodes"]  # which share them
+            length /= config.nodes  # which share them
         budget = planning.Budget(length, price_per_hour, watts)
-        link = planning.speed(config["cluster"]["inter"]["bandwidth"])
+        link = planning.speed(config.cluster["inter"]["bandwidth"])
         title = (
-            f"{config['nodes']} nodes on links of {link}, {1e3 * ways[0].asked.gradient_s:g} ms a gradient, "
-            f"messages of {config['cost']['message_bytes'] / 1e6:g} MB"
+            f"{config.nodes} nodes on links of {link}, {1e3 * ways[0].asked.gradient_s:g} ms a gradient, "
+            f"messages of {config.cost['message_bytes'] / 1e6:g} MB"
         )
         for line in told:
             typer.echo(line, err=True)
-        made = planning.table(ways, config["nodes"], budget, title, left_out)
+        made = planning.table(ways, config.nodes, budget, title, left_out)
         typer.echo(text_of(made, table_format), nl=False)
         save(planning.figure(ways, title), figure)
         typer.echo(figure, err=True)

@@ -13,7 +13,6 @@ from rich.console import Console
 
 from distsgd.runner import data
 from distsgd.runner.commands.options import say
-from distsgd.runner.config import on_slurm, timing_only
 from distsgd.runner.configuration import provenance
 from distsgd.runner.errors import ConfigError, RunFailedError
 from distsgd.runner.launchers import jobs, local
@@ -30,14 +29,14 @@ def resubmit(runs: Sequence[Run], results_dir: Path) -> int:
     for run in runs:
         files, results = RunFolder(run.folder), _results_dir(run.folder, results_dir)
         config = files.config()
-        working = _working_folder(files, config["results_dir"], results.resolve())
+        working = _working_folder(files, config.results_dir, results.resolve())
         config["results_dir"] = str(results if working == Path.cwd() else results.resolve())
         config["rerun"] = False  # or its checkpoints would be set aside
         if run_folder(config).resolve() != run.folder.resolve():
             say(f"{run.folder}: is not where its configuration belongs ({run_folder(config)}); left alone")
             continue
         by_folder[working].append((config, files.overrides() if files.overrides_file.exists() else []))
-    if here := [config for cells in by_folder.values() for config, _ in cells if not on_slurm(config)]:
+    if here := [config for cells in by_folder.values() for config, _ in cells if not config.launcher.on_slurm]:
         local.warm_up(here)  # before any code of the user's is imported
     exit_status = 0 if by_folder else 1
     for working, cells in by_folder.items():
@@ -56,8 +55,8 @@ def _unchanged(cells: Sequence[Cell]) -> Iterator[Cell]:
         try:
             provenance.check(config)
             provenance.import_code(config)
-            if not timing_only(config):
-                provenance.check_data(config, prepare(json.dumps(config["dataset"])))
+            if not config.timing_only:
+                provenance.check_data(config, prepare(json.dumps(config.dataset)))
         except (ConfigError, RunFailedError) as error:
             say(f"{run_folder(config)}: not resubmitted: {error}")
         else:

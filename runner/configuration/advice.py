@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from distsgd.runner import config as configs
 from distsgd.runner.configuration.factories import make_algorithm, methods_in
 from distsgd.runner.configuration.resolve import steps_of
 from distsgd.runner.identity import chosen
@@ -32,7 +31,7 @@ POOR_ON_TEXT = {
 
 def warnings(config: Config) -> list[str]:
     """One line for each problem of a resolved configuration: why it learns badly, and what to type."""
-    if configs.timing_only(config) or configs.workers(config) == 1:
+    if config.timing_only or config.workers == 1:
         return []
     found = [*_feedback_with_adam(config)]
     if "tokens_per_sample" in config:
@@ -41,7 +40,7 @@ def warnings(config: Config) -> list[str]:
 
 
 def _is_adam(config: Config) -> bool:
-    return "adam" in config["optimizer"]["_target_"].rpartition(".")[2].lower()
+    return "adam" in config.optimizer["_target_"].rpartition(".")[2].lower()
 
 
 def _feedback_with_adam(config: Config) -> Iterator[str]:
@@ -60,7 +59,7 @@ def _feedback_with_adam(config: Config) -> Iterator[str]:
 
 def _poor_on_text(config: Config) -> Iterator[str]:
     name = chosen(config, "algorithm")
-    if name in POOR_ON_TEXT and "optimizer" not in config["typed"]:
+    if name in POOR_ON_TEXT and "optimizer" not in config.typed:
         why, instead = POOR_ON_TEXT[name]
         yield f"{name} may learn less than one machine alone: it {why}. Type algorithm={instead}"
 
@@ -70,13 +69,13 @@ def _outer_steps(config: Config) -> Iterator[str]:
 
     With Muon inside, with gossip inside a block, and in Streaming DiLoCo, the defaults beat one machine.
     """
-    method = config["algorithm"]
+    method = config.algorithm
     key = next((key for key in SAFE_MOMENTUM if key in method), None)
     if key is None or "period" not in method or not method["_target_"].startswith("distsgd.") or not _is_adam(config):
         return
-    if "fragments" in method or config["topology"].get("_target_"):
+    if "fragments" in method or config.topology.get("_target_"):
         return
-    momentum = 1 - 1 / configs.workers(config) if method[key] is None else method[key]
+    momentum = 1 - 1 / config.workers if method[key] is None else method[key]
     outer_steps = steps_of(config) // method["period"]
     reasons, remedies = [], []
     if outer_steps < 2:

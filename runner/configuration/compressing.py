@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-from distsgd.runner import config as configs
 from distsgd.runner.build import build
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import chosen
@@ -61,16 +60,16 @@ def make_compression(config: Config, algorithm: Algorithm) -> Compression | None
         )
     if compression.feedback and "early changes" in sends:
         raise ConfigError(f"compression.feedback=true: {method} does not remember what a message leaves out; use false")
-    if sends == {"differences"} and "compression.feedback" in config["typed"]:
+    if sends == {"differences"} and "compression.feedback" in config.typed:
         raise ConfigError(f"compression.feedback: {method} sends later whatever a message has left out; leave it out")
-    share, workers = getattr(compression, "share", 0.0), configs.workers(config)
+    share, workers = getattr(compression, "share", 0.0), config.workers
     if "early changes" in sends and share * workers >= 2:
         waiting = ", or algorithm.overlap=0" if hasattr(algorithm, "overlap") else ""
         raise ConfigError(
             f"compression={name}: {method} has each worker send what it has to all others, which for {workers} of them "
             f"is no less than without; use fewer than {math.ceil(2 / share)} workers{waiting}"
         )
-    if configs.timing_only(config) and not isinstance(compression, Encoding):
+    if config.timing_only and not isinstance(compression, Encoding):
         raise ConfigError(
             f"compression={name}: how small it makes a network depends on its layers, which problem=none lacks; use "
             "another one there, such as int8 or top_k"

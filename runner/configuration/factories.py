@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, cast
 
-from distsgd.runner import config as configs
 from distsgd.runner.build import build
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.schedules import Span
@@ -23,26 +22,29 @@ if TYPE_CHECKING:
 
 def make_model(config: Config, dataset: Dataset) -> nn.Module:
     """The network, its initial parameters a function of the seed alone."""
+    config = Config.of(config)
     from distsgd.runner.network import make_network
 
-    return make_network(config["model"], dataset.shape, dataset.classes, config["seed"])
+    return make_network(config.model, dataset.shape, dataset.classes, config.seed)
 
 
 def make_sampler(config: Config, dataset: Dataset) -> Sampler:
     """Which sample when: see runner.data.sampling."""
+    config = Config.of(config)
     sampler: Sampler = build(
-        config["sampling"],
+        config.sampling,
         "sampling",
         dataset.train_labels,
-        seed=config["seed"],
-        ranks=configs.ranks(config),
-        batch_size=config["batch_size"],
+        seed=config.seed,
+        ranks=config.ranks,
+        batch_size=config.batch_size,
     )
     return sampler
 
 
 def make_algorithm(config: Config) -> Algorithm:
-    node = {key: value for key, value in config["algorithm"].items() if key not in ("worker", "budget", "lr_per")}
+    config = Config.of(config)
+    node = {key: value for key, value in config.algorithm.items() if key not in ("worker", "budget", "lr_per")}
     algorithm = build(node, "algorithm")
     if not hasattr(algorithm, "run") or not hasattr(algorithm, "topology"):
         raise ConfigError(
@@ -62,14 +64,16 @@ def methods_in(algorithm: Algorithm) -> Iterator[Algorithm]:
 
 def make_optimizer(config: Config, iterations_per_epoch: int, problem: Problem, *, serves: bool) -> LocalOptimizer:
     """The local optimiser of a worker, or of a server."""
+    config = Config.of(config)
     from distsgd.runner.optimizer import LocalOptimizer
 
-    paced = serves or configs.shares_work(config)
+    paced = serves or config.shares_work
     span = make_span(config, iterations_per_epoch)
-    layers = None if serves and config["server"]["shards"] > 1 else problem.layers  # a part of a vector has none
-    return LocalOptimizer(config["optimizer"], config["schedule"], problem.x0, span, layers=layers, paced=paced)
+    layers = None if serves and config.server.shards > 1 else problem.layers  # a part of a vector has none
+    return LocalOptimizer(config.optimizer, config.schedule, problem.x0, span, layers=layers, paced=paced)
 
 
 def make_span(config: Config, iterations_per_epoch: int) -> Span:
-    lr, reference_lr = config["optimizer"]["lr"], config["optimizer"].get("reference_lr")
-    return Span(config["epochs"], iterations_per_epoch, reference_lr / lr if reference_lr else 1.0)
+    config = Config.of(config)
+    lr, reference_lr = config.optimizer["lr"], config.optimizer.get("reference_lr")
+    return Span(config.epochs, iterations_per_epoch, reference_lr / lr if reference_lr else 1.0)

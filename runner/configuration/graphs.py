@@ -58,7 +58,8 @@ def make_graph(config: Config, algorithm: Algorithm, size: int, iterations_per_e
     Raises:
         ConfigError: see `make_schedule`; or the topology does not mix as the method needs.
     """
-    node, name, method = config["topology"], config["choices"]["topology"], chosen(config, "algorithm")
+    config = Config.of(config)
+    node, name, method = config.topology, config.choices["topology"], chosen(config, "algorithm")
     if node.get("_target_") is None and not {"phases", "sequence"} & set(node):
         if algorithm.topology != "none":
             raise ConfigError(f"topology={name}: {method} needs one, e.g. topology=ring")

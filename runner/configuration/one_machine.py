@@ -30,7 +30,7 @@ def baselines(line: list[str], cells: Sequence[ComposedCell]) -> list[ComposedCe
     line = alone(line)
     keys = {word.lstrip("+").partition("=")[0] for word in line}
     if "optimizer" not in keys and any(key.startswith("optimizer.") for key in keys):  # typed for the method's own
-        line += ["-m", f"optimizer={','.join(sorted({str(config['choices']['optimizer']) for config, _ in cells}))}"]
+        line += ["-m", f"optimizer={','.join(sorted({str(config.choices['optimizer']) for config, _ in cells}))}"]
     with naming(line):
         found = compose(line)
     for config, _ in found:  # without what a preset has set for its method

@@ -19,11 +19,11 @@ from functools import lru_cache
 from importlib import metadata
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from distsgd.runner import corrections, names
 from distsgd.runner.build import locate, targets
-from distsgd.runner.config import has_cluster, on_slurm, select, timing_only
+from distsgd.runner.config import select
 from distsgd.runner.data import load as load_dataset
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.identity import (
@@ -39,7 +39,7 @@ from distsgd.runner.identity import (
 from distsgd.runner.runs import checkpoints, configured
 from distsgd.runner.runs.folder import RunFolder, group_folders, run_folder
 from distsgd.runner.runs.permissions import exists
-from distsgd.runner.schema import Config, mapping
+from distsgd.runner.schema import Config
 
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
@@ -70,10 +70,10 @@ def enter(config: Config, dataset: Dataset | None) -> None:
     if corrected := _corrections(dataset):
         config["corrections"] = list(dict.fromkeys([*config.get("corrections", []), *corrected]))
     noted = {key: UNKNOWN for key in ("code", "data_fingerprint") if config.get(key)}
-    if noted and not config["rerun"] and not exists(run_folder(config)):
-        before = cast("Config", mapping(config) | noted)
+    if noted and not config.rerun and not exists(run_folder(config)):
+        before = Config(config | noted)
         if _is_taken_up(run_folder(before), config):
-            mapping(config).update(noted)
+            config.update(noted)
 
 
 def _corrections(dataset: Dataset | None) -> list[str]:
@@ -92,7 +92,7 @@ def _is_taken_up(folder: Path, config: Config) -> bool:
         root = select(configured.part(RunFolder(folder).config_file, "dataset"), "dataset.root")
     except ValueError:
         return True
-    places = [str(Path(each).expanduser().absolute()) for each in (root, config["dataset"].get("root")) if each]
+    places = [str(Path(each).expanduser().absolute()) for each in (root, config.dataset.get("root")) if each]
     return len(places) == 0 or places == [places[0]] * 2
 
 
@@ -120,6 +120,7 @@ def succeeds(folder: Path, config: Config) -> str:
     Args:
         folder: of the run.
     """
+    config = Config.of(config)
     if not any(config.get(key) for key in PROVENANCE):
         return ""
     beside = [path for group in group_folders(config) for path in group.glob("[!.]*")]
@@ -173,7 +174,8 @@ def check(config: Config) -> None:
     Raises:
         RunFailedError: the code is another than the run's folder says.
     """
-    if config.get("code", UNKNOWN) == UNKNOWN or of_code(config) == config["code"]:
+    config = Config.of(config)
+    if config.get("code", UNKNOWN) == UNKNOWN or of_code(config) == config.code:
         return
     if missing := [target for target in _outside_targets(config) if not any(map(_source, _with_parents(target)))]:
         raise RunFailedError(
@@ -197,7 +199,7 @@ def check_data(config: Config, dataset: Dataset) -> None:
     Raises:
         RunFailedError: the data have been edited, or a correction has changed how they are read.
     """
-    name = config.get("data") or config["choices"]["dataset"]
+    name = config.get("data") or config.choices["dataset"]
     if new := [each for each in _corrections(dataset) if each not in config.get("corrections", [])]:
         raise RunFailedError(
             f"this run cannot continue: it is from a version of distsgd that read {name} differently "
@@ -209,7 +211,7 @@ def check_data(config: Config, dataset: Dataset) -> None:
     found = _of_data(config, dataset)
     if found is not None and found[1] == expected:
         return
-    if found == _of_data(config, load_dataset(config["dataset"])):  # unseeded random data differ at every load
+    if found == _of_data(config, load_dataset(config.dataset)):  # unseeded random data differ at every load
         raise RunFailedError(
             f"your data ({name}) have changed since this run was asked for; restore them to continue it, or type the "
             "run-experiment command again for a new run on the data as they are"
@@ -218,11 +220,11 @@ def check_data(config: Config, dataset: Dataset) -> None:
 
 def load_checked(config: Config, rank: int = 0) -> Dataset:
     """Load the data in a process of a run, which may have waited in a queue or a sweep. Rank 0 calls `check_data`."""
-    dataset = load_dataset(config["dataset"])
+    dataset = load_dataset(config.dataset)
     if rank == 0 and hasattr(dataset, "fingerprint"):
         check_data(config, dataset)
-    elif rank == 0 and on_slurm(config):  # this takes a second copy: drawing batches may change a user's class
-        check_data(config, load_dataset(config["dataset"]))
+    elif rank == 0 and config.launcher.on_slurm:  # this takes a second copy: drawing batches may change a user's class
+        check_data(config, load_dataset(config.dataset))
     return dataset
 
 
@@ -257,6 +259,7 @@ def of_code(config: Config) -> str | None:
 
     The imports are read, nothing is run. Ends of lines and byte-order marks do not count.
     """
+    config = Config.of(config)
     found: dict[str, str] = {}
     waiting = [name for target in _own_targets(config) for name in _with_parents(target)]
     while waiting:
@@ -276,9 +279,9 @@ def _own_targets(config: Config) -> list[str]:
 
 def _outside_targets(config: Config) -> list[str]:
     """The `_target_`s that have an effect, and are not this project's."""
-    groups = (*GROUPS, *VIRTUAL_GROUPS) if has_cluster(config) else GROUPS
-    idle = WITHOUT_TRAINING if timing_only(config) else ()
-    every = {target for group in groups if group not in idle for target in targets(mapping(config).get(group))}
+    groups = (*GROUPS, *VIRTUAL_GROUPS) if config.launcher.has_cluster else GROUPS
+    idle = WITHOUT_TRAINING if config.timing_only else ()
+    every = {target for group in groups if group not in idle for target in targets(config.get(group))}
     return [target for target in every if not _is_ours(target.rpartition(".")[0])]
 
 
@@ -286,7 +289,7 @@ def _is_ours(name: str) -> bool:
     """Whether a module, or what is in it, came with this project."""
     place, _, rest = names.full(name).partition(".")
     package, _, inside = rest.partition(".")
-    if place != names.PACKAGE or not package:
+    if place != names.PACKAGE or package in ("", "errors"):
         return place == names.PACKAGE
     known = OURS.get(package, "").split()
     return bool(known) and (not inside or known == ["*"] or inside.partition(".")[0] in known)
@@ -381,22 +384,20 @@ def _of_data(config: Config, dataset: Dataset) -> tuple[str, str] | None:
     """The name and the fingerprint of data that are the user's, with the files that other code of theirs is given."""
     from distsgd.runner.data.fingerprint import of_content
 
-    named = tuple(path for path in _paths(config["dataset"]) if path.exists())
+    named = tuple(path for path in _paths(config.dataset) if path.exists())
     results_dir = Path(config.get("results_dir", "results")).absolute()
     tell = getattr(dataset, "fingerprint", None)  # which a class of the user's own need not have
     fingerprint = tell() if tell is not None else _of_a_look(dataset, _of_files(named, results_dir))
     own = {*_own_targets(config)}
     groups = [
-        mapping(config)[group]
-        for group in GROUPS
-        if group != "dataset" and not own.isdisjoint(targets(mapping(config).get(group)))
+        config[group] for group in GROUPS if group != "dataset" and not own.isdisjoint(targets(config.get(group)))
     ]
     if given := tuple(path for group in groups for path in _paths(group) if path.is_file()):
         fingerprint = of_content(fingerprint, _of_files(given))
     if fingerprint is None:
         return None
-    pattern = "/".join(Path(str(config["dataset"].get("root") or "")).parts[-2:])  # of several files
-    others = pattern or str(config["choices"]["dataset"])
+    pattern = "/".join(Path(str(config.dataset.get("root") or "")).parts[-2:])  # of several files
+    others = pattern or str(config.choices["dataset"])
     return next((path.resolve().name for path in (*named, *given)), others), fingerprint[:6]
 
 

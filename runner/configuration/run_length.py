@@ -17,7 +17,7 @@ def choose(config: Config, typed: Collection[str]) -> None:
     Raises:
         ConfigError: two settings say the same thing.
     """
-    lengths = {"epochs": config["epochs"], "steps": config["steps"], "tokens": config["tokens"]}
+    lengths = {"epochs": config.epochs, "steps": config.steps, "tokens": config.tokens}
     given = [key for key in lengths if key in typed and lengths[key] is not None]
     given = given or [key for key in ("steps", "tokens") if lengths[key] is not None]
     if len(given) > 1:
@@ -34,19 +34,19 @@ def choose(config: Config, typed: Collection[str]) -> None:
 
 def resolve(config: Config, per_epoch: int) -> None:
     """Say it in epochs, of so many iterations each."""
-    steps, schedule = config["steps"], config["schedule"]
-    if config["tokens"] is not None:
+    steps, schedule = config.steps, config.schedule
+    if config.tokens is not None:
         if "tokens_per_sample" not in config:
-            raise ConfigError(f"tokens={config['tokens']}: is for text; use steps or epochs")
-        steps = max(1, config["tokens"] // (configs.global_batch_size(config) * config["tokens_per_sample"]))
+            raise ConfigError(f"tokens={config.tokens}: is for text; use steps or epochs")
+        steps = max(1, config.tokens // (config.global_batch_size * config.tokens_per_sample))
     if steps is not None:
         config["epochs"] = steps / per_epoch
         warmup_steps = schedule.get("warmup_steps")
         if warmup_steps is not None and warmup_steps >= steps:
             raise ConfigError(f"schedule.warmup_steps={warmup_steps}: the run has {steps} steps; use fewer")
         # An epoch, which is the default, is for runs of several.
-        longest = config["epochs"] / 10 if warmup_steps is None else config["epochs"]
-        if schedule.get("warmup_epochs", 0) > longest and "schedule.warmup_epochs" not in config["typed"]:
-            schedule["warmup_epochs"] = config["epochs"] / 10
-    if config["evaluation"]["every_steps"] is not None:
-        config["evaluation"]["every"] = config["evaluation"]["every_steps"] / per_epoch
+        longest = config.epochs / 10 if warmup_steps is None else config.epochs
+        if schedule.get("warmup_epochs", 0) > longest and "schedule.warmup_epochs" not in config.typed:
+            schedule["warmup_epochs"] = config.epochs / 10
+    if config.evaluation.every_steps is not None:
+        config["evaluation"]["every"] = config.evaluation.every_steps / per_epoch

@@ -8,7 +8,7 @@ from __future__ import annotations
 import difflib
 from collections.abc import Callable, Iterator, Sequence
 
-from distsgd.runner.config import conf_dir, has_cluster, select
+from distsgd.runner.config import conf_dir, select
 from distsgd.runner.configuration import letters
 from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.configuration.typed import TOP, without_folders
@@ -94,7 +94,7 @@ def _chosen(lines: Sequence[list[str]]) -> list[Composed]:
 
 
 def _nested(config: Composed) -> Iterator[str]:
-    left_out = {"choices", "typed"} | (set() if has_cluster(config) else {*VIRTUAL_GROUPS})
+    left_out = {"choices", "typed"} | (set() if config.launcher.has_cluster else {*VIRTUAL_GROUPS})
     rest = [(str(key), value) for key, value in config.items() if key not in left_out]
     while rest:
         name, value = rest.pop()
@@ -118,8 +118,8 @@ def _in_full(word: str, keys: set[str], configs: Sequence[Composed]) -> str:
     if spelt_out := _spelt_out(f"algorithm.{name}={value}", configs):
         return spelt_out
     for config in configs:
-        if advice := letters.advice(name, config["algorithm"], "algorithm"):
-            raise ConfigError(f"{word}: there is no such key of algorithm={config['choices']['algorithm']}; {advice}")
+        if advice := letters.advice(name, config.algorithm, "algorithm"):
+            raise ConfigError(f"{word}: there is no such key of algorithm={config.choices['algorithm']}; {advice}")
     having = [
         (path.parent.name, path.stem)
         for path in sorted(conf_dir().glob("*/*.yaml"))

@@ -12,7 +12,6 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
-from distsgd.runner import config as configs
 from distsgd.runner.build import build
 from distsgd.runner.data import LOADERS
 from distsgd.runner.errors import ConfigError
@@ -108,22 +107,22 @@ def resolve(config: Config) -> None:
     Raises:
         ConfigError: an unknown key, a wrong type, a malformed time, a line break in a value, too few cores or GPUs.
     """
-    if not config["dry_run"] and (reason := why_no_slurm()) is not None:
+    if not config.dry_run and (reason := why_no_slurm()) is not None:
         raise ConfigError(
             f"launcher=slurm: {reason}; type the command on a login node of the cluster, "
             "use launcher=local, or add dry_run=true to see the script"
         )
     target = f"{Settings.__module__}.{Settings.__qualname__}"
     config["launcher"] = asdict(build({"_target_": target, **config["launcher"]}, "launcher"))
-    launcher, threads = config["launcher"], config["threads_per_worker"]
-    gpus = config["gpus_per_node"] = config["gpus_per_node"] or launcher["gpus_per_node"]
+    launcher, threads = config["launcher"], config.threads_per_worker
+    gpus = config["gpus_per_node"] = config.gpus_per_node or launcher["gpus_per_node"]
     if launcher["cpus_per_task"] is not None and launcher["cpus_per_task"] < threads:
         raise ConfigError(
             f"threads_per_worker={threads}: launcher.cpus_per_task={launcher['cpus_per_task']} is less; "
             "ask for as many cores, or leave cpus_per_task out"
         )
     asked = re.fullmatch(r"gpu(?::[^:,]+)??(?::(\d+))?", launcher["gres"] or "")
-    if asked and config["device"] != "cpu" and int(asked[1] or 1) < gpus:
+    if asked and config.device != "cpu" and int(asked[1] or 1) < gpus:
         raise ConfigError(
             f"launcher.gres={launcher['gres']}: has {int(asked[1] or 1)} GPUs per node for gpus_per_node={gpus} "
             f"processes; ask for {gpus}, or set gpus_per_node"
@@ -133,15 +132,15 @@ def resolve(config: Config) -> None:
 
 def _check_paths(config: Config) -> None:
     """Refuse what SLURM cannot have in the name of an output file; all else is quoted."""
-    folder = str(Path(config["results_dir"]).expanduser().absolute())
+    folder = str(Path(config.results_dir).expanduser().absolute())
     if IN_PATHS.search(folder):
         raise ConfigError(
-            f"results_dir={config['results_dir']!r}: {folder!r} has a %, a backslash or a control character, "
+            f"results_dir={config.results_dir!r}: {folder!r} has a %, a backslash or a control character, "
             "which SLURM does not take in the names of output files; choose another"
         )
-    if config["launcher"]["snapshot"] and ":" in folder:
+    if config.launcher.snapshot and ":" in folder:
         raise ConfigError(
-            f"results_dir={config['results_dir']}: has a colon, so that Python would not find the code that "
+            f"results_dir={config.results_dir}: has a colon, so that Python would not find the code that "
             "launcher.snapshot=true puts there; choose another, or leave snapshot out"
         )
 
@@ -176,22 +175,24 @@ def shape(config: Config) -> tuple[int, int]:
 
     Every node has as many tasks as the fullest; those without a part end at once.
     """
-    gpus, servers = int(config["gpus_per_node"]), configs.servers(config)
-    if servers and config["server"]["placement"] == "own":
-        return int(config["nodes"]) + 1, max(gpus, servers)
-    return int(config["nodes"]), gpus + servers
+    config = Config.of(config)
+    gpus, servers = int(config.gpus_per_node), config.servers
+    if servers and config.server.placement == "own":
+        return int(config.nodes) + 1, max(gpus, servers)
+    return int(config.nodes), gpus + servers
 
 
 def parameters(config: Config) -> dict[str, Any]:
     """What submitit's SlurmExecutor is told: the resources of one cell, in its words."""
+    config = Config.of(config)
     launcher = config["launcher"]
     nodes, tasks = shape(config)
-    loaders = config["dataset"].get("loader_processes", 0)
+    loaders = config.dataset.get("loader_processes", 0)
     loaders = LOADERS if loaders is None else loaders
-    cpus = launcher["cpus_per_task"] or config["threads_per_worker"] + loaders
+    cpus = launcher["cpus_per_task"] or config.threads_per_worker + loaders
     gpus: dict[str, Any] = {}
-    if config["device"] != "cpu":
-        gpus = {"gres": launcher["gres"]} if launcher["gres"] else {"gpus_per_node": config["gpus_per_node"]}
+    if config.device != "cpu":
+        gpus = {"gres": launcher["gres"]} if launcher["gres"] else {"gpus_per_node": config.gpus_per_node}
     more = {key.replace("-", "_"): value for key, value in launcher["additional_parameters"].items()}
     more = {key: value for key, value in more.items() if value is not None and value is not False}
     return {

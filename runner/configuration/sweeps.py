@@ -25,7 +25,7 @@ from distsgd.runner import yaml_numbers
 from distsgd.runner.config import checked, has, plain, select
 from distsgd.runner.configuration import hydra_errors
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.schema import Composed, ComposedCell, mapping
+from distsgd.runner.schema import Composed, ComposedCell
 
 Choices = dict[str, str | None]
 """Group -> option."""
@@ -154,9 +154,7 @@ class Composer:
             config: Composed = pickle.loads(frozen)
             for each in numbers:
                 group, _, name = each.key_or_group.rpartition(".")
-                (select(config, group) if group else mapping(config))[name] = OmegaConf.select(
-                    example, each.key_or_group
-                )
+                (select(config, group) if group else config)[name] = OmegaConf.select(example, each.key_or_group)
             return checked(config, typed), typed
         composed = copy.deepcopy(alike.whole)
         self.loader._apply_overrides_to_config(values, composed)

@@ -8,7 +8,6 @@ from functools import cache
 from math import inf
 from pathlib import Path
 
-from distsgd.runner import config as configs
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.links import Network, is_number
 from distsgd.runner.emulation.cabling import is_delayed
@@ -56,7 +55,7 @@ def settle_pace(config: Config, size: int, model: str) -> None:
     Raises:
         ConfigError: what is modelled is smaller than the model, or `launcher.slower` is no such number.
     """
-    modelled, slower = make.vector_bytes(make.cost(config), size), config["launcher"]["slower"]
+    modelled, slower = make.vector_bytes(make.cost(config), size), config.launcher.slower
     if modelled < size:
         raise ConfigError(
             f"cost.message_bytes={modelled}: {model} has {size} bytes of parameters, and messages of real processes "
@@ -73,7 +72,7 @@ def slowness(config: Config, vector_bytes: int) -> float:
 
     All links may be busy at a time. Where messages are so small that nobody would notice, less is enough.
     """
-    network, hosts, carried = make.network(config), config["nodes"], CARRIED * cores()
+    network, hosts, carried = make.network(config), config.nodes, CARRIED * cores()
     if hosts == 1:
         return 1.0
     seconds = make.compute(config).seconds or 0.0
@@ -85,7 +84,7 @@ def slowness(config: Config, vector_bytes: int) -> float:
 
 def _check_settings(config: Config, network: Network) -> None:
     """What no kernel does."""
-    cluster = config["cluster"]
+    cluster = config.cluster
     if cluster.get("core_bandwidth") is not None:
         raise ConfigError(
             f"cluster.core_bandwidth={cluster['core_bandwidth']}: the switch between emulated hosts has no limit of "
@@ -95,17 +94,17 @@ def _check_settings(config: Config, network: Network) -> None:
         raise ConfigError(
             f"cluster.reduction={cluster['reduction']}: gloo decides that on real processes; leave it out"
         )
-    goes_on = config["failures"]["collective"] == "continue"
-    for entry in config["failures"]["plan"]:
+    goes_on = config.failures["collective"] == "continue"
+    for entry in config.failures["plan"]:
         if "dies_at_s" in entry and not goes_on:
             raise ConfigError(
                 f"failures.plan: {entry}: real processes wait for one that has died; have those that average go on "
                 "without it (failures.collective=continue), pause it (pauses_at_s, resumes_at_s), or use "
                 "launcher=simulated"
             )
-    if goes_on and configs.gpus_per_worker(config) > 1:
+    if goes_on and config.gpus_per_worker > 1:
         raise ConfigError(
-            f"failures.collective=continue: emulated workers of {configs.gpus_per_worker(config)} processes cannot "
+            f"failures.collective=continue: emulated workers of {config.gpus_per_worker} processes cannot "
             "leave; use algorithm.worker=gpu, or launcher=simulated"
         )
 

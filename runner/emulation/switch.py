@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from typing import Any
 
-from distsgd.runner import config as configs
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.links import Link
 from distsgd.runner.emulation import cabling, namespaces
@@ -76,9 +75,9 @@ def hosts_of(config: Config) -> Iterator[Hosts]:
         RunFailedError: they cannot be made, or the process that held them was killed.
     """
     network, servers = make.network(config), make.server_nodes(config)
-    hosts = max([config["nodes"] - 1, *servers]) + 1
-    places = [*(rank // config["gpus_per_node"] for rank in range(configs.ranks(config))), *servers]
-    with connected(hosts, network.inter, network.named, places, config["launcher"]["slower"]) as made:
+    hosts = max([config.nodes - 1, *servers]) + 1
+    places = [*(rank // config.gpus_per_node for rank in range(config.ranks)), *servers]
+    with connected(hosts, network.inter, network.named, places, config.launcher.slower) as made:
         yield made
 
 

@@ -67,11 +67,11 @@ def _permitted(cells: list[Cell], console: Console) -> tuple[list[Cell], int]:
     for title, (config, overrides) in zip(titles(cells), cells, strict=True):
         folder = run_folder(config)
         run, needed = RunFolder(folder), [folder.parent, folder, locks.lock_file(folder)]
-        if configs.on_slurm(config):
-            needed.append(Path(config["results_dir"]).expanduser() / "runs" / ".slurm")
+        if config.launcher.on_slurm:
+            needed.append(Path(config.results_dir).expanduser() / "runs" / ".slurm")
         if (refusal := permissions.refusal(needed)) is None:
             permitted.append((config, overrides))
-        elif run.summary() is not None and not config["rerun"]:
+        elif run.summary() is not None and not config.rerun:
             say(console, f"{title}: {finished_before(folder, config)}  {folder}")
         elif run.status() in ACTIVE and not locks.deserted(folder):
             say(console, f"{title}: is already {run.status()}, skipped  {folder}")
@@ -128,7 +128,7 @@ class Sweep:
             InterruptedRunError: after all have ended.
         """
         launcher = cells[0][0]["launcher"]
-        new = sum(RunFolder(run_folder(config)).status() != "finished" or config["rerun"] for config, _ in cells)
+        new = sum(RunFolder(run_folder(config)).status() != "finished" or config.rerun for config, _ in cells)
         on_gpu = cells[0][0]["device"] == "cuda"
         at_once = min(launcher.get("at_once") or (1 if on_gpu else cores()), max(new, 1))
         side_by_side = SideBySide()
@@ -178,8 +178,8 @@ def dry_run(cells: list[Cell], console: Console) -> int:
     """
     for name, (config, typed) in zip(titles(cells), cells, strict=True):
         overrides = [each for each in typed if not each.startswith("dry_run=")]
-        folder, kind = run_folder(config), config["launcher"]["kind"]
-        processes = 1 if configs.simulated(config) else configs.processes(config)
+        folder, kind = run_folder(config), config.launcher.kind
+        processes = 1 if config.launcher.simulated else config.processes
         what = f"# {name}: launcher {kind}, {processes} process{'es' if processes > 1 else ''}"
         whole = configs.freeze(config) if len(cells) == 1 else f"run-experiment {shlex.join(overrides)}\n"
         say(console, f"{what}, {RunFolder(folder).status() or 'new'}  {folder}\n{whole}")
@@ -201,7 +201,7 @@ def _run(
         if not mine:
             say(console, f"{heading}: is running in another process, skipped  {folder}")
             return
-        if run.status() == "finished" and not config["rerun"]:
+        if run.status() == "finished" and not config.rerun:
             if run.summary() is not None:
                 say(console, f"{heading}: {finished_before(folder, config)}  {folder}")
                 return
@@ -213,8 +213,8 @@ def _run(
             if told := beginning(folder, config, last):
                 say(console, f"{heading}: {told}  {folder}")
             judged_by = config.get("judged_by", "top1")
-            in_steps = bool(config["steps"] or config["tokens"])
-            view = View(config["epochs"], config["evaluation"]["every"], config["evaluated_model"], judged_by, in_steps)
+            in_steps = bool(config.steps or config.tokens)
+            view = View(config.epochs, config.evaluation.every, config.evaluated_model, judged_by, in_steps)
             with shown(folder, heading, view, progress):
                 launch(folder, config)
             summary, state = run.summary(), run.state()
@@ -256,8 +256,8 @@ def outcome(summary: Row) -> str:
 def _help(config: Config, heading: str, console: Console) -> None:
     """This machine's part of a run whose folder belongs to the machine with node_rank 0."""
     folder = run_folder(config)
-    if RunFolder(folder).status() == "finished" and not config["rerun"]:
+    if RunFolder(folder).status() == "finished" and not config.rerun:
         say(console, f"{heading}: {finished_before(folder, config)}  {folder}")
         return
     local.launch(folder, config)
-    say(console, f"{heading}: node {config['launcher']['node_rank']} has done its part  {folder}")
+    say(console, f"{heading}: node {config.launcher.node_rank} has done its part  {folder}")

@@ -14,11 +14,11 @@ from collections.abc import Iterable
 from multiprocessing import active_children, util
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, cast
+from typing import Any
 
 from distsgd import models
 from distsgd.runner.build import targets
-from distsgd.runner.config import emulated, gpus_per_worker, processes, simulated
+from distsgd.runner.config import gpus_per_worker
 from distsgd.runner.emulation.switch import Hosts, hosts_of
 from distsgd.runner.errors import InterruptedRunError, RunFailedError
 from distsgd.runner.launchers import fork_server
@@ -27,7 +27,7 @@ from distsgd.runner.launchers.rendezvous import meet, store_kept
 from distsgd.runner.machine.open_files import allow_many
 from distsgd.runner.machine.sockets import make_room
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.schema import Config, Settings, mapping
+from distsgd.runner.schema import Config, Settings
 
 AVERAGES_GRADIENTS = "distsgd.algorithms.allreduce.AllReduce"
 IN_MEMORY = {
@@ -56,15 +56,15 @@ def _libraries(cells: Iterable[Settings]) -> list[str]:
     """
     needed = set()
     for config in cells:
-        methods, network = [*targets(config["algorithm"])], str(config["model"].get("_target_"))
-        images = str(config["dataset"].get("_target_"))
+        methods, network = [*targets(config.algorithm)], str(config.model.get("_target_"))
+        images = str(config.dataset.get("_target_"))
         if network.removeprefix("distsgd.models.") not in models.WITHOUT_TORCHVISION or images not in IN_MEMORY:
             needed.add("torchvision")
-        if emulated(config):
+        if config.launcher.emulated:
             needed.add("pyroute2")
-        if not simulated(config) and (
+        if not config.launcher.simulated and (
             AVERAGES_GRADIENTS in methods
-            or gpus_per_worker(cast("Config", {**config, "gpus_per_node": mapping(config)["gpus_per_node"] or 1}))
+            or gpus_per_worker(Config({**config, "gpus_per_node": config["gpus_per_node"] or 1}))
             > 1  # not yet resolved
             or any(not method.startswith("distsgd.algorithms.") for method in methods)
         ):
@@ -92,7 +92,7 @@ def launch(folder: Path, config: Config) -> None:
             meet(folder, config)
         # Elastic launch keeps empty files of each rank there.
         with (
-            hosts_of(config) if emulated(config) else contextlib.nullcontext() as hosts,
+            hosts_of(config) if config.launcher.emulated else contextlib.nullcontext() as hosts,
             store_kept(folder, config) if several else contextlib.nullcontext(),
             TemporaryDirectory(prefix="distsgd-", dir=util.get_temp_dir()) as scratch,
         ):
@@ -148,9 +148,9 @@ def _launch_config(folder: Path, config: Config, scratch: str) -> Any:
     }
     if launcher.get("rendezvous"):
         return LaunchConfig(
-            min_nodes=config["nodes"],
-            max_nodes=config["nodes"],
-            nproc_per_node=config["gpus_per_node"],
+            min_nodes=config.nodes,
+            max_nodes=config.nodes,
+            nproc_per_node=config.gpus_per_node,
             rdzv_backend="static",
             rdzv_endpoint=launcher["rendezvous"],
             rdzv_configs={"rank": launcher["node_rank"], "timeout": launcher["timeout_s"]},
@@ -159,7 +159,7 @@ def _launch_config(folder: Path, config: Config, scratch: str) -> Any:
     return LaunchConfig(
         min_nodes=1,
         max_nodes=1,
-        nproc_per_node=processes(config),
+        nproc_per_node=config.processes,
         rdzv_backend="c10d",
         rdzv_endpoint="localhost:0",
         local_addr="localhost",

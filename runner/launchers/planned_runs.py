@@ -28,10 +28,10 @@ from distsgd.runner.schema import Cell, Config
 
 def title(config: Config) -> str:
     """A run in a few words: sgp (overlap=1) 4 nodes seed 0."""
-    nodes = config["nodes"]
-    each = f" x {config['gpus_per_node']}" if config["gpus_per_node"] > 1 else ""
+    nodes = config.nodes
+    each = f" x {config.gpus_per_node}" if config.gpus_per_node > 1 else ""
     size = f"{nodes} node{'s' if nodes > 1 else ''}{each}"
-    return f"{method_name(config)} {size} seed {config['seed']}"
+    return f"{method_name(config)} {size} seed {config.seed}"
 
 
 def titles(cells: Sequence[Cell]) -> list[str]:
@@ -62,6 +62,7 @@ def say(console: Console, line: str, style: str | None = None) -> None:
 
 def finished_before(folder: Path, config: Config) -> str:
     """What is said of a run that has finished and is not made again."""
+    config = Config.of(config)
     told = "already finished, skipped (rerun=true runs it again)"
     if provenance.is_unknown(config):
         told += "; it is from before code and data were noted: whether they have changed since is not known"
@@ -97,8 +98,9 @@ def open_folder(
     Raises:
         UnwritableError: there is no room; an attempt that cannot begin leaves no folder.
     """
+    config = Config.of(config)
     run = RunFolder(folder)
-    last = None if config["rerun"] or run.status() == "finished" else checkpoints.newest(folder)
+    last = None if config.rerun or run.status() == "finished" else checkpoints.newest(folder)
     if folder.exists() and last is None:
         if _is_fresh(folder):  # of a sweep that SLURM has not taken as a whole there may be hundreds
             shutil.rmtree(folder)

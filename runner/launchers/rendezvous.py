@@ -34,7 +34,8 @@ def meet(folder: Path, config: Config) -> None:
     Raises:
         RunFailedError: one is still missing after `launcher.timeout_s`.
     """
-    node = config["launcher"]["node_rank"]
+    config = Config.of(config)
+    node = config.launcher.node_rank
     if node == 0:
         _gather(folder, config)
     else:
@@ -47,7 +48,8 @@ def store_kept(folder: Path, config: Config) -> Iterator[None]:
 
     Torch closes it when node 0 has finished; whoever still reads from it then is told of a broken connection.
     """
-    node = config["launcher"]["node_rank"]
+    config = Config.of(config)
+    node = config.launcher.node_rank
     if node != 0:
         try:
             yield
@@ -57,11 +59,11 @@ def store_kept(folder: Path, config: Config) -> Iterator[None]:
     from torch.distributed import TCPStore  # type: ignore[attr-defined]
     from torch.distributed.elastic.rendezvous.utils import parse_rendezvous_endpoint
 
-    host, port = parse_rendezvous_endpoint(config["launcher"]["rendezvous"], -1)
+    host, port = parse_rendezvous_endpoint(config.launcher.rendezvous, -1)
     store = TCPStore(host, port, is_master=True, wait_for_workers=False, multi_tenant=True)  # of the process, not ours
     yield
     deadline = time.monotonic() + LEAVE_S
-    others = [_mark(folder, other) for other in range(1, config["nodes"])]
+    others = [_mark(folder, other) for other in range(1, config.nodes)]
     while time.monotonic() < deadline and not all((read_json(mark) or {}).get("left") for mark in others):
         time.sleep(POLL_S)
     del store
@@ -79,19 +81,19 @@ def wait_for_address(folder: Path, attempt: Row, config: Config) -> str:
         RunFailedError: there is none after `launcher.timeout_s`.
     """
     path = RunFolder(folder).log_folder / ADDRESS
-    for _ in _polls(path.parent, config):
+    for _ in _polls(path.parent, Config.of(config)):
         published = read_json(path) or {}
         if published.get("attempt") == attempt:
             return str(published["host"])
     raise RunFailedError(
-        f"rank 0 did not write its address to {path} within launcher.timeout_s={config['launcher']['timeout_s']}; "
+        f"rank 0 did not write its address to {path} within launcher.timeout_s={config.launcher.timeout_s}; "
         "check that its task started and that all nodes share results_dir"
     )
 
 
 def _gather(folder: Path, config: Config) -> None:
     run, attempt = RunFolder(folder), uuid.uuid4().hex
-    missing = list(range(1, config["nodes"]))
+    missing = list(range(1, config.nodes))
     announced: list[int] = []
     for _ in _polls(run.log_folder, config):
         missing = _missing(folder, missing, attempt)
@@ -117,7 +119,7 @@ def _join(folder: Path, config: Config, node: int) -> None:
             answered = state["attempt"]
             write_json(_mark(folder, node), {"attempt": answered, "host": platform.node()})
             print("found node 0; the run starts when all nodes are there", flush=True)
-    missing = _missing(folder, range(1, config["nodes"]), answered) if answered else []
+    missing = _missing(folder, range(1, config.nodes), answered) if answered else []
     raise _absent(folder, missing or [0], config)
 
 
@@ -127,7 +129,7 @@ def _missing(folder: Path, nodes: Iterable[int], attempt: str) -> list[int]:
 
 def _polls(watched: Path, config: Config) -> Iterator[None]:
     """Yield whenever it is time to look into a folder again, until launcher.timeout_s has passed."""
-    deadline = time.monotonic() + config["launcher"]["timeout_s"]
+    deadline = time.monotonic() + config.launcher.timeout_s
     while time.monotonic() < deadline:
         yield
         time.sleep(POLL_S)
@@ -155,5 +157,5 @@ def _advice(folder: Path, missing: Sequence[int]) -> str:
 def _absent(folder: Path, missing: Sequence[int], config: Config) -> RunFailedError:
     return RunFailedError(
         f"{_named(missing)} {'has' if len(missing) == 1 else 'have'} not come within "
-        f"launcher.timeout_s={config['launcher']['timeout_s']}. {_advice(folder, missing)}"
+        f"launcher.timeout_s={config.launcher.timeout_s}. {_advice(folder, missing)}"
     )

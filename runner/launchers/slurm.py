@@ -62,7 +62,7 @@ class Placed:
 
     @property
     def results_dir(self) -> Path:
-        return Path(self.config["results_dir"]).expanduser().absolute()
+        return Path(self.config.results_dir).expanduser().absolute()
 
     @property
     def shape(self) -> str:
@@ -162,7 +162,7 @@ def _skipped(cell: Placed, console: Console, there: Mapping[Path, queue.Job] | N
         there: jobs that SLURM still has, or may have; one that was cancelled may be saving its state just now.
     """
     status, job, known = RunFolder(cell.folder).status(), jobs.of(cell.folder), (there or {}).get(cell.folder)
-    if status == "finished" and not cell.config["rerun"]:
+    if status == "finished" and not cell.config.rerun:
         why = finished_before(cell.folder, cell.config)
     elif status in ACTIVE and job is not None:
         why = f"is {status} as job {job['job']}, skipped"
@@ -191,11 +191,11 @@ def _request(array: list[Placed], place: Path) -> tuple[str, dict[str, Any]]:
 def _resources(array: list[Placed], place: Path) -> dict[str, Any]:
     config = array[0].config
     resources = parameters(config)
-    code = place / "code" if config["launcher"]["snapshot"] else snapshot.HOME
+    code = place / "code" if config.launcher.snapshot else snapshot.HOME
     begins = 'echo "distsgd: job $SLURM_JOB_ID begins" >&2'
     again = f'export {AGAIN}={shlex.quote(str(place))}/again-"$SLURM_JOB_ID"'
     setup = [begins, slurm_environment.UNSET, again, *resources["setup"], "export PYTHONSAFEPATH=1"]
-    if config["launcher"]["snapshot"] or (code / "pyproject.toml").exists():  # else it is where Python looks anyway
+    if config.launcher.snapshot or (code / "pyproject.toml").exists():  # else it is where Python looks anyway
         setup.append(f'export PYTHONPATH={shlex.quote(str(code))}${{PYTHONPATH:+":$PYTHONPATH"}}')
     name = title(config) if len(array) == 1 else f"{array[0].folder.parent.name} {len(array)} cells"
     name = re.sub(r"[^\w.=+-]+", "-", name, flags=re.ASCII).strip("-")[:100]
@@ -209,7 +209,7 @@ def _submit(array: list[Placed], console: Console) -> bool:
         if not mine:
             return True
         place = _place(mine)
-        if mine[0].config["launcher"]["snapshot"]:
+        if mine[0].config.launcher.snapshot:
             snapshot.take(place)
         steps = []
         for cell in mine:

@@ -19,7 +19,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from distsgd.runner import config as configs
 from distsgd.runner.errors import HaltedError, QueueError
 from distsgd.runner.launchers import queue, rendezvous
 from distsgd.runner.machine.halting import SIGNALS
@@ -55,12 +54,13 @@ def place(config: Config, node: int, local: int) -> Place:
     A node has as many tasks as another; those of a server stand beside the training ones of node 0, or on a node of
     their own after all others.
     """
-    per_node, servers = int(config["gpus_per_node"]), configs.servers(config)
-    if node < config["nodes"] and local < per_node:
+    config = Config.of(config)
+    per_node, servers = int(config.gpus_per_node), config.servers
+    if node < config.nodes and local < per_node:
         return Place(node * per_node + local, local)
-    server = local - per_node if config["server"]["placement"] == "beside_0" else local
-    at_home = node == (0 if config["server"]["placement"] == "beside_0" else config["nodes"])
-    return Place(configs.ranks(config) + server if at_home and 0 <= server < servers else None, local)
+    server = local - per_node if config.server.placement == "beside_0" else local
+    at_home = node == (0 if config.server.placement == "beside_0" else config.nodes)
+    return Place(config.ranks + server if at_home and 0 <= server < servers else None, local)
 
 
 class SlurmTask:
@@ -173,5 +173,5 @@ def _join(folder: Path, config: Config, here: Place) -> None:
         rendezvous.publish_address(folder, attempt, os.environ.get("SLURMD_NODENAME") or platform.node())
     os.environ["MASTER_ADDR"] = rendezvous.wait_for_address(folder, attempt, config)
     os.environ.setdefault("MASTER_PORT", str(port(int(os.environ["SLURM_JOB_ID"]))))
-    os.environ["RANK"], os.environ["WORLD_SIZE"] = str(here.rank), str(configs.processes(config))
-    os.environ["LOCAL_RANK"], os.environ["LOCAL_WORLD_SIZE"] = str(here.local_rank), str(config["gpus_per_node"])
+    os.environ["RANK"], os.environ["WORLD_SIZE"] = str(here.rank), str(config.processes)
+    os.environ["LOCAL_RANK"], os.environ["LOCAL_WORLD_SIZE"] = str(here.local_rank), str(config.gpus_per_node)

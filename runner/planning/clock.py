@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, field
-from typing import Any, cast
+from typing import Any
 
 import torch
 
@@ -33,6 +33,7 @@ BUCKETS = 100
 
 def has_interval(config: Config) -> bool:
     """Whether a method meets every `period` local steps, and nothing else happens in between."""
+    config = Config.of(config)
     algorithm: Any = make_algorithm(config)
     meets = isinstance(algorithm, Blocks | StreamingDiLoCo)
     return meets and type(algorithm.base) is LocalSteps and not algorithm.base.by_speed
@@ -40,7 +41,7 @@ def has_interval(config: Config) -> bool:
 
 def can_meet_every(config: Config, interval: int) -> bool:
     """Whether that `period` suits its other settings."""
-    changed: Any = config | {"algorithm": config["algorithm"] | {"period": interval}}
+    changed: Any = config | {"algorithm": config.algorithm | {"period": interval}}
     try:
         make_algorithm(changed)
     except ConfigError:
@@ -67,7 +68,7 @@ class Asked:
     @property
     def steps_between(self) -> int | None:
         """Two meetings of workers that train alone in between; None for a method without any such."""
-        settings = self.config["algorithm"]
+        settings = self.config.algorithm
         return self.interval or next((int(settings[name]) for name in OF_INTERVALS if settings.get(name)), None)
 
     def step_s(self, bandwidth: float | None = None) -> float:
@@ -86,11 +87,11 @@ class Asked:
         return self.known[bandwidth]
 
     def _ask(self, bandwidth: float | None) -> float:
-        config: dict[str, Any] = dict(self.config)
+        config = Config(dict(self.config))
         if bandwidth is not None:
-            config["cluster"] = _faster(config["cluster"], bandwidth)
-        nbytes = config["cost"]["message_bytes"] or 0
-        config["cost"] = config["cost"] | {"bucket_bytes": max(config["cost"]["bucket_bytes"], nbytes // BUCKETS)}
+            config["cluster"] = _faster(config.cluster, bandwidth)
+        nbytes = config.cost["message_bytes"] or 0
+        config["cost"] = config.cost | {"bucket_bytes": max(config.cost["bucket_bytes"], nbytes // BUCKETS)}
         period, alone_s = 1, 0.0
         if self.interval is not None:
             algorithm: Any = make_algorithm(self.config)
@@ -98,12 +99,12 @@ class Asked:
                 period = min(self.interval, algorithm.fragments * (algorithm.overlap + 1))
                 alone_s = (self.interval - period) * self.gradient_s
             else:  # as many gradients in a row are one that takes as long
-                config["cost"] = config["cost"] | {"seconds_per_gradient": self.interval * self.gradient_s}
-            config["algorithm"] = config["algorithm"] | {"period": period}
+                config["cost"] = config.cost | {"seconds_per_gradient": self.interval * self.gradient_s}
+            config["algorithm"] = config.algorithm | {"period": period}
             config["epochs"] = CYCLES * period / make.iterations_per_epoch(self.config)
         repeated = period if self.interval else self.steps_between or 1
         sampled = 2 * repeated * max(4, SAMPLED // (2 * repeated))  # each half has whole periods
-        return (period * _pace_s(cast("Config", config), sampled) + alone_s) / (self.interval or 1)
+        return (period * _pace_s(Config(config), sampled) + alone_s) / (self.interval or 1)
 
     def needed(self, computing: float) -> float:
         """The least bandwidth at which that share of the time is spent computing; infinite where none does."""
@@ -140,7 +141,7 @@ def _pace_s(config: Config, sampled: int) -> float:
     engine, ends_s = simulation.cluster.engine, [0.0]
     simulation.run(lambda worker, x: ends_s.append(engine.now) if worker.rank == 0 else None)
     simulation.close()
-    if config["asynchronous"]:  # nobody waits for what is under way, which has to arrive all the same
+    if config.asynchronous:  # nobody waits for what is under way, which has to arrive all the same
         return engine.now / sampled
     half = sampled // 2  # by then it is in its stride; at its end all meet once more
     return (ends_s[sampled] - ends_s[half]) / (sampled - half)

@@ -35,7 +35,7 @@ def measured(typed: Sequence[str]) -> Own:
         )
     [(composed, _)] = compose([*typed, "launcher=simulated"])
     config = resolve(composed)
-    simulation = Simulation(config, torch.device(config["device"]))
+    simulation = Simulation(config, torch.device(config.device))
     assert simulation.replicas is not None
     problem, batches = simulation.replicas.problem, simulation.make_batches()[0]
     times: list[float] = []
@@ -43,7 +43,7 @@ def measured(typed: Sequence[str]) -> Own:
         batch = batches(len(times))
         begun_s = time.perf_counter()
         problem.gradient(problem.x0, batch, (0, 0, len(times)))
-        if config["device"] == "cuda":
+        if config.device == "cuda":
             torch.cuda.synchronize()
         times.append(time.perf_counter() - begun_s)
     simulation.close()

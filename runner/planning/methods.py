@@ -10,7 +10,7 @@ import copy
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 from distsgd.runner import identity
 from distsgd.runner.build import nearest
@@ -73,7 +73,7 @@ def on_cluster(
             resolved = resolve(config)
         except ConfigError as error:
             problem = problem or error
-            left_out(name, cast("Config", config), error)
+            left_out(name, Config(config), error)
             continue
         found += 1
         yield name, resolved
@@ -86,7 +86,7 @@ def _fitting(config: Composed, longest: int) -> Composed:
     try:
         resolve(copy.deepcopy(config))
     except ConfigError:
-        if "period" in config["algorithm"]:
+        if "period" in config.algorithm:
             config["algorithm"]["period"] = longest
     return config
 
@@ -114,7 +114,7 @@ def _key(word: str) -> str:
 def _choose(config: Composed, group: str, option: str, folders: Sequence[Path], typed: Collection[str]) -> None:
     """Put an option in its place, and those that it brings along where none is typed; but none where it takes none."""
     settings, brought = _read(group, option, folders)
-    config[group] = settings  # type: ignore[literal-required]
+    config[group] = settings
     config["choices"][group] = option
     for other, its in brought.items():
         if other not in typed or its == "none":

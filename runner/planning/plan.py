@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from distsgd.algorithms.blocks import Blocks
 from distsgd.algorithms.stepwise import LocalSteps
@@ -105,9 +105,9 @@ def ways(
     for name, config in on_cluster(typed, chosen, leave_out, max(intervals, default=None)):
         if chosen is None and _is_made_of_others(config):
             continue
-        is_typed = "algorithm.period" in config["typed"]  # and what it is asked about, whatever the intervals
+        is_typed = "algorithm.period" in config.typed  # and what it is asked about, whatever the intervals
         if isinstance(make_algorithm(config), Switch):
-            is_typed = "algorithm.then.period" in config["typed"]
+            is_typed = "algorithm.then.period" in config.typed
             name, config = f"{name} after its switch", _after_switch(config)
         for interval in intervals if has_interval(config) and not is_typed else (None,):
             if interval is not None and not can_meet_every(config, interval):
@@ -129,7 +129,7 @@ def ways(
 
 def _is_as_fast(one: Asked, other: Asked) -> bool:
     """Whether a step takes as long, on the cluster's links and on some ten times as fast."""
-    links = (None, 10 * one.config["cluster"]["inter"]["bandwidth"])
+    links = (None, 10 * one.config.cluster["inter"]["bandwidth"])
     same = all(math.isclose(one.step_s(link), other.step_s(link), rel_tol=ALIKE) for link in links)
     return same and one.steps_between == other.steps_between
 
@@ -144,8 +144,8 @@ def _is_made_of_others(config: Config) -> bool:
 
 def _after_switch(config: Config) -> Config:
     """With the method alone that takes the later steps, which are most."""
-    changed: Any = config | {"algorithm": {"worker": config["algorithm"]["worker"], **config["algorithm"]["then"]}}
-    return cast("Config", changed)
+    changed: Any = config | {"algorithm": {"worker": config.algorithm["worker"], **config.algorithm["then"]}}
+    return Config(changed)
 
 
 def smallest_interval(ways: Sequence[Way], computing: float) -> tuple[Way, int] | None:
@@ -225,7 +225,7 @@ def figure(ways: Sequence[Way], title: str) -> Figure:
             "--methods draws others, such as --methods sparta,choco."
         )
     labels = Labels(["method"], [(way.title,) for way in shown])
-    own = shown[0].asked.config["cluster"]["inter"]["bandwidth"]
+    own = shown[0].asked.config.cluster["inter"]["bandwidth"]
     grid = [each for each in GRID if ENDS[0] * own <= each <= ENDS[1] * own]
     with mpl.rc_context(STYLE):
         drawn = Figure(figsize=(5.6, 4.0), layout="constrained")

@@ -7,7 +7,7 @@ import json
 import re
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import yaml
 
@@ -62,7 +62,7 @@ def whole(path: Path) -> Config:
         raise ValueError(str(error)) from error
     if not isinstance(found, dict):
         raise ValueError("not a mapping")
-    return cast("Config", found)
+    return Config(found)
 
 
 def part(path: Path, key: str) -> dict[str, Any]:
@@ -106,8 +106,8 @@ def as_summarised(path: Path) -> dict[str, Any]:
         value if isinstance(value := config.get(key), dict) else {}
         for key in ("algorithm", "choices", "launcher", "problem", "cost")
     )
-    named = {group: chosen(cast("Config", config | {"choices": choices}), group) for group in NAMED if group in choices}
-    config = config | choices | named | _labels(cast("Config", config)) | {"launcher": launcher.get("kind")}
+    named = {group: chosen(Config(config | {"choices": choices}), group) for group in NAMED if group in choices}
+    config = config | choices | named | _labels(Config(config)) | {"launcher": launcher.get("kind")}
     if problem.get("kind") == "none":
         config |= {"dataset": None, "model": None}
     if launcher.get("kind") in ("simulated", "emulated"):

@@ -15,7 +15,7 @@ from __future__ import annotations
 import json
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 from omegaconf import OmegaConf
 
@@ -83,7 +83,7 @@ class RunFolder:
         """Its frozen configuration."""
         container = OmegaConf.to_container(OmegaConf.load(self.config_file))
         assert isinstance(container, dict)
-        return cast("Config", {str(key): renamed(value, names.full) for key, value in container.items()})
+        return Config({str(key): renamed(value, names.full) for key, value in container.items()})
 
     def overrides(self) -> list[str]:
         """What was typed for it; what the file system has for names that are no text is read as such.
@@ -133,6 +133,7 @@ class RunFolder:
 
 def run_folder(config: Settings) -> Path:
     """Where the run of this resolved configuration lives."""
+    config = Settings.of(config)
     name = identity(config)
     folders = [group / name for group in group_folders(config)]
     return next(filter(exists, folders), folders[0])

@@ -136,7 +136,7 @@ def _whose(having: Sequence[Settings], cells: Sequence[Settings]) -> str:
 
 
 def _nodes(configs: Sequence[Settings]) -> str:
-    numbers = sorted({config["nodes"] for config in configs})
+    numbers = sorted({config.nodes for config in configs})
     return f"{', '.join(map(str, numbers))} node{'' if numbers == [1] else 's'}"
 
 
@@ -185,7 +185,7 @@ def _composed(lines: list[list[str]]) -> list[Settings]:
 
 
 def _of_one_seed(configs: Sequence[Settings]) -> list[Settings]:
-    return [config for config in configs if config["seed"] == configs[0]["seed"]]
+    return [config for config in configs if config.seed == configs[0]["seed"]]
 
 
 def _settings(config: Settings) -> list[tuple[str, Any]]:

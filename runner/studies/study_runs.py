@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.runner import identity
-from distsgd.runner.config import known_lr, simulated
+from distsgd.runner.config import known_lr
 from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.runs import configured
@@ -65,7 +65,7 @@ def runs_of(those: Sequence[catalogue.Study], scale: str, places: Sequence[Path]
 def _fixed(config: Settings) -> dict[str, Any]:
     """What determines results, whatever the machine; a virtual one is no machine."""
     settings = {key: value for key, value in identity.flat(identity.content(config)) if key not in OF_THE_MACHINE}
-    return settings | {"simulated": simulated(config)}
+    return settings | {"simulated": config.launcher.simulated}
 
 
 def _is_one_of(run: Run, cells: Sequence[dict[str, Any]]) -> bool:

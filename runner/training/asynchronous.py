@@ -12,7 +12,6 @@ from pathlib import Path
 import torch.distributed as dist
 from torch import Tensor
 
-from distsgd.runner import config as configs
 from distsgd.runner.runs.divergence import ends_runs
 from distsgd.runner.runs.files import Row, write_json
 from distsgd.runner.runs.folder import RunFolder
@@ -72,7 +71,7 @@ def train_asynchronously(parts: Parts, config: Config, folder: Path) -> None:
 def _evaluate(parts: Parts, config: Config, kept: Mapping[int, Kept], recorder: Recorder | None) -> Row:
     """Collective over all processes: every end of `Epochs`; the scores of the last."""
     mesh, problem = parts.mesh, parts.problem
-    calibration = parts.dataset.batches(parts.sampler, min(mesh.rank, mesh.ranks - 1), config["seed"])
+    calibration = parts.dataset.batches(parts.sampler, min(mesh.rank, mesh.ranks - 1), config.seed)
     evaluator = Evaluator(mesh, problem, parts.dataset, calibration, config["evaluation"])
     final: Row = {}
     for end, there in sorted(kept.items()):
@@ -90,11 +89,11 @@ def _evaluate(parts: Parts, config: Config, kept: Mapping[int, Kept], recorder: 
         final = evaluator.evaluate(x, centre, last=end == max(kept), bytes_sent=there.bytes_sent)
         times = gather([there.time_s], mesh.training)
         # The centre is that of the moment when so many mini-batches had been taken.
-        is_moment = configs.shares_work(config) and end < max(kept) and config["evaluated_model"] == "centre"
+        is_moment = config.shares_work and end < max(kept) and config.evaluated_model == "centre"
         time_s = float(times.min() if is_moment else times.max())
         recorder.evaluation(final, end, time_s)
     calibration.close()
-    return {**final, "batch_norm": config["evaluation"]["batch_norm"] if problem.buffers() else None}
+    return {**final, "batch_norm": config.evaluation.batch_norm if problem.buffers() else None}
 
 
 def _whole(parts: Parts, part: Tensor) -> Tensor:

@@ -12,7 +12,6 @@ from typing import Any
 import torch.distributed as dist
 from torch import Tensor
 
-from distsgd.runner.config import emulated
 from distsgd.runner.emulation.timetable import announce
 from distsgd.runner.errors import HaltedError
 from distsgd.runner.machine.halting import POLL_S, SIGNALS, Halt, default_store
@@ -39,7 +38,7 @@ class Keeper:
 
     def __init__(self, parts: Parts, config: Config, folder: Path) -> None:
         self.parts, self.config, self.folder = parts, config, folder
-        self.every = config["checkpoint_every"]
+        self.every = config.checkpoint_every
         self.x: Tensor = parts.problem.x0
         self.recorder: Recorder | None = None
         self.epochs: Epochs | None = None
@@ -73,7 +72,7 @@ class Keeper:
 
     def journal(self, process: int) -> Journal:
         """The files of this process, without what was written after the checkpoint."""
-        return Journal(self.folder, process, self.config["tensorboard"], self.saved and self.saved["journal"])
+        return Journal(self.folder, process, self.config.tensorboard, self.saved and self.saved["journal"])
 
     def begin(self, recorder: Recorder | None, epochs: Epochs | None = None) -> Tensor:
         """The clock starts; where this process stands."""
@@ -87,7 +86,7 @@ class Keeper:
         dist.barrier()
         clock = self.parts.clock
         clock.restart(0.0 if self.saved is None else self.saved["clock_s"])
-        if emulated(self.config) and dist.get_rank() == 0:
+        if self.config.launcher.emulated and dist.get_rank() == 0:
             announce(self.config, clock, default_store().clone())
         return self.x
 

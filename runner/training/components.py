@@ -34,16 +34,16 @@ from distsgd.runner.training.proportions import whole_bytes
 def _modelled(config: Config, worker: int, problem: Problem, own_bytes: int, clock: TrainingClock) -> Modelled:
     """What the work of a worker, or of a server, is to take on emulated hosts."""
     cost, seconds_of = make.cost(config), make.seconds_of(config)
-    pauses = make.failures(config).pauses(worker, configs.workers(config), make.workers_per_node(config))
+    pauses = make.failures(config).pauses(worker, config.workers, make.workers_per_node(config))
     vector_bytes = make.vector_bytes(cost, problem.x0.nbytes)
     return Modelled(cost, partial(seconds_of, worker), vector_bytes, own_bytes, problem, pauses, clock)
 
 
 def _attendance(config: Config, worker: ProcessWorker) -> Attendance | None:
     """What a worker whose workers come and go is seen through."""
-    if not configs.emulated(config) or config["failures"]["collective"] != "continue":
+    if not config.launcher.emulated or config.failures["collective"] != "continue":
         return None
-    size = configs.workers(config), make.workers_per_node(config)
+    size = config.workers, make.workers_per_node(config)
     failures = make.failures(config)
     return Attendance(worker, [failures.absences(rank, *size) for rank in range(worker.size)])
 
@@ -92,15 +92,16 @@ class Parts:
 
 def assemble(config: Config, device: torch.device) -> Parts:
     """Make this process's parts of the resolved configuration, inside its process group. Collective."""
-    servers, asynchronous = configs.servers(config), config["asynchronous"]
-    mesh = Mesh(configs.gpus_per_worker(config), str(config["backend"]), servers, asynchronous)
-    assert mesh.ranks == configs.ranks(config), f"{mesh.ranks} training processes, {configs.ranks(config)} are wanted"
+    config = Config.of(config)
+    servers, asynchronous = config.servers, config.asynchronous
+    mesh = Mesh(config.gpus_per_worker, str(config.backend), servers, asynchronous)
+    assert mesh.ranks == config.ranks, f"{mesh.ranks} training processes, {config.ranks} are wanted"
     dataset = load_checked(config, mesh.rank)
     problem = make_problem(config, make_model(config, dataset), device)
     dataset = dataset.to(device, problem.dtype)
     sampler = make_sampler(config, dataset)
-    shared = configs.shares_work(config)
-    batches = dataset.batches(QueuedBatches(sampler, mesh.per_worker) if shared else sampler, mesh.rank, config["seed"])
+    shared = config.shares_work
+    batches = dataset.batches(QueuedBatches(sampler, mesh.per_worker) if shared else sampler, mesh.rank, config.seed)
     if isinstance(batches, TrainingBatches) and not mesh.is_server:
         batches.start()  # before the clock does
     per_epoch = sampler.iterations_per_epoch
@@ -110,7 +111,7 @@ def assemble(config: Config, device: torch.device) -> Parts:
     synchronize = (lambda: torch.cuda.current_stream().synchronize()) if device.type == "cuda" else None
     clock = TrainingClock(synchronize, config["launcher"].get("slower") or 1.0)
     modelled = None
-    if configs.emulated(config):
+    if config.launcher.emulated:
         own_bytes = whole_bytes(config, problem, algorithm, compression)
         modelled = _modelled(config, mesh.worker, problem, own_bytes, clock)
     worker = ProcessWorker(
@@ -121,9 +122,9 @@ def assemble(config: Config, device: torch.device) -> Parts:
         optimizer=make_optimizer(config, per_epoch, problem, serves=mesh.is_server),
         graph=make_graph(config, algorithm, mesh.workers, per_epoch),
         clock=clock,
-        per_node=configs.workers(config) // config["nodes"],
+        per_node=config.workers // config.nodes,
         per_epoch=per_epoch,
-        seed=config["seed"],
+        seed=config.seed,
         claims=SharedBatchQueue(configs.iterations(config, per_epoch) * mesh.workers) if shared else None,
         asynchronous=asynchronous,
         timeout_s=config["launcher"].get("timeout_s", 1800.0),

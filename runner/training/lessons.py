@@ -25,7 +25,7 @@ from distsgd.runner.identity import VIRTUAL_GROUPS, content
 from distsgd.runner.runs.files import Row, read_json, write_json, write_text
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runtimes.gradients import Gradients, NoGradients, Source, Work
-from distsgd.runner.schema import Config, mapping
+from distsgd.runner.schema import Config
 from distsgd.runner.training.virtual_evaluation import Evaluator, Snapshot
 
 PLACE = ("step", "epoch", "samples", "time_s", "clock")
@@ -35,8 +35,8 @@ PLACE = ("step", "epoch", "samples", "time_s", "clock")
 def key_of(config: Config, folder: Path) -> str | None:
     """What the numbers of a run follow from, hashed; None where they may follow from the time too."""
     losing = any(select(config, f"cluster.{link}.loss") for link in ("inter", "intra"))
-    by_user = mapping(config).get("code")
-    if config["asynchronous"] or config["problem"]["batched"] or config["failures"]["plan"] or losing or by_user:
+    by_user = config.code
+    if config.asynchronous or config.problem.batched or config.failures["plan"] or losing or by_user:
         return None  # which gradients are computed together follows from the time as well
     made_by = read_json(RunFolder(folder).environment_file) or {"dirty": True}
     if made_by.pop("dirty"):
@@ -44,13 +44,13 @@ def key_of(config: Config, folder: Path) -> str | None:
     made_by.pop("command")
     made_by.pop("working_folder", None)
     of = {key: value for key, value in content(config).items() if key not in VIRTUAL_GROUPS}
-    text = json.dumps([of, made_by, config["record_every"]], sort_keys=True)
+    text = json.dumps([of, made_by, config.record_every], sort_keys=True)
     return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
 def _note_of(config: Config, key: str) -> Path:
     """Where it is said, from results_dir on, which run has learnt that."""
-    return Path(config["results_dir"]).expanduser() / ".learnt" / key
+    return Path(config.results_dir).expanduser() / ".learnt" / key
 
 
 def keep(config: Config, folder: Path) -> None:
@@ -65,7 +65,7 @@ def keep(config: Config, folder: Path) -> None:
 
 def find(config: Config, folder: Path) -> Lesson | None:
     """What another run has learnt that this one would."""
-    if config["rerun"] or (key := key_of(config, folder)) is None:
+    if config.rerun or (key := key_of(config, folder)) is None:
         return None
     try:
         note = _note_of(config, key)

@@ -28,7 +28,7 @@ class Epochs:
 
     def __init__(self, parts: Parts, config: Config) -> None:
         self.parts = parts
-        self.steps = EvaluationSteps.of(config["evaluation"]["every"], parts.iterations_per_epoch, config["epochs"])
+        self.steps = EvaluationSteps.of(config.evaluation.every, parts.iterations_per_epoch, config.epochs)
         self.next_end = self.steps.after(0)
         self.kept: dict[int, Kept] = {}
 

@@ -17,7 +17,6 @@ from typing import Any
 
 import torch
 
-from distsgd.runner import config as configs
 from distsgd.runner.configuration import provenance
 from distsgd.runner.errors import DataError, HaltedError, RunFailedError
 from distsgd.runner.machine.halting import SIGNALS
@@ -67,15 +66,15 @@ def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedEr
     try:
         config = RunFolder(run).config()
         provenance.check(config)
-        seed_generators(config["seed"], "global generators", rank)  # workers of a method that draws from them differ
+        seed_generators(config.seed, "global generators", rank)  # workers of a method that draws from them differ
         device = _device(config)
-        if configs.simulated(config):
+        if config.launcher.simulated:
             simulate(config, run, device)
         else:
             with process_group(config):
                 train(config, run, device)
     except HaltedError as halted:
-        if rank == 0 and not configs.on_slurm(config):  # whose task knows what comes next
+        if rank == 0 and not config.launcher.on_slurm:  # whose task knows what comes next
             RunFolder(run).write_state("interrupted", str(halted), halted=str(halted))
         _end_helpers()
         return halted
@@ -112,8 +111,8 @@ def _end_helpers() -> None:
 
 
 def _device(config: Config) -> torch.device:
-    torch.set_num_threads(config["threads_per_worker"])
-    if config["device"] == "cpu":
+    torch.set_num_threads(config.threads_per_worker)
+    if config.device == "cpu":
         return torch.device("cpu")
     if torch.cuda.device_count() == 0:
         raise RunFailedError(

@@ -23,9 +23,9 @@ if TYPE_CHECKING:
 def whole_bytes(config: Config, problem: Problem, algorithm: Algorithm, compression: Compression | None) -> int:
     """So many bytes here stand for a whole vector of the network whose time is told; mostly those of one here."""
     own: int = problem.x0.nbytes
-    network = config["cost"].get("network")
+    network = config.cost.get("network")
     share_by_shape = getattr(compression or algorithm, "share_by_shape", None)
-    if network is None or share_by_shape is None or config["cost"]["message_bytes"] is None:  # a cost of time alone
+    if network is None or share_by_shape is None or config.cost["message_bytes"] is None:  # a cost of time alone
         return own
     with torch.device("meta"):
         model = build(network, "cost.network")

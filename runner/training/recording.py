@@ -134,9 +134,10 @@ class Recorder:
     """
 
     def __init__(self, journal: Journal, config: Config, worker: Recorded, per_epoch: int, clock: str) -> None:
+        config = Config.of(config)
         self.journal, self.worker, self.per_epoch, self.clock = journal, worker, per_epoch, clock
-        self.every, self.warmup = config["record_every"], config["warmup_iterations"]
-        self.global_batch_size = config["nodes"] * config["gpus_per_node"] * config["batch_size"]
+        self.every, self.warmup = config.record_every, config.warmup_iterations
+        self.global_batch_size = config.nodes * config.gpus_per_node * config.batch_size
         self.recorded_s = 0.0
         self.next_draw = self._next(0)
         self.recorded: dict[str, float] = dict.fromkeys(COUNTERS, 0)

@@ -18,12 +18,12 @@ import torch
 
 from distsgd.algorithms.worker import Vector
 from distsgd.runner.cluster import make
-from distsgd.runner.config import iterations, select, workers
+from distsgd.runner.config import iterations, select
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.machine.clock import Split
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
-from distsgd.runner.schema import Config, mapping
+from distsgd.runner.schema import Config
 from distsgd.runner.training.recording import Recorder
 from distsgd.runner.training.simulation import Simulation
 
@@ -150,6 +150,7 @@ class Replayed:
 
 def find(config: Config) -> Pace | None:
     """How long each step of a run takes that has no problem; None where steps do not repeat, or too few do."""
+    config = Config.of(config)
     if not _is_regular(config):
         return None
     per_epoch = make.iterations_per_epoch(config)
@@ -177,16 +178,16 @@ def _is_regular(config: Config) -> bool:
     compute = make.compute(config)
     by_chance = compute.distribution != "constant" or compute.trace or compute.transient_probability
     losing = any(select(config, f"cluster.{link}.loss") for link in ("inter", "intra"))
-    once = config["failures"]["plan"] or any("loss" in link for link in config["cluster"].get("links") or [])
-    by_user = mapping(config).get("code")
-    return not (config["asynchronous"] or by_chance or compute.sleep_ranks or losing or once or by_user)
+    once = config.failures["plan"] or any("loss" in link for link in config.cluster.get("links") or [])
+    by_user = config.code
+    return not (config.asynchronous or by_chance or compute.sleep_ranks or losing or once or by_user)
 
 
 def _cycle_of(config: Config, per_epoch: int) -> int | None:
     """After how many steps all workers send the same again, to the same."""
     algorithm = make_algorithm(config)
     own = getattr(algorithm, "cycle", None)
-    graph = make_graph(config, algorithm, workers(config), per_epoch)
+    graph = make_graph(config, algorithm, config.workers, per_epoch)
     its = 1 if graph is None else getattr(graph, "period", None)
     return None if own is None or its is None else math.lcm(own, its)
 

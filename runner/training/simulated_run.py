@@ -10,7 +10,6 @@ import torch
 
 from distsgd.algorithms.worker import Vector
 from distsgd.runner.cluster.make import iterations_per_epoch
-from distsgd.runner.config import timing_only, workers
 from distsgd.runner.runs.files import Row, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import SCORES
@@ -27,12 +26,13 @@ NOT_EVALUATED: Row = dict.fromkeys((*SCORES, "batch_norm"))
 
 def simulate(config: Config, folder: Path, device: torch.device) -> None:
     """Run the configuration's algorithm to its end, on the virtual cluster."""
-    if timing_only(config) and (pace := repetition.find(config)) is not None:
+    config = Config.of(config)
+    if config.timing_only and (pace := repetition.find(config)) is not None:
         _write_repeated(config, folder, pace)
         return
     simulation = Simulation(config, device)
     lesson = lessons.find(config, folder) if simulation.replicas else None
-    journal = Journal(folder, 0, config["tensorboard"])
+    journal = Journal(folder, 0, config.tensorboard)
     with closing(simulation), closing(journal):
         recorders = [
             Recorder(journal, config, worker, simulation.per_epoch, "virtual") for worker in simulation.cluster.workers
@@ -54,8 +54,8 @@ def simulate(config: Config, folder: Path, device: torch.device) -> None:
 def _write_repeated(config: Config, folder: Path, pace: repetition.Pace) -> None:
     """Record a run that has been told by a shorter one."""
     per_epoch, totals = iterations_per_epoch(config), []
-    with closing(Journal(folder, 0, config["tensorboard"])) as journal:
-        for rank in range(workers(config)):
+    with closing(Journal(folder, 0, config.tensorboard)) as journal:
+        for rank in range(config.workers):
             worker = repetition.Replayed(pace, rank)
             recorder = Recorder(journal, config, worker, per_epoch, "virtual")
             worker.play(recorder)
@@ -92,5 +92,5 @@ def _evaluated(simulation: Simulation, recorders: list[Recorder], lesson: lesson
     simulation.run(yielded, epochs.check, epochs.served)
     final = epochs.final()
     recorders[0].evaluation(final, epochs.steps.last, max(recorder.end_s for recorder in recorders))
-    policy = simulation.config["evaluation"]["batch_norm"] if simulation.replicas.buffers else None
+    policy = simulation.config.evaluation.batch_norm if simulation.replicas.buffers else None
     return {**final, "batch_norm": policy}

@@ -43,12 +43,13 @@ class Simulation:
     """
 
     def __init__(self, config: Config, device: torch.device, steps: int | None = None) -> None:
-        self.config, self.gpus_per_worker = config, configs.gpus_per_worker(config)
-        self.size, self.processes = configs.workers(config), configs.ranks(config)
+        config = Config.of(config)
+        self.config, self.gpus_per_worker = config, config.gpus_per_worker
+        self.size, self.processes = config.workers, config.ranks
         self.algorithm = make_algorithm(config)
         self.algorithms: dict[int, Algorithm] = {}  # each member's own, for it may remember something itself
         self.replicas: Replicas | None = None
-        if configs.timing_only(config):
+        if config.timing_only:
             self.per_epoch = make.iterations_per_epoch(config)
             source: Source = NoGradients()
         else:
@@ -63,23 +64,23 @@ class Simulation:
             vector_bytes=make.vector_bytes(cost, None if problem is None else problem.x0.nbytes),
             own_bytes=0 if problem is None else whole_bytes(config, problem, self.algorithm, compression),
             gpus_per_worker=self.gpus_per_worker,
-            seed=config["seed"],
+            seed=config.seed,
         )
         if problem is not None:
             self.cluster.layers = placed(problem.layers)
         graph = make_graph(config, self.algorithm, self.size, self.per_epoch)
         everyone = Group(tuple(range(self.size)))
         draws = configs.iterations(config, self.per_epoch) if steps is None else steps
-        self.claims = LocalBatchQueue(draws * self.size) if configs.shares_work(config) else None
+        self.claims = LocalBatchQueue(draws * self.size) if config.shares_work else None
         self.hold_at: int | None = None
         x0: Vector = STAND_IN if self.replicas is None else self.replicas.problem.x0  # type: ignore[assignment]
 
         def member(rank: int) -> VirtualWorker:
-            per_node, servers = make.workers_per_node(config), configs.servers(config)
+            per_node, servers = make.workers_per_node(config), config.servers
             where = self.cluster, rank, everyone, per_node, servers
             return VirtualWorker(*where, graph, draws, self.per_epoch, x0, self._make_optimizer(rank), self.claims)
 
-        members = [member(rank) for rank in range(self.size + configs.servers(config))]
+        members = [member(rank) for rank in range(self.size + config.servers)]
         for each in members:
             each.compress(compression, self.algorithm)
         self.cluster.settle(members[: self.size], members[self.size :])
@@ -93,8 +94,8 @@ class Simulation:
         self.sampler = make_sampler(config, dataset)
         self.per_epoch = self.sampler.iterations_per_epoch
         threads = 1 if device.type == "cuda" else config["launcher"].get("threads") or cores()
-        self.replicas = Replicas(problem, self.processes, threads, config["threads_per_worker"])
-        source = Batched if config["problem"]["batched"] else Pool
+        self.replicas = Replicas(problem, self.processes, threads, config.threads_per_worker)
+        source = Batched if config.problem.batched else Pool
         return source(self.replicas, self.make_batches())
 
     def learn_from(self, source: Source) -> None:
@@ -103,7 +104,7 @@ class Simulation:
 
     def make_batches(self) -> list[Batches]:
         """The training mini-batches of every rank."""
-        return [self.dataset.batches(self.sampler, rank, self.config["seed"]) for rank in range(self.processes)]
+        return [self.dataset.batches(self.sampler, rank, self.config.seed) for rank in range(self.processes)]
 
     def _make_optimizer(self, rank: int) -> LocalOptimizer | None:
         if self.replicas is None:
@@ -162,7 +163,7 @@ class Simulation:
 
         def start(worker: VirtualWorker) -> None:
             run = Attendance(worker, absences).run(own(worker)) if goes_on else own(worker).run(worker)
-            if self.config["asynchronous"]:
+            if self.config.asynchronous:
                 run = to_the_end(run, worker)
             self.cluster.start(worker, run, lambda x: note(worker, x))
 

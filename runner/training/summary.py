@@ -9,7 +9,7 @@ from torch import Tensor
 from distsgd.runner import config as configs
 from distsgd.runner.identity import VIRTUAL_GROUPS, chosen, identity, provenance, settings, variant
 from distsgd.runner.runs.files import Row, finite
-from distsgd.runner.schema import Config, mapping
+from distsgd.runner.schema import Config
 
 
 def summarise(
@@ -36,7 +36,7 @@ def summarise(
     training_s, *_, suspended_s, _ = totals.max(0).values.tolist()
     warm = totals[~totals[:, 1].isnan()]  # those that got beyond their warm-up; where none did it is not known
     iteration_s, diverged_at = finite(float(warm.mean(0)[1])), finite(float(totals[:, -1].min()))
-    choices, timing_only, has_cluster = config["choices"], configs.timing_only(config), configs.has_cluster(config)
+    choices, timing_only, has_cluster = config.choices, config.timing_only, config.launcher.has_cluster
     return {
         "identity": identity(config),
         "experiment": choices.get("experiment"),
@@ -46,22 +46,22 @@ def summarise(
         "variant": variant(config),
         "settings": settings(config),
         **provenance(config),
-        "launcher": config["launcher"]["kind"],
-        "clock": "virtual" if configs.simulated(config) else "wall",
+        "launcher": config.launcher.kind,
+        "clock": "virtual" if config.launcher.simulated else "wall",
         **{group: choices[group] if has_cluster else None for group in VIRTUAL_GROUPS},
         "time_as_for": configs.time_as_for(config) if has_cluster else None,
-        "device": config["device"],
-        "backend": config["backend"],
-        "nodes": config["nodes"],
-        "gpus_per_node": config["gpus_per_node"],
-        "workers": configs.workers(config),
-        "batch_size": config["batch_size"],
-        "global_batch_size": configs.global_batch_size(config),
-        "lr": config["optimizer"]["lr"],
-        "seed": config["seed"],
-        "epochs": config["epochs"],
+        "device": config.device,
+        "backend": config.backend,
+        "nodes": config.nodes,
+        "gpus_per_node": config.gpus_per_node,
+        "workers": config.workers,
+        "batch_size": config.batch_size,
+        "global_batch_size": config.global_batch_size,
+        "lr": config.optimizer["lr"],
+        "seed": config.seed,
+        "epochs": config.epochs,
         "iterations": configs.iterations(config, per_epoch) if diverged_at is None else int(totals[:, 2].max()),
-        "evaluated_model": config["evaluated_model"],
+        "evaluated_model": config.evaluated_model,
         **_of_text(config, per_epoch),
         **final,
         "diverged_at": None if diverged_at is None else int(diverged_at),
@@ -74,7 +74,7 @@ def summarise(
         "suspended_s": suspended_s,
         "staleness": ",".join(f"{age}:{count}" for age, count in sorted((staleness or {}).items())),
         "staleness_mean": sum(age * n for age, n in (staleness or {}).items()) / merged if merged else None,
-        "bytes_sent": round(bytes_sent * configs.gpus_per_worker(config)),
+        "bytes_sent": round(bytes_sent * config.gpus_per_worker),
         "restarts": restarts,
         **({} if late_s is None else {"late_s": late_s}),
     }
@@ -82,8 +82,8 @@ def summarise(
 
 def _of_text(config: Config, per_epoch: int) -> Row:
     """What a run has that learns from text: how it is judged, and how many tokens it was trained on."""
-    told: Row = {key: mapping(config)[key] for key in ("judged_by", "bytes_per_token") if key in config}
+    told: Row = {key: config[key] for key in ("judged_by", "bytes_per_token") if key in config}
     if "tokens_per_sample" in config:
-        samples = configs.iterations(config, per_epoch) * configs.global_batch_size(config)
-        told["tokens"] = samples * config["tokens_per_sample"]
+        samples = configs.iterations(config, per_epoch) * config.global_batch_size
+        told["tokens"] = samples * config.tokens_per_sample
     return told

@@ -24,14 +24,15 @@ from distsgd.runner.training.summary import summarise
 
 def train(config: Config, folder: Path, device: torch.device) -> None:
     """Run the configuration's algorithm to its end, on this process of the process group."""
+    config = Config.of(config)
     parts = assemble(config, device)
-    if config["asynchronous"]:
+    if config.asynchronous:
         train_asynchronously(parts, config, folder)
         return
     worker, per_epoch = parts.worker, parts.iterations_per_epoch
-    evaluations = EvaluationSteps.of(config["evaluation"]["every"], per_epoch, config["epochs"])
+    evaluations = EvaluationSteps.of(config.evaluation.every, per_epoch, config.epochs)
     # Batches of its own: where they are read ahead, recalibration must not disturb those of training.
-    calibration = parts.dataset.batches(parts.sampler, parts.mesh.rank, config["seed"])
+    calibration = parts.dataset.batches(parts.sampler, parts.mesh.rank, config.seed)
     evaluator = Evaluator(parts.mesh, parts.problem, parts.dataset, calibration, config["evaluation"])
     keeper = SynchronousKeeper(parts, config, folder)
     journal = keeper.journal(parts.mesh.rank)
@@ -64,7 +65,7 @@ def train(config: Config, folder: Path, device: torch.device) -> None:
     parts.batches.close()
     calibration.close()
     has_buffers = bool(parts.problem.buffers())
-    final["batch_norm"] = config["evaluation"]["batch_norm"] if has_buffers else None
+    final["batch_norm"] = config.evaluation.batch_norm if has_buffers else None
     totals = gather(recorder.totals())
     staleness = everyones(worker.split.staleness if parts.mesh.lane == 0 else {})  # once for each worker
     late_s = None if worker.modelled is None else float(gather([worker.modelled.late_s]).mean())

@@ -8,7 +8,6 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.worker import Vector
-from distsgd.runner import config as configs
 from distsgd.runner.problem import Score
 from distsgd.runner.runs.divergence import ends_runs, has_diverged
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
@@ -44,7 +43,7 @@ class Evaluator:
         self.own_always = settings["own"] == "always"
         self.calibration = simulation.make_batches() if replicas.buffers else []
         # As many parts of the test set as real processes would score give their sums, bit for bit, but take longer.
-        self.in_one = simulation.config["problem"]["batched"]
+        self.in_one = simulation.config.problem.batched
 
     def snapshot(self, worker: VirtualWorker, x: Tensor) -> Snapshot:
         """The worker between two steps."""
@@ -131,11 +130,11 @@ class Epochs:
         self.workers, self.engine = simulation.cluster.workers, simulation.cluster.engine
         self.evaluator, self.recorder = evaluator, recorder
         config = simulation.config
-        self.steps = EvaluationSteps.of(config["evaluation"]["every"], simulation.per_epoch, config["epochs"])
+        self.steps = EvaluationSteps.of(config.evaluation.every, simulation.per_epoch, config.epochs)
         self.next_end = self.steps.after(0)
         self.stops = ends_runs(config)
         self.reached: dict[int, dict[int, Snapshot | None]] = {}  # draw at an epoch's end -> worker -> snapshot
-        self.shared = configs.shares_work(simulation.config)
+        self.shared = simulation.config.shares_work
         self.latest: dict[int, Vector] = {w.rank: w.initial() for w in self.workers} if self.shared else {}
         self.centre: dict[int, Vector] = {s.rank: s.initial() for s in simulation.cluster.servers}
 

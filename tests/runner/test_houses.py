@@ -20,8 +20,8 @@ from distsgd.runner.optimizer import OURS
 
 ROOT = Path(__file__).parents[2]
 MAY_IMPORT = {
-    "algorithms": {"torch"},
-    "models": {"torch", "torchvision"},
+    "algorithms": {"torch", "errors"},
+    "models": {"torch", "torchvision", "errors"},
     "runner": {"algorithms", "models"},
     "scripts": {"runner", "algorithms", "models"},
 }

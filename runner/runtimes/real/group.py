@@ -12,7 +12,6 @@ import torch
 import torch.distributed as dist
 from torch.distributed.rendezvous import rendezvous
 
-from distsgd.runner.config import on_slurm
 from distsgd.runner.runtimes.real import interfaces
 from distsgd.runner.schema import Config
 
@@ -20,9 +19,9 @@ from distsgd.runner.schema import Config
 @contextlib.contextmanager
 def process_group(config: Config) -> Iterator[None]:
     """Join this process, whose place torch's elastic launch has put into the environment, to those of its run."""
-    backend = "gloo" if config["backend"] == "gloo" else "cpu:gloo,cuda:nccl"
-    timeout = timedelta(seconds=config["launcher"]["timeout_s"])
-    several_machines = on_slurm(config) or config["launcher"].get("rendezvous") is not None
+    backend = "gloo" if config.backend == "gloo" else "cpu:gloo,cuda:nccl"
+    timeout = timedelta(seconds=config.launcher.timeout_s)
+    several_machines = config.launcher.on_slurm or config["launcher"].get("rendezvous") is not None
     interfaces.settle_variables(several_machines=several_machines)
     store, rank, processes = next(rendezvous("env://", timeout=timeout))
     store.set_timeout(timeout)  # subgroups take their timeout from here
@@ -30,8 +29,8 @@ def process_group(config: Config) -> Iterator[None]:
     through = interface(store, rank, processes) if several_machines else interfaces.LOOPBACK
     os.environ.setdefault("GLOO_SOCKET_IFNAME", through)
     dist.init_process_group(backend, store=store, rank=rank, world_size=processes, timeout=timeout)
-    if config["backend"] == "nccl":
-        prepare_nccl(torch.device(config["device"]))
+    if config.backend == "nccl":
+        prepare_nccl(torch.device(config.device))
     yield
     dist.destroy_process_group()
 

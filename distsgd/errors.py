@@ -1,0 +1,51 @@
+"""The errors that every part of distsgd may raise. `runner/errors.py` adds those of runs and jobs."""
+
+from __future__ import annotations
+
+from typing import Any
+
+
+class DistsgdError(Exception):
+    """The base class of all errors of distsgd."""
+
+
+class ConfigError(DistsgdError, ValueError):
+    """A setting, a flag or an input file is wrong.
+
+    Args:
+        key: what is wrong, as the user knows it: `algorithm.period`, `--nodes` or the path of a file.
+        value: its value, or `...` if there is none to show.
+        problem: what is wrong with it, and what is allowed.
+        remedy: what to do, unless the problem already says it.
+
+    `ConfigError(text)` is an error without a key.
+
+    >>> print(ConfigError("device", "cuda", "torch finds no GPU", "use device=cpu"))
+    device=cuda: torch finds no GPU; use device=cpu
+    """
+
+    def __init__(self, key: object = "", value: Any = ..., problem: str = "", remedy: str = "") -> None:
+        if not problem:
+            key, problem = "", str(key)
+        self.key, self.value, self.problem, self.remedy = str(key), value, problem, remedy
+        subject = self.key
+        if value is not ...:
+            subject += (" " if subject.startswith("-") else "=") + as_typed(value)
+        super().__init__((f"{subject}: " if subject else "") + problem + (f"; {remedy}" if remedy else ""))
+
+
+def require(holds: object, key: object, value: Any, problem: str, remedy: str = "") -> None:
+    """Raise a `ConfigError` unless the condition holds."""
+    if not holds:
+        raise ConfigError(key, value, problem, remedy)
+
+
+def as_typed(value: Any) -> str:
+    """Write a value as it is typed on the command line: true, null, [1,2], {worker:3,dies_at_s:5}."""
+    if isinstance(value, dict):
+        return "{" + ",".join(f"{key}:{as_typed(each)}" for key, each in value.items()) + "}"
+    if isinstance(value, list):
+        return "[" + ",".join(map(as_typed, value)) + "]"
+    if value is None:
+        return "null"
+    return str(value).lower() if isinstance(value, bool) else str(value)
