@@ -1,55 +1,52 @@
-"""Networks, each built by ``<name>(shape=(C, H, W), classes=K, **options) -> nn.Module``.
+"""The built-in models. Each has a file in conf/model and a builder, ``<name>(shape, classes, **options)``.
 
-A network takes normalised float32 images (B, C, H, W), in either memory format, and returns logits (B, K). One of text,
-whose shape is (T,), takes tokens (B, T) and returns logits (B, T, K), of the token that follows each. Its weights are
-drawn from torch's global generator at construction, so the caller seeds (and forks) it; nothing is drawn from it later:
-dropout uses `models.layers.set_dropout_generator`. A model's file in conf/model names its builder and options.
-Under ``torch.device("meta")`` a builder checks its arguments and counts its parameters without allocating them.
+An image model maps normalised float32 images (B, C, H, W), in either memory format, to logits (B, classes). A text
+model has the shape (T,). It maps tokens (B, T) to logits (B, T, classes) for the next token.
+
+A builder draws the initial weights from torch's global generator, so the caller seeds that. Dropout has a separate
+generator (see `models.layers.set_dropout_generator`). Under ``torch.device("meta")``, a builder checks its arguments
+and allocates no memory.
 """
 
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any, NamedTuple
 
-if TYPE_CHECKING:
-    from distsgd.models.cifar import googlenet_cifar, mobilenet_cifar, vgg19_cifar
-    from distsgd.models.resnet import resnet18, resnet18_cifar, resnet20, resnet50
-    from distsgd.models.small import cifar_cnn, lenet, mlp
-    from distsgd.models.transformer import gpt
 
-FILES = {
-    "cifar_cnn": "small",
-    "googlenet_cifar": "cifar",
-    "gpt": "transformer",
-    "lenet": "small",
-    "mlp": "small",
-    "mobilenet_cifar": "cifar",
-    "resnet18": "resnet",
-    "resnet18_cifar": "resnet",
-    "resnet20": "resnet",
-    "resnet50": "resnet",
-    "vgg19_cifar": "cifar",
+class Traits(NamedTuple):
+    """The facts about a model that the runner needs before it imports torch."""
+
+    file: str | None
+    needs_torchvision: bool = False
+    optimizer: str | None = None  # the default option of conf/optimizer, if the model learns badly with SGD
+
+
+MODELS = {
+    "cifar_cnn": Traits("small"),
+    "googlenet_cifar": Traits("cifar"),
+    "gpt": Traits("transformer", optimizer="adamw_matrices"),
+    "lenet": Traits("small"),
+    "mlp": Traits("small"),
+    "mobilenet_cifar": Traits("cifar"),
+    "resnet18": Traits("resnet", needs_torchvision=True),
+    "resnet18_cifar": Traits("resnet", needs_torchvision=True),
+    "resnet20": Traits("resnet", needs_torchvision=True),
+    "resnet50": Traits("resnet", needs_torchvision=True),
+    "vgg19_cifar": Traits("cifar"),
 }
-"""Where each builder lies. It is loaded when it is named: the import of torchvision takes longer than that of torch."""
+FILES = {name: model.file for name, model in MODELS.items()}
+WITHOUT_TORCHVISION = {name for name, model in MODELS.items() if not model.needs_torchvision}
+__all__ = list(MODELS)
 
-WITHOUT_TORCHVISION = {name for name, file in FILES.items() if file != "resnet"}
 
-__all__ = [
-    "cifar_cnn",
-    "googlenet_cifar",
-    "gpt",
-    "lenet",
-    "mlp",
-    "mobilenet_cifar",
-    "resnet18",
-    "resnet18_cifar",
-    "resnet20",
-    "resnet50",
-    "vgg19_cifar",
-]
+def traits(target: object) -> Traits:
+    """Return the traits of the model with this `_target_`. We assume that a user's own model needs torchvision."""
+    package, _, name = str(target).rpartition(".")
+    return MODELS[name] if package == "distsgd.models" and name in MODELS else Traits(None, needs_torchvision=True)
 
 
 def __getattr__(name: str) -> Any:
-    if name in {"layers", *FILES.values()}:  # as `models.layers`, after no more than `import models`
+    """Import a builder or a submodule on first use, because torchvision takes even longer to import than torch."""
+    if name in {"layers", *FILES.values()}:
         return import_module(f"{__name__}.{name}")
     if name not in FILES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

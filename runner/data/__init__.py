@@ -1,54 +1,48 @@
-"""Data sets and which sample when. Nothing heavy is imported before a data set is made."""
-
-from __future__ import annotations
+"""Datasets, and the order in which workers see their samples. Importing this package does not import torch."""
 
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.build import build
 from distsgd.runner.data.files import downloads, found_whole
-from distsgd.runner.errors import ConfigError
+from distsgd.runner.errors import require
+from distsgd.runner.randomness import kept_generators, seed_generators
 
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
 
-LOADERS = 4
-"""The most loader processes that dataset.loader_processes=null starts for one training process."""
+BUILT_IN = "distsgd.runner.data."
+LOADERS = 4  # the default number of loader processes per training process
 
 
-def prepare(node: Mapping[str, Any], *, dry_run: bool = False) -> Dataset:
-    """The data set of conf/dataset, in the launching process: it may download, if dataset.download says so.
+def needs_torchvision(target: object) -> bool:
+    """Return whether the dataset with this `_target_` imports torchvision. We assume that a user's own does."""
+    return not str(target).startswith(BUILT_IN) or str(target).startswith(f"{BUILT_IN}imagenet.")
 
-    What can be wrong with the data is found here, before anything is launched: small sets are read completely,
-    of ImageNet the names of all images.
 
-    Args:
-        dry_run: download nothing; in place of data that are missing come blank ones of their form.
+def prepare(node: Mapping[str, Any], *, dry_run: bool = False) -> "Dataset":
+    """Build and check the dataset before the launch, and download it if `dataset.download` is set.
 
-    Raises:
-        ConfigError: missing, incomplete or corrupt data, or an option that is wrong.
+    Small datasets are read completely; image folders are only listed. A dry run downloads nothing, and uses blank
+    samples in place of missing data.
     """
-    if dry_run and node.get("download") and not str(node["_target_"]).startswith("distsgd.runner.data."):
-        node = {**node, "download": False}  # what others download, they do without asking us
-    from distsgd.runner.randomness import kept_generators, seed_generators
-
+    if dry_run and node.get("download") and not str(node["_target_"]).startswith(BUILT_IN):
+        node = {**node, "download": False}  # a user's dataset knows nothing of dry runs
     token = downloads.set(not dry_run)
     try:
-        with kept_generators():  # what a user's code draws from them is the same in each process
-            seed_generators(0, "data")
-            made = build(node, "dataset")
+        with kept_generators():
+            seed_generators(0, "data")  # a user's code then draws the same random numbers in every process
+            dataset: Dataset = build(node, "dataset")
     finally:
         downloads.reset(token)
-    if not all(hasattr(made, name) for name in ("batches", "test_batches", "to")):
-        raise ConfigError(
-            f"dataset._target_={node['_target_']}: makes a {type(made).__name__}; have it return distsgd.runner.data."
-            "dataset.InMemory((images, labels), (test_images, test_labels), classes=..., mean=[...], std=[...])"
-        )
-    return made  # type: ignore[no-any-return]
+    is_dataset = all(hasattr(dataset, name) for name in ("batches", "test_batches", "to"))
+    remedy = f"have it return {BUILT_IN}dataset.InMemory((images, labels), (test_images, test_labels), classes=...)"
+    require(is_dataset, "dataset._target_", node["_target_"], f"makes a {type(dataset).__name__}", remedy)
+    return dataset
 
 
-def load(node: Mapping[str, Any]) -> Dataset:
-    """`prepare` on a rank: it never downloads, and where it can reads no more than the samples asked for."""
+def load(node: Mapping[str, Any]) -> "Dataset":
+    """Build the dataset in a training process. Unlike `prepare`, this never downloads and skips the slow checks."""
     token = found_whole.set(True)
     try:
         return prepare({**node, "download": False} if "download" in node else node)
