@@ -19,7 +19,7 @@ from typing import ClassVar, Literal
 import torch
 
 from distsgd.algorithms.downpour import fetched
-from distsgd.algorithms.worker import Vector, Worker
+from distsgd.algorithms.worker import Symbols, Vector, Worker
 
 
 @dataclass
@@ -56,6 +56,8 @@ class AsyncLocalSGD:
 
     topology: ClassVar[Literal["none"]] = "none"
     synchronous: ClassVar[bool] = False
+    paper_symbols: ClassVar[Symbols] = {"H": "period", "mu": "outer_momentum", "c": "early"}
+    short_run_momentum = "outer_momentum", 0.5
 
     def __post_init__(self) -> None:
         if self.period < 1:

@@ -54,6 +54,14 @@ class Blocks(Stepwise):
         if self.cycle is not None:
             self.cycle = None if self.base.cycle is None else math.lcm(self.period, self.base.cycle)  # type: ignore[misc]
 
+    @property
+    def is_composite(self) -> bool:
+        return type(self.base) is not LocalSteps
+
+    @property
+    def has_interval(self) -> bool:
+        return type(self.base) is LocalSteps and not self.base.by_speed
+
     def check(self, workers: int) -> None:
         self.base.check(workers)
 

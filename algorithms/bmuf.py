@@ -12,12 +12,12 @@ local optimiser that begins anew with each block are the defaults of CNTK, the f
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Literal
+from typing import ClassVar, Literal
 
 import torch
 
 from distsgd.algorithms.blocks import Blocks, BlockState
-from distsgd.algorithms.worker import Vector, Worker
+from distsgd.algorithms.worker import Symbols, Vector, Worker
 
 
 @dataclass
@@ -43,6 +43,9 @@ class BMUF(Blocks):
     block_momentum: float | None = None
     block_lr: float = 1.0
     nesterov: bool = False
+
+    paper_symbols: ClassVar[Symbols] = {"H": "period", "eta": "block_momentum", "zeta": "block_lr"}
+    short_run_momentum = "block_momentum", 0.3
 
     def begin(self, worker: Worker, x: Vector) -> State:
         return State(x, self.begin_base(worker, x))

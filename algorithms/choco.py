@@ -10,12 +10,13 @@ What compressing leaves out of X - Y is there again in the next step. A worker k
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import ClassVar
 
 import torch
 
 from distsgd.algorithms.dpsgd import exchange_with_neighbours
 from distsgd.algorithms.stepwise import Stepwise
-from distsgd.algorithms.worker import Vector, Worker
+from distsgd.algorithms.worker import Symbols, Vector, Worker
 
 
 @dataclass
@@ -40,6 +41,7 @@ class Choco(Stepwise):
     sends = frozenset({"differences"})
     needs_every_message = begins_alike = True
     cycle = 1
+    paper_symbols: ClassVar[Symbols] = {"gamma": "consensus"}
 
     def __post_init__(self) -> None:
         if not 0 < self.consensus <= 1:

@@ -15,13 +15,14 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from typing import ClassVar
 
 import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import swapped
 from distsgd.algorithms.stepwise import Stepwise
-from distsgd.algorithms.worker import Layer, Vector, Worker
+from distsgd.algorithms.worker import Layer, Symbols, Vector, Worker
 
 
 @dataclass
@@ -47,6 +48,9 @@ class DeMo(Stepwise):
     needs_every_message = True
     optimizer_steps = "signs"
     cycle = 1
+    paper_symbols: ClassVar[Symbols] = {"k": "kept", "s": "chunk"}
+    sized_by_layers = True
+    weak_on_text = "sign steps", "error_reset"
 
     def __post_init__(self) -> None:
         for name in ("kept", "chunk"):

@@ -19,11 +19,12 @@ import itertools
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import ClassVar
 
 import torch
 
 from distsgd.algorithms.blocks import Blocks, BlockState
-from distsgd.algorithms.worker import Vector, Worker
+from distsgd.algorithms.worker import Symbols, Vector, Worker
 
 
 @dataclass
@@ -58,6 +59,9 @@ class DiLoCo(Blocks):
     outer_eps: float = 0.1
     dropped: float = 0.0
     present: Sequence[Sequence[int]] | None = None
+
+    paper_symbols: ClassVar[Symbols] = {"H": "period", "mu": "outer_momentum"}
+    short_run_momentum = "outer_momentum", 0.5
 
     def __post_init__(self) -> None:
         super().__post_init__()

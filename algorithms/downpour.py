@@ -48,6 +48,7 @@ class Downpour:
 
     topology: ClassVar[Literal["none"]] = "none"
     synchronous: ClassVar[bool] = False
+    weak_on_text = "stale gradients", "async_local_sgd"
 
     def __post_init__(self) -> None:
         for name in ("n_push", "n_fetch"):

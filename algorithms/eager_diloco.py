@@ -12,12 +12,13 @@ which the paper says nothing, the last mean is taken in without momentum, and th
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import ClassVar
 
 import torch
 
 from distsgd.algorithms.blocks import Blocks, BlockState, refuse_blocks
 from distsgd.algorithms.diloco import nesterov_step
-from distsgd.algorithms.worker import Handle, Vector, Worker
+from distsgd.algorithms.worker import Handle, Symbols, Vector, Worker
 
 
 @dataclass
@@ -48,6 +49,8 @@ class EagerDiLoCo(Blocks):
 
     sends = frozenset({"early changes"})
     goes_on = False
+    paper_symbols: ClassVar[Symbols] = {"H": "period", "mu": "outer_momentum"}
+    short_run_momentum = "outer_momentum", 0.5
 
     def __post_init__(self) -> None:
         super().__post_init__()

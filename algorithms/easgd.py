@@ -61,6 +61,10 @@ class EASGD:
         if not 0 <= self.delta < 1:
             raise ValueError(f"algorithm.delta={self.delta}: momentum is from 0 to below 1")
 
+    @property
+    def weak_on_text(self) -> tuple[str, str] | None:
+        return ("plain steps", "easgd") if self.delta > 0 else None
+
     async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
         s = worker.restore(State(worker.initial()))
         while await worker.has_work():

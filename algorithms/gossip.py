@@ -17,7 +17,7 @@ from collections.abc import AsyncGenerator
 from dataclasses import dataclass, field
 from typing import ClassVar, Literal
 
-from distsgd.algorithms.worker import Vector, Worker
+from distsgd.algorithms.worker import Symbols, Vector, Worker
 
 
 @dataclass
@@ -59,6 +59,8 @@ class GossipPull(Gossip):
     """
 
     rounds: int = 1
+
+    paper_symbols: ClassVar[Symbols] = {"R": "rounds"}
 
     def __post_init__(self) -> None:
         super().__post_init__()

@@ -6,10 +6,11 @@ X <- (X - lr step(G, X)) W          W doubly stochastic; in every H-th step the 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import ClassVar
 
 from distsgd.algorithms.dpsgd import combine, exchange_with_neighbours
 from distsgd.algorithms.stepwise import State, Stepwise
-from distsgd.algorithms.worker import Worker
+from distsgd.algorithms.worker import Symbols, Worker
 
 
 @dataclass
@@ -23,6 +24,7 @@ class GossipPGA(Stepwise):
     period: int = 8
 
     topology = "doubly_stochastic"
+    paper_symbols: ClassVar[Symbols] = {"H": "period"}
 
     def __post_init__(self) -> None:
         if self.period < 1:

@@ -41,6 +41,7 @@ class GroupingSGD:
 
     topology: ClassVar[Literal["none"]] = "none"
     synchronous: ClassVar[bool] = False
+    weak_on_text = "stale gradients", "async_local_sgd"
 
     def __post_init__(self) -> None:
         if self.S is not None and self.groups is not None:

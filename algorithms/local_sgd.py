@@ -9,8 +9,10 @@ The same method is K-AVG (Zhou & Cong, IJCAI 2018, arXiv:1708.01012), with K for
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import ClassVar
 
 from distsgd.algorithms.blocks import Blocks
+from distsgd.algorithms.worker import Symbols
 
 
 @dataclass
@@ -22,3 +24,5 @@ class LocalSGD(Blocks):
         momentum: `keep` or `reset` it at an average.
         base: who takes the local steps.
     """
+
+    paper_symbols: ClassVar[Symbols] = {"H": "period", "K": "period", "tau": "period"}

@@ -22,7 +22,7 @@ import torch
 
 from distsgd.algorithms.hier_avg import check_groups, group_of
 from distsgd.algorithms.stepwise import State, Stepwise
-from distsgd.algorithms.worker import Group, Vector, Worker
+from distsgd.algorithms.worker import Group, Symbols, Vector, Worker
 
 
 @dataclass
@@ -61,6 +61,8 @@ class Leaders:
 @dataclass
 class LSGD(Leaders, Stepwise):
     """The synchronous form."""
+
+    paper_symbols: ClassVar[Symbols] = {"tau_G": "global_tau", "lambda": "local_pull", "lambda_G": "global_pull"}
 
     async def step(self, worker: Worker, s: State) -> None:
         x = s.x
@@ -109,6 +111,7 @@ class AsyncLSGD(Leaders):
 
     topology: ClassVar[Literal["none"]] = "none"
     synchronous: ClassVar[bool] = False
+    paper_symbols: ClassVar[Symbols] = {"tau_G": "global_tau", "lambda": "local_pull", "lambda_G": "global_pull"}
 
     async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
         s = worker.restore(AsyncState(worker.initial()))

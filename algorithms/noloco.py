@@ -11,9 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import ClassVar
 
 from distsgd.algorithms.blocks import Blocks, BlockState
-from distsgd.algorithms.worker import Vector, Worker
+from distsgd.algorithms.worker import Symbols, Vector, Worker
 
 
 @dataclass
@@ -39,6 +40,13 @@ class NoLoCo(Blocks):
     sends = frozenset({"parameters"})
     goes_on = False
     cycle = None  # pairs are drawn at random
+    paper_symbols: ClassVar[Symbols] = {
+        "H": "period",
+        "mu": "outer_momentum",
+        "alpha": "outer_momentum",
+        "beta": "outer_lr",
+    }
+    short_run_momentum = "outer_momentum", 0.5
 
     def begin(self, worker: Worker, x: Vector) -> State:
         return State(x, self.begin_base(worker, x))

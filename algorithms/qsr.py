@@ -9,9 +9,10 @@ unverified).
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import ClassVar
 
 from distsgd.algorithms.blocks import Blocks, BlockState
-from distsgd.algorithms.worker import Vector, Worker
+from distsgd.algorithms.worker import Symbols, Vector, Worker
 
 
 @dataclass
@@ -34,6 +35,7 @@ class QSR(Blocks):
     growth: float = 0.02
 
     cycle = None  # blocks follow the learning rate
+    paper_symbols: ClassVar[Symbols] = {"H": "period", "H0": "period", "alpha": "growth"}
 
     def __post_init__(self) -> None:
         super().__post_init__()

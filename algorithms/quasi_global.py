@@ -39,6 +39,7 @@ class QuasiGlobal(Stepwise):
     topology = "doubly_stochastic"
     optimizer_steps = "plain"
     cycle = 1
+    weak_on_text = "plain steps", "dpsgd"
 
     def __post_init__(self) -> None:
         if not 0 <= self.beta < 1:

@@ -18,13 +18,13 @@ details are unverified:
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Literal
+from typing import ClassVar, Literal
 
 import torch
 
 from distsgd.algorithms.hier_avg import check_groups, group_of
 from distsgd.algorithms.stepwise import Stepwise
-from distsgd.algorithms.worker import Vector, Worker
+from distsgd.algorithms.worker import Symbols, Vector, Worker
 
 
 @dataclass
@@ -63,6 +63,7 @@ class SASGD(Stepwise):
 
     sends = frozenset({"changes"})  # the sums
     goes_on = True
+    paper_symbols: ClassVar[Symbols] = {"lr_p": "global_rate", "lr_s": "local_rate"}
 
     def __post_init__(self) -> None:
         self.cycle = self.T  # type: ignore[misc]
@@ -71,6 +72,10 @@ class SASGD(Stepwise):
             interval = getattr(self, name)
             if interval is not None and interval < 1:
                 raise ValueError(f"algorithm.{name}={interval}: steps between aggregations are 1 or more")
+
+    @property
+    def weak_on_text(self) -> tuple[str, str]:
+        return "plain steps", "local_sgd" if self.T_local is None else "hier_avg"
 
     def check(self, workers: int) -> None:
         check_groups(workers, self.S)

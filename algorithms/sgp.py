@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from typing import ClassVar, Literal
 
 from distsgd.algorithms.stepwise import Stepwise
-from distsgd.algorithms.worker import Handle, Payload, Vector, Worker
+from distsgd.algorithms.worker import Handle, Payload, Symbols, Vector, Worker
 
 
 @dataclass
@@ -49,6 +49,7 @@ class SGP(Stepwise):
     biased: bool = False
 
     topology: ClassVar[Literal["column_stochastic"]] = "column_stochastic"
+    paper_symbols: ClassVar[Symbols] = {"tau": "overlap"}
 
     def __post_init__(self) -> None:
         if self.overlap < 0:

@@ -11,12 +11,12 @@ keeps them, and its beta is 0.5.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Literal
+from typing import ClassVar, Literal
 
 import torch
 
 from distsgd.algorithms.blocks import Blocks, BlockState
-from distsgd.algorithms.worker import Vector, Worker
+from distsgd.algorithms.worker import Symbols, Vector, Worker
 
 
 @dataclass
@@ -41,6 +41,9 @@ class SlowMo(Blocks):
     momentum: Literal["keep", "reset"] = "reset"
     slow_lr: float = 1.0
     slow_momentum: float = 0.7
+
+    paper_symbols: ClassVar[Symbols] = {"H": "period", "tau": "period", "alpha": "slow_lr", "beta": "slow_momentum"}
+    short_run_momentum = "slow_momentum", 0.3
 
     def begin(self, worker: Worker, x: Vector) -> State:
         return State(x, self.begin_base(worker, x))

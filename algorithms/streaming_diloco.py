@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, ClassVar
 
 import torch
 
@@ -23,7 +23,7 @@ from distsgd.algorithms.blocks import refuse_blocks
 from distsgd.algorithms.diloco import nesterov_step
 from distsgd.algorithms.fragments import cut, part
 from distsgd.algorithms.stepwise import LocalSteps, Stepwise
-from distsgd.algorithms.worker import Handle, Vector, Worker
+from distsgd.algorithms.worker import Handle, Symbols, Vector, Worker
 
 
 @dataclass
@@ -63,6 +63,13 @@ class StreamingDiLoCo(Stepwise):
     nesterov: bool = True
     base: Stepwise = field(default_factory=LocalSteps)
     begins_alike = True
+    paper_symbols: ClassVar[Symbols] = {
+        "H": "period",
+        "mu": "outer_momentum",
+        "P": "fragments",
+        "tau": "overlap",
+        "alpha": "keep",
+    }
 
     def __post_init__(self) -> None:
         if not 1 <= self.fragments <= self.period:
@@ -77,6 +84,14 @@ class StreamingDiLoCo(Stepwise):
         self.cycle = None if self.base.cycle is None else math.lcm(self.period, self.base.cycle)  # type: ignore[misc]
         self.sends = self.base.sends | {"early changes" if self.overlap else "changes"}  # type: ignore[misc]
         refuse_blocks(self.base)
+
+    @property
+    def has_interval(self) -> bool:
+        return type(self.base) is LocalSteps
+
+    @property
+    def busy_steps(self) -> int:
+        return self.fragments * (self.overlap + 1)
 
     def check(self, workers: int) -> None:
         self.base.check(workers)

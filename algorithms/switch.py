@@ -45,6 +45,9 @@ class Switch(Stepwise):
     then: Stepwise = field(default_factory=LocalSGD)
     after_steps: int | None = None
 
+    is_composite = True
+    final_part = "then"
+
     def __post_init__(self) -> None:
         needs = {self.first.topology, self.then.topology} - {"none"}
         if len(needs) > 1:
@@ -57,6 +60,12 @@ class Switch(Stepwise):
         self.topology = needs.pop() if needs else "none"  # type: ignore[misc]
         self.sends = self.first.sends | self.then.sends  # type: ignore[misc]
         self.goes_on = self.first.goes_on and self.then.goes_on  # type: ignore[misc]
+
+    def notes_on_length(self, epochs: float, steps: int | None) -> list[str]:
+        """Return a note if a run of this length ends before the switch."""
+        key, end = ("epoch", epochs) if self.after_steps is None else ("after_steps", steps)
+        start = getattr(self, key)
+        return [f"the switch at algorithm.{key}={start} is never reached"] if end and start >= end else []
 
     def check(self, workers: int) -> None:
         self.first.check(workers)

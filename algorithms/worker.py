@@ -36,6 +36,9 @@ Vector = Tensor
 Payload = tuple[Any, ...]
 """One message: vectors, and Python floats that travel as float64 (a push-sum weight, say)."""
 
+Symbols = dict[str, str]
+"""Maps the symbols of a paper to the names of settings: `{"H": "period"}`."""
+
 T_co = TypeVar("T_co", covariant=True)
 S = TypeVar("S")
 

@@ -35,6 +35,9 @@ class PowerSGD(Compression):
     rank: int = 4
     feedback: bool = True
 
+    sized_by_layers = True
+    is_coarse = True
+
     def __post_init__(self) -> None:
         if self.rank < 1:
             raise ValueError(f"compression.rank={self.rank}: must be 1 or more")

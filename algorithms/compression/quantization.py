@@ -101,6 +101,7 @@ class Sign(Encoding):
     feedback: bool = True
     block = 8
     share = 1 / 32
+    is_coarse = True
 
     def encode(self, rows: Tensor, stream: Random) -> tuple[Tensor, ...]:
         signs = in_blocks(rows >= 0, 8).view(torch.int64)  # 8 bytes, of which each is 0 or 1

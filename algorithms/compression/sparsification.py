@@ -40,6 +40,8 @@ class Sparse(Encoding):
 class TopK(Sparse):
     """Those of the largest size, with their places."""
 
+    is_coarse = True
+
     @property
     def share(self) -> float:
         return 2 * self.kept
@@ -55,6 +57,8 @@ class TopK(Sparse):
 
 class RandomK(Sparse):
     """Random ones, whose places all workers know."""
+
+    is_coarse = True
 
     @property
     def share(self) -> float:
