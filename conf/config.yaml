@@ -1,16 +1,16 @@
-# The top of the configuration: what people type often. Groups (algorithm, topology, ...) live in the folders beside.
+# The top-level settings. Each group (algorithm, topology, ...) has a folder of options next to this file.
 defaults:
   - schema                 # types, from runner/schema.py
-  - topology: none         # a method that needs one, or another optimiser, names its own default
+  - topology: none         # a method may override the default topology and optimizer
   - optimizer: sgd
-  - compression: none      # of gradients, outer gradients and differences in messages
+  - compression: none      # compresses gradients or parameter changes
   - algorithm: allreduce
   - dataset: digits
   - sampling: global_batches
   - model: mlp
   - problem: supervised
   - schedule: cosine
-  - cluster: none          # of launcher=simulated, which names its own default
+  - cluster: none          # launcher=simulated and launcher=emulated override this
   - cost: none
   - failures: none
   - launcher: auto
@@ -22,35 +22,34 @@ defaults:
 nodes: 4                   # training nodes; a worker is a node unless algorithm.worker says gpu
 gpus_per_node: null        # processes per node; null: 1 locally, launcher.gpus_per_node on SLURM, else the cluster's
 epochs: 10
-steps: null                # iterations in all, in place of epochs
-tokens: null               # of text, how many are trained on, in place of epochs
+steps: null                # the length of the run in iterations, instead of epochs
+tokens: null               # the length of the run in tokens, instead of epochs
 batch_size: null           # per GPU (per process on a CPU); null: min(32, training samples // (8 x total GPUs))
 seed: 0
 device: auto               # auto | cpu | cuda
 backend: auto              # auto | gloo | nccl; gloo with device=cuda stages messages through the host
-threads_per_worker: 1      # CPU threads of each process; part of a run's numerics
+threads_per_worker: 1      # CPU threads of each process; changes rounding
 
 evaluation:
-  every: 1                 # epochs between evaluations, or a part of one: 0.25, to the nearest iteration; and at the end
-  every_steps: null        # iterations between evaluations, in place of epochs
+  every: 1                 # epochs between evaluations; may be a fraction such as 0.25. The end is always evaluated
+  every_steps: null        # iterations between evaluations, instead of epochs
   batch_size: 500
-  model: auto              # whose accuracy is shown: mean (of the workers' models) | workers (their own) | centre, where
-                           # there is one; auto: centre or else mean
-  own: always              # whether the workers' own models are scored at each evaluation, or at the `end` alone
+  model: auto              # the model whose score is shown: mean (the workers' average) | workers (each worker's own) |
+                           # centre (the server's); auto: centre if the method has one, else mean
+  own: always              # when to evaluate each worker's own model: always | end
   batch_norm: own          # buffers of the mean model: own (worker 0's) | average | recalibrate
-  stop_diverged: false     # end a run at the evaluation that finds a loss or a parameter to be no number any more
+  stop_diverged: false     # stop at the next evaluation if the loss or a parameter is NaN or infinite
 
-server:                    # of methods with a centre
-  placement: beside_0      # beside_0: a CPU task on node 0, which shares its links | own: nodes of its own
-  shards: 1                # servers, each with its part of the parameters
+server:                    # for methods with a parameter server
+  placement: beside_0      # beside_0: a CPU task on node 0, which shares its links | own: separate nodes
+  shards: 1                # the number of servers; each holds a part of the parameters
 
-results_dir: results       # below the current directory
-rerun: false               # run again even if this very run has finished
+results_dir: results       # relative to the current directory
+rerun: false               # run again even if this run has finished
 dry_run: false             # print what would be run, and write nothing
-checkpoint_every: null     # iterations between checkpoints, from which an interrupted run goes on; null: none, but on
-                           # the signal of a scheduler
-record_every: null         # iterations between rows of rank-*.jsonl; null: 1, or a sample where simulated
-warmup_iterations: null    # left out of steady-state means; null: 10 on the wall clock, 0 where simulated
+checkpoint_every: null     # iterations between checkpoints; null: only when a scheduler sends a signal
+record_every: null         # iterations between rows of rank-*.jsonl; null: 1, or more in simulations
+warmup_iterations: null    # iterations left out of mean times; null: 10, or 0 in simulations
 tensorboard: false         # write TensorBoard event files too (needs the extra `tensorboard`)
 
 hydra:

@@ -1,1 +1,1 @@
-"""Run, compare and extend distributed-SGD papers: `algorithms`, `models` and the `runner` that makes them happen."""
+"""Compare ways to train one model on many machines. See the subpackages `algorithms`, `models` and `runner`."""

@@ -1,1 +1,1 @@
-"""Makes an algorithm happen and remembers what happened."""
+"""Runs algorithms on real or simulated clusters, and records and reports the results."""

@@ -1,7 +1,7 @@
-"""Which distsgd this is: its version and its commit, however it was installed.
+"""Find distsgd's version and commit.
 
-A checkout asks git. What is built from one has the commit in its version, which pyproject.toml takes from here; into an
-archive git writes it (.gitattributes).
+A checkout asks git. A wheel has the commit in its version, which pyproject.toml takes from here. In a git archive, git
+writes the commit into this file (.gitattributes).
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ from pathlib import Path
 
 VERSION = "0.1.0"
 _CODE = Path(__file__).resolve().parents[1]
-_HOME = _CODE.parent if (_CODE / "__init__.py").exists() else _CODE  # as installed; a checkout has links to its folders
+_HOME = _CODE.parent if (_CODE / "__init__.py").exists() else _CODE  # installed, or a checkout with links
 _ARCHIVED = "$Format:%H$"
 
 
 def full() -> str:
-    """The version as packages have it: 0.1.0+g<commit>, .dirty where files have been changed or added since."""
+    """Return the package version: 0.1.0+g<commit>, plus .dirty if there are uncommitted changes."""
     name, dirty = commit()
     return VERSION + (f"+g{name}" if name else "") + (".dirty" if name and dirty else "")
 
 
 @cache
 def commit() -> tuple[str | None, bool | None]:
-    """The commit, and whether files have been changed or added since; None for what is not known."""
+    """Return the commit and whether there are uncommitted changes. Either is None if unknown."""
     if (_HOME / ".git").exists():
         changes = _git("status", "--porcelain")
         return _git("rev-parse", "HEAD"), None if changes is None else bool(changes)

@@ -1,15 +1,12 @@
-"""Does a calibrated clock tell the time of this machine? Predicted against measured time per iteration.
+"""Compare a calibrated simulator's time per iteration with the time measured on this machine.
 
     python scripts/benchmark_calibration.py [--rounds 5] [--output results/calibration.md]
 
-2 and then 4 real gloo processes on this machine; allreduce, sgp and sgp with overlap=1; a small and a large message.
-The processes are the runner's own (data, gradients, torch's DDP, optimiser, recorder).
+It runs allreduce, sgp and sgp with overlap=1 on 2 and 4 gloo processes, with a small and a large message.
 
-All methods take turns, round after round. In each round each has two: from one, its compute time is calibrated
-(iterations less their waits); the other is what is compared. The virtual clock predicts the waits: messages,
-all-reduces, what the backward pass or the overlap hides, the slowest worker. Nothing is fitted to the turns that are
-compared, but the compute time is of the same method: where nothing waits (sgp overlap=1) the clock has little left to
-predict, and allreduce and sgp test it more. Times are medians over the rounds.
+Each method gets two turns per round. One turn calibrates its compute time, and the other is compared with the
+prediction. The simulator only has to predict the waiting, so sgp with overlap=1, which hardly waits, is the easiest
+case. Times are medians over the rounds.
 """
 
 from __future__ import annotations
@@ -50,11 +47,7 @@ TARGET = 0.15
 
 @dataclass
 class Case:
-    """One method on one kind of cluster.
-
-    Args:
-        predicted: seconds per iteration, one for each round; `measured` too.
-    """
+    """The predicted and measured seconds per iteration of one method on one cluster, for each round."""
 
     where: str
     workers: int
@@ -98,7 +91,7 @@ def predict(
     compute: Spread,
     reduction: Link | None = None,
 ) -> float:
-    """Seconds per iteration of a method on the virtual cluster: its clock asks for no gradient's value."""
+    """Simulate a method without gradients, and return its seconds per iteration."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         (folder / "cluster").mkdir()
@@ -116,7 +109,7 @@ def predict(
 
 
 def local(workers: int, rounds: int) -> Iterator[Case]:
-    """Processes of this machine."""
+    """Compare prediction and measurement for local processes."""
     print(f"{workers} processes here", flush=True)
     common = ("dataset=fashion_mnist", "dataset.train_samples=25600", f"nodes={workers}", *REAL)
     configs = {
@@ -145,7 +138,7 @@ def compared(
     inter: Link,
     reduction: Link | None = None,
 ) -> tuple[list[float], list[float]]:
-    """Seconds per iteration in each round: predicted from one turn's compute times, measured in the other."""
+    """For each round, predict the time per iteration from one turn and measure it in the other."""
     # In odd rounds the second turn calibrates, so that a machine that slows down favours neither.
     turns = [(each[name, "run", odd % 2], each[name, "run", 1 - odd % 2]) for odd, each in enumerate(rounds)]
     workers = len(turns[0][0].seconds)
@@ -154,7 +147,7 @@ def compared(
 
 
 def sleeping(workers: int, choice: list[str], seconds: float = SLEEP_S) -> Config:
-    """A run whose network sleeps."""
+    """Configure a run whose model sleeps instead of computing."""
     config = configure(*choice, f"nodes={workers}", "batch_size=1", "dataset=digits", *REAL)
     config["model"] = {"_target_": "sleeper.Sleeper", "length": SLEEPER_LENGTH, "seconds": seconds}
     return config

@@ -1,13 +1,12 @@
-"""Is the virtual clock right in the world? Predicted against measured time per iteration, method by method.
+"""Compare simulated and measured times per iteration, and write a table and a figure.
 
     python scripts/benchmark_fidelity.py [--part patterns links published] [--output results/fidelity]
 
-The same command is typed twice: with launcher=simulated, and with launcher=emulated, which measures real processes on
-hosts whose links the kernel shapes. A gradient takes 100 ms, and a message as long on its link, so that neither hides
-what is wrong with the other. Nothing is fitted: all that the clock is told beside the cluster file is that packets of
-TCP leave 0.956 of a link to messages. `patterns` are the ways in which methods communicate, on 4 hosts; `links` are
-some of them on 2 to 16 hosts and 50 Mbit/s to 5 Gbit/s; `published` are the measurements of another group
-(results/published/measured_links.csv), with the time of their gradient put in. Written are a table and a figure.
+Each case runs with launcher=simulated and with launcher=emulated. A gradient and a message both take 100 ms, so an
+error in either shows. Nothing is fitted: the simulator gets only the cluster file and TCP's payload share of 0.956.
+
+`patterns` tests each communication pattern on 4 hosts. `links` tests some on 2 to 16 hosts, from 50 Mbit/s to 5 Gbit/s.
+`published` uses another group's measurements and gradient time (results/published/measured_links.csv).
 """
 
 from __future__ import annotations
@@ -57,7 +56,7 @@ PATTERNS = {
 OVER_LINKS = ("allreduce", "sgp", "local_sgd, period=4")
 HOSTS = (2, 4, 8, 16)
 MBITS = {50: HOSTS, 200: HOSTS, 1000: HOSTS, 5000: HOSTS[:2]}
-"""Links, and on how many hosts; more of the fastest would take minutes each here."""
+"""The numbers of hosts to test at each bandwidth. More hosts on the fastest links would take minutes per case."""
 STEPS, WARM_UP = 20, 8
 TARGET = 0.1
 PUBLISHED = Path(__file__).parents[1] / "results/published/measured_links.csv"
@@ -90,7 +89,7 @@ HEAD = (
 
 
 def iteration_s(*typed: str) -> float:
-    """Seconds of an iteration of the run that is typed so."""
+    """Run a command and return its seconds per iteration."""
     with tempfile.TemporaryDirectory() as folder:
         command = [str(Path(sys.executable).with_name("run-experiment")), *typed, f"results_dir={folder}"]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, timeout=PATIENCE_S)
@@ -125,7 +124,7 @@ def links() -> Iterator[Case]:
 
 
 def published() -> Iterator[Case]:
-    """What another group has measured with NCCL, and what the clock says of it."""
+    """Predict the times that another group measured with NCCL."""
     with PUBLISHED.open() as file:
         rows = list(csv.DictReader(file))
     for row in rows:
@@ -149,7 +148,7 @@ PARTS = {"patterns": patterns, "links": links, "published": published}
 
 
 def draw(cases: list[Case], path: Path) -> None:
-    """Predicted against measured, of what was measured here; a marker for each number of hosts."""
+    """Plot predicted against measured times, with one marker style per number of hosts."""
     import matplotlib.pyplot as plt
 
     own = [case for case in cases if not case.method.startswith("theirs")]

@@ -1,11 +1,10 @@
-"""The virtual clock against published times per iteration: ResNet-50 on 32 nodes of 8 V100, 10 Gbit/s Ethernet.
+"""Compare simulated and published times per iteration: ResNet-50 on 32 nodes of 8 V100, 10 Gbit/s Ethernet.
 
     python scripts/benchmark_literature.py
 
-The published ones are those of SlowMo (results/published/slowmo.csv). One of them is put in: overlap SGP's 271 ms,
-taken as the time to compute. The others are predicted from the wire (102 MB of gradient or parameters, 1.25 GB/s,
-50 us); nothing is tuned for any of them. With the overlap of gradient and backward pass that torch's DDP has, and
-without.
+The published times are from the SlowMo paper (results/published/slowmo.csv). Overlap SGP's 271 ms serve as the compute
+time. The other times are predicted without tuning, from 102 MB per message, 1.25 GB/s and 50 us of latency. AllReduce
+is predicted with and without overlapping the backward pass.
 """
 
 from __future__ import annotations
@@ -54,7 +53,7 @@ iteration: a stack that reached a fraction of the wire, which no constant here s
 
 
 def published_ms() -> dict[str, float]:
-    """Time per iteration by method, in ms, of the ImageNet rows."""
+    """Return each method's published milliseconds per iteration on ImageNet."""
     with PUBLISHED.open() as file:
         rows = [row for row in csv.DictReader(file) if row["dataset"] == "ImageNet" and row["ms_per_iteration"]]
     return {row["algorithm"]: float(row["ms_per_iteration"]) for row in rows}

@@ -1,11 +1,10 @@
-"""What each synchronous method itself costs per iteration: all but gradient, communication and torch's optimiser.
+"""Measure each synchronous method's own time per iteration, without gradient, communication and optimizer.
 
     python scripts/benchmark_methods.py [--cycles 3] [--method sgp k_avg ...]
 
-Two gloo processes, ResNet-18 on CIFAR-shaped data (11.2 million parameters), batch 32 each (the default). Printed for
-each method: the share of its own work in the time of an iteration (target: 1 %), that of its cheapest and of its
-dearest step of 8, and milliseconds. Each of these 8 is a median over all cycles. Blocks longer than 8 steps are cut to
-8, and the step that ends one counts as often as it comes with the method's own period.
+It uses two gloo processes and ResNet-18 (11.2 million parameters) with batches of 32 CIFAR-sized images. It prints each
+method's share of an iteration (target: 1 %), and the cheapest and most expensive of 8 steps. Each step's time is a
+median over all cycles. Longer averaging periods are cut to 8 steps, and their last step is weighted by the real period.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ def timed(call: Callable[[], Any], clock: list[float]) -> Any:
 
 
 def own_share(config: Config, cycles: int) -> list[tuple[float, float]]:
-    """In a process of a group: (seconds of an iteration, of which the method's own), after a cycle to settle."""
+    """Return the total seconds and the method's own seconds of each iteration, after a warm-up cycle."""
     parts = assemble(config, torch.device("cpu"))
     worker: Any = parts.worker
     clock = [0.0]

@@ -1,16 +1,13 @@
-"""Time per iteration of our methods against a plain hand-written loop: same model, data and number of processes.
+"""Compare our time per iteration with a hand-written loop that has the same model, data and processes.
 
     python scripts/benchmark_overhead.py [--pairs 7] [--case lenet resnet18 gpt] [--nodes 2] [--against CHECKOUT]
         [--algorithm allreduce "allreduce compression=power_sgd"]
 
-A run of `run-experiment` and one of scripts/plain_ddp.py take turns of some seconds, each stopped while the other
-computes, so that both meet the same machine: on 2 gloo processes with torch's DDP, or on one. Both are cut into as many
-parts; two that belong together are a pair, whose medians per iteration give a ratio. Printed: median ratio with its
-range. Also what recorder and coroutine driver cost per step, measured apart. Absolute times are this machine's; quote
-ratios.
+`run-experiment` and scripts/plain_ddp.py take turns of a few seconds, so both see the same machine load. Both runs are
+split into equally many parts. Each pair of parts gives a ratio of median times, and the script prints the median ratio
+and its range. It also measures the recorder and the coroutine driver. Quote the ratios, not the times.
 
-Gradients compressed by bfloat16 or power_sgd are held against torch's hooks for DDP. With --against, the peer is the
-same run by another checkout of distsgd: what has become of it since.
+bfloat16 and power_sgd are compared with torch's DDP hooks. --against compares with another checkout of distsgd.
 """
 
 from __future__ import annotations
@@ -39,7 +36,7 @@ from distsgd.runner.runs.folder import RunFolder
 HERE = Path(__file__).resolve().parent
 WARM_UP = 10
 TURN_S = {"lenet": 1.5, "resnet18": 20.0, "gpt": 1.5}
-"""Many iterations: that of the plain loop which is stopped midway seems longer, and must not bear on the median."""
+"""Runs need many iterations, so that those interrupted by a pause do not move the median."""
 CASES = {  # an epoch is a pair
     "lenet": ["dataset=fashion_mnist", "model=lenet", "batch_size=32", "dataset.train_samples=38400"],
     "resnet18": ["dataset=synthetic", "model=resnet18_cifar", "batch_size=16", "dataset.train_samples=640"],
@@ -48,13 +45,13 @@ CASES = {  # an epoch is a pair
 
 
 def started(*command: str, checkout: Path | None = None) -> subprocess.Popen[bytes]:
-    """A command with a process group of its own, which all of its processes are in; of another checkout if given."""
+    """Start a command in its own process group, optionally from another checkout."""
     environment = os.environ if checkout is None else {**os.environ, "PYTHONPATH": str(checkout.resolve())}
     return subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True, env=environment)
 
 
 def take_turns(turn_s: float, *commands: subprocess.Popen[bytes]) -> None:
-    """Of commands that stand still, let one compute at a time until all are through."""
+    """Let the paused commands run one at a time until all have finished."""
     for command in itertools.cycle(commands):
         if all(each.returncode is not None for each in commands):
             return
@@ -68,7 +65,7 @@ def take_turns(turn_s: float, *commands: subprocess.Popen[bytes]) -> None:
 
 
 def end(command: subprocess.Popen[bytes]) -> None:
-    """Leave none behind that stands still, where another has failed."""
+    """Kill the paused commands, so that a failure leaves none behind."""
     with contextlib.suppress(ProcessLookupError):
         os.killpg(command.pid, signal.SIGKILL)
     command.wait()
@@ -77,7 +74,7 @@ def end(command: subprocess.Popen[bytes]) -> None:
 def train(
     case: str, algorithm: str, nodes: int, epochs: int, folder: Path, checkout: Path | None, stack: contextlib.ExitStack
 ) -> tuple[subprocess.Popen[bytes], Path]:
-    """A run of ours that stands still as soon as it trains, and the file where it writes its times."""
+    """Start our run and pause it once it trains. Return it and the file with its times."""
     run = started(
         *("run-experiment", *f"algorithm={algorithm}".split(), "launcher=local", "device=cpu", "schedule=constant"),
         *(f"epochs={epochs}", f"evaluation.every={epochs}", f"results_dir={folder}", f"nodes={nodes}", *CASES[case]),
@@ -92,19 +89,19 @@ def train(
 
 
 def iteration_times(rows_file: Path) -> list[float]:
-    """Seconds of each iteration of a run of ours."""
+    """Read the seconds of each iteration of our run."""
     times = [0.0, *(json.loads(row)["time_s"] for row in rows_file.read_text().splitlines())]
     return [b - a for a, b in itertools.pairwise(times)]
 
 
 def plain_loop(rows_file: Path, epochs: int, out: Path, stack: contextlib.ExitStack) -> subprocess.Popen[bytes]:
-    """The plain loop with the configuration of a run, which stands still as soon as it trains."""
+    """Start the hand-written loop with a run's configuration, and pause it once it trains."""
     config = RunFolder(rows_file.parent).config()
     iterations = epochs * config["dataset"]["train_samples"] // global_batch_size(config)
     plain = started(sys.executable, str(HERE / "plain_ddp.py"), str(rows_file.parent), str(iterations), str(out))
     stack.callback(end, plain)
     assert plain.stdout is not None
-    assert plain.stdout.readline(), f"{plain.args!r} has failed"  # it says that it trains
+    assert plain.stdout.readline(), f"{plain.args!r} has failed"  # wait until training has started
     os.killpg(plain.pid, signal.SIGSTOP)
     return plain
 
@@ -139,13 +136,13 @@ def compare(case: str, algorithm: str, pairs: int, nodes: int, against: Path | N
 
 
 def parts(iterations: list[float], count: int) -> list[list[float]]:
-    """Cut into so many parts of one length, without the warm-up."""
+    """Drop the warm-up and split the times into equal parts."""
     length = (len(iterations) - WARM_UP) // count
     return [iterations[WARM_UP + part * length :][:length] for part in range(count)]
 
 
 def bookkeeping() -> None:
-    """Seconds that one step costs in the coroutine driver and in the recorder, each alone in a loop."""
+    """Measure the seconds per step of the coroutine driver and of the recorder."""
     from distsgd.runner.machine.clock import Split, TrainingClock
     from distsgd.runner.runtimes.real.driver import Request, iterates
     from distsgd.runner.training.recording import Journal, Recorder

@@ -1,8 +1,8 @@
-"""How long a report over many runs takes: 10,000 made-up ones, of which some have failed, are unfinished or broken.
+"""Time the reports on 10,000 fake runs, including failed, unfinished and damaged ones.
 
     python scripts/benchmark_reports.py > results/reports.txt
 
-Each command is started anew, as a user would; the median of three, and the lines that say what was left out.
+Each command runs in a new process. The script prints the median of three times, and the notes about skipped runs.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ COMMANDS = {
 
 
 def make(root: Path, runs: int) -> None:
-    """Runs of a virtual sweep below root/runs; 1 in 100 failed, 1 in 100 still running, 1 in 100 broken."""
+    """Write fake runs to root/runs: 1 % failed, 1 % still running and 1 % damaged."""
     numbers = random.Random(0)
     for i in range(runs):
         method, nodes = METHODS[i % 5], NODES[i // 5 % 5]

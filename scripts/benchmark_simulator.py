@@ -1,17 +1,13 @@
-"""What the simulator costs, relative to a bare loop that does the same work; alternating, in one call.
+"""Compare the simulator's speed with a plain loop that does the same work, in alternating runs.
 
     python scripts/benchmark_simulator.py [--pairs 5] [--case memory lenet mlp timing]
 
-lenet   32 virtual workers, batch 32, against a one-thread loop of as many gradients and optimiser steps; beside what
-        two such loops of half the length take, as two processes: the best that two cores can do at that moment
-gpt     8 virtual workers of a GPT of 1.0 million parameters, likewise
-mlp     256 virtual workers of the default MLP (digits, 4,810 parameters), gradients batched (problem.batched=true)
-mlp_784 256 virtual workers of an MLP of 50,890 parameters, likewise: its vectors no longer fit the caches together
-timing  no gradients: ResNet-50 on 32 nodes for 90 epochs, and on 1,024 nodes for 1,000 iterations; beside `import
-        torch`, and beside a simulation of each step, where the run leaves out those that repeat
+`lenet` has 32 virtual workers with batch 32, and `gpt` has 8 workers with 1.0 million parameters. `mlp` (4,810
+parameters) and `mlp_784` (50,890, too many for the caches) have 256 workers and batched gradients. Each is compared
+with a single-threaded loop, and with that loop split over two processes. The times cover only `Simulation.run`.
 
-Times are wall seconds of `Simulation.run`, without starting Python, loading data and evaluating; of `timing`, with all
-that is written. Quote the ratios.
+`timing` computes no gradients: ResNet-50 on 32 nodes for 90 epochs, and on 1,024 nodes for 1,000 iterations. It
+includes writing the records. It is compared with `import torch`, and with a run that extrapolates no steps.
 """
 
 from __future__ import annotations
@@ -77,7 +73,7 @@ def simulated_s(config: Config) -> float:
 
 
 def timed_s(config: Config) -> float:
-    """Seconds of a run for the time alone, records included, as `run-experiment` makes it."""
+    """Time a run without gradients, including its records."""
     with tempfile.TemporaryDirectory() as folder:
         start = time.perf_counter()
         simulate(config, Path(folder), torch.device("cpu"))
@@ -85,7 +81,7 @@ def timed_s(config: Config) -> float:
 
 
 def bare_s(config: Config, gradients: int) -> float:
-    """Seconds of a plain loop, one thread, one network: as many gradients and optimiser steps, one by one."""
+    """Time a single-threaded loop with the same number of gradients and optimizer steps."""
     dataset = load_dataset(config["dataset"])
     batches = dataset.batches(make_sampler(config, dataset), 0, config["seed"])
     model = make_model(config, dataset)
@@ -162,7 +158,7 @@ def timing(pairs: int) -> None:
 
 
 def memory() -> None:
-    """1,024 workers of the MLP."""
+    """Measure the memory of 1,024 MLP workers."""
     config: Any = configure(
         *("algorithm=sgp", *VIRTUAL, "nodes=1024", "dataset=fashion_mnist", "model=mlp", "model.hidden=[64]"),
         *("batch_size=4", "epochs=1", "problem.batched=true", "dataset.train_samples=40960"),
@@ -175,7 +171,7 @@ def memory() -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--pairs", type=int, default=5)
-    cases = ["memory", *CASES, "timing"]  # the first shows the peak of the process, which is larger after others
+    cases = ["memory", *CASES, "timing"]  # memory comes first, because other cases raise the peak
     parser.add_argument("--case", nargs="+", choices=cases, default=cases)
     parser.add_argument("--algorithm", nargs="+", default=["sgp"])
     arguments = parser.parse_args()

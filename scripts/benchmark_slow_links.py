@@ -1,9 +1,9 @@
-"""What smaller messages, and messages under way while training goes on, gain on links of 100 Mbit/s.
+"""Measure how much compression and overlap gain on 100 Mbit/s links.
 
     python scripts/benchmark_slow_links.py [--rounds 5] [--output results/slow_links.txt]
 
-4 hosts (network namespaces, shaped by tc), a model of 8 MB, 50 ms of sleep as compute. The methods take turns, and are
-predicted by the virtual clock, as `benchmark_calibration.py` says. Times are medians over the rounds, with their range.
+It uses 4 emulated hosts, an 8 MB model and 50 ms of sleep as compute. The methods take turns, and the simulator
+predicts them as in `benchmark_calibration.py`. Times are medians over the rounds, with their range.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def told(values: list[float], unit: str = "") -> str:
 
 
 def measured(methods: dict[str, list[str]], rounds: int, iterations: int) -> tuple[list[Round], list[str]]:
-    """The rounds, and a line for each method."""
+    """Run all rounds and return one line per method."""
     configs = {name: sleeping(HOSTS, choice, SLEEP_S) for name, choice in methods.items()}
     [first, *_] = methods
     with connected(HOSTS, Link(0.0, BITS_PER_S / 8), {}, range(HOSTS)) as hosts:
@@ -56,7 +56,7 @@ def measured(methods: dict[str, list[str]], rounds: int, iterations: int) -> tup
 
 
 def ratio(rounds: list[Round], one: str, other: str, what: str) -> str:
-    """Of the means over all iterations and processes."""
+    """Summarise the means over all iterations and processes."""
     found = []
     for each in rounds:
         mine, theirs = (
@@ -71,7 +71,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--output", type=Path, help="write the lines there too")
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # an exception: no host is left behind
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # exit cleanly, so that the hosts are removed
     if (reason := able()[0]) is not None:
         sys.exit(f"hosts cannot be emulated here: {reason}")
     rounds, lines = measured(EACH_STEP, arguments.rounds, 5)

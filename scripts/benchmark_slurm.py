@@ -1,10 +1,10 @@
-"""How long a login node is busy: submitting one run, a sweep of 100, and looking at 1,000 runs.
+"""Time submitting one run, submitting a sweep of 100, and showing the status of 1,000 runs.
 
     scripts/slurm_box start
     python scripts/benchmark_slurm.py [--times 5]
 
-Each command alternates with `python -c 'import torch, torchvision'`, which is most of what checking a configuration
-for real takes, and the submissions with a bare `sbatch`. Jobs are held and cancelled.
+Each command alternates with `python -c 'import torch, torchvision'`, the main cost of checking a configuration.
+Submissions also alternate with a plain `sbatch`. The jobs are held and then cancelled.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def bare_sbatch() -> float:
 
 
 def a_thousand_runs(folder: Path) -> None:
-    """One real run, finished, and copies of it with other seeds, every tenth of them without its end."""
+    """Make one real run and copy it with other seeds. Every tenth copy is unfinished."""
     subprocess.run(
         ["run-experiment", "launcher=local", "nodes=2", "device=cpu", "epochs=2", f"results_dir={folder}"],
         check=True,
@@ -87,7 +87,7 @@ def main() -> None:
             "a bare sbatch": bare_sbatch,
         }
         for command in commands.values():
-            command()  # once, uncounted: byte code and the page cache
+            command()  # warm up the bytecode and page caches
         found: dict[str, list[float]] = {name: [] for name in commands}
         for _ in range(times):
             for name, command in commands.items():

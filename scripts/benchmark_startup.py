@@ -1,4 +1,4 @@
-"""How long until something happens: ratios of whole commands, alternating.
+"""Measure start-up times, as ratios of alternating commands.
 
     python scripts/benchmark_startup.py [--pairs 7]
 
@@ -45,7 +45,7 @@ def until_first_step() -> float:
 
 
 def compare(title: str, ours: Callable[[], float], theirs: Callable[[], float], pairs: int) -> None:
-    ours()  # once, uncounted: byte code and the page cache
+    ours()  # warm up the bytecode and page caches
     theirs()
     a, b = zip(*((ours(), theirs()) for _ in range(pairs)), strict=True)
     ratios = [x / y for x, y in zip(a, b, strict=True)]

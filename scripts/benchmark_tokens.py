@@ -1,11 +1,10 @@
-"""What a large token file costs: memory and time of training on 10 GB of tokens, beside the same on 10 MB.
+"""Compare the memory and time of training on a 10 GB token file and on a 10 MB one.
 
     python scripts/benchmark_tokens.py [--folder /tmp]         # with 10 GB of room in it
 
-For each file a new process composes the run, which names the data by their content, and trains `gpt` on it for 20
-steps of 2 virtual workers, at random places of the whole file. Printed: the memory that the process has in the end, and
-its seconds. Pages of the file that are mapped are told apart: they are the system's cache, which all processes share,
-and which it takes back when memory is needed.
+For each file, a new process trains `gpt` for 20 steps on 2 virtual workers, reading from random positions. The script
+prints the process's final memory and its time. Mapped pages of the file are listed separately, because they are shared
+cache that the system can reclaim.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ RUN = (
 
 
 def write(path: Path, size: int) -> None:
-    """So many bytes of random tokens, uint16, in blocks that differ."""
+    """Write a file of random uint16 tokens."""
     random, block = np.random.default_rng(0), 10**7
     with path.open("wb") as file:
         for _ in range(size // block):

@@ -1,4 +1,4 @@
-"""`experiments calibrate`, by the name that it had before.
+"""Run `experiments calibrate` under its name from the first release.
 
 python scripts/calibrate.py here nodes=2 algorithm=sgp dataset=fashion_mnist model=lenet batch_size=32
 """

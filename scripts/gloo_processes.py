@@ -1,4 +1,4 @@
-"""Running a function in the processes of a gloo group, on this machine or each on an emulated host of its own."""
+"""Run a function in every process of a gloo group, locally or on emulated hosts."""
 
 from __future__ import annotations
 
@@ -27,14 +27,10 @@ TIMEOUT_S = 300
 
 
 def run_in_group(function: Callable[..., T], processes: int, *arguments: Any, hosts: Hosts | None = None) -> list[T]:
-    """What function(*arguments) returns in each of the processes of one gloo group, by rank.
+    """Return the result of function(*arguments) for each rank.
 
-    Args:
-        function: importable, not a lambda.
-        hosts: those that the processes enter; None: all of them talk over the loopback interface.
-
-    Raises:
-        RuntimeError: one of the processes has failed; the others are gone too.
+    The function must be importable. Without `hosts`, the processes use the loopback interface. If one process fails,
+    all are stopped and a RuntimeError is raised.
     """
     multiprocessing.set_forkserver_preload(["distsgd.runner.training.preload"])
     context = multiprocessing.get_context("forkserver")
@@ -47,12 +43,12 @@ def run_in_group(function: Callable[..., T], processes: int, *arguments: Any, ho
             )
             process.start()
             stack.callback(process.join)
-            stack.callback(process.kill)  # does nothing where it has ended by itself
+            stack.callback(process.kill)  # harmless if it has already ended
             there.close()
             pipes.append(here)
         results = [_received(pipe) for pipe in pipes]
     failures = [result for result in results if isinstance(result, _Failure)]
-    if failures:  # where one has failed, the others soon report a broken connection
+    if failures:  # after a failure, the others report broken connections
         raise RuntimeError(min(failures, key=lambda failure: failure.time_s).traceback)
     return results
 

@@ -1,11 +1,10 @@
-"""What messages and all-reduces over gloo reach of a link's bandwidth, on emulated hosts whose links are shaped.
+"""Measure the share of a link's bandwidth that gloo's messages and all-reduces reach on emulated hosts.
 
     python scripts/link_efficiency.py [--rounds 5] [--output results/link_efficiency.txt]
 
-Hosts are those of launcher=emulated. Each of a ring sends its neighbour vectors
-of 4 and of 16 MB, or all of them sum one, after a sleep as gradient. How much longer the larger takes is what counts:
-neither latency nor what tc lets through at once is in that; the runner's copy and division of an all-reduce are.
-conf/cluster/10gbe_gloo.yaml has the least medians of both.
+The hosts send vectors of 4 and 16 MB around a ring, or all-reduce them. The difference between the two times gives the
+bandwidth, without latency or the shaper's initial burst. It includes the all-reduce's copy and division.
+conf/cluster/10gbe_gloo.yaml uses the lowest medians.
 """
 
 from __future__ import annotations
@@ -28,12 +27,12 @@ from distsgd.runner.emulation.switch import connected
 
 HOSTS, RATES = (2, 4), (5e8, 1e9)
 LENGTHS = [1_000_000, 4_000_000]
-ITERATIONS = 9  # of which a probe makes a third
+ITERATIONS = 9  # a probe runs a third of these
 HEAD = "link (Mbit/s)  hosts  operation   of the link, median  lowest  highest"
 
 
 def efficiencies(hosts: int, bits_per_s: float, rounds: int) -> dict[str, list[float]]:
-    """By operation, of each round: bandwidth reached / bandwidth of the link."""
+    """Return the share of the bandwidth that each operation reached in each round."""
     with connected(hosts, Link(0.0, bits_per_s / 8), {}, range(hosts)) as names:
         found = take_turns(
             {"sgp": sleeping(hosts, ["algorithm=sgp"])},
@@ -49,7 +48,7 @@ def efficiencies(hosts: int, bits_per_s: float, rounds: int) -> dict[str, list[f
 
 def bandwidth(kind: str, hosts: int, seconds: dict[int, float]) -> float:
     """Bytes per second, from the seconds that a short and a long vector take."""
-    (short, long), crossing = seconds.items(), equation(kind, hosts, 1)[1]  # bytes a link carries for each
+    (short, long), crossing = seconds.items(), equation(kind, hosts, 1)[1]  # link bytes per payload byte
     return crossing * (long[0] - short[0]) / (long[1] - short[1])
 
 
@@ -58,7 +57,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--output", type=Path, help="write the lines there too")
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # an exception: no host is left behind
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # exit cleanly, so that the hosts are removed
     if (reason := able()[0]) is not None:
         raise SystemExit(f"hosts cannot be emulated here: {reason}")
     about = f"{os.cpu_count()} cores, torch {torch.__version__}, load average at the start {os.getloadavg()[0]:.1f}"

@@ -1,8 +1,6 @@
-"""A plain hand-written loop, with DistributedDataParallel where there are several processes: what
-`scripts/benchmark_overhead.py` measures us against.
+"""A hand-written training loop with torch's DDP: the baseline of `scripts/benchmark_overhead.py`.
 
-Nothing of ours but the model and the batches: torch's DDP, its hooks that compress, and optimisers, a for-loop. Rank 0
-writes the seconds of each iteration, as JSON, to the path given.
+Only the model and the batches come from distsgd. Rank 0 writes the seconds of each iteration to a JSON file.
 
     python scripts/plain_ddp.py RUN ITERATIONS OUT.json      # RUN: the folder of a run of ours, for its configuration
 """

@@ -1,4 +1,4 @@
-"""A step of training as one writes it by hand, with torch alone: what benchmarks measure us against."""
+"""A hand-written training step in plain torch: the baseline of the benchmarks."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from distsgd.runner.schema import Config
 
 
 def optimizer_of(model: nn.Module, config: Config) -> torch.optim.Optimizer:
-    """Torch's SGD; of text its fused AdamW, whose weight decay is that of matrices alone."""
+    """Return torch's SGD for images. For text, return fused AdamW with weight decay on matrices only."""
     settings = {k: v for k, v in config["optimizer"].items() if k not in {"_target_", *OURS}}
     if config.get("judged_by") != "loss":
         return torch.optim.SGD(model.parameters(), **settings)

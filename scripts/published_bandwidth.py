@@ -1,9 +1,9 @@
-"""Hold the bandwidths that two papers say a share of computing needs against the virtual clock's.
+"""Compare the simulator with two papers that list the bandwidth needed for a given utilisation.
 
     python scripts/published_bandwidth.py        # writes results/published_bandwidth.md
 
-They print the next of 50 bandwidths from 0.1 to 1,000 Gbit/s, evenly spaced by factors. How many bits of a parameter
-cross a link each way they do not say; for each model the number is taken that comes nearest to what is printed.
+The papers round up to a logarithmic grid of 50 bandwidths from 0.1 to 1,000 Gbit/s. They do not say how many bits per
+parameter cross a link, so the script takes the best-fitting number for each model.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ LARGE = {"B": 1e9}
 
 
 def steps_of(row: dict[str, str], bits: float) -> list[int]:
-    """Places among what could be printed: of what the clock says, for each share."""
+    """Return the grid position of the simulated bandwidth for each utilisation."""
     parameters = float(row["architecture"][:-1]) * LARGE[row["architecture"][-1]]
     method = row["method"].partition(",")[0]
     typed = [
@@ -36,7 +36,7 @@ def steps_of(row: dict[str, str], bits: float) -> list[int]:
             "cluster.inter.latency_s=0",
             f"cost.seconds_per_gradient={row['seconds_per_step']}",
         ),
-        f"cost.message_bytes={round(parameters * bits / 8)}",  # of which a ring of two sends as much
+        f"cost.message_bytes={round(parameters * bits / 8)}",  # a ring of two sends exactly this much
     ]
     [(_, config)] = on_cluster(typed, [method])
     asked = Asked(config, int(row["H"]) if method == "diloco" else None)

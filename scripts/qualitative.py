@@ -1,10 +1,10 @@
-"""The papers' qualitative claims on the virtual cluster: what comes out, whatever was claimed.
+"""Check the papers' qualitative claims on the simulator.
 
     python scripts/qualitative.py             all of it, written to results/qualitative.txt too
     python scripts/qualitative.py a f         some parts, only printed
 
-Times are virtual, accuracies real: an MLP on the embedded digits. That is a small task; what it shows of accuracy may
-not hold for a large one. Every sentence below a table is made of the table's numbers.
+Times are simulated. Accuracies are real, but come from a small MLP on digits, so they may not hold for large tasks. The
+sentences below each table are computed from its numbers.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ console = Console(width=120, record=True, highlight=False)
 
 @dataclass
 class Result:
-    """A run: its summary, or why there is none."""
+    """A run's summary, or the reason why it failed."""
 
     config: Config
     summary: Row
@@ -52,12 +52,12 @@ class Result:
 
     @property
     def top1(self) -> float | None:
-        """Of the model by which the method is evaluated."""
+        """The accuracy of the evaluated model."""
         return self.summary.get(top1_key(self.config["evaluated_model"]))
 
 
 def sweep(*arguments: str) -> Iterator[Result]:
-    """Run what `run-experiment -m` would, one after the other; also say what that is."""
+    """Run a sweep sequentially, and report its command."""
     console.print(f"run-experiment -m {shlex.join((*VIRTUAL, *arguments))}", style="dim", soft_wrap=True)
     with tempfile.TemporaryDirectory() as place:
         cells = [config for config, _ in compose(["-m", *VIRTUAL, *arguments, f"results_dir={place}"])]
@@ -74,7 +74,7 @@ def sweep(*arguments: str) -> Iterator[Result]:
 
 
 def grouped(results: Iterable[Result], key: Callable[[Result], Any]) -> dict[Any, list[Result]]:
-    """Results that differ in the seed alone, together."""
+    """Group the results that differ only in their seed."""
     groups: dict[Any, list[Result]] = {}
     for result in results:
         groups.setdefault(key(result), []).append(result)
@@ -90,7 +90,7 @@ def mean(results: Sequence[Result], key: str) -> float:
 
 
 def top1(results: Sequence[Result]) -> str:
-    """`97.22 ± 0.28`, over those that finished."""
+    """Format the mean and standard deviation of the finished runs: `97.22 ± 0.28`."""
     return written(*mean_and_std([result.top1 for result in results if result.top1 is not None]), "accuracy")
 
 
@@ -258,7 +258,7 @@ def death() -> None:
 def straggler() -> None:
     """(f) One worker 4 times slower: time per epoch."""
     setting = (*TIMING, "nodes=8", f"problem.train_samples={96 * 8 * 32}")
-    # Those that change at some epoch would not get there.
+    # Methods that switch at a later epoch would never reach it.
     names = [name for name in methods() if "_then_" not in name and not name.startswith("post_")]
     every = f"algorithm={','.join(names)}"
     plain = {name_of(result): float(result.summary["epoch_time_s"]) for result in sweep(every, *setting)}

@@ -1,8 +1,7 @@
-"""Real runs in the processes of one gloo group, taking turns: what the benchmarks of links measure.
+"""Time several real runs that take turns in one gloo group. The link benchmarks use this.
 
-Whoever else uses a machine slows it for seconds at a time, by more than what is to be told apart here. So nothing is
-measured once and for long: all runs are kept open side by side, and advance by a few iterations each, round after
-round. They are made of the parts that a run of `run-experiment` is made of: data, problem, worker, recorder, driver.
+Other load on a machine lasts for seconds and is larger than the differences to be measured. So all runs stay open and
+advance a few iterations per round. They use the same components as `run-experiment`.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ REAL = ("launcher=local", "device=cpu", "backend=gloo", "epochs=100000")
 
 
 def vector_length(config: Config) -> int:
-    """Numbers in an iterate: the parameters of the network."""
+    """Return the number of the model's parameters."""
     return sum(each.numel() for each in make_model(config, load(config["dataset"])).parameters())
 
 
@@ -51,12 +50,9 @@ PROBES: dict[str, type[Exchanges] | type[Reductions]] = {"exchange": Exchanges, 
 
 @dataclass
 class Turn:
-    """What the processes did in a turn, each an array (processes, iterations).
+    """The duration, waiting time and end time of each iteration of a turn, as arrays (processes, iterations).
 
-    Args:
-        seconds: of each iteration.
-        waits: of those, what was spent waiting for others.
-        ends: when it ended, on a clock that all share.
+    All processes share one clock.
     """
 
     seconds: np.ndarray
@@ -69,12 +65,12 @@ class Turn:
 
     @property
     def compute(self) -> np.ndarray:
-        """(processes, iterations) all but the waits."""
+        """The time without waiting, as an array (processes, iterations)."""
         compute: np.ndarray = self.seconds - self.waits
         return compute
 
     def operation_s(self, kind: str) -> float:
-        """Mean seconds of a probe's exchange, from when both of its ends waited, or all-reduce, from when all did."""
+        """Return a probe's mean communication time, counted from when its last participant arrived."""
         waited = self.ends - self.waits
         posted: np.ndarray = (
             np.maximum(waited, np.roll(waited, 1, axis=0)) if kind == "exchange" else waited.max(axis=0)
@@ -89,7 +85,7 @@ class OpenRun:
         self.worker, self.recorder, self.steps = worker, recorder, iterates(algorithm.run(worker))
 
     def turn(self, iterations: int) -> list[tuple[float, float, float]]:
-        """(seconds, of which waiting, when it ended) of each iteration."""
+        """Return the duration, waiting time and end time of each iteration."""
         rows = []
         split = self.worker.split
         dist.barrier()
@@ -104,7 +100,7 @@ class OpenRun:
 
 
 Round = dict[tuple[str, str, int], Turn]
-"""(name of a run, what it did, a number) -> what was measured."""
+"""Maps (run name, operation, number) to its measurement."""
 
 
 def take_turns(
@@ -118,15 +114,11 @@ def take_turns(
 ) -> list[Round]:
     """Start the runs in one group of processes, and let them take turns.
 
-    Args:
-        runs: by name; all of equally many processes.
-        probed: of some of them, lengths of the vectors that are exchanged and all-reduced after gradients of theirs.
-        turns: of each run in a round.
-        iterations: in a turn.
-        hosts: one for each process; None: all talk over this machine's loopback interface.
+    All `runs` need the same number of processes. Each gets `turns` turns of `iterations` iterations per round. `probed`
+    maps run names to the lengths of test vectors, which are exchanged and all-reduced after that run's gradients.
+    Without `hosts`, the processes use the loopback interface.
 
-    Returns:
-        By round: (name, "run", number of the turn), (name, "exchange", length) and (name, "all-reduce", length).
+    Each returned round has the keys (name, "run", turn), (name, "exchange", length) and (name, "all-reduce", length).
     """
     [processes] = {ranks(config) for config in runs.values()}
     measured = run_in_group(_take_turns, processes, runs, probed, rounds, turns, iterations, hosts=hosts)
@@ -182,13 +174,13 @@ def _opened(configs: dict[str, Config]) -> Iterator[dict[str, OpenRun]]:
 
 
 def probe_lengths(length: int) -> list[int]:
-    """Of the vectors that are sent to measure the links, for iterates of that length."""
+    """Choose the lengths of the test vectors for a model of this size."""
     own = [max(2, length // 2), length, 2 * length]
-    return sorted({1, *own, max(1_000_000, *own)})  # a bandwidth cannot be told from messages that cost only latency
+    return sorted({1, *own, max(1_000_000, *own)})  # tiny messages measure only latency
 
 
 def messages(rounds: list[Round], name: str) -> dict[str, dict[int, float]]:
-    """Kind of operation -> bytes -> seconds, after gradients of the run of that name: the median over the rounds."""
+    """Return the median seconds of a run's probes, by operation and message size."""
     found: dict[str, dict[int, float]] = {EXCHANGE: {}, ALL_REDUCE: {}}
     for run, kind, length in rounds[0]:
         if run == name and kind in found:

@@ -1,9 +1,8 @@
-"""Should `problem.batched` be true? Times both ways for the run that you describe, and says.
+"""Time a run with and without `problem.batched`, and recommend the faster setting.
 
     python scripts/recommend_batched.py algorithm=sgp nodes=256 dataset=digits model=mlp
 
-The answer depends on the network and on this machine, which is why no run decides it for itself: it is a setting, and
-part of a run's identity, since the last bits of the gradients differ.
+The answer depends on the model and the machine. Runs do not choose by themselves, because batching changes rounding.
 """
 
 from __future__ import annotations

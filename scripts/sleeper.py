@@ -1,4 +1,4 @@
-"""A network that sleeps instead of computing, so that many of them share few cores without slowing each other."""
+"""A model that sleeps instead of computing, so that many copies can share a few cores."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from torch import Tensor, nn
 
 
 class _Sleep(torch.autograd.Function):
-    """Passes on what it is given; both passes take so many seconds."""
+    """The identity function, with a sleep in the forward and the backward pass."""
 
     @staticmethod
     def forward(ctx: Any, hidden: Tensor, weight: Tensor, forward_s: float, backward_s: float) -> Tensor:

@@ -1,8 +1,8 @@
-"""What a network that learns from `dataset=shakespeare` is held against: loss on the held-out text, in nats a byte.
+"""Print baseline losses for `dataset=shakespeare`, in nats per byte of held-out text.
 
     python scripts/text_baselines.py
 
-Of a GPT that has learnt nothing, of how frequent bytes are, and of how frequent they are after the byte before.
+The baselines are an untrained GPT, a unigram model and a bigram model.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from distsgd.runner.data.text import shakespeare
 from distsgd.runner.problem import Problem
 
 UNSEEN = 0.1
-"""How often a byte counts as seen that was not, after whichever."""
+"""The smoothing count for bytes and pairs that do not occur in the training text."""
 
 
 def main() -> None:

@@ -1,10 +1,10 @@
-"""Which settings of its own does a method train the default problem best with? Prints a table; changes nothing.
+"""Search each method's hyperparameters on the default problem, and print a table.
 
     python scripts/tune_defaults.py                 # all methods that have something to tune
     python scripts/tune_defaults.py bmuf eamsgd     # these
 
-Every combination has the same budget: 10 epochs of digits with mlp on 4 virtual workers that are not equally fast, with
-each of three seeds. Where a paper's values train about as well as the best, the defaults in conf/algorithm are those.
+Every combination trains an MLP on digits for 10 epochs, with three seeds and 4 virtual workers of different speeds.
+conf/algorithm keeps a paper's values if they do about as well as the best.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ COMMON = (
     *("nodes=4", "device=cpu", "evaluation.every=10"),
 )
 GRIDS: dict[str, dict[str, list[object]]] = {
-    "allreduce": {},  # what the others are held against
+    "allreduce": {},  # the baseline
     "bmuf": {
         "algorithm.period": [4, 8],
         "algorithm.momentum": ["keep", "reset"],
@@ -59,7 +59,7 @@ GRIDS: dict[str, dict[str, list[object]]] = {
 
 
 def top1(*overrides: str) -> float:
-    """Of the model that the run evaluates, after its last epoch."""
+    """Return the final accuracy of the evaluated model."""
     with tempfile.TemporaryDirectory() as folder:
         simulate(configure(*COMMON, *overrides), Path(folder), torch.device("cpu"))
         summary = json.loads(Path(folder, "summary.json").read_text())

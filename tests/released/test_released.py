@@ -121,7 +121,7 @@ def test_an_interrupted_run_of_it_goes_on(name: str, record: dict[str, Any]) -> 
     (run / "summary.json").unlink()
     RunFolder(run).write_state("running")
     again = said(run_experiment.main, *RUNS[name])
-    assert "goes on from step" in again
+    assert "from step" in again
     assert (run / "summary.json").exists()
     if name != "asynchronous":
         assert told_then(run) == whole

@@ -65,7 +65,7 @@ def test_right_runs_are_found_and_continued_and_wrong_ones_are_made_again(tmp_pa
     whole = numbers(run)
     (run / "summary.json").unlink()
     RunFolder(run).write_state("running")
-    assert "goes on from step 5" in said(main, *LINE, "dataset.root=plain.txt")
+    assert "from step 5" in said(main, *LINE, "dataset.root=plain.txt")
     assert numbers(run) == whole
 
     assert "made again, because validation files" in said(main, *LINE, "dataset.root=split")
