@@ -1,28 +1,29 @@
-"""Making objects from configuration nodes: `_target_` names a callable, the other keys are its arguments.
+"""Build objects from configuration nodes: `_target_` names a callable, and the other keys are its arguments.
 
-Wrong keys, types and values are reported with the key as the user typed it. Hydra itself stays in the launching
-process; every rank builds from the frozen configuration with these few lines.
+Workers use this instead of Hydra's `instantiate`, so only the launching process imports Hydra.
 """
-
-from __future__ import annotations
 
 import dataclasses
 import difflib
 import inspect
-import pkgutil
 import re
 import types
 import typing
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
+from pkgutil import resolve_name
 from typing import Any
 
 from distsgd.runner import names
-from distsgd.runner.errors import ConfigError
+from distsgd.runner.errors import ConfigError, require
+
+_SCALARS = {int: "a whole number", float: "a number", bool: "true or false", str: "a name", type(None): "null"}
+_LISTS = (list, tuple, Sequence)
+_import_once = lru_cache(maxsize=1024)(resolve_name)  # not for a user's modules, which may be unloaded
 
 
 def nearest(name: str, known: Iterable[str]) -> str:
-    """A hint for a misspelt name: the nearest known ones, then all of them."""
+    """Return a hint for a misspelt name: the closest known names, then all of them."""
     names = sorted(known)
     close = [other for other in names if name and other.startswith(name)][:3]
     close = close or [other for other in names if name.lower() == other.lower()]
@@ -33,44 +34,42 @@ def nearest(name: str, known: Iterable[str]) -> str:
 
 
 def misplaced(name: str, node: Mapping[str, Any], path: str, known: Iterable[str]) -> str:
-    """A hint for a setting that stands one level too high, directly below `path`; for a misspelt one as `nearest`."""
+    """Return a hint for a key that belongs one level deeper in `node`, or else a hint for a misspelt name."""
     right = [f"{path}.{key}.{name}" for key, inner in node.items() if isinstance(inner, dict) and name in inner]
     return f"did you mean {' or '.join(right)}?" if right else nearest(name, known)
 
 
 def locate(target: object, key: str) -> Callable[..., Any]:
-    """The callable that `target` ("package.module.name") names.
-
-    Raises:
-        ConfigError: nothing of that name can be imported.
-    """
+    """Import the callable that `target` ("package.module.name") names. `key` is its group, for messages."""
+    key = f"{key}._target_"
     if not isinstance(target, str):
-        raise ConfigError(f"{key}._target_={target or 'null'}: must name what to call, as package.module.name")
+        raise ConfigError(key, target, "must name what to call, as package.module.name")
     names.install()
     try:
-        found = _found(names.full(target))
+        name = names.full(target)
+        found: Callable[..., Any] = (_import_once if name.startswith(f"{names.PACKAGE}.") else resolve_name)(name)
     except (ImportError, AttributeError, ValueError) as error:
-        instead = "put its module on PYTHONPATH or start from its folder"
+        remedy = "put its module on PYTHONPATH or start from its folder"
         if isinstance(error, AttributeError) and isinstance(error.obj, types.ModuleType) and error.name:
-            its = [name for name, value in vars(error.obj).items() if callable(value) and not name.startswith("_")]
-            instead = nearest(error.name, its)
-        raise ConfigError(f"{key}._target_={target}: cannot be imported ({error}); {instead}") from error
-    if not callable(found):
-        raise ConfigError(f"{key}._target_={target}: is not callable")
-    return typing.cast("Callable[..., Any]", found)
+            public = [name for name, value in vars(error.obj).items() if callable(value) and not name.startswith("_")]
+            remedy = nearest(error.name, public)
+        raise ConfigError(key, target, f"cannot be imported ({error})", remedy) from error
+    require(callable(found), key, target, "is not callable")
+    return found
 
 
-@lru_cache(maxsize=1024)
-def _ours(target: str) -> Any:
-    return pkgutil.resolve_name(target)
-
-
-def _found(target: str) -> Any:
-    return (_ours if target.startswith(f"{names.PACKAGE}.") else pkgutil.resolve_name)(target)
+def dotted(node: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
+    """Return every value of a node by its dotted key, including the nested mappings themselves."""
+    found = {}
+    for key, value in node.items():
+        found[f"{prefix}{key}"] = value
+        if isinstance(value, dict):
+            found |= dotted(value, f"{prefix}{key}.")
+    return found
 
 
 def targets(node: object) -> Iterator[str]:
-    """Every `_target_` in a part of the configuration, nested ones too."""
+    """Yield every `_target_` in a node, including nested ones."""
     if isinstance(node, dict):
         if isinstance(target := node.get("_target_"), str):
             yield target
@@ -81,7 +80,7 @@ def targets(node: object) -> Iterator[str]:
 
 
 def renamed(node: Any, rename: Callable[[str], str]) -> Any:
-    """A part of the configuration with each `_target_` under another name, nested ones too."""
+    """Return a copy of a node with `rename` applied to every `_target_`."""
     if isinstance(node, dict):
         return {
             key: rename(value) if key == "_target_" and isinstance(value, str) else renamed(value, rename)
@@ -91,15 +90,7 @@ def renamed(node: Any, rename: Callable[[str], str]) -> Any:
 
 
 def build(node: Mapping[str, Any], key: str, *args: Any, **given: Any) -> Any:
-    """Call the node's `_target_` with `args`, its own keys and `given`.
-
-    Args:
-        node: one group of the configuration, e.g. `{"_target_": "distsgd.algorithms.sgp.SGP", "overlap": 1}`.
-        key: where it stands in the configuration, for messages.
-
-    Raises:
-        ConfigError: unknown key, wrong type, or a value the target refuses.
-    """
+    """Call the node's `_target_` with `args`, the node's other keys and `given`. `key` names the node in messages."""
     target = locate(node.get("_target_"), key)
     options = {name: value for name, value in node.items() if name != "_target_"}
     _check_options(target, options, key, len(args), given)
@@ -111,81 +102,64 @@ def build(node: Mapping[str, Any], key: str, *args: Any, **given: Any) -> Any:
     except ConfigError:
         raise
     except (ValueError, TypeError, IndexError, RuntimeError) as error:
-        message = str(error)
-        names_its_key = re.match(r"[\w.]+=", message) or message.startswith(f"{key}.")
-        raise ConfigError(message if names_its_key else f"{key}: {message}") from error
+        raise as_config_error(error, key) from error
+
+
+def as_config_error(error: Exception, key: str = "") -> ConfigError:
+    """Give a key to an error from a user's code: the one in a text like "algorithm.H=0: why", or else `key`."""
+    if isinstance(error, ConfigError) and error.key:
+        return error
+    named = re.fullmatch(r"([\w.]+)(?:=(.*?))?: (.+)", str(error), re.DOTALL)
+    if named and (named[2] is not None or not key or named[1].startswith(f"{key}.")):
+        return ConfigError(named[1], ... if named[2] is None else named[2], named[3])
+    return ConfigError(key, ..., str(error) or type(error).__name__)
 
 
 @lru_cache(maxsize=1024)
-def _parameters(target: Callable[..., Any]) -> list[inspect.Parameter]:
-    return list(inspect.signature(target).parameters.values())
-
-
-@lru_cache(maxsize=1024)
-def _hints(target: Callable[..., Any]) -> dict[str, Any]:
-    # A dataclass's own annotations, not its __init__'s: each is read where the class that has it stands.
+def _signature(target: Callable[..., Any]) -> tuple[list[inspect.Parameter], dict[str, Any]]:
+    """Return the parameters and type hints of a callable."""
+    parameters = list(inspect.signature(target).parameters.values())
+    # The hints of inherited dataclass fields can only be evaluated on the class, not on its __init__.
     annotated = target.__init__ if inspect.isclass(target) and not dataclasses.is_dataclass(target) else target
     try:
-        return typing.get_type_hints(annotated)
-    except (NameError, TypeError):  # annotations that only a type checker can read
-        return {}
+        return parameters, typing.get_type_hints(annotated)
+    except (NameError, TypeError, AttributeError, SyntaxError):  # annotations that only a type checker can read
+        return parameters, {}
 
 
-def _check_options(
-    target: Callable[..., Any], options: Mapping[str, Any], key: str, positional: int, given: Iterable[str]
-) -> None:
-    knows = isinstance(target, Hashable)
-    parameters = (_parameters if knows else _parameters.__wrapped__)(target)[positional:]
-    if any(p.kind is p.VAR_KEYWORD for p in parameters):
+def _check_options(target: Any, options: Mapping[str, Any], key: str, positional: int, given: Iterable[str]) -> None:
+    parameters, hints = (_signature if isinstance(target, Hashable) else _signature.__wrapped__)(target)
+    if any(each.kind is each.VAR_KEYWORD for each in parameters[positional:]):
         return
-    settings = {p.name for p in parameters} - set(given)  # what is left for the configuration to say
-    hints = (_hints if knows else _hints.__wrapped__)(target)
+    settings = {each.name for each in parameters[positional:]} - set(given)
     for name, value in options.items():
         if name not in settings:
-            raise ConfigError(f"{key}.{name}: {_title(target)} has no such setting; {nearest(name, settings)}")
+            problem = f"{getattr(target, '__qualname__', target)} has no such setting"
+            raise ConfigError(f"{key}.{name}", ..., problem, nearest(name, settings))
         if name in hints and not _fits(value, hints[name]):
-            unquoted = "; take off its quotes" if isinstance(value, str) and NUMBER.fullmatch(value) else ""
-            raise ConfigError(f"{key}.{name}={value!r}: must be {_spell(hints[name])}{unquoted}")
-
-
-NUMBER = re.compile(r"[-+]?[\d.]+([eE][-+]?\d+)?")
-_PLAIN = (bool, int, float, str, type(None))
-_LISTS = (list, tuple, Sequence)
-
-
-def _title(target: Callable[..., Any]) -> str:
-    return getattr(target, "__qualname__", repr(target))
+            remedy = "remove the quotes" if re.fullmatch(r"'[-+]?[\d.]+([eE][-+]?\d+)?'", repr(value)) else ""
+            raise ConfigError(f"{key}.{name}", repr(value), f"must be {_describe(hints[name])}", remedy)
 
 
 def _fits(value: Any, hint: Any) -> bool:
-    """Whether a YAML value fits a type hint; hints beyond YAML's own types are left to the target."""
-    origin = typing.get_origin(hint)
+    """Return whether a value fits a type hint. Types that YAML does not have are left for the target to check."""
+    origin, options = typing.get_origin(hint), typing.get_args(hint)
     if origin is typing.Literal:
-        return value in typing.get_args(hint)
+        return value in options
     if origin in (typing.Union, types.UnionType):
-        options = typing.get_args(hint)
-        plain = [option for option in options if option in _PLAIN or typing.get_origin(option)]
-        return any(_fits(value, option) for option in plain or options)
-    if origin in _LISTS and {*typing.get_args(hint)} <= {*_PLAIN, ...}:
+        checkable = [option for option in options if option in _SCALARS or typing.get_origin(option)]
+        return any(_fits(value, option) for option in checkable or options)
+    if origin in _LISTS and {*options} <= {*_SCALARS, ...}:
         return isinstance(value, list)
-    if hint is type(None):
-        return value is None
-    if hint is float:
-        return isinstance(value, int | float) and not isinstance(value, bool)
-    if hint is int:
-        return isinstance(value, int) and not isinstance(value, bool)
-    if hint in (bool, str):
-        return isinstance(value, hint)
-    return True
+    if hint in (int, float):
+        return isinstance(value, int | hint) and not isinstance(value, bool)
+    return hint not in (bool, str, type(None)) or isinstance(value, hint)
 
 
-def _spell(hint: Any) -> str:
-    origin = typing.get_origin(hint)
+def _describe(hint: Any) -> str:
+    origin, options = typing.get_origin(hint), typing.get_args(hint)
     if origin is typing.Literal:
-        return "one of " + ", ".join(str(option) for option in typing.get_args(hint))
+        return "one of " + ", ".join(map(str, options))
     if origin in (typing.Union, types.UnionType):
-        return " or ".join(_spell(option) for option in typing.get_args(hint))
-    if origin in _LISTS:
-        return "a list, [a,b]"
-    names = {int: "a whole number", float: "a number", bool: "true or false", str: "a name", type(None): "null"}
-    return names.get(hint, str(hint))
+        return " or ".join(map(_describe, options))
+    return "a list, [a,b]" if origin in _LISTS else _SCALARS.get(hint, str(hint))

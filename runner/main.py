@@ -1,39 +1,41 @@
-"""run-experiment: compose, check everything, then run. Torch is imported when what was typed is known to make sense."""
+"""The command run-experiment: parse, plan, run, report.
 
-from __future__ import annotations
+Torch takes seconds to import, so it is imported only after the command line has been composed without errors.
+"""
 
-import contextlib
-import math
 import os
 import signal
 import sys
-from collections.abc import Sequence
-from pathlib import Path
-from typing import TYPE_CHECKING
+from dataclasses import dataclass, field
 
 from distsgd.runner import version
 from distsgd.runner.commands import help as helps
-from distsgd.runner.config import on_slurm
+from distsgd.runner.commands.announcements import announcements, introduction, warnings
 from distsgd.runner.configuration import one_machine
 from distsgd.runner.configuration.compose import compose_all, naming
 from distsgd.runner.configuration.mistakes import with_others
 from distsgd.runner.configuration.short_names import in_full
-from distsgd.runner.configuration.typed import settings
-from distsgd.runner.errors import ConfigError
+from distsgd.runner.configuration.typed import key_of, settings
+from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.machine import terminal, variables
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.schema import Cell, ComposedCell, Config, Settings
 from distsgd.runner.studies import catalogue
 
-if TYPE_CHECKING:
-    from distsgd.runner.configuration.resolve import Resolver
 
-OF_IMAGES = ("adagrad", "inner_adamw", "sgd")
-"""Optimisers that methods bring along."""
+@dataclass
+class Command:
+    """A parsed command line. `composed` and `resolved` have one list for each study, or a single list without one."""
+
+    words: list[str]
+    baseline: bool
+    studies: list[tuple[catalogue.Study, str]]  # each with its scale
+    composed: list[list[ComposedCell]]
+    resolved: list[list[Config]] = field(default_factory=list)
 
 
 def main() -> None:
-    """The command's entry point."""
+    """Run the command and exit with its status."""
     terminal.show_everything()
     variables.settle()
     try:
@@ -52,166 +54,103 @@ def _main(arguments: list[str]) -> int:
     if "--version" in arguments:
         print(f"distsgd {version.full()}")
         return 0
-    with_baseline = one_machine.FLAG in arguments
-    arguments = in_full(settings([word for word in arguments if word != one_machine.FLAG]), _lines)
-    asked = catalogue.asked(arguments)
-    if asked and with_baseline:
-        raise ConfigError(f"{one_machine.FLAG}: a study lists its own runs; leave the flag out")
-    if asked and any(word.partition("=")[0] in ("--cfg", "-c") for word in arguments):
-        raise ConfigError(
-            "--cfg: a study is several runs; dry_run=true shows them, and --cfg job the whole of one line"
-        )
-    lines = [catalogue.expand(study, scale, arguments) for study, scale in asked] or [[arguments]]
-    try:
-        composed = [[cell for line in compose_all(each) for cell in line] for each in lines]
-    except ConfigError as error:
-        raise with_others(error, arguments, lambda words: compose_all(_lines(words))) from error
-    if with_baseline and any(composed):
-        composed.append(one_machine.baselines(arguments, composed[0]))
-    if asked:
-        from distsgd.runner.studies.presentation import check
-
-        for study, _ in asked:
-            check(study)
-    if not any(composed):  # --cfg and the like have answered already
+    command = parse(arguments)
+    if not any(command.composed):  # Hydra has answered a flag such as --cfg
         return 0
+    # Importing torch can swallow a KeyboardInterrupt, so Ctrl-C exits directly during planning.
+    on_interrupt = signal.signal(signal.SIGINT, lambda *_: os._exit(130))
+    try:
+        cells = plan(command)
+    finally:
+        signal.signal(signal.SIGINT, on_interrupt)
+    status = run(cells)
+    if status < 128 and all(_runs_here(config) for config, _ in cells):  # from 128 on, a signal stopped the runs
+        report(command)
+    return status
+
+
+def parse(arguments: list[str]) -> Command:
+    """Compose the configurations that the command line asks for."""
+    baseline = "--baseline" in arguments
+    words = in_full(settings([word for word in arguments if word != "--baseline"]), _lines)
+    if studies := catalogue.asked(words):
+        from distsgd.runner.studies import presentation
+
+        require(not baseline, "--baseline", ..., "a study lists its own runs", "leave the flag out")
+        shows_config = {"--cfg", "-c"} & {*map(key_of, words)}
+        require(not shows_config, "--cfg", ..., "a study is several runs", "use dry_run=true to list them")
+        for study, _ in studies:
+            presentation.check(study)
+    lines = [catalogue.expand(study, scale, words) for study, scale in studies] or [[words]]
+    try:
+        composed = [_cells(each) for each in lines]
+    except ConfigError as error:
+        raise with_others(error, words, lambda rest: _cells(_lines(rest))) from error
+    if baseline and composed[0]:
+        composed[0] += one_machine.baselines(words, composed[0])
+    return Command(words, baseline, studies, composed)
+
+
+def plan(command: Command) -> list[Cell]:
+    """Resolve and check every configuration, announce what was derived, and return each run once."""
     variables.check_torch()
     from distsgd.runner.launchers import local
 
-    # An exception that is raised while torch is imported may be swallowed there, so Ctrl-C leaves without one.
-    on_interrupt = signal.signal(signal.SIGINT, lambda *_: os._exit(130))
-    if here := [config for each in composed for config, _ in each if not (config.launcher.on_slurm or config.dry_run)]:
-        local.warm_up(here)
+    if here := [config for cells in command.composed for config, _ in cells if _runs_here(config)]:
+        local.warm_up(here)  # the workers import torch while this process does
+    try:
+        resolved = [_resolve(cells, name_line=bool(command.studies)) for cells in command.composed]
+    except ConfigError as error:  # the first 20 cells are enough to find more mistakes
+        dry = [*command.words, "dry_run=true"]
+        raise with_others(error, dry, lambda rest: _resolve(_cells(_lines(rest))[:20])) from error
+    command.resolved = [[config for config, _ in cells] for cells in resolved]
+    runs = {run_folder(cell[0]): cell for cells in resolved for cell in cells}  # studies may share runs
 
+    for (study, scale), configs in zip(command.studies, command.resolved, strict=False):
+        print(*introduction(study, scale, configs), sep="\n")
+    configs = [config for config, _ in runs.values()]
+    advice = [] if command.studies else warnings(configs, command.baseline)
+    print(*announcements(configs), *advice, sep="\n", flush=True)
+    return list(runs.values())
+
+
+def run(cells: list[Cell]) -> int:
+    """Train, submit or only print the runs. Return the exit status."""
     from rich.console import Console
 
-    from distsgd.runner.configuration import advice
-    from distsgd.runner.configuration.resolve import Resolver
     from distsgd.runner.launchers.launch import dry_run, run_all
 
-    console = Console(highlight=False)
-    try:
-        resolve = Resolver()
-        resolved = [[_resolved(cell, bool(asked), resolve) for cell in each] for each in composed]
-    except ConfigError as error:
-        raise with_others(error, arguments, _check_some) from error
-    cells = list({run_folder(cell[0]): cell for each in resolved for cell in each}.values())  # studies share some
-    configs = [config for config, _ in cells]
-    told = [
-        line
-        for (study, scale), each in zip(asked, composed, strict=False)
-        for line in _about(study, scale, [config for config, _ in each])
-    ]
-    warned = {} if asked else {line: None for config in configs for line in advice.warnings(config)}
-    if with_baseline and any(config.evaluation.every >= config.epochs for config in configs):
-        warned[f"{one_machine.FLAG}: a speed-up needs evaluations during the run; set evaluation.every_steps"] = None
-    for line in [*told, *announcements(configs), *warned]:
-        console.print(line, soft_wrap=True, markup=False)
-    signal.signal(signal.SIGINT, on_interrupt)
-    if any(config.dry_run for config in configs):
-        return dry_run(cells, console)
-    exit_status = run_all(cells, console)
-    if exit_status < 128 and not any(map(on_slurm, configs)):
-        from distsgd.runner.studies.study_runs import show
-
-        part = catalogue.narrowing(arguments)
-        for (study, scale), each in zip(asked, resolved, strict=False):
-            shown = show(study, scale, [config for config, _ in each], Path(configs[0]["results_dir"]), part)
-            console.print(shown, soft_wrap=True, markup=False)
-    return exit_status
+    launch = dry_run if any(config.dry_run for config, _ in cells) else run_all
+    return launch(cells, Console(highlight=False))
 
 
-def _lines(arguments: list[str]) -> list[list[str]]:
-    """The command lines that one stands for: itself, or those of its studies."""
-    asked = catalogue.asked(arguments)
-    return [line for study, scale in asked for line in catalogue.expand(study, scale, arguments)] or [arguments]
+def report(command: Command) -> None:
+    """Print the table of each study and save its figures."""
+    for (study, scale), configs in zip(command.studies, command.resolved, strict=False):
+        from distsgd.runner.studies.presentation import show
+
+        print(show(study, scale, configs, catalogue.narrowing(command.words)), flush=True)
 
 
-def _check_some(arguments: list[str]) -> None:
-    """What a command line stands for, but for the later cells of a large sweep; errors as when it is run."""
-    cells = [cell for line in compose_all([[*line, "dry_run=true"] for line in _lines(arguments)]) for cell in line]
-    from distsgd.runner.configuration.resolve import resolve
-
-    for config, _ in cells[:20]:
-        resolve(config)
+def _runs_here(config: Settings) -> bool:
+    return not (config.launcher.on_slurm or config.dry_run)
 
 
-def _resolved(cell: ComposedCell, of_a_study: bool, resolve: Resolver) -> Cell:
-    config, overrides = cell
-    with naming(overrides) if of_a_study else contextlib.nullcontext():
-        return resolve(config), overrides
+def _lines(words: list[str]) -> list[list[str]]:
+    """Return the lines of the studies that a command line asks for, or else the line itself."""
+    lines = [line for study, scale in catalogue.asked(words) for line in catalogue.expand(study, scale, words)]
+    return lines or [words]
 
 
-def _about(study: catalogue.Study, scale: str, cells: Sequence[Settings]) -> list[str]:
-    """What a study is, and how the setting of its runs differs from that of scale=paper."""
-    from distsgd.runner.studies.deviations import deviations_of, paper_setting
-
-    differs = deviations_of(study, cells)
-    told = f"scale {scale}" + (f", which differs from scale=paper in {', '.join(differs)}" if differs else "")
-    setting = paper_setting(study.paper)
-    return [
-        f"{study.title}; {study.source}",
-        *study.notes_at(scale),
-        *([f"scale=paper: {setting}"] if setting else []),
-        told,
-    ]
+def _cells(lines: list[list[str]]) -> list[ComposedCell]:
+    return [cell for cells in compose_all(lines) for cell in cells]
 
 
-def announcements(cells: list[Config]) -> list[str]:
-    """What was derived rather than typed: batch sizes and learning rates, each said once."""
-    from distsgd.runner.config import batch_of_lr
-    from distsgd.runner.data.files import notes
-    from distsgd.runner.identity import WITHOUT_TRAINING, chosen
+def _resolve(cells: list[ComposedCell], name_line: bool = False) -> list[Cell]:
+    from distsgd.runner.configuration.resolve import Resolver
 
-    lines = {**notes}
-    for config in cells:
-        for key in config.typed:
-            if config.timing_only and key.partition(".")[0] in WITHOUT_TRAINING:
-                lines[f"{key}: has no effect, problem=none trains nothing"] = None
-        total, optimizer = config.global_batch_size, config.optimizer
-        line = f"batch {config.batch_size} per process, {total} in all"
-        if not config.timing_only:
-            line += f"; lr {optimizer['lr']:.4g}"
-            reference, batch = optimizer.get("reference_lr"), batch_of_lr(config)
-            if reference is not None and batch != 256 and optimizer["lr"] == reference * batch / 256:
-                line += f" = reference_lr {reference:g} x {batch} / 256"
-        lines[line] = None
-        option, typed = config.choices["optimizer"], any(key.startswith("optimizer") for key in config.typed)
-        if config.get("judged_by") == "loss" and option in OF_IMAGES and not typed:
-            line = f"optimizer={option}: is for images, and learns little from text; add optimizer=adamw_matrices"
-            lines[line] = None
-        if config.asynchronous and not config.launcher.simulated:
-            name = chosen(config, "algorithm")
-            staged = ", and its messages are staged through the host" if config.device == "cuda" else ""
-            lines[f"{name} is asynchronous: it is evaluated once all training is done{staged}"] = None
-        if (slower := config["launcher"].get("slower") or 1) != 1:
-            lines[
-                f"emulated hosts {slower:g} times slower than asked for (launcher.slower); times are as asked for"
-            ] = None
-        if config.launcher.simulated:
-            lines[f"virtual clock, cluster={config.choices['cluster']}: {_time_and_accuracy(config)}"] = None
-        algorithm = config.algorithm
-        if "then" in algorithm:
-            by_steps = algorithm.get("after_steps") is not None
-            key, end = ("after_steps", config.steps) if by_steps else ("epoch", config.epochs)
-            if algorithm[key] >= (end or math.inf):
-                name = chosen(config, "algorithm")
-                lines[f"{name}: the switch at algorithm.{key}={algorithm[key]} is never reached"] = None
-        for phase in config.topology.get("phases", []):
-            if phase["epoch"] >= config.epochs:
-                name = config.choices["topology"]
-                lines[f"topology={name}: its phase from epoch {phase['epoch']} on is never reached"] = None
-    return list(lines)
-
-
-def _time_and_accuracy(config: Config) -> str:
-    """What a virtual clock's times and the accuracies are of: "time as for ResNet-50 on V100, accuracy of mlp ..."."""
-    from distsgd.runner.config import time_as_for
-    from distsgd.runner.identity import chosen
-    from distsgd.runner.runs.metrics import whose_score
-
-    of = time_as_for(config)
-    score = whose_score(config.get("judged_by"), chosen(config, "model"), chosen(config, "dataset"))
-    if config.timing_only:
-        return f"time as for {of}, no accuracy"
-    return f"time as for {of}, {score}" if of else f"time and {score}"
+    resolve, resolved = Resolver(), []
+    for config, overrides in cells:
+        with naming(overrides, name_line):
+            resolved.append((resolve(config), overrides))
+    return resolved

@@ -1,7 +1,5 @@
 """Numbers as people write them: 10M, 1.5k, 7B, 100,000."""
 
-from __future__ import annotations
-
 import math
 import re
 
@@ -13,7 +11,7 @@ QUANTITY = re.compile(
 
 
 def parse(text: str) -> int | float | None:
-    """The number that a text stands for, or None. A comma may only separate thousands.
+    """Return the number that a text stands for, or None. A comma may only separate thousands.
 
     >>> [parse(text) for text in ("10M", "4.1M", "100,000", "0.5", "2,5G")]
     [10000000, 4100000, 100000, 0.5, None]
@@ -29,7 +27,7 @@ def parse(text: str) -> int | float | None:
 
 
 def without_commas(text: str) -> str | None:
-    """How to write a number that was typed with commas; None if the text is no such number.
+    """Rewrite a number that was typed with commas. Return None for any other text.
 
     >>> [without_commas(text) for text in ("2,5G", "0,001", "10,000", "1,2,3", "7")]
     ['2.5G', '0.001', '10000', None, None]

@@ -1,6 +1,4 @@
-"""YAML files that users write, whatever saved them."""
-
-from __future__ import annotations
+"""Find and read the YAML files that users write."""
 
 import re
 from functools import lru_cache
@@ -13,23 +11,21 @@ from distsgd.runner.errors import ConfigError
 from distsgd.runner.text import read_text
 from distsgd.runner.yaml_numbers import DECIMAL, WHOLE
 
-ENDINGS = (".yaml", ".yml")
-IN_A_FOLDER = "*.[yY]*[mM][lL]"
-"""The same for `Path.glob`, also in capitals."""
+IN_A_FOLDER = "*.[yY]*[mM][lL]"  # a glob for .yaml and .yml, also in capitals
+PACKAGE = re.compile(r"(?:[ \t]*(?:(?:#|---|%).*)?\n)*?[ \t]*#[ \t]*@package[ \t]+(\S+)")
+"""Matches `# @package NAME` before the first line of content."""
 
 
 class Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
-    """YAML with the numbers of runner.yaml_numbers, without dates, and with each key once."""
+    """Reads numbers as `runner.yaml_numbers` defines them, leaves dates as text, and refuses duplicate keys."""
 
-    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
-        found = set()
-        for key, _ in node.value:
-            if isinstance(key, yaml.ScalarNode) and key.value in found:
-                problem = f"found duplicate key {key.value}"
-                raise yaml.constructor.ConstructorError(None, None, problem, key.start_mark)
-            found.add(key.value if isinstance(key, yaml.ScalarNode) else id(key))
-        made: dict[Any, Any] = super().construct_mapping(node, deep=deep)
-        return made
+    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> Any:
+        seen = set()
+        for key in (key for key, _ in node.value if isinstance(key, yaml.ScalarNode)):
+            if key.value in seen:
+                raise yaml.MarkedYAMLError(problem=f"found duplicate key {key.value}", problem_mark=key.start_mark)
+            seen.add(key.value)
+        return super().construct_mapping(node, deep=deep)
 
 
 Loader.yaml_implicit_resolvers = {
@@ -40,40 +36,33 @@ for kind, pattern in (("int", WHOLE), ("float", DECIMAL)):
     Loader.add_implicit_resolver(f"tag:yaml.org,2002:{kind}", pattern, list("-+0123456789."))
 
 
-def read_yaml(path: Path) -> tuple[Any, str | None]:
-    """What a file holds, not to be changed, and what stands behind `# @package` at its head.
+def find_yaml(folder: Path, name: str) -> Path:
+    """Return folder/name.yaml. If it does not exist, prefer a file that differs only in case or ends in .yml."""
+    path = folder / (re.sub(r"(?i)\.ya?ml$", "", name) + ".yaml")
+    spellings = (path.name.lower(), f"{path.stem.lower()}.yml")
+    others = () if path.is_file() else sorted(path.parent.glob(IN_A_FOLDER))
+    return next((other for other in others if other.name.lower() in spellings), path)
 
-    Raises:
-        ConfigError: it cannot be read as YAML; with the line.
-    """
+
+def read_yaml(path: Path) -> tuple[Any, str | None]:
+    """Return a file's content and its `# @package` header. The content is cached, so do not change it."""
     stat = path.stat()
     return _read(path, stat.st_mtime_ns, stat.st_size)
 
 
 @lru_cache(maxsize=512)
 def _read(path: Path, *_: int) -> tuple[Any, str | None]:
-    text = read_text(path).replace("\u00a0", " ")  # as in what is copied from a web page
+    text = read_text(path).replace("\u00a0", " ")  # text copied from a web page has no-break spaces
     lines = text.strip().split("\n")
     if lines[0].startswith("```") and lines[-1].startswith("```"):
         text = "\n".join(["", *lines[1:-1], ""])
     try:
-        return yaml.load(text, Loader), _package(text)
+        return yaml.load(text, Loader), header[1] if (header := PACKAGE.match(text)) else None
     except yaml.MarkedYAMLError as error:
-        mark = error.problem_mark or error.context_mark
-        number = mark.line if mark is not None else 0
-        line = (*text.split("\n"), "")[number]
-        if "\t" in line[: len(line) - len(line.lstrip())]:
-            raise ConfigError(f"{path}:{number + 1}: is indented with a tab; use spaces") from error
-        problem = error.problem or error.context
-        raise ConfigError(f"{path}:{number + 1}: cannot be read as YAML ({problem}); mend the file") from error
+        line = mark.line if (mark := error.problem_mark or error.context_mark) else 0
+        if re.match(r" *\t", (*text.split("\n"), "")[line]):
+            raise ConfigError(f"{path}:{line + 1}", ..., "is indented with a tab", "use spaces") from error
+        problem = f"cannot be read as YAML ({error.problem or error.context})"
+        raise ConfigError(f"{path}:{line + 1}", ..., problem) from error
     except yaml.YAMLError as error:
-        raise ConfigError(f"{path}: cannot be read as YAML ({error}); mend the file") from error
-
-
-def _package(text: str) -> str | None:
-    for line in text.split("\n"):
-        if line.strip() and not line.lstrip().startswith(("#", "---", "%")):
-            return None
-        if found := re.match(r"\s*#\s*@package\s+(\S+)", line):
-            return found[1]
-    return None
+        raise ConfigError(path, ..., f"cannot be read as YAML ({error})") from error

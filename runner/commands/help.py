@@ -1,6 +1,4 @@
-"""`run-experiment --help`, answered without Hydra: its own takes twice the time, and does not say what an option is."""
-
-from __future__ import annotations
+"""`run-experiment --help`. Hydra's own help takes twice as long and does not explain the options."""
 
 import shutil
 import textwrap
@@ -11,38 +9,39 @@ from distsgd.runner.studies import catalogue
 from distsgd.runner.yaml_files import IN_A_FOLDER
 
 OPENING = """\
-run-experiment trains one network on many workers with a method of your choice, and writes down how it went.
+run-experiment trains one model on many workers with the method that you choose, and records the results.
 
 Try
   run-experiment algorithm=sgp nodes=4
   run-experiment algorithm=sgp nodes=4 dataset=fashion_mnist model=lenet epochs=5
   run-experiment -m algorithm=allreduce,dpsgd,sgp nodes=2,4 seed=0,1       a sweep: every combination
-  run-experiment algorithm=sgp nodes=4 --baseline                          and one machine alone, to compare with
-  run-experiment algorithm=sgp nodes=32 launcher=simulated cluster=10gbe   virtual workers, modelled time
-  run-experiment experiment=sgp/scaling                                    what a figure of a paper needs
-  experiments table                                                        what came of it
+  run-experiment algorithm=sgp nodes=4 --baseline                          also one machine, for comparison
+  run-experiment algorithm=sgp nodes=32 launcher=simulated cluster=10gbe   a simulated cluster
+  run-experiment experiment=sgp/scaling                                    reproduce a figure of a paper
+  run-experiment algorithm=mine:Method model=mine:Net                      your own classes, from mine.py
+  experiments table                                                        show the results
 """
 CLOSING = """\
 Set (key=value)
   nodes=4  gpus_per_node=1  epochs=10  batch_size=32 (per process)  seed=0  device=auto|cpu|cuda  results_dir=results
   rerun=true runs a finished run again; evaluation.every=5 evaluates every 5 epochs, 0.25 four times an epoch
   server.shards=2 server.placement=own for methods with a parameter server; algorithm.budget=equal for asynchronous ones
-  settings of a group by its name: algorithm.overlap=1  optimizer.lr=0.1  schedule.warmup_epochs=5
+  settings inside a group: algorithm.overlap=1  optimizer.lr=0.1  schedule.warmup_epochs=5
 
-A SLURM cluster (launcher=slurm, the default where sbatch is found): submits, and returns
+A SLURM cluster (launcher=slurm, the default where sbatch is found): submits the jobs and returns
   launcher.partition=gpu  launcher.time=12:00:00  launcher.account=mine  launcher.mem=64G
-  -m ... launcher.array_parallelism=8     a job array per shape of resources
-  dry_run=true            print the script and what sbatch says of it (all launchers: print, write nothing)
-  DISTSGD_CONFIG_DIR=DIR  DISTSGD_LAUNCHER=mycluster      a site's options, DIR/launcher/mycluster.yaml; what auto is
+  -m ... launcher.array_parallelism=8     runs that need the same resources form one job array
+  dry_run=true            print the job script and check it with sbatch; with any launcher, nothing is written
+  DISTSGD_CONFIG_DIR=DIR  DISTSGD_LAUNCHER=mycluster      make DIR/launcher/mycluster.yaml the default launcher
 
-A virtual cluster (launcher=simulated): real gradients against a virtual clock, in one process
+A virtual cluster (launcher=simulated): real gradients and simulated time, in one process
   cluster=10gbe           links and compute: cluster.inter.bandwidth=5e8  cluster.compute.slow='{3: 2.0}'
-  cost=resnet50_v100      the time of another network than the one that is trained; cost.overlap_backward=false
+  cost=resnet50_v100      use another model's compute time and message size; cost.overlap_backward=false
   failures.plan='[{worker: 3, dies_at_s: 12, returns_at_s: 20}]'  failures.timeout_s=60
-  problem=none            the time only, with a cost; any number of nodes
-  problem.batched=true    faster for small networks: gradients that are wanted together are computed together
+  problem=none            simulate only the time, on any number of nodes; needs a cost
+  problem.batched=true    compute the gradients of several workers at once; faster for small models
 
-The same cluster with real processes on this machine (launcher=emulated), links and times as cluster and cost say
+An emulated cluster (launcher=emulated): real processes on this machine over rate-limited links; takes cluster and cost
   cluster.inter.bandwidth=1.25e7    100 Mbit/s; `experiments doctor` says whether the kernel allows it
 
 See
@@ -56,12 +55,11 @@ FIRST = ("algorithm", "topology", "dataset", "model", "launcher", "cluster", "co
 
 
 def asked(arguments: list[str]) -> bool:
-    """Whether the command line asks for help."""
     return bool({"--help", "-h"} & set(arguments)) or arguments == ["help"]
 
 
 def text(arguments: list[str]) -> str:
-    """The help, with the options of a `--config-dir` among the others."""
+    """Return the help, including the options in the user's folders."""
     folders = [conf_dir(), *own_folders(arguments)]
     groups = {path.name for folder in folders if folder.is_dir() for path in folder.iterdir() if path.is_dir()}
     order = [group for group in FIRST if group in groups] + sorted(groups - set(FIRST))

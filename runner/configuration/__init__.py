@@ -1,1 +1,1 @@
-"""From what is typed to a configuration that is sure to run."""
+"""Turn a command line into checked configurations."""

@@ -1,9 +1,7 @@
-"""From command lines to composed configurations, with Hydra, which is imported when there is something to compose.
+"""Compose command lines into configurations. Hydra is imported only when there is something to compose.
 
-All cells are known and checked before anything starts.
+A cell is one configuration of a command line. A sweep (-m) has several.
 """
-
-from __future__ import annotations
 
 import contextlib
 import os
@@ -12,153 +10,127 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Any
 
-from distsgd.runner.config import conf_dir
+from distsgd import models
+from distsgd.runner.config import checked, conf_dir
 from distsgd.runner.configuration.typed import FLAGS_WITH_VALUE, own_folders, without_folders
-from distsgd.runner.errors import ConfigError
+from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.machine.slurm import why_no_slurm
 from distsgd.runner.schema import ComposedCell, Schema
 
-if TYPE_CHECKING:
-    from omegaconf import DictConfig
-
 SWEEP = {"-m", "--multirun"}
+_TEMPLATES: dict[str, Any] = {}
+"""The merged built-in options, cached for each meaning of launcher=auto. A user's files may change, so are not kept."""
 
 
 def compose(arguments: list[str]) -> list[ComposedCell]:
-    """Every cell that the command line asks for.
-
-    Raises:
-        ConfigError: an unknown group, option or key, a wrong type, a value out of range.
-    """
-    if _is_plain(arguments):
-        [cells] = _compose_plain([arguments])
-        if len(cells) == 1 or not SWEEP.isdisjoint(arguments):  # or else Hydra says what is missing
+    """Return every cell of a command line."""
+    if not _has_hydra_flags(arguments):
+        [cells] = _compose_quickly([arguments])
+        if len(cells) == 1 or SWEEP & {*arguments}:  # otherwise Hydra reports the missing -m
             return cells
     return _compose_as_hydra(arguments)
 
 
-def _is_plain(line: list[str]) -> bool:
-    """Whether it has no flags but for -m and folders of options."""
-    return not any(word.startswith("-") and word not in SWEEP for word in without_folders(line)[0])
-
-
-def _compose_as_hydra(arguments: list[str]) -> list[ComposedCell]:
-    """Compose a line with other flags, which Hydra answers: most of them with no cell, but with something printed."""
-    import hydra
-    from hydra.core.hydra_config import HydraConfig
-
-    from distsgd.runner.configuration.sweeps import FOR_TEXT, cell_of
-
-    overrides, _ = without_folders(arguments)
-    if any(word in ("--cfg", "-c") for word in overrides):  # it shows what would be run
-        plain = [word for word in arguments if word not in overrides or ("=" in word and not word.startswith("-"))]
-        [shown] = _compose_plain([plain])
-        overrides += [FOR_TEXT] * any(f"optimizer={cell['choices']['optimizer']}" == FOR_TEXT for cell, _ in shown)
-    cells: list[ComposedCell] = []
-
-    def collect(composed: DictConfig) -> None:
-        now = HydraConfig.get()
-        cells.append(cell_of(composed, dict(now.runtime.choices), [str(override) for override in now.overrides.task]))
-
-    with _set_up(arguments):
-        argv, sys.argv = sys.argv, [sys.argv[0], *in_hydras_order(overrides)]
-        try:
-            hydra.main(version_base="1.3", config_path=str(conf_dir()), config_name="config")(collect)()
-            return cells
-        finally:
-            sys.argv = argv
-
-
 def compose_all(lines: list[list[str]]) -> list[list[ComposedCell]]:
-    """`compose` for several lines; what they load is loaded once. Errors name the line."""
-    if len(lines) < 2:
-        return [compose(line) for line in lines]
-    if not all(map(_is_plain, lines)):
-        composed = []
-        for line in lines:
-            with naming(line):
-                composed.append(compose(line))
-        return composed
-    return _compose_plain(lines)
-
-
-def _compose_plain(lines: list[list[str]]) -> list[list[ComposedCell]]:
-    """The cells of lines that are all `_is_plain`; -m is taken as said. What several of them load is loaded once."""
-    from hydra import initialize_config_dir
-    from hydra.core.global_hydra import GlobalHydra
-
-    from distsgd.runner.configuration import sweeps
-
+    """Return the cells of each line. If there are several lines, an error names its line."""
+    if len(lines) > 1 and not any(map(_has_hydra_flags, lines)):
+        return _compose_quickly(lines)
     composed = []
-    with _set_up(lines[0]), initialize_config_dir(version_base="1.3", config_dir=str(conf_dir())):
-        hydra = GlobalHydra.instance().hydra
-        assert hydra is not None
-        folders = own_folders(lines[0])
-        # The package's options stay as they are while a process lives.
-        known = {} if folders else sweeps.KNOWN.setdefault(os.environ["RUN_EXPERIMENT_AUTO"], {})
-        composer = sweeps.Composer(hydra.config_loader, known)
-        for line in (without_folders(each)[0] for each in lines):
-            with naming(line) if len(lines) > 1 else contextlib.nullcontext(), _in_our_words(line, folders):
-                composed.append([*composer.line([word for word in line if word not in SWEEP])])
+    for line in lines:
+        with naming(line, len(lines) > 1):
+            composed.append(compose(line))
     return composed
 
 
 @contextlib.contextmanager
-def naming(line: list[str]) -> Iterator[None]:
-    """What is wrong inside is told with the line that it is in, of the several that a study has."""
+def naming(line: list[str], needed: bool = True) -> Iterator[None]:
+    """Add the command line to the message of an error. The error keeps its key and value."""
     try:
         yield
     except ConfigError as error:
-        raise ConfigError(f"{error}\n(in the line: {shlex.join(line)})") from error
-
-
-@contextlib.contextmanager
-def _set_up(arguments: list[str]) -> Iterator[None]:
-    """What Hydra must find: our schema, options of one's own; and its complaints in our words."""
-    from hydra.core.config_store import ConfigStore
-
-    from distsgd.runner.configuration import option_files
-
-    folders = own_folders(arguments)
-    option_files.look_into(folders)
-    ConfigStore.instance().store(name="schema", node=Schema)
-    here = "local" if why_no_slurm() else "slurm"
-    asked = os.environ.get("DISTSGD_LAUNCHER")
-    if asked in ("auto", "simulated"):
-        raise ConfigError(f"DISTSGD_LAUNCHER={asked}: must be slurm, local, or a launcher of your own; unset it")
-    os.environ["RUN_EXPERIMENT_AUTO"] = asked or here
-    if str(Path.cwd()) not in sys.path:
-        sys.path.append(str(Path.cwd()))  # a user's own algorithm is found in the folder they stand in
-    os.environ["HYDRA_FULL_ERROR"] = "1"  # hand errors to us instead of printing them
-    with tempfile.TemporaryDirectory() as scratch:  # Hydra's record of a sweep; ours is in each run's folder
-        os.environ["RUN_EXPERIMENT_SCRATCH"] = scratch
-        with _in_our_words(arguments, folders):
-            yield
-
-
-@contextlib.contextmanager
-def _in_our_words(arguments: list[str], folders: list[Path]) -> Iterator[None]:
-    """Hydra's complaints about a line, told as ours; options of one's own lie in `folders`."""
-    from distsgd.runner.configuration import hydra_errors
-
-    for argument in arguments:
-        if argument.startswith("~"):  # a run that lacks a key is one from before the key was there: see runner.identity
-            raise ConfigError(f"{argument}: a key cannot be taken out; set it to the value that you want")
-    try:
-        yield
-    except ConfigError:
+        if needed:
+            error.args = (f"{error}\n(in the line: {shlex.join(line)})",)
         raise
-    except hydra_errors.CAUSES as error:
-        raise ConfigError(hydra_errors.explain(error, arguments, folders)) from error
 
 
 def in_hydras_order(arguments: list[str]) -> list[str]:
-    """Overrides first, then flags: Hydra's parser does not take overrides on both sides of a flag."""
+    """Move the overrides before the flags. Hydra does not accept overrides on both sides of a flag."""
     overrides: list[str] = []
     flags: list[str] = []
-    for previous, argument in zip(["", *arguments], arguments, strict=False):
-        flag = argument.startswith("-") or previous in FLAGS_WITH_VALUE
-        (flags if flag else overrides).append(argument)
+    for previous, word in zip(["", *arguments], arguments, strict=False):
+        (flags if word.startswith("-") or previous in FLAGS_WITH_VALUE else overrides).append(word)
     return overrides + flags
+
+
+def _has_hydra_flags(line: list[str]) -> bool:
+    return any(word.startswith("-") and word not in SWEEP for word in without_folders(line)[0])
+
+
+def _compose_quickly(lines: list[list[str]]) -> list[list[ComposedCell]]:
+    """Compose each line as a sweep, whether or not it has -m."""
+    from hydra import initialize_config_dir
+    from hydra.core.global_hydra import GlobalHydra
+
+    from distsgd.runner.configuration import hydra_errors, sweeps
+
+    composed = []
+    with _hydra_set_up(lines[0]) as folders, initialize_config_dir(version_base="1.3", config_dir=str(conf_dir())):
+        templates = {} if folders else _TEMPLATES.setdefault(os.environ["RUN_EXPERIMENT_AUTO"], {})
+        composer = sweeps.Composer(GlobalHydra.instance().config_loader(), templates)
+        for line, _ in map(without_folders, lines):
+            with naming(line, len(lines) > 1), hydra_errors.explained(line, folders):
+                composed.append([*composer.line([word for word in line if word not in SWEEP])])
+    return composed
+
+
+def _compose_as_hydra(arguments: list[str]) -> list[ComposedCell]:
+    """Pass a line to Hydra's own main function. Most flags, such as --cfg, print something and give no cell."""
+    import hydra
+    from hydra.core.hydra_config import HydraConfig
+
+    from distsgd.runner.configuration import sweeps
+
+    words, _ = without_folders(arguments)
+    if {"--cfg", "-c"} & {*words}:  # Hydra does not know that a model may choose the optimizer
+        without_flags = [word for word in arguments if word not in words or ("=" in word and word[0] != "-")]
+        config, _ = _compose_quickly([without_flags])[0][0]
+        if (optimizer := config.choices["optimizer"]) == models.traits(config.model.get("_target_")).optimizer:
+            words.append(f"optimizer={optimizer}")
+    cells: list[ComposedCell] = []
+
+    @hydra.main(version_base="1.3", config_path=str(conf_dir()), config_name="config")
+    def collect(merged: Any) -> None:
+        choices, typed = dict(HydraConfig.get().runtime.choices), list(HydraConfig.get().overrides.task)
+        cells.append((checked(sweeps.to_composed(merged, choices, typed), typed), typed))
+
+    with _hydra_set_up(arguments), tempfile.TemporaryDirectory() as scratch:
+        os.environ["RUN_EXPERIMENT_SCRATCH"] = scratch  # for Hydra's record of a sweep, which nobody reads
+        os.environ["HYDRA_FULL_ERROR"] = "1"  # raise errors instead of printing them
+        argv, sys.argv = sys.argv, [sys.argv[0], *in_hydras_order(words)]
+        try:
+            collect()
+        finally:
+            sys.argv = argv
+    return cells
+
+
+@contextlib.contextmanager
+def _hydra_set_up(arguments: list[str]) -> Iterator[list[Path]]:
+    """Give Hydra the schema, the meaning of launcher=auto and the user's option folders. Yield these folders."""
+    from hydra.core.config_store import ConfigStore
+
+    from distsgd.runner.configuration import hydra_errors, option_files
+
+    folders = own_folders(arguments)
+    option_files.register(folders)
+    ConfigStore.instance().store(name="schema", node=Schema)
+    launcher = os.environ.get("DISTSGD_LAUNCHER") or ("local" if why_no_slurm() else "slurm")
+    allowed = "must be slurm, local, or a launcher of your own"
+    require(launcher not in ("auto", "simulated"), "DISTSGD_LAUNCHER", launcher, allowed, "unset it")
+    os.environ["RUN_EXPERIMENT_AUTO"] = launcher
+    if str(Path.cwd()) not in sys.path:
+        sys.path.append(str(Path.cwd()))  # the user's code may be in the current directory
+    with hydra_errors.explained(arguments, folders):
+        yield folders

@@ -1,216 +1,188 @@
-"""Hydra's and OmegaConf's errors in words for users: the key, the value, what is allowed."""
+"""Translate the errors of Hydra and OmegaConf into `ConfigError`s that say what to type."""
 
-from __future__ import annotations
-
-import difflib
-import glob
+import contextlib
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import fields
+from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
 
 from hydra.errors import HydraException, MissingConfigException, OverrideParseException
-from omegaconf import DictConfig, OmegaConf
-from omegaconf.errors import (
-    ConfigAttributeError,
-    ConfigKeyError,
-    GrammarParseError,
-    InterpolationResolutionError,
-    OmegaConfBaseException,
-    ValidationError,
-)
+from omegaconf import DictConfig, OmegaConf, errors
 
 from distsgd.runner.build import misplaced, nearest
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration import letters
+from distsgd.runner.configuration.typed import TOP, built_in_options, key_of, refusal
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import VIRTUAL_GROUPS
 from distsgd.runner.schema import EvaluationSchema, Schema
-from distsgd.runner.yaml_files import read_yaml
 
-NO_PRESET = (
-    "the file sets no keys of a run. A preset must begin with the line `# @package _global_`, and say "
-    "more than that; a study must lie in conf/experiment/<paper> of the project, beside a preset of the paper's scale"
+NO_KEY = "there is no such key"
+NOT_A_PRESET = (
+    "the file sets nothing. A preset must begin with the line `# @package _global_`, followed by settings. "
+    "A study must be in the project's conf/experiment/<paper>, next to a preset for its scale"
 )
-PRESET = "settings of your own are a preset, DIR/experiment/mine.yaml, typed experiment=mine --config-dir DIR"
-CAUSES = (HydraException, OmegaConfBaseException, ValueError, OSError)
+TYPES = {  # OmegaConf's words -> ours
+    "converted to Integer": "must be a whole number",
+    "converted to Float": "must be a number",
+    "not Optional": "cannot be null",
+    "valid bool": "must be true or false",
+    "incompatible with type hint": "must be a whole number",  # counts are the schema's only unions
+}
 
 
-def check_keys(composed: DictConfig) -> None:
-    """Hydra lets `+key=value` add any key, also to the nodes whose keys are known, and takes any YAML for an option.
-
-    Raises:
-        ConfigError: a key that nobody reads, an option that is no mapping.
-    """
-    for each in fields(Schema):
-        node = composed.get(each.name)
-        if each.type == "Any" and not isinstance(node, DictConfig):
-            chosen = f"where {node} is an option, a preset says `defaults: [override /{each.name}: {node}]`"
-            raise ConfigError(f"{each.name}: holds {node}, and must have a key and its value on each line; {chosen}")
-    for prefix, node, schema in (("", composed, Schema), ("evaluation.", composed.evaluation, EvaluationSchema)):
+def check_keys(merged: DictConfig) -> None:
+    """Refuse what Hydra lets through: a group that is not a mapping, and unknown keys added with +key=value."""
+    for group, kind in TOP.items():
+        if kind is Any and not isinstance(node := merged.get(group), DictConfig):
+            remedy = f"to choose an option in a preset, write `defaults: [override /{group}: {node}]`"
+            raise ConfigError(group, ..., f"holds {node}, but must have a key and its value on each line", remedy)
+    for prefix, node, schema in (("", merged, Schema), ("evaluation.", merged.evaluation, EvaluationSchema)):
         known = {field.name for field in fields(schema)}
         for key in sorted(map(str, set(node) - known)):
-            raise ConfigError(f"{prefix}{key}: there is no such key; {nearest(key, known)}")
+            raise ConfigError(prefix + key, ..., NO_KEY, nearest(key, known))
 
 
-def explain(error: BaseException, arguments: list[str], folders: Sequence[Path] = ()) -> str:
-    """One or two lines for an error that Hydra raised while composing; options of one's own lie in `folders`."""
-    chain: list[BaseException] = []
-    link: BaseException | None = error
-    while link is not None and link not in chain:
-        chain.append(link)
-        link = link.__cause__ or link.__context__
-    for link in chain:
-        if isinstance(link, OverrideParseException):
-            if str(link.override).endswith("=choice()"):
-                return f"{link.override}: has no values, so that there is nothing to run; write choice(a,b)"
-            if groups := sorted(
-                path.parent.name for path in conf_dir().glob(f"*/{glob.escape(str(link.override))}.yaml")
-            ):
-                return f"{link.override}: of what? Write {' or '.join(f'{group}={link.override}' for group in groups)}"
-            return (
-                f"{link.override}: cannot be read; write key=value, lists as key=[1,2], sweeps (-m) as key=1,2, "
-                "values with other characters in two pairs of quotes, as key=\"'~/a b'\""
-            )
-        if isinstance(link, MissingConfigException) and "/" in str(link.missing_cfg_file):
-            return _missing_option(link, folders)
-        if isinstance(link, InterpolationResolutionError) and "HydraConfig was not set" in str(link):
-            typed = next((each for each in arguments if "${hydra:" in each), "${hydra:...}")
-            return f"{typed}: Hydra's own settings are not there; ${{nodes}}, ${{now:%Y-%m-%d}} and ${{oc.env:PWD}} are"
-        if isinstance(link, InterpolationResolutionError):
-            return f"{link.full_key}: {_first_line(link)}; name a key that there is, or write a value"
-        if isinstance(link, GrammarParseError):
-            return f"--config-dir: {_first_line(link.__cause__ or link)}; what begins with ${{ must end with }}"
-    for link in chain:
-        if isinstance(link, ValidationError):
-            return f"{_typed(str(link.full_key), arguments)}: {_kind_wanted(_first_line(link))}"
-        if isinstance(link, ConfigKeyError | ConfigAttributeError):
-            return _unknown_key(link, arguments)
-    if re.match("Cannot find primary config|Primary config (module|directory)", _first_line(error)):
-        return f"{_flag(arguments)}: does not lead to a whole configuration; {PRESET}"
-    return _in_our_words(_first_line(error), arguments)
+@contextlib.contextmanager
+def explained(words: list[str], folders: Sequence[Path]) -> Iterator[None]:
+    """Translate the errors raised while a line is composed. `folders` hold the user's options."""
+    for word in words:
+        if word.startswith("~"):  # a run without a key would look older than the key: see runner.identity
+            raise refusal(word, "a key cannot be removed", "set it to the value that you want")
+    try:
+        yield
+    except ConfigError:
+        raise
+    except (HydraException, errors.OmegaConfBaseException, ValueError, OSError) as error:
+        raise _by_cause(error, words, folders) or _by_text(_first_line(error), words) from error
 
 
-def _in_our_words(message: str, arguments: list[str]) -> str:
-    if message.startswith(("Ambiguous value for argument", "Sweep parameters")):
-        typed = message.partition("'")[2].removesuffix(" requires --multirun").rstrip("'")
-        return f"{typed}: several values are a sweep, which needs -m; a list is written key=[a,b]"
-    if entry := re.match(r"Error merging override ([\w.]+)=(\{.*\})$", message):
-        return f"{entry[1]}={entry[2]}: must be a list; write '{entry[1]}=[{entry[2]}]'"
-    if message.startswith("Config group override"):
-        typed = next((a for a in arguments if (conf_dir() / a.lstrip("+").partition("=")[0]).is_dir()), "a group")
-        return f"{typed}: must be the name of an option; --help lists them"
-    if "@experiment." in message:  # its defaults are of the group that it stands in, for want of its first line
-        return f"{_typed('experiment', arguments)}: {NO_PRESET}"
-    return message
+def _by_cause(error: BaseException | None, words: list[str], folders: Sequence[Path]) -> ConfigError | None:
+    match error:
+        case None:
+            return None
+        case OverrideParseException():
+            return _unreadable(str(error.override))
+        case MissingConfigException() if "/" in str(error.missing_cfg_file):
+            return _missing_option(error, folders)
+        case errors.InterpolationResolutionError() if "HydraConfig was not set" in str(error):
+            word = next((word for word in words if "${hydra:" in word), "${hydra:...}")
+            return refusal(word, "Hydra's own settings are not available", "use ${now:%Y-%m-%d} or ${oc.env:PWD}")
+        case errors.InterpolationResolutionError():
+            return ConfigError(error.full_key, ..., _first_line(error), "name an existing key, or write a value")
+        case errors.GrammarParseError():
+            return ConfigError("--config-dir", ..., _first_line(error.__cause__ or error), "each ${ must end with }")
+        case errors.ValidationError():
+            text = _first_line(error)
+            problem = next((ours for theirs, ours in TYPES.items() if theirs in text), text)
+            is_range = re.search(r"'\d+(-|:|\.\.)\d+'", text)
+            remedy = "for several values, write -m key=0,1,2 or key=range(0,3)" if is_range else ""
+            return refusal(_typed(str(error.full_key), words), problem, remedy)
+        case errors.ConfigKeyError() | errors.ConfigAttributeError():
+            return _unknown_key(error, words)
+    return _by_cause(error.__cause__ or error.__context__, words, folders)
 
 
-def _kind_wanted(message: str) -> str:
-    """OmegaConf's words on a value of another type, in ours."""
-    kinds = {"converted to Integer": "a whole number", "converted to Float": "a number", "valid bool": "true or false"}
-    kinds["incompatible with type hint"] = "a whole number"  # counts are the schema's only unions
-    told = next((f"must be {kind}" for words, kind in kinds.items() if words in message), message)
-    is_range = re.search(r"'\d+(-|:|\.\.)\d+'", message)
-    return f"{told}; several are typed -m key=0,1,2 or key=range(0,3)" if is_range else told
+def _by_text(text: str, words: list[str]) -> ConfigError:
+    """Translate the errors that Hydra distinguishes only by their text."""
+    flag = re.search(r"(--config-path|-cp|--config-name|-cn)[= ](\S*)", " ".join(words))
+    if flag and "primary config" in text.lower():
+        remedy = "put your settings in a preset, DIR/experiment/mine.yaml, and type experiment=mine --config-dir DIR"
+        return ConfigError(flag[1], flag[2], "is not a complete configuration", remedy)
+    if sweep := re.match("(?:Ambiguous value for argument|Sweep parameters) '(.*)'", text):
+        return refusal(sweep[1], "several values are a sweep, which needs -m", "a list is written key=[a,b]")
+    if text.startswith("Config group override"):
+        word = next((word for word in words if (conf_dir() / key_of(word)).is_dir()), "a group")
+        return refusal(word, "must be the name of an option", "--help lists them")
+    if "@experiment." in text:  # without the @package line, Hydra looks for a preset's defaults below experiment
+        return refusal(_typed("experiment", words), NOT_A_PRESET)
+    return ConfigError(text)
 
 
-def _missing_option(error: MissingConfigException, folders: Sequence[Path]) -> str:
+def _unreadable(word: str) -> ConfigError:
+    if word.endswith("=choice()"):
+        return refusal(word, "has no values, so there is nothing to run", "write choice(a,b)")
+    if meant := [f"{group}={word}" for group in sorted(TOP) if (conf_dir() / group / f"{word}.yaml").is_file()]:
+        return refusal(word, "needs a key", f"write {' or '.join(meant)}")
+    forms = "write key=value, a list as key=[1,2], a sweep as -m key=1,2"
+    return refusal(word, "cannot be read", f"{forms}, and special characters in two pairs of quotes: key=\"'~/a b'\"")
+
+
+def _missing_option(error: MissingConfigException, folders: Sequence[Path]) -> ConfigError:
     missing = str(error.missing_cfg_file)
-    group, _, option = missing.partition("/")
-    if not (conf_dir() / group).is_dir():  # one of Hydra's own, hydra/launcher
-        group, _, option = missing.rpartition("/")
-    options = [str(known) for known in (error.options or ())]
-    if _first_line(error).startswith("In 'launcher/auto'"):
-        return f"DISTSGD_LAUNCHER={option}: there is no such launcher; --help lists them"
-    if not group or not options:
-        return _first_line(error)
-    if option.endswith(".py"):
-        return f"{group}={option}: name the class or function in it: {group}._target_={Path(option).stem}.NAME"
-    if group == "dataset" and Path(option).is_file() and Path(option).suffix not in (".yaml", ".yml"):
-        return f"dataset={option}: must be the name of an option; for a text, write dataset=text dataset.root={option}"
-    if re.fullmatch(r"\w+(\.\w+)+", option):
-        return f"{group}={option}: must be the name of an option; code of your own is {group}._target_={option}"
-    none = f"{group}={option}: there is no such {group}"
-    if group == "dataset" and Path(option).is_dir():
-        return f"{none}; a folder of images is typed dataset=imagenet dataset.root={option}"
-    inside, name = Path(option).parent, Path(option).name.removesuffix(".yaml")
-    if inside.name == group or (inside.name and group != "experiment"):  # whose presets may lie in folders
-        place = inside.parent if inside.name == group else "DIR"
-        return (
-            f"{group}={option}: an option is its file's name, without folder and ending; write "
-            f"{group}={name} --config-dir {place} for {place}/{group}/{name}.yaml"
-        )
+    group, _, option = missing.rpartition("/") if missing.startswith("hydra/") else missing.partition("/")
+    if str(error).startswith("In 'launcher/auto'"):
+        return ConfigError("DISTSGD_LAUNCHER", option, "there is no such launcher", "--help lists them")
+    if not error.options:
+        return ConfigError(_first_line(error))
+    similar = f"{nearest(option, error.options)} (--config-dir DIR adds your own)"
+    return ConfigError(group, option, f"there is no such {group}", _file_hint(group, Path(option), folders) or similar)
+
+
+def _file_hint(group: str, path: Path, folders: Sequence[Path]) -> str | None:
+    """Return what to type if the name of an option seems to mean code, data or a misplaced YAML file."""
+    if path.suffix == ".py":
+        return f"name the class or function in the file: {group}={path.stem}:NAME"
+    if group == "dataset" and path.exists() and path.suffix not in (".yaml", ".yml"):
+        what, option = ("a folder of images", "imagenet") if path.is_dir() else ("a text", "text")
+        return f"for {what}, write dataset={option} dataset.root={path}"
+    if re.fullmatch(r"\w+(\.\w+)+", str(path)):
+        return f"for your own code, write {group}={path.stem}:{path.suffix[1:]}"
+    if path.parent.name == group or (path.parent.name and group != "experiment"):  # presets may be in subfolders
+        place, name = path.parents[1] if path.parent.name == group else "DIR", path.name.removesuffix(".yaml")
+        return f"for {place}/{group}/{name}.yaml, write {group}={name} --config-dir {place}"
     for folder in folders:
-        for path in (*folder.glob("*"), *(folder / group).glob("*")):
-            if path.is_file() and path.name.partition(".")[0] == option:
-                above = folder.name == group and path.parent == folder
-                remedy = f"write --config-dir {folder.parent}" if above else f"call it {folder / group / option}.yaml"
-                return f"{none}, but there is {path}; {remedy}"
-    return f"{none}; {nearest(option, options)} (--config-dir DIR adds your own)"
+        for file in (*folder.glob("*"), *folder.glob(f"{group}/*")):
+            if file.is_file() and file.name.partition(".")[0] == str(path):
+                if folder.name == group and file.parent == folder:
+                    return f"for {file}, write --config-dir {folder.parent}"
+                return f"rename {file} to {folder / group / path}.yaml"
+    return None
 
 
-def _unknown_key(error: OmegaConfBaseException, arguments: list[str]) -> str:
-    parent = error.parent_node
-    known = [str(key) for key in parent if key != "hydra"] if isinstance(parent, DictConfig) else []
+def _unknown_key(error: errors.OmegaConfBaseException, words: list[str]) -> ConfigError:
     key = str(error.full_key or error.key)
-    if key.partition(".")[0] == "experiment":
-        return f"{_typed('experiment', arguments)}: {NO_PRESET}"
-    group = key.partition(".")[0]
-    if "." in str(error.key):  # typed it would be right
-        return (
-            f"{key}: a file has no keys with dots; write `{group}:` and below it, indented, `{key[len(group) + 1 :]}:`"
-        )
-    if difflib.get_close_matches(key, ["baseline"], cutoff=0.85):
-        return f"{key}: there is no such key; write --baseline to train on one machine too"
-    alike = difflib.get_close_matches(key, known, n=1, cutoff=0.85)  # epoch is a slip of the pen for epochs
-    if (
-        key == group
-        and not alike
-        and (groups := {path.parent.name for path in conf_dir().glob("*/*.yaml") if _has(path, key)})
-    ):
-        [*others, last] = sorted(groups)
-        above = " or ".join([*others, last])
-        return f"{key}: there is no such key; it stands below {above}: write `{last}:` and below it, indented, `{key}:`"
-    leaf = key.rpartition(".")[2]
+    (group, _, below), (path, _, name) = key.partition("."), key.rpartition(".")
+    node: Any = OmegaConf.to_container(error.parent_node) if isinstance(error.parent_node, DictConfig) else {}
+    known = [str(each) for each in node if each != "hydra"]
+    if group == "experiment":
+        return refusal(_typed(group, words), NOT_A_PRESET)
+    if "." in str(error.key):
+        return ConfigError(key, ..., "a key in a YAML file cannot contain dots", _nesting_hint(group, below))
+    if not path:
+        return ConfigError(key, ..., NO_KEY, _top_level_hint(key, known))
     if not known and group in VIRTUAL_GROUPS:
-        return f"{key}: is for a virtual cluster; add launcher=simulated"
-    if "." in key and (conf_dir() / leaf).is_dir():
-        return f"{key}: {leaf} is a setting beside {group}; write {leaf}=..."
-    option = _composed(_typed(group, arguments), parent)
-    of = f" of {option}" if group not in (key, option) else ""
-    its: Any = OmegaConf.to_container(parent) if "." in key and isinstance(parent, DictConfig) else {}
-    path = key.rpartition(".")[0]
-    advice = letters.advice(leaf, its, path) if group == "algorithm" else None
-    return f"{key}: there is no such key{of}; {advice or misplaced(leaf, its, path, known)}"
+        return ConfigError(key, ..., "is for a virtual cluster", "add launcher=simulated")
+    if (conf_dir() / name).is_dir():
+        return ConfigError(key, ..., f"{name} is not part of {group}", f"write {name}=...")
+    remedy = (group == "algorithm" and letters.advice(name, node, path)) or misplaced(name, node, path, known)
+    if key == "dataset.root":
+        remedy = "to train on your own files, choose dataset=text or dataset=imagenet (folders of images)"
+    typed = _typed(group, words).partition("=")[2]
+    same_keys = {option for _, option, content in built_in_options(group) if {*content} - {"defaults"} == {*known}}
+    option = next((each for each in typed.split(",") if each in same_keys), typed)  # the one that failed in a sweep
+    return ConfigError(key, ..., f"{NO_KEY} of {group}={option}" if option else NO_KEY, remedy)
 
 
-def _has(option: Path, key: str) -> bool:
-    """Whether a file of the package's options, no preset, has such a key."""
-    return option.parent.name != "experiment" and key in (read_yaml(option)[0] or {})
+def _top_level_hint(key: str, known: list[str]) -> str:
+    if get_close_matches(key, ["baseline"], cutoff=0.85):
+        return "write --baseline to train on one machine too"
+    groups = sorted({group for group, _, content in built_in_options() if key in content})
+    if groups and not get_close_matches(key, known, cutoff=0.85):  # epoch is more likely a typo for epochs
+        return f"it belongs to {' or '.join(groups)}: {_nesting_hint(groups[-1], key)}"
+    return nearest(key, known)
 
 
-def _flag(arguments: list[str]) -> str:
-    """The flag that names another main file or folder than ours, with its value."""
-    flags = ("--config-path", "-cp", "--config-name", "-cn")
-    at = next(at for at, word in enumerate(arguments) if word.partition("=")[0] in flags)
-    return " ".join(arguments[at : at + 1 if "=" in arguments[at] else at + 2])
+def _nesting_hint(group: str, key: str) -> str:
+    return f"write `{group}:` and below it, indented, `{key}:`"
 
 
-def _composed(typed: str, node: Any) -> str:
-    """Of options that were typed for a sweep, the one whose settings these are."""
-    group, _, options = typed.partition("=")
-    for option in options.split(",") if "," in options and isinstance(node, DictConfig) else ():
-        path = conf_dir() / group / f"{option.strip()}.yaml"
-        if path.is_file() and {*(read_yaml(path)[0] or {})} - {"defaults"} == {*node}:
-            return f"{group}={option.strip()}"
-    return typed
-
-
-def _typed(key: str, arguments: list[str]) -> str:
-    """What was typed for a key, "key=value"; the key where nothing was."""
-    return next((each for each in arguments if each.lstrip("+").startswith(f"{key}=")), key)
+def _typed(key: str, words: list[str]) -> str:
+    """Return the key=value that the user typed, or just the key."""
+    return next((word for word in words if key_of(word) == key), key)
 
 
 def _first_line(error: BaseException) -> str:
-    return (str(error).splitlines() or [type(error).__name__])[0]
+    return str(error).partition("\n")[0] or type(error).__name__

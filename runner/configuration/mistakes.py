@@ -1,57 +1,52 @@
-"""All mistakes of a command line at once, instead of one each time that it is typed."""
-
-from __future__ import annotations
+"""Report all mistakes of a command line at once."""
 
 import re
 from collections.abc import Callable
 
 from distsgd.runner import quantities
+from distsgd.runner.build import as_config_error
 from distsgd.runner.config import AT_LEAST
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.yaml_numbers import COUNTS
 
-MOST = 8
-"""Told at once."""
+MAX_ERRORS = 8
 
 
-def with_others(error: ConfigError, arguments: list[str], check: Callable[[list[str]], object]) -> ConfigError:
-    """An error together with those that come up when what it complains of is left out, and so on.
+class CommandLineError(ConfigError):
+    """The mistakes of a command line, one per line of the message. Its key and value are those of the first part."""
 
-    Args:
-        check: raises what is wrong with a command line.
-    """
-    told, rest = [str(error)], arguments
-    while len(told) < MOST and len(less := _without_culprit(told[-1], rest)) < len(rest):
-        rest = less
+    parts: list[ConfigError]
+
+
+def with_others(error: ConfigError, arguments: list[str], check: Callable[[list[str]], object]) -> CommandLineError:
+    """Find more errors by removing the wrong setting and calling `check` on the remaining words, repeatedly."""
+    parts, words = [first := as_config_error(error)], arguments
+    while len(parts) < MAX_ERRORS and (wrong := _culprits(parts[-1], words)):
+        words = [word for word in words if word not in wrong]
         try:
-            check(rest)
-        except ConfigError as another:
-            if _without_culprit(str(another), rest) == rest and _without_culprit(str(another), arguments) != arguments:
-                break  # it misses what was left out
-            told.append(str(another))
-        else:
-            break
-    return ConfigError("\n".join(_with_comma_advice(message, arguments) for message in dict.fromkeys(told)))
+            check(words)
+        except ConfigError as raised:
+            another = as_config_error(raised)
+            if _culprits(another, words) or not _culprits(another, arguments):  # otherwise the removal caused it
+                parts.append(another)
+    combined = CommandLineError(first.key, first.value, first.problem, first.remedy)
+    combined.parts, combined.args = parts, ("\n".join(_with_comma_advice(part, arguments) for part in parts),)
+    return combined
 
 
-def _with_comma_advice(message: str, words: list[str]) -> str:
-    """The message, with advice if it is about a value like 0,1, which may be meant as one number."""
-    for word in words:
-        key, _, value = word.lstrip("+").partition("=")
-        written = quantities.without_commas(value)
-        if written is None or not message.lstrip("+").startswith(f"{key}="):
-            continue
-        is_whole = key in AT_LEAST or COUNTS.fullmatch(key.rpartition(".")[2])
-        if is_whole and not isinstance(quantities.parse(written), int):
-            continue
-        first, newline, rest = message.partition("\n")
-        sweep = "" if "needs -m" in first else f" The comma in {value} separates the values of a sweep (-m)."
-        return f"{first}.{sweep} If you mean one number, write {key}={written}{newline}{rest}"
-    return message
+def _culprits(error: ConfigError, words: list[str]) -> list[str]:
+    """Return the words that set the error's key or a key below it. A wrong `_target_` includes its settings."""
+    key = re.split(r"[^\w./]", error.key)[0].removesuffix("._target_")  # cluster.links[0, 1].speed -> cluster.links
+    return [word for word in words if key and word.lstrip("+").startswith((f"{key}=", f"{key}."))]
 
 
-def _without_culprit(message: str, words: list[str]) -> list[str]:
-    """The words without the setting that a message begins with, and without those below it, or those of its class."""
-    found = re.match(r"[\w./]+", message)
-    culprit = found[0].removesuffix("._target_") if found else ""
-    return [word for word in words if not (culprit and re.match(rf"\+*{re.escape(culprit)}[.=]", word))]
+def _with_comma_advice(error: ConfigError, words: list[str]) -> str:
+    """Return the message, with advice if the user typed a value like 0,1 and may have meant one number."""
+    key = error.key.lstrip("+")
+    typed = dict(word.lstrip("+").split("=", 1) for word in words if "=" in word).get(key, "")
+    number = None if error.value is ... else quantities.without_commas(typed)
+    is_count = key in AT_LEAST or COUNTS.fullmatch(key.rpartition(".")[2])
+    if number is None or (is_count and not isinstance(quantities.parse(number), int)):
+        return str(error)
+    sweep = "" if error.value == typed else f" The comma in {typed} separates the values of a sweep (-m)."
+    return f"{error}.{sweep} If you mean one number, write {key}={number}"

@@ -1,6 +1,4 @@
-"""`run-experiment --baseline`: the same command for one machine alone."""
-
-from __future__ import annotations
+"""`run-experiment --baseline`: run the same command on one machine too, for comparison."""
 
 import re
 from collections.abc import Sequence
@@ -8,8 +6,7 @@ from collections.abc import Sequence
 from distsgd.runner.configuration.compose import compose, naming
 from distsgd.runner.schema import ComposedCell
 
-FLAG = "--baseline"
-_OF_SEVERAL = re.compile(
+_DISTRIBUTED = re.compile(
     r"\+{0,2}(algorithm|topology|compression|server|failures|sampling|nodes|evaluation\.model"
     r"|cluster\.(inter|links|core_bandwidth|compute\.(slow|sleep_ranks))|launcher\.(rendezvous|node_rank))[.=]"
 )
@@ -17,23 +14,23 @@ _OF_SEVERAL = re.compile(
 
 
 def alone(line: list[str]) -> list[str]:
-    """The command line that trains the same model on the same data, for as long, on one node.
+    """Return the command line that trains the same model on the same data, for as long, on one node.
 
     >>> alone(["-m", "algorithm=diloco", "algorithm.period=4,8", "nodes=4", "steps=300", "seed=0,1"])
     ['-m', 'steps=300', 'seed=0,1', 'algorithm=allreduce', 'nodes=1']
     """
-    return [*(word for word in line if not _OF_SEVERAL.match(word)), "algorithm=allreduce", "nodes=1"]
+    return [*(word for word in line if not _DISTRIBUTED.match(word)), "algorithm=allreduce", "nodes=1"]
 
 
 def baselines(line: list[str], cells: Sequence[ComposedCell]) -> list[ComposedCell]:
-    """The one-machine runs for the cells of a command line."""
+    """Return the one-machine runs for the cells of a command line."""
     line = alone(line)
     keys = {word.lstrip("+").partition("=")[0] for word in line}
-    if "optimizer" not in keys and any(key.startswith("optimizer.") for key in keys):  # typed for the method's own
+    if "optimizer" not in keys and any(key.startswith("optimizer.") for key in keys):  # keep the method's optimizer
         line += ["-m", f"optimizer={','.join(sorted({str(config.choices['optimizer']) for config, _ in cells}))}"]
     with naming(line):
         found = compose(line)
-    for config, _ in found:  # without what a preset has set for its method
+    for config, _ in found:  # remove what a preset has set for its own method
         config["algorithm"] = {"_target_": "distsgd.algorithms.allreduce.AllReduce", "worker": "node"}
         config["topology"], config["compression"] = {"_target_": None}, {}
         config["choices"] |= {"topology": "none", "compression": "none"}

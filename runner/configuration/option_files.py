@@ -1,129 +1,107 @@
-"""Hydra's reading of options and presets: files as people save them, and one's own before those of the package."""
-
-from __future__ import annotations
+"""Hydra plugins that read option files with `read_yaml` and search the user's folders before the built-in one."""
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, ClassVar, TypeGuard
+from typing import Any, ClassVar
 
-from hydra._internal.core_plugins.file_config_source import FileConfigSource
-from hydra._internal.sources_registry import SourcesRegistry
+from hydra._internal.sources_registry import SourcesRegistry  # no public call can replace the reader of file://
 from hydra.core.config_search_path import ConfigSearchPath
 from hydra.core.object_type import ObjectType
 from hydra.core.plugins import Plugins
-from hydra.plugins.config_source import ConfigResult
+from hydra.plugins.config_source import ConfigResult, ConfigSource
 from hydra.plugins.search_path_plugin import SearchPathPlugin
 from omegaconf import OmegaConf
 
+from distsgd.errors import ConfigError, as_typed
 from distsgd.runner import names
-from distsgd.runner.config import conf_dir
+from distsgd.runner.config import conf_dir, has
+from distsgd.runner.configuration.typed import built_in_options
 from distsgd.runner.data.files import notes
-from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import as_typed
-from distsgd.runner.yaml_files import ENDINGS, read_yaml
+from distsgd.runner.schema import Node
+from distsgd.runner.yaml_files import find_yaml, read_yaml
 
-OWN = "one's own"
-"""What Hydra calls the provider of a user's folder."""
+USER = "user"  # the provider of a user's folder in Hydra's search path
 
 
-def look_into(folders: Sequence[Path]) -> None:
-    """Have Hydra find options in these folders too, the first one first, and all before the package's."""
-    OwnFolders.folders = folders
-    Plugins.instance().register(OwnFolders)
+def register(folders: Sequence[Path]) -> None:
+    """Make Hydra search these folders, in this order, before the built-in options."""
+    UserFolders.folders = folders
+    Plugins.instance().register(UserFolders)
     SourcesRegistry.instance().types["file"] = OptionFiles
-    for folder in folders:
-        if (folder / "config.yaml").exists():
-            told = f"{folder}/config.yaml is not read; settings of your own are a preset, {folder}/experiment/mine.yaml"
-            notes[told] = None
+    for path in folders:
+        if (path / "config.yaml").exists():
+            notes[f"{path}/config.yaml is not read; put your settings in a preset, {path}/experiment/mine.yaml"] = None
 
 
-class OwnFolders(SearchPathPlugin):
-    """Puts them before the package's."""
-
+class UserFolders(SearchPathPlugin):
     folders: ClassVar[Sequence[Path]] = ()
 
     def manipulate_search_path(self, search_path: ConfigSearchPath) -> None:
         for folder in self.folders:
-            search_path.prepend(OWN, f"file://{folder.absolute()}", "main")
+            search_path.prepend(USER, f"file://{folder.absolute()}", "main")
 
 
-class OptionFiles(FileConfigSource):
+class OptionFiles(ConfigSource):
     """A folder of options."""
 
-    def load_config(self, config_path: str) -> ConfigResult:
-        path = self._find(config_path)
-        assert path is not None, config_path
-        content, package = read_yaml(path)
-        content = {} if content is None else content
-        if self.provider == OWN and isinstance(content, dict):
-            group, _, option = config_path.partition("/")
-            if _is_dict(hydra := content.get("hydra")) and {"sweeper", "mode"} & {*hydra}:
-                raise ConfigError(f"{path}: hydra: makes no sweep here; type it, -m experiment={option} seed=0,1,2")
-            _check_lists(content if group == "experiment" else {group: content}, path)
-            if group != "experiment" and (built_in := conf_dir() / f"{config_path}.yaml").is_file():
-                content = _in_place_of(read_yaml(built_in)[0] or {}, content, option)
-        config = OmegaConf.create(content)
-        return ConfigResult(provider=self.provider, path=self.full_path(), config=config, header={"package": package})
+    def __init__(self, provider: str, path: str) -> None:
+        super().__init__(provider, f"file://{path.removeprefix('file://')}")
+
+    @staticmethod
+    def scheme() -> str:
+        return "file"
+
+    def available(self) -> bool:
+        return self.is_group("")
+
+    def is_group(self, config_path: str) -> bool:
+        return Path(self.path, config_path).is_dir()
 
     def is_config(self, config_path: str) -> bool:
-        return self._find(config_path) is not None
+        return (self.provider, config_path) != (USER, "config") and find_yaml(Path(self.path), config_path).is_file()
 
     def list(self, config_path: str, results_filter: ObjectType | None) -> list[str]:
-        return [name for name in super().list(config_path, results_filter) if not name.startswith(".")]
+        found: list[str] = []
+        for path in Path(self.path, config_path).glob("[!.]*"):
+            self._list_add_result(found, str(Path(config_path, path.name)), path.name, results_filter)
+        return sorted({*found})
 
-    def _find(self, config_path: str) -> Path | None:
-        """The file of an option: name.yaml, or else whatever differs from that in capitals or is a .yml."""
-        if self.provider == OWN and config_path == "config":  # of a project of the user's; a run has the package's
-            return None
-        path = Path(self.path, self._normalize_file_name(config_path))
-        if path.is_file() or not path.parent.is_dir():
-            return path if path.is_file() else None
-        name = Path(config_path).stem if config_path.lower().endswith(ENDINGS) else Path(config_path).name
-        alike = (
-            other
-            for other in sorted(path.parent.iterdir())
-            if other.suffix.lower() in ENDINGS and other.stem.lower() == name.lower() and other.is_file()
-        )
-        return next(alike, None)
-
-
-def _check_lists(groups: dict[Any, Any], path: Path) -> None:
-    """
-    Raises:
-        ConfigError: a setting that is a list in the package's options has an entry without its dash.
-    """
-    for group, settings in groups.items():
-        named = (
-            [(key, value) for key, value in settings.items() if isinstance(value, dict)] if _is_dict(settings) else []
-        )
-        options = [read_yaml(option)[0] or {} for option in (conf_dir() / str(group)).glob("*.yaml")] if named else []
-        for key, value in named:
-            if any(isinstance(option.get(key), list) for option in options):
-                entry = as_typed(value)
+    def load_config(self, config_path: str) -> ConfigResult:
+        content, package = read_yaml(path := find_yaml(Path(self.path), config_path))
+        content = {} if content is None else content
+        if self.provider == USER and isinstance(content, dict):
+            group, _, option = config_path.partition("/")
+            if has(content, "hydra.sweeper") or has(content, "hydra.mode"):
                 raise ConfigError(
-                    f"{group}.{key}={entry}: must be a list, e.g. [{entry}]; begin each entry with a dash, in {path}"
+                    path, ..., "`hydra:` cannot define a sweep", f"type -m experiment={option} seed=0,1,2"
                 )
+            _check_lists(content if group == "experiment" else {group: content}, path)
+            if group != "experiment" and (built_in := conf_dir() / f"{config_path}.yaml").is_file():
+                content = _extend(read_yaml(built_in)[0] or {}, content, option)
+        return ConfigResult(self.provider, self.full_path(), OmegaConf.create(content), {"package": package})
 
 
-def _in_place_of(built_in: dict[Any, Any], own: dict[Any, Any], name: str) -> dict[Any, Any]:
-    """One's own file of a built-in option's name: what it does not say stays as it is.
+def _check_lists(groups: Node, path: Path) -> None:
+    """Refuse a mapping where the built-in options have a list: the user forgot the dash."""
+    for group, settings in groups.items():
+        for key, value in settings.items() if isinstance(settings, dict) else ():
+            if isinstance(value, dict) and any(isinstance(each.get(key), list) for *_, each in built_in_options(group)):
+                problem = f"must be a list, e.g. [{as_typed(value)}]"
+                raise ConfigError(f"{group}.{key}", value, problem, f"begin each entry with a dash in {path}")
 
-    Where its defaults are others than the built-in option, it is on top of these alone.
-    """
+
+def _extend(built_in: Node, own: Node, name: str) -> Node:
+    """Merge a user's file into the built-in option of the same name, unless its `defaults` name only other options."""
     bases = own.get("defaults", [name])
     if not isinstance(bases, list) or name not in bases:
         return own
-    listed = [each for base in bases for each in (built_in.get("defaults", []) if base == name else [base])]
-    return _over(built_in, own) | {"defaults": listed}
+    defaults = [each for base in bases for each in (built_in.get("defaults", []) if base == name else [base])]
+    return {**_merge(built_in, own), "defaults": defaults}
 
 
-def _over(built_in: dict[Any, Any], own: dict[Any, Any]) -> dict[Any, Any]:
-    target, its = (names.short(str(node.get("_target_"))) for node in (built_in, own))
-    if "_target_" in own and its != target:  # which has other settings
+def _merge(built_in: Any, own: Any) -> Any:
+    if not (isinstance(built_in, dict) and isinstance(own, dict)):
         return own
-    both = {key: _over(built_in[key], own[key]) for key in own if _is_dict(built_in.get(key)) and _is_dict(own[key])}
-    return built_in | own | both
-
-
-def _is_dict(value: object) -> TypeGuard[dict[Any, Any]]:
-    return isinstance(value, dict)
+    if "_target_" in own and names.short(str(own["_target_"])) != names.short(str(built_in.get("_target_"))):
+        return own  # another class has other settings
+    return built_in | {key: _merge(built_in.get(key), value) for key, value in own.items()}

@@ -1,212 +1,166 @@
-"""Composing the cells of a sweep (-m), and of the many lines of a study: 100 of them within seconds.
+"""Compose the cells of sweeps and studies quickly: 1 to 4 ms per cell, where plain Hydra takes 220 to 330 ms.
 
-Hydra's own launcher reads and merges every file again for each cell, after its sweeper has done so to see whether it
-can. Here nothing starts before all cells are composed, so once is enough; and cells that differ in plain values alone
-(seeds, learning rates, numbers of nodes) are copies of one another with these values set.
+Hydra merges the YAML files once for each combination of options. A cell is a copy of the result with its values set.
 """
 
-from __future__ import annotations
-
 import copy
+import itertools
 import pickle
 import re
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
-from functools import lru_cache
+from dataclasses import dataclass, field, replace
+from functools import cache, lru_cache
 from typing import Any
 
-from hydra._internal.core_plugins.basic_sweeper import BasicSweeper
 from hydra.core.override_parser.overrides_parser import OverridesParser
 from hydra.core.override_parser.types import Glob, Override, QuotedString
 from hydra.types import RunMode
 from omegaconf import DictConfig, OmegaConf, open_dict
 
-from distsgd.runner import yaml_numbers
+from distsgd import models
+from distsgd.runner import names, yaml_numbers
+from distsgd.runner.build import renamed
 from distsgd.runner.config import checked, has, plain, select
-from distsgd.runner.configuration import hydra_errors
-from distsgd.runner.errors import ConfigError
+from distsgd.runner.configuration import hydra_errors, own_code
+from distsgd.runner.configuration.typed import refusal
 from distsgd.runner.schema import Composed, ComposedCell
 
-Choices = dict[str, str | None]
-"""Group -> option."""
+ESSENTIAL_OPTIMIZERS = ("plain_sgd", "signed_sgd", "inner_muon")
+"""A method that chooses one of these depends on it, so a model's default optimizer does not replace it."""
+MAX_TEMPLATES = 300  # about 100 KB each
 
 
-class Alike:
-    """What cells have in common that differ in plain values alone.
+@dataclass
+class Template:
+    """The merged YAML files of one combination of options.
 
-    Args:
-        whole: one without these values.
+    `examples` has one finished cell for each set of overrides that differ only in numbers, as OmegaConf and pickled.
     """
 
-    def __init__(self, whole: DictConfig, choices: Choices) -> None:
-        self.whole, self.choices = whole, choices
-        self.examples: dict[tuple[str, ...], tuple[DictConfig, bytes]] = {}
-        """By the words that set no number: a cell to set numbers in, and what it is in plain containers."""
+    merged: DictConfig
+    choices: dict[str, str | None]
+    examples: dict[tuple[str, ...], tuple[DictConfig, bytes]] = field(default_factory=dict)
+
+    def with_values(self, values: list[Override], typed: list[str]) -> Composed:
+        numbers = [each for each in values if _is_independent_number(each, values)]
+        pattern = tuple(each.get_key_element() if each in numbers else str(each.input_line) for each in values)
+        if pattern in self.examples:
+            example, pickled = self.examples[pattern]
+            _set_values(example, numbers)  # checks and converts their types
+            config: Composed = pickle.loads(pickled)
+            for each in numbers:
+                group, _, name = each.key_or_group.rpartition(".")
+                (select(config, group) if group else config)[name] = OmegaConf.select(example, each.key_or_group)
+            return config
+        example = copy.deepcopy(self.merged)
+        _set_values(example, values)
+        config = to_composed(example, self.choices, typed)
+        interpolates = "${" in repr(OmegaConf.to_container(example, resolve=False))
+        if not interpolates and all(has(config, each.key_or_group) for each in numbers):
+            self.examples[pattern] = example, pickle.dumps(config)
+        return config
 
 
-KNOWN: dict[str, dict[tuple[str, ...], Alike]] = {}
-"""What has been composed in this process, by what launcher=auto is, and by the overrides in common."""
-GPT, FOR_TEXT = "distsgd.models.gpt", "optimizer=adamw_matrices"
-"""A network that learns little with the optimisers which methods bring along, for images; and the one that it gets."""
-BY_DEFINITION = ("plain_sgd", "signed_sgd", "inner_muon")
-"""Optimisers that methods bring along and would be others without."""
-MOST_ALIKE = 300
-"""That are kept, of 100 KB each."""
+class Composer:
+    """Composes cells with Hydra's `loader`. `alike` caches the templates by the overrides that choose options."""
+
+    def __init__(self, loader: Any, alike: dict[tuple[str, ...], Template]) -> None:
+        self.loader, self.alike = loader, alike
+        self._is_group = cache(lambda key: any(source.is_group(key) for source in loader.get_sources()))
+
+    def line(self, overrides: list[str]) -> Iterator[ComposedCell]:
+        """Yield every combination of the values. If a key is typed twice, the last one counts."""
+        axes = {each.get_key_element(): self._swept(each) for each in map(_parse, overrides)}
+        own_groups = {key for key, words in axes.items() if any(map(own_code.OWN_CODE.fullmatch, words))}
+        for words in itertools.product(*axes.values()):
+            yield self._cell(self._with_own_code(words, own_groups) if own_groups else words)
+
+    def _swept(self, override: Override) -> list[str]:
+        """Return one key=value for each value of an override."""
+        word = str(override.input_line)
+        if not override.is_sweep_override():
+            return [word]
+        if not override.is_discrete_sweep():
+            raise refusal(word, "a sweep needs separate values", "write key=1,2 or key=range(1,3)")
+        if not (values := list(replace(override, config_loader=self.loader).sweep_string_iterator())):
+            raise refusal(word, "matches nothing, so there is nothing to run", "--help lists the options")
+        return [f"{override.get_key_element()}={value}" for value in values]
+
+    def _with_own_code(self, words: Sequence[str], own_groups: set[str]) -> list[str]:
+        words = own_code.with_targets(words)
+        built_in = own_groups & {word.partition("=")[0] for word in words}
+        defaults, _ = self._cell([word for word in words if not self._is_plain(_parse(word))])
+        return [adapted for word in words if (adapted := own_code.applicable(word, built_in, defaults))]
+
+    def _cell(self, words: Sequence[str]) -> ComposedCell:
+        options = tuple(word for word in words if not self._is_plain(_parse(word)))
+        if options not in self.alike:
+            if len(self.alike) >= MAX_TEMPLATES:
+                self.alike.clear()
+            self.alike[options] = self._template([*options])
+        typed = [word for word in words if not _parse(word).is_hydra_override()]
+        config = self.alike[options].with_values([_parse(word) for word in words if word not in options], typed)
+        return checked(config, typed), typed
+
+    def _is_plain(self, override: Override) -> bool:
+        """Return whether an override only sets a value, and so can be applied after the files are merged."""
+        if override.is_delete() or override.is_hydra_override() or override.package is not None:
+            return False
+        if re.match(r"(\++model|model=).*_target_", str(override.input_line)):  # may change the default optimizer
+            return False
+        return not self._is_group(override.key_or_group) or isinstance(override.value(), dict)
+
+    def _template(self, options: list[str]) -> Template:
+        merged = self.loader.load_configuration("config", options, RunMode.RUN)
+        optimizer = models.traits(merged.model.get("_target_")).optimizer if OmegaConf.is_dict(merged.model) else None
+        if optimizer and self._optimizer_is_open(options):
+            merged = self.loader.load_configuration("config", [*options, f"optimizer={optimizer}"], RunMode.RUN)
+        with open_dict(merged):
+            return Template(merged, dict(merged.pop("hydra").runtime.choices))
+
+    def _optimizer_is_open(self, options: list[str]) -> bool:
+        """Return whether the model may choose the optimizer: neither the user, a preset nor the method insists."""
+        overrides = self.loader.compute_defaults_list("config", options, RunMode.RUN).overrides
+        if (choice := overrides.override_metadata.get("optimizer")) is None:
+            return True
+        by_method = str(choice.containing_config_path).startswith("algorithm/")
+        return by_method and overrides.override_choices["optimizer"] not in ESSENTIAL_OPTIMIZERS
 
 
-def as_typed(overrides: Sequence[Override]) -> dict[str, str]:
-    """What was typed, by what Hydra's sweeper makes of it: 2024_123, which is a name, becomes 2024123."""
-    plain = [each for each in overrides if not each.is_sweep_override()]
-    return {f"{each.get_key_element()}={each.get_value_element_as_str()}": str(each.input_line) for each in plain}
-
-
-def refuse_empty(overrides: Sequence[Override]) -> None:
-    """
-    Raises:
-        ConfigError: a sweep has no values, so that nothing would be run.
-    """
-    for each in overrides:
-        if each.is_sweep_override() and next(each.sweep_string_iterator(), None) is None:
-            raise ConfigError(
-                f"{each.input_line}: matches nothing, so that there is nothing to run; --help lists options"
-            )
+def to_composed(merged: DictConfig, choices: dict[str, str | None], overrides: list[str]) -> Composed:
+    """Convert Hydra's result to plain containers, with numbers and `_target_`s in their standard form."""
+    yaml_numbers.restore_names(merged, overrides)
+    yaml_numbers.convert_numbers(merged)
+    hydra_errors.check_keys(merged)
+    return Composed(renamed(plain(merged, choices), lambda target: names.full(target.replace(":", "."))))
 
 
 def chosen(word: str, known: Sequence[str]) -> list[str]:
-    """The names that a word key=value chooses, however many and however typed: a,b choice(a,b) glob(a*) 'a'."""
-    [override] = OverridesParser.create().parse_overrides([word])
-    value = override.value()
-    if isinstance(value, Glob):
+    """Return the names that key=value selects. The value may be a,b or choice(a,b) or glob(a*) or 'a'."""
+    override = _parse(word)
+    if isinstance(value := override.value(), Glob):
         return list(value.filter([*known]))
     found = override.sweep_iterator() if override.is_sweep_override() else [value]
     return [each.text if isinstance(each, QuotedString) else str(each) for each in found]
 
 
-def cell_of(composed: DictConfig, choices: Choices, overrides: list[str]) -> ComposedCell:
-    """What Hydra has composed, in plain containers, with numbers as they were meant.
-
-    Raises:
-        ConfigError: an unknown key, a value out of range.
-    """
-    return checked(_plain(composed, choices, overrides), overrides), overrides
-
-
-def _plain(composed: DictConfig, choices: Choices, overrides: list[str]) -> Composed:
-    yaml_numbers.put_back(composed, overrides)
-    yaml_numbers.without_quotes(composed)
-    hydra_errors.check_keys(composed)
-    return plain(composed, choices)
-
-
 @lru_cache(maxsize=4096)
-def _parsed(word: str) -> Override:
-    if (number := re.fullmatch("(.*=)([2-9]|[1-9][0-9]+)", word)) is not None:  # as one is read, of many seeds
-        return replace(_parsed(f"{number[1]}1"), _value=int(number[2]), input_line=word)
-    [override] = OverridesParser.create().parse_overrides([word])
-    return override
+def _parse(word: str) -> Override:
+    if number := re.fullmatch(r"([\w.]+=)([2-9]|[1-9][0-9]+)", word):  # Hydra's parser is slow, and seeds are many
+        return replace(_parse(f"{number[1]}1"), _value=int(number[2]), input_line=word)
+    return OverridesParser.create().parse_overrides([word])[0]
 
 
-class Composer:
-    """Composes cells, and remembers what it has loaded.
-
-    Args:
-        loader: Hydra's.
-        alike: what is known of cells already, by the overrides that they have in common.
-    """
-
-    def __init__(self, loader: Any, alike: dict[tuple[str, ...], Alike]) -> None:
-        self.loader, self.alike = loader, alike
-        self._is_group = lru_cache(maxsize=None)(loader.repository.group_exists)
-
-    def line(self, overrides: list[str]) -> Iterator[ComposedCell]:
-        """The cells of what would be typed behind `run-experiment -m`.
-
-        Raises:
-            ConfigError: see `cell_of`; and Hydra's own errors.
-        """
-        parsed = OverridesParser.create(config_loader=self.loader).parse_overrides(overrides)
-        refuse_empty(parsed)
-        [jobs] = BasicSweeper.split_arguments(parsed, None)
-        typed = as_typed(parsed)
-        for job in jobs:
-            yield self._cell([_parsed(typed.get(word, word)) for word in job])
-
-    def _cell(self, overrides: list[Override]) -> ComposedCell:
-        plain = [each for each in overrides if self._is_plain(each)]
-        rest = [each for each in overrides if each not in plain]
-        if any(_overlap(one, another) for one in plain for another in rest if not self._chooses(another)):
-            plain, rest = [], overrides  # their order counts
-        key = tuple(str(each.input_line) for each in rest)
-        if key not in self.alike:
-            if len(self.alike) >= MOST_ALIKE:
-                self.alike.clear()
-            self.alike[key] = self._compose([*key])
-        typed = [str(each.input_line) for each in overrides if not each.is_hydra_override()]
-        return self._with(plain, self.alike[key], typed)
-
-    def _with(self, values: list[Override], alike: Alike, typed: list[str]) -> ComposedCell:
-        """A cell with these values set: in a copy of one that differs from it in numbers alone, where there is one."""
-        numbers = [each for each in values if _is_number(each)]
-        words = tuple(str(each.key_or_group if each in numbers else each.input_line) for each in values)
-        if words in alike.examples:
-            example, frozen = alike.examples[words]
-            self.loader._apply_overrides_to_config(numbers, example)
-            config: Composed = pickle.loads(frozen)
-            for each in numbers:
-                group, _, name = each.key_or_group.rpartition(".")
-                (select(config, group) if group else config)[name] = OmegaConf.select(example, each.key_or_group)
-            return checked(config, typed), typed
-        composed = copy.deepcopy(alike.whole)
-        self.loader._apply_overrides_to_config(values, composed)
-        config = _plain(composed, alike.choices, typed)
-        if all(has(config, each.key_or_group) for each in numbers) and not _refers(composed):
-            alike.examples[words] = composed, pickle.dumps(config)
-        return checked(config, typed), typed
-
-    def _compose(self, overrides: list[str]) -> Alike:
-        whole = self.loader.load_configuration("config", overrides, run_mode=RunMode.RUN)
-        if whole.model.get("_target_") == GPT and self._has_an_optimizer_of_images(overrides):
-            whole = self.loader.load_configuration("config", [*overrides, FOR_TEXT], run_mode=RunMode.RUN)
-        choices = dict(whole.hydra.runtime.choices)
-        with open_dict(whole):
-            del whole["hydra"]
-        return Alike(whole, choices)
-
-    def _has_an_optimizer_of_images(self, overrides: list[str]) -> bool:
-        """Whether neither the command nor a preset has chosen an optimiser, but at most the method.
-
-        Methods that are defined by their optimiser keep it.
-        """
-        asked = self.loader.compute_defaults_list("config", overrides, RunMode.RUN).overrides
-        if (choice := asked.override_metadata.get("optimizer")) is None:
-            return True
-        by_method = str(choice.containing_config_path).startswith("algorithm/")
-        return by_method and asked.override_choices["optimizer"] not in BY_DEFINITION
-
-    def _chooses(self, override: Override) -> bool:
-        """Whether an override is the choice of a group's option."""
-        return isinstance(override.value(), str) and self._is_group(override.key_or_group)
-
-    def _is_plain(self, override: Override) -> bool:
-        """Whether an override sets a key to a value, whatever the key's value was."""
-        if override.is_add() or override.is_force_add() or override.is_delete() or override.is_hydra_override():
-            return False
-        single = isinstance(override.value(), str | int | float | bool | list | None)
-        return single and override.package is None and not self._is_group(override.key_or_group)
+def _set_values(config: DictConfig, overrides: list[Override]) -> None:
+    for each in overrides:
+        key, value, word = each.key_or_group, each.value(), str(each.input_line)
+        if isinstance(value, dict) and OmegaConf.is_list(OmegaConf.select(config, key)):
+            raise refusal(word, "must be a list", f"write '{key}=[{word.partition('=')[2]}]'")
+        OmegaConf.update(config, key, value, merge=True, force_add=word.startswith("+"))
 
 
-def _is_number(override: Override) -> bool:
-    """Whether a plain value is a number that reads the same everywhere: see `runner.yaml_numbers`."""
-    typed = str(override.input_line).partition("=")[2]
-    return isinstance(override.value(), int | float) and "_" not in typed
-
-
-def _refers(config: DictConfig) -> bool:
-    """Whether a value in it depends on another, as ${nodes} does."""
-    return "${" in repr(OmegaConf.to_container(config, resolve=False))
-
-
-def _overlap(one: Override, another: Override) -> bool:
-    """Whether one of two overrides is of a key inside the other's, or of the same."""
-    a, b = f"{one.key_or_group}.", f"{another.key_or_group}."
-    return a.startswith(b) or b.startswith(a)
+def _is_independent_number(override: Override, values: list[Override]) -> bool:
+    """Return whether an override is a number that no other one overwrites. 2024_123 is a name, not a number."""
+    if not isinstance(override.value(), int | float) or "_" in str(override.input_line).partition("=")[2]:
+        return False
+    return sum(f"{override.key_or_group}.".startswith(f"{each.key_or_group}.") for each in values) == 1

@@ -1,20 +1,20 @@
 """What a study shows: its table and its figures, of its own runs and no others."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.build import nearest
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.report import figures, frames, tables
+from distsgd.runner.report import figures, formats, frames, tables
 from distsgd.runner.report.formats import Table
 from distsgd.runner.report.published import times_by_nodes
-from distsgd.runner.runs.finding import filter_runs
+from distsgd.runner.runs.finding import filter_runs, read_run
+from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.runs.metrics import METRICS, TO_A_TARGET, metric_of
 from distsgd.runner.runs.order import unknown_name
 from distsgd.runner.runs.run import Run
+from distsgd.runner.schema import Config
 from distsgd.runner.studies.catalogue import Study
 
 if TYPE_CHECKING:
@@ -25,6 +25,19 @@ FIGURE = ("x", "y", "by", "where", "published", "ends")
 """What a study may say of a figure: options of `experiments plot`, and whose published values it has beside."""
 PAPERS = ("slowmo",)
 """Of which times per iteration are published."""
+
+
+def show(study: Study, scale: str, configs: Sequence[Config], suffix: str) -> str:
+    """Save the figures of the finished runs, with `suffix` in their names. Return the table and their paths."""
+    runs = [read_run(Run(folder, "", "unknown")) for folder in dict.fromkeys(map(run_folder, configs))]
+    if all(run.summary is None for run in runs):
+        return ""
+    drawn, problems = figures_of(study, scale, runs)
+    problems += [f"skipped {run.problem}; rerun=true runs it again" for run in runs if run.problem]
+    paths = [Path(configs[0].results_dir, "figures", f"{stem}-{scale}{suffix}.png") for stem, _ in drawn]
+    for path, (_, figure) in zip(paths, drawn, strict=True):
+        figures.save(figure, path)
+    return "\n".join([formats.terminal(table_of(study, runs)), *map(str, paths), *problems])
 
 
 def table_of(study: Study, runs: Sequence[Run]) -> Table:
@@ -122,7 +135,7 @@ def _check_names(what: str, names: Sequence[Any], known: Collection[str]) -> Non
             raise ConfigError(str(unknown_name(what, str(name), [*known])))
 
 
-def figures_of(study: Study, scale: str, runs: Sequence[Run]) -> tuple[list[tuple[str, Figure]], list[str]]:
+def figures_of(study: Study, scale: str, runs: Sequence[Run]) -> tuple[list[tuple[str, "Figure"]], list[str]]:
     """Each figure with a name for its file; and what could not be read or drawn.
 
     One that shows a part of what another does is left out, as where another scale has learners that this one has not.

@@ -1,7 +1,5 @@
 """The runs of a study: composed, and found on the disk by their identities."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -11,10 +9,10 @@ from distsgd.runner.config import known_lr
 from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.runs import configured
-from distsgd.runner.runs.finding import finished, read_run
-from distsgd.runner.runs.folder import RunFolder, run_folder
+from distsgd.runner.runs.finding import finished
+from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import Run
-from distsgd.runner.schema import Composed, Config, Settings
+from distsgd.runner.schema import Composed, Settings
 from distsgd.runner.studies import catalogue
 
 OF_THE_MACHINE = {"launcher", "device", "backend", "threads_per_worker"}
@@ -79,23 +77,3 @@ def _is_one_of(run: Run, cells: Sequence[dict[str, Any]]) -> bool:
         return {key for key in keys if key not in FILLED_IN or None not in (cell.get(key), its.get(key))}
 
     return any(not differing(cell) for cell in cells)
-
-
-def show(study: catalogue.Study, scale: str, cells: Sequence[Config], results_dir: Path, part: str = "") -> str:
-    """The study's table, of those of these cells that have finished, and where its figures have been written.
-
-    Args:
-        part: what figures' names end in, beside the scale: of a part of a study, what was typed to narrow it.
-    """
-    from distsgd.runner.report import figures, formats
-    from distsgd.runner.studies.presentation import figures_of, table_of
-
-    runs = [read_run(Run(folder, "", "unknown")) for folder in dict.fromkeys(map(run_folder, cells))]
-    if not any(run.summary is not None for run in runs):
-        return ""
-    drawn, problems = figures_of(study, scale, runs)
-    problems += [f"skipped {run.problem}; rerun=true makes it again" for run in runs if run.problem]
-    paths = [results_dir / "figures" / f"{stem}-{scale}{part}.png" for stem, _ in drawn]
-    for path, (_, figure) in zip(paths, drawn, strict=True):
-        figures.save(figure, path)
-    return "\n".join([formats.terminal(table_of(study, runs)), *map(str, paths), *problems])

@@ -1,7 +1,5 @@
 """Wrong input is refused before anything is launched: key, value, what is allowed, what to do, in one or two lines."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable
 from pathlib import Path
@@ -34,12 +32,12 @@ NAMES = {
 TYPES = {
     "model.hidden=16": ["model.hidden=16", "a list"],
     "schedule=steps schedule.milestones=4": ["schedule.milestones=4", "a list"],
-    "nodes=four": ["nodes=four", "must be a whole number"],
-    "nodes=2.5": ["nodes=2.5", "must be a whole number"],
-    "nodes=null": ["nodes=null", "not Optional"],
+    "nodes=four": ["nodes=four", "whole number"],
+    "nodes=2.5": ["nodes=2.5", "whole number"],
+    "nodes=null": ["nodes=null", "be null"],
     "algorithm=3": ["algorithm=3", "name"],
-    "seed=x": ["seed=x", "must be a whole number"],
-    "rerun=maybe": ["rerun=maybe", "must be true or false"],
+    "seed=x": ["seed=x", "whole number"],
+    "rerun=maybe": ["rerun=maybe", "true or false"],
     "optimizer.lr=fast": ["optimizer.lr=fast", "positive number"],
     "optimizer.momentum=lots": ["optimizer.momentum='lots'", "a number"],
     "optimizer.nesterov=perhaps": ["optimizer.nesterov='perhaps'", "true or false"],
@@ -204,10 +202,10 @@ OWN_FILES = {
     "\tx: 1\n": ["mine.yaml:1", "indented with a tab"],
     "x: !!python/object:os.system {}\n": ["mine.yaml:1", "python/object"],
     "- 1\n- 2\n": ["cluster", "holds [1, 2]", "a key and its value"],
-    "x: ${nowhere.key}\n": ["cluster.x", "nowhere.key", "name a key that there is"],
+    "x: ${nowhere.key}\n": ["cluster.x", "nowhere.key", "existing key"],
     "x: ${oops\n": ["${oops", "must end with }"],
     "defaults: [nowhere]\n": ["cluster/mine", "cluster/nowhere"],
-    "x: Dvo\xf8\xe1k\n": ["mine.yaml:1", "unknown code page", "save the file as UTF-8"],
+    "x: Dvo\xf8\xe1k\n": ["mine.yaml:1", "UTF-8"],
     "": ["cluster=mine", "cluster=10gbe"],
 }
 

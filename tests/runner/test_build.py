@@ -1,7 +1,5 @@
 """Objects from configuration nodes: what fits is passed on, what does not is refused by name."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
@@ -10,6 +8,7 @@ import pytest
 import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from refusals import refused
 
 from distsgd.runner.build import build, locate, nearest
 from distsgd.runner.errors import ConfigError
@@ -75,32 +74,31 @@ def test_the_runner_adds_its_own_arguments():
 
 
 @pytest.mark.parametrize(
-    ("settings", "message"),
+    ("settings", "key", "value", "facts"),
     [
-        ({"overlap": 1.5}, "algorithm.overlap=1.5: must be a whole number"),
-        ({"overlap": True}, "algorithm.overlap=True: must be a whole number"),
-        ({"overlap": "2"}, "algorithm.overlap='2': must be a whole number; take off its quotes"),
-        ({"overlap": None}, "algorithm.overlap=None: must be a whole number"),
-        ({"rate": "fast"}, "algorithm.rate='fast': must be a number"),
-        ({"rate": False}, "algorithm.rate=False: must be a number"),
-        ({"biased": 1}, "algorithm.biased=1: must be true or false"),
-        ({"biased": "yes"}, "algorithm.biased='yes': must be true or false"),
-        ({"merge": "exakt"}, "algorithm.merge='exakt': must be one of arrived, exact"),
-        ({"name": 3}, "algorithm.name=3: must be a name"),
-        ({"limit": "none"}, "algorithm.limit='none': must be a whole number or null"),
-        ({"scale": "big"}, "algorithm.scale='big': must be a number or one of auto"),
-        ({"overlap": -1}, "algorithm.overlap=-1: must be 0 or more"),  # the target's own words, with its key
-        ({"overlap": 100}, "algorithm: too much overlap"),  # the target's own words, without one
-        ({"widths": [0]}, "algorithm.widths: starts with 0"),
-        ({"overlpa": 1}, "algorithm.overlpa: Method has no such setting; did you mean overlap? known: biased, limit, "),
-        ({"zzz": 1}, "algorithm.zzz: Method has no such setting; known: biased, limit, merge, "),
+        ({"overlap": 1.5}, "algorithm.overlap", 1.5, "whole number"),
+        ({"overlap": True}, "algorithm.overlap", "True", "whole number"),
+        ({"overlap": "2"}, "algorithm.overlap", "'2'", ["whole number", "quotes"]),
+        ({"overlap": None}, "algorithm.overlap", "None", "whole number"),
+        ({"rate": "fast"}, "algorithm.rate", "'fast'", "a number"),
+        ({"rate": False}, "algorithm.rate", "False", "a number"),
+        ({"biased": 1}, "algorithm.biased", 1, "true or false"),
+        ({"biased": "yes"}, "algorithm.biased", "'yes'", "true or false"),
+        ({"merge": "exakt"}, "algorithm.merge", "'exakt'", "arrived, exact"),
+        ({"name": 3}, "algorithm.name", 3, "a name"),
+        ({"limit": "none"}, "algorithm.limit", "'none'", ["whole number", "null"]),
+        ({"scale": "big"}, "algorithm.scale", "'big'", ["a number", "auto"]),
+        ({"overlap": -1}, "algorithm.overlap", -1, "must be 0 or more"),  # the class's own text names the key
+        ({"overlap": 100}, "algorithm", ..., "too much overlap"),  # it names none
+        ({"widths": [0]}, "", ..., "algorithm.widths: starts with 0"),  # its own ConfigError passes unchanged
+        ({"overlpa": 1}, "algorithm.overlpa", ..., ["Method", "overlap?", "biased, limit"]),
+        ({"zzz": 1}, "algorithm.zzz", ..., ["Method", "biased, limit, merge"]),
     ],
     ids=str,
 )
-def test_what_does_not_fit_is_refused(settings, message):
-    with pytest.raises(ConfigError) as caught:
+def test_what_does_not_fit_is_refused(settings, key, value, facts):
+    with refused(key, value, mentions=facts):
         build(node(**settings), "algorithm")
-    assert str(caught.value).startswith(message)
 
 
 @settings(deadline=None)
@@ -124,29 +122,29 @@ def test_a_plain_type_takes_its_own_values_only(value):
 
 @pytest.mark.parametrize("key", ["size", "seed"])
 def test_what_the_runner_gives_is_no_setting(key):
-    with pytest.raises(ConfigError, match=rf"topology\.{key}: sized has no such setting; .*known: steps$"):
+    with refused(f"topology.{key}", mentions=["sized", "known: steps"]):
         build({"_target_": f"{HERE}.sized", key: 1}, "topology", 4, seed=1)
 
 
 @pytest.mark.parametrize(
-    ("target", "message"),
+    ("target", "facts"),
     [
-        ("no_such_module.Method", r"algorithm\._target_=no_such_module\.Method: cannot be imported \(No module named"),
-        (f"{HERE}.Mehtod", r"cannot be imported \(module .* has no attribute 'Mehtod'\); did you mean Method"),
-        (f"{HERE}.NOT_CALLABLE", r"NOT_CALLABLE: is not callable"),
-        ("not a name", r"algorithm\._target_=not a name: cannot be imported"),
-        ("", r"algorithm\._target_=: "),
-        (None, r"algorithm\._target_=null: must name what to call"),
-        (3, r"algorithm\._target_=3: must name what to call"),
+        ("no_such_module.Method", ["No module named", "PYTHONPATH"]),
+        (f"{HERE}.Mehtod", ["'Mehtod'", "mean Method"]),
+        (f"{HERE}.NOT_CALLABLE", "callable"),
+        ("not a name", "imported"),
+        ("", "imported"),
+        (None, "package.module.name"),
+        (3, "package.module.name"),
     ],
 )
-def test_a_target_that_is_not_there_is_refused(target, message):
-    with pytest.raises(ConfigError, match=message):
+def test_a_target_that_is_not_there_is_refused(target, facts):
+    with refused("algorithm._target_", target, mentions=facts):
         build({"_target_": target}, "algorithm")
 
 
 def test_a_node_without_target_is_refused():
-    with pytest.raises(ConfigError, match=r"algorithm\._target_=null: must name"):
+    with refused("algorithm._target_", None):
         build({"overlap": 1}, "algorithm")
 
 

@@ -1,14 +1,12 @@
-"""Which launcher runs what is typed, here and where there is a SLURM."""
-
-from __future__ import annotations
+"""The choice of launcher on machines with and without SLURM."""
 
 from pathlib import Path
 
 import pytest
 from harness import configure
+from refusals import refused
 
 from distsgd.runner.configuration.compose import compose
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import identity
 from distsgd.runner.schema import Config
 
@@ -19,7 +17,7 @@ def on_slurm(*overrides: str) -> Config:
 
 def test_without_a_slurm_it_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "/nowhere")
-    with pytest.raises(ConfigError, match=r"^launcher=slurm: there is no sbatch here; .*launcher=local.*dry_run=true"):
+    with refused("launcher", "slurm", mentions=["sbatch", "launcher=local", "dry_run=true"]):
         configure("launcher=slurm")
     assert configure("launcher=slurm", "dry_run=true")["launcher"]["kind"] == "slurm"
 
@@ -55,10 +53,10 @@ def test_what_auto_is(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         "launcher.mem=7G"
     ).items()
     monkeypatch.setenv("DISTSGD_LAUNCHER", "nowhere")
-    with pytest.raises(ConfigError, match=r"^DISTSGD_LAUNCHER=nowhere: there is no such launcher"):
+    with refused("DISTSGD_LAUNCHER", "nowhere"):
         chosen()
     monkeypatch.setenv("DISTSGD_CONFIG_DIR", str(tmp_path / "gone"))
-    with pytest.raises(ConfigError, match=r"^DISTSGD_CONFIG_DIR=.*gone: is no folder"):
+    with refused("DISTSGD_CONFIG_DIR", tmp_path / "gone"):
         chosen()
 
 

@@ -1,13 +1,11 @@
-"""All mistakes of a line at once, and none that is only the consequence of another."""
-
-from __future__ import annotations
+"""All mistakes of a line are reported at once, except those that only follow from another."""
 
 from distsgd.runner.configuration.mistakes import with_others
 from distsgd.runner.errors import ConfigError
 
 
 def check(words: list[str]) -> None:
-    """A class that is not there; without it, another one's rules for what is typed."""
+    """Refuse a missing class. Without it, the default model's rules apply."""
     if "model._target_=mine.Net" in words:
         raise ConfigError("model._target_=mine.Net: cannot be imported")
     if "model.hidden=64" in words:
@@ -20,3 +18,10 @@ def test_settings_of_a_class_that_is_missing_are_not_judged_by_anothers() -> Non
     typed = ["model._target_=mine.Net", "model.hidden=64", "epochs=0"]
     error = ConfigError("model._target_=mine.Net: cannot be imported")
     assert str(with_others(error, typed, check)).splitlines() == [str(error), "epochs=0: must be 1 or more"]
+
+
+def test_the_combined_error_keeps_its_parts() -> None:
+    error = ConfigError("model.hidden", 64, "must be a list", "write [64]")
+    combined = with_others(error, ["model.hidden=64", "epochs=0"], check)
+    assert (combined.key, combined.value, combined.remedy) == ("model.hidden", 64, "write [64]")
+    assert [part.key for part in combined.parts] == ["model.hidden", "epochs"]

@@ -1,17 +1,15 @@
-"""Files of one's own are read as editors save them, or refused with what to mend."""
-
-from __future__ import annotations
+"""A user's option files are read as editors save them, or refused with what to fix."""
 
 import codecs
 from pathlib import Path
 from typing import Any
 
 import pytest
+from refusals import refused
 
 from distsgd.runner import yaml_files
 from distsgd.runner.configuration import option_files
 from distsgd.runner.configuration.compose import compose
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.studies import catalogue
 
 VIRTUAL = ("launcher=simulated", "nodes=4")
@@ -71,10 +69,11 @@ ONE = {
 @pytest.mark.parametrize("group", ONE)
 def test_one_entry_without_its_dash(group: str, tmp_path: Path) -> None:
     write(tmp_path, f"{group}/mine.yaml", ONE[group])
-    with pytest.raises(ConfigError, match=rf"^{group}\.\w+=.*: must be a list, e\.g\. \[.*mine\.yaml$"):
+    key = f"{group}.{ONE[group].partition(':')[0]}"
+    with refused(key, mentions=["list", f"{group}/mine.yaml"]):
         composed(tmp_path, f"{group}=mine")
     write(tmp_path, "experiment/mine.yaml", f"# @package _global_\n{group}: {{plan: {{worker: 3}}, links: {{x: 1}}}}\n")
-    with pytest.raises(ConfigError, match=rf"^{group}\.\w+=.*: must be a list"):
+    with refused(key, mentions=["list", "experiment/mine.yaml"]):
         composed(tmp_path, "experiment=mine")
 
 
@@ -98,16 +97,16 @@ def test_a_study_as_it_may_be_saved(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "line", "fact"),
     [
-        ("a:\n\tb: 1\n", r":2: is indented with a tab"),
-        ("a: 1\nb: 2\na: 3\n", ":3: .*duplicate key a"),
-        ("a: [1\n", ":2"),
+        ("a:\n\tb: 1\n", 2, "tab"),
+        ("a: 1\nb: 2\na: 3\n", 3, "duplicate key a"),
+        ("a: [1\n", 2, "YAML"),
     ],
 )
-def test_what_is_no_yaml_is_told_with_its_line(text: str, told: str, tmp_path: Path) -> None:
+def test_what_is_no_yaml_is_told_with_its_line(text: str, line: int, fact: str, tmp_path: Path) -> None:
     write(tmp_path, "mine.yaml", text)
-    with pytest.raises(ConfigError, match=f"mine.yaml{told}"):
+    with refused(f"{tmp_path}/mine.yaml:{line}", mentions=fact):
         yaml_files.read_yaml(tmp_path / "mine.yaml")
 
 
@@ -115,9 +114,9 @@ def test_what_hydra_alone_would_read_is_told(tmp_path: Path, monkeypatch: pytest
     monkeypatch.setattr(option_files, "notes", told := {})
     write(tmp_path, "config.yaml", "epochs: 3\n")
     write(tmp_path, "experiment/mine.yaml", "# @package _global_\nhydra:\n  sweeper:\n    params:\n      seed: 0,1\n")
-    with pytest.raises(ConfigError, match=r"mine\.yaml: hydra: makes no sweep here; type it, -m experiment=mine seed="):
+    with refused(tmp_path / "experiment/mine.yaml", mentions="-m experiment=mine seed="):
         composed(tmp_path, "experiment=mine")
-    assert any("config.yaml is not read; settings of your own are a preset" in each for each in told)
+    assert any("config.yaml" in each and "experiment/mine.yaml" in each for each in told)
 
 
 def test_numbers_are_those_of_the_command_line(tmp_path: Path) -> None:

@@ -1,6 +1,4 @@
-"""Short names of keys: the one that is meant, or which there are."""
-
-from __future__ import annotations
+"""A short key expands to the only key of that name; otherwise the error lists the candidates."""
 
 import pytest
 
@@ -18,7 +16,7 @@ MEANT = {
 }
 UNCLEAR = {
     "overlap=1": ["algorithm.overlap", "algorithm=", "sgp"],
-    "bandwidth=1 launcher=simulated cluster=10gbe": ["cluster.inter.bandwidth, cluster.intra.bandwidth"],
+    "bandwidth=1 launcher=simulated cluster=10gbe": ["cluster.inter.bandwidth", "cluster.intra.bandwidth"],
     "learning_rate=0.1": ["optimizer.lr=0.1"],
     "workers=8": ["nodes=8"],
     "momentun=0.5": ["optimizer.momentum"],

@@ -1,13 +1,11 @@
 """Files are read as they were written, whatever saved them; what could be misread is refused."""
 
-from __future__ import annotations
-
 import codecs
 from pathlib import Path
 
 import pytest
+from refusals import refused
 
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.text import read_text
 
 WORDS = 'title: "Größe – l’été, señor, São, Ångström: 50 %"\nnodes: 4\n'
@@ -33,7 +31,7 @@ def test_a_file_says_what_it_is(encoding, line_end, saved):
 
 
 def test_marks_inside_are_no_text(saved):
-    """As where files were appended to one another."""
+    """Concatenated files have byte-order marks in the middle."""
     marked = codecs.BOM_UTF8 + WORDS.encode()
     assert saved(marked + marked) == WORDS + WORDS
 
@@ -50,17 +48,17 @@ def test_an_empty_file_is_an_empty_text(saved):
         *(("Größe: klein", "cp850"), ("Größe: klein", "mac_roman"), ("μέγεθος: 4", "cp1253")),
     ],
 )
-def test_another_code_page_is_refused_with_its_line(text, encoding, saved):
-    with pytest.raises(ConfigError, match=r"mine.yaml:2: .*save the file as UTF-8"):
+def test_another_code_page_is_refused_with_its_line(text, encoding, saved, tmp_path):
+    with refused(f"{tmp_path}/mine.yaml:2", mentions="UTF-8"):
         saved(f"nodes: 4\n{text}\n".encode(encoding))
 
 
-def test_a_byte_of_another_encoding_in_a_file_of_utf8_is_refused(saved):
-    with pytest.raises(ConfigError, match=r"mine.yaml:1: .*save the file as UTF-8"):
+def test_a_byte_of_another_encoding_in_a_file_of_utf8_is_refused(saved, tmp_path):
+    with refused(f"{tmp_path}/mine.yaml:1", mentions="UTF-8"):
         saved("title: Größe\n".encode() + "note: für\n".encode("cp1252"))
 
 
 @pytest.mark.parametrize("data", [bytes(64), b"nodes: 4\n" + bytes(3)])
-def test_null_bytes_are_no_text(data, saved):
-    with pytest.raises(ConfigError, match="is no text"):
+def test_null_bytes_are_no_text(data, saved, tmp_path):
+    with refused(tmp_path / "mine.yaml", mentions="null bytes"):
         saved(data)

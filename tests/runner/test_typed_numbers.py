@@ -1,12 +1,11 @@
 """Numbers as people type them are read as they are meant, or refused with the key and what to write."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 
 import pytest
 from harness import configure
+from refusals import refused
 
 from distsgd.runner.commands.plan import quantity
 from distsgd.runner.config import select
@@ -18,18 +17,18 @@ from distsgd.runner.main import _main
 @pytest.mark.parametrize(
     ("typed", "advice"),
     [
-        ("2,5G", "write 2.5G"),
-        ("1,25 Gbit/s", "write 1.25 G"),
-        ("0,125B", "write 0.125B"),
-        ("1,2,3", "must be a number"),
-        ("1.000,5", "must be a number"),
-        ("1e999", "must be a number"),
-        ("100MBps", "B means bytes"),
-        ("5000000B/s", "B means bytes"),
+        ("2,5G", "2.5G"),
+        ("1,25 Gbit/s", "1.25 G"),
+        ("0,125B", "0.125B"),
+        ("1,2,3", "a number"),
+        ("1.000,5", "a number"),
+        ("1e999", "a number"),
+        ("100MBps", "bytes"),
+        ("5000000B/s", "bytes"),
     ],
 )
 def test_plan_refuses_what_it_could_misread(typed: str, advice: str) -> None:
-    with pytest.raises(ConfigError, match=f"^--bandwidth {typed}: .*{advice}"):
+    with refused("--bandwidth", typed, mentions=advice):
         quantity(typed, "--bandwidth", "1G")
 
 
@@ -54,7 +53,7 @@ def test_counts_take_the_suffixes_of_plan(key: str) -> None:
 
 @pytest.mark.parametrize("typed", ["steps=1x", "steps=1.0005k", "checkpoint_every=true", "batch_size=8k"])
 def test_other_values_are_refused_with_their_key(typed: str) -> None:
-    with pytest.raises(ConfigError, match=f"^{typed.partition('=')[0]}=.*must be a whole number"):
+    with refused(typed.partition("=")[0], mentions="whole number"):
         compose([typed])
 
 
@@ -76,19 +75,19 @@ def test_a_preset_may_quote_numbers_and_use_suffixes(tmp_path: Path) -> None:
 @pytest.mark.parametrize("value", [".inf", "-.INF", ".nan", "inf"])
 @pytest.mark.parametrize("key", ["cluster.inter.latency_s", "evaluation.every", "optimizer.lr", "steps"])
 def test_infinity_and_nan_are_refused_with_their_key(key: str, value: str) -> None:
-    with pytest.raises(ConfigError, match=f"^{key}="):
+    with refused(key):
         configure("nodes=2", "launcher=simulated", "cluster=10gbe", f"{key}={value}")
 
 
 @pytest.mark.parametrize(
     ("typed", "ending"),
     [
-        ("lr=0,1", "write optimizer.lr=0.1"),
-        ("-m lr=0,001", "write optimizer.lr=0.001"),
-        ("momentum=0,9", "write optimizer.momentum=0.9"),
-        ("tokens=1,5B", "write tokens=1.5B"),
-        ("steps=10,000", "write steps=10000"),
-        ("seed=0,1", "a list is written key=[a,b]"),
+        ("lr=0,1", "optimizer.lr=0.1"),
+        ("-m lr=0,001", "optimizer.lr=0.001"),
+        ("momentum=0,9", "optimizer.momentum=0.9"),
+        ("tokens=1,5B", "tokens=1.5B"),
+        ("steps=10,000", "steps=10000"),
+        ("seed=0,1", "key=[a,b]"),
     ],
 )
 def test_a_comma_is_explained_as_a_sweep_and_as_one_number(typed: str, ending: str) -> None:

@@ -1,0 +1,81 @@
+"""The lines that run-experiment prints before the first run starts."""
+
+from collections.abc import Iterator
+
+from distsgd.runner.config import batch_of_lr, time_as_for
+from distsgd.runner.data.files import notes
+from distsgd.runner.identity import WITHOUT_TRAINING, chosen
+from distsgd.runner.runs.metrics import whose_score
+from distsgd.runner.schema import Config
+from distsgd.runner.studies.catalogue import Study
+from distsgd.runner.studies.deviations import deviations_of, paper_setting
+
+IMAGE_OPTIMIZERS = ("adagrad", "inner_adamw", "sgd")  # defaults whose learning rates were tuned on images
+
+
+def introduction(study: Study, scale: str, configs: list[Config]) -> Iterator[str]:
+    """Describe a study, and how its runs differ from those at scale=paper."""
+    yield f"{study.title}; {study.source}"
+    yield from study.notes_at(scale)
+    if setting := paper_setting(study.paper):
+        yield f"scale=paper: {setting}"
+    deviations = ", ".join(deviations_of(study, configs))
+    yield f"scale {scale}" + (f", which differs from scale=paper in {deviations}" if deviations else "")
+
+
+def announcements(cells: list[Config]) -> list[str]:
+    """List derived values, such as batch sizes and learning rates, and settings that have no effect, each once."""
+    lines = [line for config in map(Config.of, cells) for line in (*_derived(config), *_without_effect(config))]
+    return list(dict.fromkeys([*notes, *lines]))
+
+
+def warnings(configs: list[Config], baseline: bool) -> list[str]:
+    """List settings that are valid but probably not what the user wants, each once."""
+    from distsgd.runner.configuration import advice
+
+    lines = [line for config in configs for line in advice.warnings(config)]
+    if baseline and any(config.evaluation.every >= config.epochs for config in configs):
+        lines.append("--baseline: a speed-up needs evaluations during the run; set evaluation.every_steps")
+    return list(dict.fromkeys(lines))
+
+
+def _derived(config: Config) -> Iterator[str]:
+    batch = f"batch {config.batch_size} per process, {config.global_batch_size} in all"
+    yield batch if config.timing_only else f"{batch}; {_learning_rate(config)}"
+    option, typed = config.choices["optimizer"], any(key.startswith("optimizer") for key in config.typed)
+    if config.judged_by == "loss" and option in IMAGE_OPTIMIZERS and not typed:
+        yield f"optimizer={option}: is for images, and learns little from text; add optimizer=adamw_matrices"
+    if config.launcher.simulated:
+        yield f"virtual clock, cluster={config.choices['cluster']}: {_time_and_accuracy(config)}"
+    elif config.asynchronous:
+        staged = ", and its messages are staged through the host" if config.device == "cuda" else ""
+        yield f"{chosen(config, 'algorithm')} is asynchronous: it is evaluated once all training is done{staged}"
+    if (slower := config.launcher.slower or 1) != 1:
+        yield f"emulated hosts run {slower:g} times slower (launcher.slower); reported times are corrected for this"
+
+
+def _learning_rate(config: Config) -> str:
+    lr, reference, batch = config.optimizer["lr"], config.optimizer.get("reference_lr"), batch_of_lr(config)
+    is_scaled = reference is not None and batch != 256 and lr == reference * batch / 256
+    return f"lr {lr:.4g}" + (f" = reference_lr {reference:g} x {batch} / 256" if is_scaled else "")
+
+
+def _time_and_accuracy(config: Config) -> str:
+    """Name the model that is timed and the model that is trained. In the simulator they can differ."""
+    score = whose_score(config.judged_by, chosen(config, "model"), chosen(config, "dataset"))
+    if timed := time_as_for(config):
+        return f"time as for {timed}, {'no accuracy' if config.timing_only else score}"
+    return f"time and {score}"
+
+
+def _without_effect(config: Config) -> Iterator[str]:
+    from distsgd.runner.configuration.factories import make_algorithm
+
+    for key in config.typed:
+        if config.timing_only and key.partition(".")[0] in WITHOUT_TRAINING:
+            yield f"{key}: has no effect, problem=none trains nothing"
+    if length_notes := getattr(make_algorithm(config), "notes_on_length", None):
+        yield from (f"{chosen(config, 'algorithm')}: {note}" for note in length_notes(config.epochs, config.steps))
+    for phase in config.topology.get("phases", []):
+        if phase["epoch"] >= config.epochs:
+            yield f"topology={config.choices['topology']}: its phase from epoch {phase['epoch']} on is never reached"

@@ -1,0 +1,61 @@
+"""`algorithm=module:Class` is the same run as `algorithm._target_=module.Class`."""
+
+from dataclasses import dataclass
+
+import pytest
+from refusals import refused
+
+from distsgd.algorithms.allreduce import AllReduce
+from distsgd.runner.configuration import own_code
+from distsgd.runner.configuration.resolve import resolve
+from distsgd.runner.main import parse
+from distsgd.runner.runs.folder import run_folder
+
+
+@dataclass
+class Mine(AllReduce):
+    H: int = 1
+
+    def __post_init__(self):
+        if self.H < 1:
+            raise ValueError(f"algorithm.H={self.H}: must be 1 or more")
+
+
+def cells(line):
+    return parse([*line.replace("MINE", __name__).split(), "dry_run=true"]).composed[0]
+
+
+@pytest.mark.parametrize("group", own_code.GROUPS.split("|"))
+def test_all_spellings_compose_alike(group):
+    expected = cells(f"{group}._target_=a.b.C {group}.H=4")
+    for spelling in ("=a.b:C", "._target_=a.b:C", "=a.b.py:C"):
+        assert cells(f"{group}{spelling} {group}.H=4") == expected
+    assert cells(f"-m {group}=a.b:C,a.b:D {group}.H=4")[:1] == expected
+
+
+def test_a_colon_works_in_a_file_and_in_a_nested_target(tmp_path):
+    (tmp_path / "model").mkdir()
+    (tmp_path / "model/mine.yaml").write_text("_target_: a:Net\n")
+    [(config, _)] = cells(f"model=mine algorithm=slowmo algorithm.base._target_=a:C --config-dir {tmp_path}")
+    assert (config.model["_target_"], config.algorithm["base"]["_target_"]) == ("a.Net", "a.C")
+
+
+def test_a_sweep_with_built_in_methods_has_the_runs_of_separate_commands(monkeypatch):
+    monkeypatch.setattr(own_code, "notes", notes := {})
+    swept = cells("-m algorithm=allreduce,MINE:Mine,local_sgd algorithm.H=4")
+    lines = ("algorithm=allreduce", "algorithm._target_=MINE.Mine algorithm.H=4", "algorithm=local_sgd period=4")
+    assert swept == [cell for line in lines for cell in cells(line)]
+    folders = [run_folder(resolve(config)).parent.name for config, _ in swept]
+    assert folders == ["allreduce", f"{__name__}.Mine", "local_sgd"]
+    assert ["algorithm.H" in note and "algorithm=allreduce" in note for note in notes] == [True]
+
+
+@pytest.mark.parametrize(("key", "value"), [("algorithm.H", 0), ("algorithm.typo", ...)])
+def test_the_class_refuses_wrong_settings(key, value):
+    with refused(key, value):
+        resolve(cells(f"algorithm=MINE:Mine {key}=0")[0][0])
+
+
+def test_several_classes_need_a_sweep():
+    with refused("algorithm", "sgp,a:C", mentions="-m"):
+        cells("algorithm=sgp,a:C")
