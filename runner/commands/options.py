@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import difflib
+import os
 import shutil
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from distsgd.runner.build import nearest
+from distsgd.runner.report.formats import FORMATS, Table, terminal
 from distsgd.runner.runs.finding import filter_runs, find_runs, in_place_of, read_run
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import Run
@@ -21,7 +23,6 @@ from distsgd.runner.studies import catalogue
 
 if TYPE_CHECKING:
     from distsgd.runner.launchers.queue import Job
-    from distsgd.runner.report.formats import Table
 
 
 ASK_SLURM_S = 5.0
@@ -110,13 +111,12 @@ def say(message: str | None) -> None:
         typer.echo(message, err=True)
 
 
-def text_of(made: Table, table_format: Format) -> str:
-    """A table for the standard output; on a terminal, as wide as that is."""
-    from distsgd.runner.report.formats import FORMATS, terminal
-
-    if table_format == Format.terminal and sys.stdout.isatty():
-        return terminal(made, width=shutil.get_terminal_size().columns)
-    return FORMATS[table_format](made)
+def text_of(made: Table, table_format: Format, *, wrap: bool = True) -> str:
+    """Format a table for standard output. On a terminal, fit it to the width."""
+    if table_format != Format.terminal:
+        return FORMATS[table_format](made)
+    width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
+    return terminal(made, width, colour=width is not None and "NO_COLOR" not in os.environ, wrap=wrap)
 
 
 def read(results_dir: Path, experiment: str | None, where: Sequence[str] | None) -> list[Run]:
