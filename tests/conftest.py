@@ -1,6 +1,9 @@
-"""No test is timed, hypothesis's examples included; what tests of numerics share."""
+"""Settings for the whole test session, most of them for speed."""
 
+import contextlib
+import gc
 import os
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -9,12 +12,29 @@ from hypothesis import settings
 settings.register_profile("untimed", deadline=None)
 settings.load_profile("untimed")
 
-os.environ["DISTSGD_LAUNCHER"] = "local"  # also where there is a SLURM: tests of it say launcher=slurm
+os.environ["DISTSGD_LAUNCHER"] = "local"  # even if SLURM is installed; its tests pass launcher=slurm
+os.environ["OMP_NUM_THREADS"] = "1"  # Tests run in parallel, so extra threads would only compete for the cores.
+
+# Without cached bytecode, pytest and every new process would compile the same files again.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+sys.dont_write_bytecode = False
+
+# Under this policy, which child processes inherit, a thread that wakes up does not preempt a running one.
+# With 4 gloo ranks on 2 cores, it cuts 130 AllReduce steps from 1.1 s to 0.46 s.
+with contextlib.suppress(AttributeError, OSError):  # Linux only
+    os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+
+gc.set_threshold(20_000)
+
+
+def pytest_collection_finish() -> None:
+    """Hide the imported modules and the collected tests from the garbage collector. They live until the end."""
+    gc.freeze()
 
 
 @pytest.fixture(scope="module")
 def one_thread() -> Iterator[None]:
-    """One CPU thread for torch, as a worker has: the number of threads changes the last bits of a gradient."""
+    """Give torch one thread, as a worker has. The number of threads changes the last bits of a gradient."""
     import torch
 
     before = torch.get_num_threads()

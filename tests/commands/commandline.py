@@ -1,10 +1,11 @@
-"""The commands as people type them: processes of their own, watched from outside.
+"""Run `run-experiment` and `experiments` as separate processes, the way a user does.
 
-Most are forked from a server that has loaded what they import, which takes seconds each time.
+By default a command is forked from a server that has already imported torch, which saves about three seconds.
 """
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import json
 import multiprocessing
@@ -22,12 +23,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import serve
+from rank_pool import TESTS, serve
 
 from distsgd.runner.launchers import fork_server
 
 BIN = Path(sys.executable).parent
-PATIENCE_S = 300  # for what takes seconds; a busy machine may need more
+PATIENCE_S = 300  # generous, because the machine may be busy
 
 SMALL = ("device=cpu", "epochs=2", "model.hidden=[16]")
 """Overrides that make a run short."""
@@ -35,7 +36,7 @@ SMALL = ("device=cpu", "epochs=2", "model.hidden=[16]")
 
 @dataclass
 class Done:
-    """A command that has ended."""
+    """The exit status and output of a finished command."""
 
     status: int
     stdout: str
@@ -47,16 +48,16 @@ class Done:
 
 
 def environment(**more: str) -> dict[str, str]:
-    """The tests' own environment, without what would change how the commands print."""
-    plain = {key: value for key, value in os.environ.items() if key not in ("COLUMNS", "FORCE_COLOR", "PYTHONPATH")}
-    return plain | more
+    """Return the environment for a command: it imports this checkout and prints with default width and colours."""
+    plain = {key: value for key, value in os.environ.items() if key not in ("COLUMNS", "FORCE_COLOR")}
+    return plain | {"PYTHONPATH": str(TESTS.parent)} | more
 
 
 ENTRIES = {"run-experiment": "distsgd.runner.main", "experiments": "distsgd.runner.experiments"}
 
 
 class Command:
-    """What has been typed, as a `subprocess.Popen` would have it."""
+    """A forked command, with the same interface as `subprocess.Popen`."""
 
     def __init__(self, arguments: list[str], cwd: Path, variables: dict[str, str]) -> None:
         serve()
@@ -74,11 +75,11 @@ class Command:
         return self.process.exitcode
 
     def communicate(self, timeout: float = PATIENCE_S) -> tuple[str, str]:
-        """Wait for its end, and that of all who write where it does."""
+        """Wait for the command and its child processes. Return stdout and stderr."""
         self.process.join(timeout)
         if self.process.is_alive():
             raise subprocess.TimeoutExpired(self.process.name, timeout)
-        until(lambda: not session(self.pid), "nobody writes any more")
+        until(lambda: not session(self.pid), "all child processes have exited")
         with self.output as folder:
             return Path(folder, "1").read_text(), Path(folder, "2").read_text()
 
@@ -94,13 +95,13 @@ class Command:
 
 @cache
 def usual_path() -> list[str]:
-    """Where a new process looks for modules, after the folder of its script."""
+    """Return the `sys.path` of a new interpreter, without the script's folder."""
     code = "import sys; print(*sys.path[1:], sep='\\n')"
     return subprocess.check_output([sys.executable, "-c", code], env=environment(), text=True).splitlines()
 
 
 def _become(arguments: list[str], cwd: str, variables: dict[str, str], output: str, path: list[str]) -> None:
-    """In a process that has just been forked: be the command, as if it had been started in a terminal."""
+    """Run the command in this newly forked process, as if a terminal had started it."""
     os.setsid()
     for stream, file in enumerate((os.devnull, f"{output}/1", f"{output}/2")):
         opened = os.open(file, os.O_RDWR | os.O_CREAT | os.O_APPEND)
@@ -111,8 +112,8 @@ def _become(arguments: list[str], cwd: str, variables: dict[str, str], output: s
     os.chdir(cwd)
     sys.argv, sys.path[:] = arguments, [str(BIN), *path]
     for inherited in (forkserver._forkserver, resource_tracker._resource_tracker):
-        type(inherited).__init__(inherited)  # those of the tests
-    fork_server.can_fork = lambda: True  # nothing has computed here
+        type(inherited).__init__(inherited)  # forget the test session's servers
+    fork_server.can_fork = lambda: True  # torch is imported, but has started no threads
     importlib.import_module(ENTRIES[Path(arguments[0]).name]).main()
 
 
@@ -121,7 +122,7 @@ def start(
 ) -> Command | subprocess.Popen[str]:
     """Start a command in a session of its own, as a terminal would; `more` goes into its environment.
 
-    `new` is for what is about loading: nothing is loaded in that process.
+    With `new=True`, the real executable starts in a new interpreter. Use that to test imports and start-up.
     """
     typed = [str(BIN / command), *arguments]
     if not new:
@@ -139,7 +140,7 @@ def start(
 
 
 def finish(process: Command | subprocess.Popen[str]) -> Done:
-    """Wait for a command; none of its processes may be left."""
+    """Wait for a command, and check that it leaves no process behind."""
     try:
         stdout, stderr = process.communicate(timeout=PATIENCE_S)
         until(lambda: not session(process.pid), "no process is left")
@@ -151,51 +152,48 @@ def finish(process: Command | subprocess.Popen[str]) -> Done:
 
 
 def type_in(*arguments: str, cwd: Path, command: str = "run-experiment", new: bool = False, **more: str) -> Done:
-    """Type a command and wait for its end."""
+    """Run a command and wait until it exits."""
     return finish(start(*arguments, cwd=cwd, command=command, new=new, **more))
 
 
 def session(leader: int) -> list[int]:
-    """The living processes of a session: all that the process which leads it has started, and their children."""
+    """Return the ids of the running processes in the leader's session."""
     living = []
-    for folder in Path("/proc").glob("[0-9]*"):
-        try:
-            fields = (folder / "stat").read_text().rpartition(")")[2].split()
-        except OSError:  # it has just ended
-            continue
-        if int(fields[3]) == leader and fields[0] != "Z":
-            living.append(int(folder.name))
+    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):  # noqa: PTH208 (polled often; paths are slow)
+        with contextlib.suppress(OSError):  # The process has just exited.
+            if os.getsid(pid) == leader and Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z":
+                living.append(pid)
     return living
 
 
 def until(true: Callable[[], object], what: str) -> None:
-    """Wait until something has become true."""
+    """Wait until a condition holds; `what` describes it for the failure message."""
     deadline = time.monotonic() + PATIENCE_S
     while not true():
         if time.monotonic() > deadline:
-            pytest.fail(f"after {PATIENCE_S} s it is still not so that {what}")
-        time.sleep(0.05)
+            pytest.fail(f"timed out after {PATIENCE_S} s of waiting until {what}")
+        time.sleep(0.02)
 
 
 def runs(folder: Path) -> list[Path]:
-    """The folders of all runs below a current directory, oldest first."""
+    """Return all run folders under a working directory, oldest first."""
     found = [run for run in folder.glob("results/runs/*/*") if not run.name.startswith(".") and run.is_dir()]
     return sorted((run for run in found if not run.parent.name.startswith(".")), key=lambda run: run.stat().st_ctime)
 
 
 def the_run(folder: Path) -> Path:
-    """The folder of the only run below a current directory."""
+    """Return the only run folder under a working directory."""
     [run] = runs(folder)
     return run
 
 
 def content(path: Path) -> dict[str, Any]:
-    """The object in a JSON file."""
+    """Return the object in a JSON file."""
     loaded = json.loads(path.read_text())
     assert isinstance(loaded, dict)
     return loaded
 
 
 def rows(path: Path) -> list[dict[str, Any]]:
-    """The objects in a .jsonl file."""
+    """Return the objects in a .jsonl file."""
     return [json.loads(line) for line in path.read_text().splitlines()]

@@ -1,4 +1,4 @@
-"""What several tests share: a sweep that is made once, and the command without the seconds that it takes to start."""
+"""Fixtures for command tests: one shared sweep, and `run-experiment` called inside the test process."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from commandline import SMALL, Done, type_in
-from harness import serve
+from rank_pool import serve
 
 from distsgd.runner.main import main
 
@@ -18,7 +18,7 @@ SWEEP = ("-m", "algorithm=allreduce,dpsgd,sgp", "gpus_per_node=1,2", "nodes=2", 
 
 @pytest.fixture(scope="session")
 def swept(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Done]:
-    """The current directory of a finished sweep of six cells, which nobody may change, and what it printed."""
+    """Run a sweep of six runs once. Return its working directory, which tests must not change, and its output."""
     folder = tmp_path_factory.mktemp("swept")
     return folder, type_in(*SMALL, *SWEEP, cwd=folder)
 
@@ -27,7 +27,7 @@ def swept(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Done]:
 def here(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> Iterator[Callable[..., Done]]:
-    """Runs `run-experiment` in this process, which has torch loaded, with `tmp_path` as the current directory."""
+    """Return a function that calls `run-experiment` in this process, with `tmp_path` as the working directory."""
     on_interrupt = signal.getsignal(signal.SIGINT)
     serve()
     monkeypatch.chdir(tmp_path)

@@ -1,0 +1,18 @@
+"""The tests' fork server imports this module, so that no rank or command has to import these libraries again."""
+
+import gc
+import importlib
+
+MODULES = (
+    *("distsgd.runner.training.preload", "distsgd.runner.training.process", "distsgd.runner.main"),
+    *("distsgd.runner.launchers.launch", "distsgd.runner.experiments", "distsgd.runner.configuration.sweeps"),
+    *("torch._dynamo", "torch.distributed.launcher.api", "torchvision", "pandas", "matplotlib.figure"),
+    *("pytest", "hypothesis.strategies", "harness"),
+)
+
+gc.disable()
+for name in MODULES:
+    importlib.import_module(name)
+importlib.import_module("hydra.core.plugins").Plugins.instance()
+gc.freeze()  # A collection in a forked process would otherwise copy every page that holds an object.
+gc.enable()
