@@ -1,1 +1,1 @@
-"""Distributed SGD methods, one file each, written against `algorithms.worker` alone."""
+"""Distributed SGD methods, one per file. They reach the outside world only through `algorithms.worker`."""

@@ -7,10 +7,10 @@ side on the same x:
     averaging (active):   send x (remembered as x_sent) ;  receive x_j ;  x <- x + (x_j - x_sent) / 2
     averaging (passive):  on request from j: reply x ;  x <- (x + x_j) / 2
 
-The active side's form equals the paper's (x + x_j) / 2 where no gradient lands in between, and it conserves the sum
-always. An active worker begins an average with each step, as in the paper's Algorithm 1, and takes the answer in at the
-end of the first step by which it has arrived: it never waits for it before the end. Weight decay is that of the x which
-the gradient lands on, as in SGP's released code.
+The active worker's update always conserves the sum. It equals the paper's (x + x_j) / 2 if no gradient is applied in
+between. An active worker starts an average with each step, as in the paper's Algorithm 1. It applies the reply at the
+end of the step in which it arrives, and waits for a reply only when training ends. Weight decay uses the x that the
+gradient is applied to, as in SGP's released code.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from distsgd.algorithms.worker import Handle, Payload, Vector, Worker
 @dataclass
 class State:
     x: Vector
-    sent: Vector | None = None  # x_sent, of the average under way
+    sent: Vector | None = None  # x_sent of the pending average
     answer: Handle[Payload | None] | None = None
     begun: int = 0
     averages: int = 0
@@ -36,7 +36,7 @@ class State:
 
 @dataclass
 class ADPSGD:
-    """See the module."""
+    """The module's docstring gives the update rule."""
 
     topology: ClassVar[Literal["bipartite"]] = "bipartite"
     synchronous: ClassVar[bool] = False
@@ -48,7 +48,7 @@ class ADPSGD:
             worker.beside(self.reply(worker, s))
         while await worker.has_work():
             if active and s.answer is None:
-                # Slot by slot, however long an average takes: by the step, some pairs might never meet.
+                # Advance the graph once per average. If it advanced per step, some pairs might never meet.
                 [peer] = worker.graph.at(s.begun).outgoing[worker.rank]
                 s.begun += 1
                 s.sent = s.x
@@ -68,7 +68,7 @@ class ADPSGD:
         yield s.x  # a passive worker may have been averaged since
 
     async def take(self, s: State) -> None:
-        """The active side's half."""
+        """Finish an average on the active worker."""
         assert s.answer is not None
         answer, s.answer = await s.answer, None
         if answer is not None:
@@ -76,7 +76,7 @@ class ADPSGD:
             s.averages += 1
 
     async def reply(self, worker: Worker, s: State) -> None:
-        """The passive side's half."""
+        """Answer requests for an average on the passive worker."""
         async for j, (x,) in worker.messages("active", like=(s.x,)):
             worker.send(j, "passive", (s.x,))
             s.x = (s.x + x) / 2

@@ -1,13 +1,13 @@
 """Asynchronous Local SGD with delayed Nesterov momentum. Liu et al. 2024, arXiv:2401.09135.
 
-A worker takes H steps from the theta that it has fetched, pushes Delta = theta - where they end, and fetches theta
-again. The server, of n workers, with every push:
+A worker fetches theta, takes H steps to x, pushes Delta = theta - x, and fetches theta again. With n workers, the
+server does this for every push:
 
     S <- S + Delta
     every n-th:   m <- mu m + S / n ;  S <- 0 ;  theta <- theta - lr (Delta / n + (1 - c n + c) mu m)
     else:                                        theta <- theta - lr (Delta / n + c mu m)
 
-After secondary notes. The paper gives slow workers fewer steps; here they push less often.
+This follows secondary sources. The paper gives slow workers fewer steps; here they push less often.
 """
 
 from __future__ import annotations
@@ -20,13 +20,14 @@ import torch
 
 from distsgd.algorithms.downpour import fetched
 from distsgd.algorithms.worker import Symbols, Vector, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
 class State:
     x: Vector
     start: Vector  # theta, as it was fetched
-    versions: dict[int, int] = field(default_factory=dict)  # of each server, at the last fetch
+    versions: dict[int, int] = field(default_factory=dict)  # each server's version at the last fetch
     k: int = 0
 
 
@@ -40,13 +41,13 @@ class Centre:
 
 @dataclass
 class AsyncLocalSGD:
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
         period: H, local steps between pushes.
         outer_lr: lr.
         outer_momentum: mu.
-        early: c, from 0 to 1/n: how much of the momentum goes into the steps in between.
+        early: c, from 0 to 1/n: the fraction of the momentum that is applied between its updates.
     """
 
     period: int = 8
@@ -61,11 +62,11 @@ class AsyncLocalSGD:
 
     def __post_init__(self) -> None:
         if self.period < 1:
-            raise ValueError(f"algorithm.period={self.period}: a block has 1 step or more")
+            raise ConfigError("algorithm.period", self.period, "must be 1 step or more")
 
     def check(self, workers: int) -> None:
         if not 0 <= self.early <= 1 / workers:
-            raise ValueError(f"algorithm.early={self.early}: must be from 0 to 1 / workers, here {1 / workers:g}")
+            raise ConfigError("algorithm.early", self.early, f"must be from 0 to 1 / workers, here {1 / workers:g}")
 
     async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
         x = worker.initial()
@@ -83,7 +84,7 @@ class AsyncLocalSGD:
         await worker.leave()
 
     def replace(self, s: State, x: Vector) -> None:
-        """Stand at x in the place of another worker, of whose state s is a copy."""
+        """Restart a returning worker at x. The state s is a copy of another worker's."""
         s.x = s.start = x
 
     def push(self, worker: Worker, s: State) -> None:

@@ -1,4 +1,7 @@
-"""Blocks of local steps, at whose end the workers meet: what Local SGD and its descendants share."""
+"""The base class of Local SGD, DiLoCo and other methods that synchronize after each block of local steps.
+
+Most subclasses only override `outer`, which turns the workers' mean into the start of the next block.
+"""
 
 from __future__ import annotations
 
@@ -8,32 +11,32 @@ from typing import Any, ClassVar, Literal
 
 from distsgd.algorithms.stepwise import LocalSteps, Stepwise
 from distsgd.algorithms.worker import Vector, Worker
+from distsgd.errors import ConfigError
 
 
 def refuse_blocks(base: Stepwise) -> None:
-    """Refuse, with ValueError, a base that begins with all workers alike, for a method that leaves them apart."""
+    """Refuse a base method that needs equal models at its start, for an outer method that lets them differ."""
     if base.begins_alike:
-        raise ValueError(
-            f"algorithm.base={type(base).__name__}: begins with all workers at one point, and here they stay apart; "
-            "use a method that has no blocks, such as LocalSteps or SGP"
-        )
+        problem = "needs the same model on all workers, but the outer method lets them differ"
+        remedy = "use a method without blocks, such as LocalSteps or SGP"
+        raise ConfigError("algorithm.base", type(base).__name__, problem, remedy)
 
 
 @dataclass
 class BlockState:
-    x: Vector  # where the block began; the same on all workers where all of them meet
+    x: Vector  # the model at the start of the block
     inner: Any  # the state of the base method
     k: int = 0
 
 
 @dataclass
 class Blocks(Stepwise):
-    """`period` steps of a base method, then the workers `meet`: all of them, unless a method says otherwise.
+    """Takes `period` steps of a base method, then synchronizes the workers in `meet`.
 
     Args:
         period: steps in a block.
-        base: the method that takes them.
-        momentum: what becomes of the local optimiser's memory at the end of a block.
+        base: the method that takes these steps.
+        momentum: whether to keep or reset the local optimizer's state after a block.
     """
 
     period: int = 8
@@ -43,11 +46,11 @@ class Blocks(Stepwise):
     sends = frozenset({"changes"})
     begins_alike = True
     goes_on = True
-    cycle: ClassVar[int | None] = 1  # in blocks; None: these differ
+    cycle: ClassVar[int | None] = 1  # counted in blocks; None if their communication varies
 
     def __post_init__(self) -> None:
         if self.period < 1:
-            raise ValueError(f"algorithm.period={self.period}: a block has 1 step or more")
+            raise ConfigError("algorithm.period", self.period, "must be 1 step or more")
         self.topology = self.base.topology  # type: ignore[misc]
         self.sends = self.base.sends | type(self).sends  # type: ignore[misc]
         self.goes_on = self.base.goes_on and type(self).goes_on  # type: ignore[misc]
@@ -69,15 +72,15 @@ class Blocks(Stepwise):
         return BlockState(x, self.begin_base(worker, x))
 
     def begin_base(self, worker: Worker, x: Vector) -> Any:
-        """The base's state at x, which the base may change in place: where the block began stays as it is."""
+        """Return the base method's initial state. It gets a copy of x, which it may change in place."""
         return self.base.begin(worker, worker.kept(x))
 
     async def meet(self, worker: Worker, s: Any) -> Vector:
-        """Where the next block begins: what `outer` makes of the mean over all workers."""
+        """Average over all workers, apply `outer`, and return the start of the next block."""
         return self.outer(worker, s, await worker.all_reduce(self.base.mass(s.inner), worker.everyone, since=s.x))
 
     def outer(self, worker: Worker, s: Any, mean: Vector) -> Vector:
-        """Where the next block begins, from where this one did (s.x) and the mean of where it has ended."""
+        """Return the start of the next block, given this block's start `s.x` and the workers' `mean` at its end."""
         return mean
 
     async def step(self, worker: Worker, s: Any) -> None:
@@ -87,7 +90,7 @@ class Blocks(Stepwise):
             await self.end_block(worker, s)
 
     def follows(self, worker: Worker, s: Any) -> bool:
-        """Whether the worker begins its next block there, and not where this one has led it."""
+        """Return whether this worker adopts the result of `meet`. Otherwise it keeps its own model."""
         return True
 
     async def end_block(self, worker: Worker, s: Any) -> None:
@@ -112,7 +115,7 @@ class Blocks(Stepwise):
         return self.base.mass(s.inner)
 
     def replace(self, s: Any, x: Vector) -> None:
-        self.base.replace(s.inner, x)  # where the block began is another worker's too
+        self.base.replace(s.inner, x)  # s.x is the same on all workers, so the copy is right
 
     def move(self, s: Any, x: Vector) -> None:
         s.x = x

@@ -1,12 +1,12 @@
 """BMUF: block-wise model-update filtering. Chen & Huo, ICASSP 2016 (no arXiv number; compared in arXiv:1910.00643).
 
-    local steps, from w ;  G = mean_j x_j - w          what the block adds to where it began
+    local steps, from w ;  G = mean_j x_j - w          the block's mean change
     Delta <- eta Delta + zeta G ;  W <- W + Delta      the global model
     the next block begins at  w = W  (classical block momentum)  or at  w = W + eta Delta  (Nesterov's)
 
-A block momentum eta of 1 - 1/N makes up for averaging over N workers. Nesterov's form, written so, is DiLoCo's outer
-step (`algorithms.diloco`); CNTK and fairseq add Delta to the look-ahead point itself, W <- w + Delta. That eta and a
-local optimiser that begins anew with each block are the defaults of CNTK, the first implementation.
+A block momentum eta of 1 - 1/N compensates for averaging over N workers. This Nesterov form equals DiLoCo's outer step
+(`algorithms.diloco`). CNTK and fairseq instead add Delta to the look-ahead point, W <- w + Delta. The defaults follow
+CNTK, the first implementation: eta = 1 - 1/N, and the local optimizer is reset after each block.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from distsgd.algorithms.worker import Symbols, Vector, Worker
 @dataclass
 class State(BlockState):
     delta: Vector | None = None  # None: 0
-    global_x: Vector | None = None  # W, where the block did not begin there; None: s.x
+    global_x: Vector | None = None  # W; None if it equals s.x
 
 
 @dataclass
 class BMUF(Blocks):
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
         period: local steps in a block.
-        momentum: of the local optimiser, at the end of a block; kept, it adds up with eta and may diverge.
-        base: who takes the local steps.
+        momentum: keep or reset the local optimizer's state after a block. Keeping it adds to eta and may diverge.
+        base: the method that takes the local steps.
         block_momentum: eta; null: 1 - 1/N.
         block_lr: zeta.
         nesterov: begin the next block at the look-ahead point.

@@ -1,10 +1,10 @@
 """CHOCO-SGD: gossip with any compression. Koloskova, Stich, Jaggi, ICML 2019, arXiv:1902.00340.
 
     X <- X - lr step(G, X)
-    Q = compressed(X - Y) ;  Y <- Y + Q         Q travels; Y is what all know of X
+    Q = compressed(X - Y) ;  Y <- Y + Q         Q is sent; Y is the neighbours' estimate of X
     X <- X + c (Y W - Y)                        W doubly stochastic, the same in each step
 
-What compressing leaves out of X - Y is there again in the next step. A worker keeps its column of Y, and of Y W.
+The compression error stays in X - Y, so later steps send it. Each worker stores its columns of Y and Y W.
 """
 
 from __future__ import annotations
@@ -17,22 +17,23 @@ import torch
 from distsgd.algorithms.dpsgd import exchange_with_neighbours
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Symbols, Vector, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
 class State:
     x: Vector
-    y: Vector  # its column of Y
-    mixed: Vector  # and of Y W
+    y: Vector  # this worker's column of Y
+    mixed: Vector  # this worker's column of Y W
     k: int = 0
 
 
 @dataclass
 class Choco(Stepwise):
-    """See the module. What compresses is `compression`, a group of its own.
+    """The module's docstring gives the update rule. `compression=` chooses the compressor.
 
     Args:
-        consensus: c, how far a worker goes towards its neighbours.
+        consensus: c, the step size towards the neighbours.
     """
 
     consensus: float = 0.3
@@ -45,7 +46,7 @@ class Choco(Stepwise):
 
     def __post_init__(self) -> None:
         if not 0 < self.consensus <= 1:
-            raise ValueError(f"algorithm.consensus={self.consensus}: must be above 0 and at most 1")
+            raise ConfigError("algorithm.consensus", self.consensus, "must be above 0 and at most 1")
 
     def begin(self, worker: Worker, x: Vector) -> State:
         return State(x, x, x)

@@ -1,12 +1,12 @@
-"""DeMo: momentum of which each worker sends the fast part alone. Peng, Quesnelle, Kingma 2024, arXiv:2411.19870.
+"""DeMo: workers send only the largest components of their momentum. Peng, Quesnelle, Kingma 2024, arXiv:2411.19870.
 
     M_j <- beta M_j + g_j(x)
-    Q_j = the k largest of each chunk's cosine transform, back again ;  M_j <- M_j - Q_j
-    x <- x - lr sign(mean_j Q_j)                    of each wave, over those that have sent it, as in the released code
+    Q_j = the k largest cosine coefficients of each chunk, transformed back ;  M_j <- M_j - Q_j
+    x <- x - lr sign(mean_j Q_j)        each coefficient is averaged over its senders, as in the released code
 
-A chunk is a square of a layer's matrix, or a stretch of a vector; its sides are the largest divisors up to `chunk`.
-What the optimiser adds to a step, such as a weight decay, is added to the signs. The released code adds lr g_j(x) to
-M_j, the same but where a schedule changes lr.
+A chunk is a tile of a layer's matrix, or a slice of a vector. Its sides are the largest divisors up to `chunk`.
+The optimizer adds its own terms, such as weight decay, to the signs. The released code adds lr g_j(x) to M_j, which is
+equivalent if the learning rate is constant.
 """
 
 from __future__ import annotations
@@ -23,22 +23,23 @@ from torch import Tensor
 from distsgd.algorithms.compression.encoding import swapped
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Layer, Symbols, Vector, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
 class State:
     x: Vector
-    M: Vector | None = None  # its cosine transform, chunk by chunk; None: 0
+    M: Vector | None = None  # the momentum's cosine transform, chunk by chunk; None: 0
 
 
 @dataclass
 class DeMo(Stepwise):
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
-        beta: of the momentum.
-        kept: k, numbers of each chunk that travel.
-        chunk: its longest side.
+        beta: the momentum factor.
+        kept: k, the coefficients sent per chunk.
+        chunk: the longest side of a chunk.
     """
 
     beta: float = 0.999
@@ -55,7 +56,7 @@ class DeMo(Stepwise):
     def __post_init__(self) -> None:
         for name in ("kept", "chunk"):
             if getattr(self, name) < 1:
-                raise ValueError(f"algorithm.{name}={getattr(self, name)}: must be 1 or more")
+                raise ConfigError(f"algorithm.{name}", getattr(self, name), "must be 1 or more")
 
     def begin(self, worker: Worker, x: Vector) -> State:
         return State(x)
@@ -66,9 +67,9 @@ class DeMo(Stepwise):
         s.x = worker.descend(s.x, torch.sign(mean))
 
     async def synchronised(self, worker: Worker, g: Vector, M: Vector | None) -> tuple[Vector, Vector]:
-        """The momentum with g, without what has travelled, and the mean of that."""
+        """Add g to the momentum and exchange its largest components. Return the remainder and their mean."""
         everyone = worker.everyone.ranks
-        if not isinstance(g, Tensor):  # where only the time is asked for
+        if not isinstance(g, Tensor):  # problem=none has no real vectors
             part = g[: math.ceil(2 * self.kept / self.chunk**2 * g.numel())]
             await swapped(worker, dict.fromkeys(everyone, (part,)))
             return g, g
@@ -82,17 +83,17 @@ class DeMo(Stepwise):
             numbers.append(chunks.gather(1, largest).flatten())
             places.append(largest.flatten().int())
             chunks.scatter_(1, largest, 0)
-        come = await swapped(worker, dict.fromkeys(everyone, (torch.cat(numbers), torch.cat(places))))
-        return M, self.back(worker.layers, g, *come)
+        received = await swapped(worker, dict.fromkeys(everyone, (torch.cat(numbers), torch.cat(places))))
+        return M, self.back(worker.layers, g, *received)
 
     def share_by_shape(self, layers: Sequence[Layer]) -> float:
-        """How much of a network with these layers travels: as many places as numbers."""
+        """Return the fraction of a model's size that is sent. Each coefficient also needs an index."""
         cuts = [squares(layer.shape, self.chunk) for layer in layers]
         travel = sum(p * q * min(self.kept, a * b) for p, a, q, b in cuts)
         return 2 * travel / sum(map(math.prod, cuts))
 
     def back(self, layers: Sequence[Layer], like: Vector, numbers: Tensor, places: Tensor) -> Vector:
-        """The vector of which these rows have travelled; each number in the mean over those that have sent it."""
+        """Rebuild a vector from one row of coefficients per worker. Average each coefficient over its senders."""
         x, begin = torch.empty_like(like), 0
         for layer in layers:
             shape = squares(layer.shape, self.chunk)
@@ -115,7 +116,7 @@ class DeMo(Stepwise):
 
 @lru_cache(maxsize=1000)
 def squares(shape: tuple[int, ...], longest: int) -> tuple[int, int, int, int]:
-    """How a layer, as a matrix, is cut: (p, a, q, b) of p x q chunks with sides a and b."""
+    """Return (p, a, q, b): the layer's matrix splits into p x q chunks of size a x b."""
     rows = shape[0] if len(shape) > 1 else 1
     columns = math.prod(shape) // rows
     a, b = (max(side for side in range(1, longest + 1) if length % side == 0) for length in (rows, columns))
@@ -123,7 +124,7 @@ def squares(shape: tuple[int, ...], longest: int) -> tuple[int, int, int, int]:
 
 
 def transform(x: Tensor, shape: tuple[int, int, int, int], back: bool = False) -> Tensor:
-    """The cosine transform of each chunk, (p q, a b), of a layer; or `back`, from those to the layer (p a q b,)."""
+    """Transform a flat layer (p a q b,) into its chunks' cosine coefficients (p q, a b), or `back`."""
     p, a, q, b = shape
     A, B = cosines(a).to(x), cosines(b).to(x)
     if back:
@@ -133,7 +134,7 @@ def transform(x: Tensor, shape: tuple[int, int, int, int], back: bool = False) -
 
 @lru_cache(maxsize=1000)
 def cosines(length: int) -> Tensor:
-    """The orthonormal matrix of the transform (DCT-II)."""
+    """Return the orthonormal DCT-II matrix."""
     k = torch.arange(length, dtype=torch.float64)
     matrix = torch.cos(torch.pi / length * (k + 0.5) * k[:, None]) * math.sqrt(2 / length)
     matrix[0] /= math.sqrt(2)

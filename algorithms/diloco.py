@@ -1,15 +1,15 @@
-"""DiLoCo: an outer Nesterov step on the average of what the workers did. Douillard et al. 2023, arXiv:2311.08105.
+"""DiLoCo: an outer Nesterov step along the workers' mean change. Douillard et al. 2023, arXiv:2311.08105.
 
     H inner steps (AdamW), from theta
     Delta = mean_j (theta - theta_j)
     m <- mu m + Delta ;  theta <- theta - lr (Delta + mu m)          torch's Nesterov SGD; theta - lr m without it
 
-The workers' inner optimisers keep their memory. The paper's other outer optimisers: SGD is mu = 0, and for Adam
+The inner optimizers keep their state. The paper also tries two other outer optimizers: SGD (mu = 0) and Adam,
 
     m <- mu m + (1 - mu) Delta ;  v <- beta2 v + (1 - beta2) Delta^2 ;  theta <- theta - lr m' / (sqrt(v') + eps)
 
-with both means corrected for their start from 0. Where outer gradients are dropped, Delta is the mean of the others,
-and a worker whose own is dropped goes on from its own theta_j. Where workers come and go, it is that of those present.
+where m' and v' are bias-corrected. If outer gradients are dropped or workers are absent, Delta is the mean of the
+remaining ones. A worker whose outer gradient is dropped continues from its own theta_j.
 With Muon for the inner steps it is MuLoCo (Therien et al. 2025, arXiv:2505.23725).
 """
 
@@ -25,27 +25,28 @@ import torch
 
 from distsgd.algorithms.blocks import Blocks, BlockState
 from distsgd.algorithms.worker import Symbols, Vector, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
 class State(BlockState):
     m: Vector | None = None  # None: 0
-    v: Vector | None = None  # of Adam
+    v: Vector | None = None  # Adam's second moment
     t: int = 0  # outer steps of Adam
 
 
 @dataclass
 class DiLoCo(Blocks):
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
         period: H, inner steps in a block (the paper: 500).
-        momentum: of the inner optimiser, at the end of a block.
-        base: who takes the inner steps.
+        momentum: keep or reset the inner optimizer's state after a block.
+        base: the method that takes the inner steps.
         outer_lr: lr.
         outer_momentum: mu.
-        nesterov: the outer step looks ahead.
-        outer_beta2: beta2 of Adam, in place of SGD; None: SGD.
+        nesterov: use Nesterov momentum in the outer step.
+        outer_beta2: if set, the outer optimizer is Adam with this beta2.
         outer_eps: eps of Adam.
         dropped: probability with which a worker's outer gradient is lost.
         present: [[0, 4], [240, 8]]: 4 workers from the start, 8 from step 240 on; None: all. The others' work is lost.
@@ -66,16 +67,14 @@ class DiLoCo(Blocks):
     def __post_init__(self) -> None:
         super().__post_init__()
         if not 0 <= self.dropped < 1:
-            raise ValueError(f"algorithm.dropped={self.dropped}: must be a probability, from 0 to less than 1")
+            raise ConfigError("algorithm.dropped", self.dropped, "must be a probability, from 0 to less than 1")
         if self.outer_beta2 is not None and not 0 <= self.outer_beta2 < 1:
-            raise ValueError(f"algorithm.outer_beta2={self.outer_beta2}: must be from 0 to less than 1; null: no Adam")
+            raise ConfigError("algorithm.outer_beta2", self.outer_beta2, "must be at least 0 and below 1, or null")
         self.goes_on &= self.dropped == 0 and self.present is None  # type: ignore[misc]
         for one, later in itertools.pairwise([*(self.present or ()), [math.inf, 1]]):
             if len(one) != 2 or one[1] < 1 or not one[0] < later[0]:
-                raise ValueError(
-                    f"algorithm.present={self.present}: must say from which step on how many workers there are, as "
-                    "[[0,4],[240,8]], its steps ascending"
-                )
+                problem = "must list [first step, workers] pairs with ascending steps, such as [[0,4],[240,8]]"
+                raise ConfigError("algorithm.present", self.present, problem)
 
     def begin(self, worker: Worker, x: Vector) -> State:
         return State(x, self.begin_base(worker, x))
@@ -96,7 +95,7 @@ class DiLoCo(Blocks):
         return self.dropped == 0 or not is_here or kept_of(worker, s.k, self.dropped)[worker.rank]
 
     def workers_at(self, k: int, workers: int) -> int:
-        """How many are present in the block that ends with step k."""
+        """Return the number of workers present in the block that ends with step k."""
         return next((number for step, number in reversed(self.present or ()) if step < k), workers)
 
     def outer(self, worker: Worker, s: State, mean: Vector) -> Vector:
@@ -117,12 +116,12 @@ class DiLoCo(Blocks):
 def nesterov_step(
     x: Vector, delta: Vector, m: Vector | None, lr: float, mu: float, nesterov: bool
 ) -> tuple[Vector, Vector]:
-    """The new x and the new m of an outer step by SGD with momentum; m is None before the first."""
+    """Take an outer SGD step with momentum, and return the new x and m. Before the first step m is None."""
     m = delta if m is None else torch.add(delta, m, alpha=mu)
     return torch.sub(x, torch.add(delta, m, alpha=mu) if nesterov else m, alpha=lr), m
 
 
 def kept_of(worker: Worker, k: int, dropped: float) -> list[bool]:
-    """Whose outer gradients count at the end of a block, by rank; all workers know."""
+    """Return, by rank, whether each outer gradient is kept. All workers draw the same answer."""
     stream = worker.random("dropped", k)
     return [stream.random() >= dropped for _ in range(worker.size)]

@@ -1,14 +1,14 @@
 """Downpour SGD: gradients go to a parameter server, parameters come back. Dean et al., NeurIPS 2012 (no arXiv number).
 
-Unverified (cf. the comparison in arXiv:1412.6651). A worker's t-th step:
+This was not checked against the paper (see the comparison in arXiv:1412.6651). A worker's step is:
 
     g = grad(x) + lambda x ;  a <- a + g ;  x <- x - lr step(g)      lambda: weight decay
     every n_push steps:   push a ;  a <- 0              the server: x~ <- x~ - lr step(a), at once
     every n_fetch steps:  x <- x~
 
-With n_push = n_fetch = 1 this is asynchronous SGD as Jin et al. (arXiv:1611.04581) compare it. What the server's step
-is, is the optimiser's choice: Dean et al. recommend Adagrad (optimizer=adagrad). Gradients have their weight decay when
-they are pushed, and the server adds none; AdamW's is its own. Pushes are not waited for; a fetch is.
+With n_push = n_fetch = 1 this is the asynchronous SGD of Jin et al. (arXiv:1611.04581). The server uses the configured
+optimizer; Dean et al. recommend Adagrad (optimizer=adagrad). Pushed gradients include weight decay, so the server adds
+none, except for AdamW's decoupled decay. A worker waits for a fetch, but not for a push.
 """
 
 from __future__ import annotations
@@ -18,13 +18,14 @@ from dataclasses import dataclass, field
 from typing import ClassVar, Literal
 
 from distsgd.algorithms.worker import Vector, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
 class State:
     x: Vector
     a: Vector | None = None  # None: 0
-    versions: dict[int, int] = field(default_factory=dict)  # of each server, at the last fetch
+    versions: dict[int, int] = field(default_factory=dict)  # each server's version at the last fetch
     k: int = 0
 
 
@@ -36,7 +37,7 @@ class Centre:
 
 @dataclass
 class Downpour:
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
         n_push: steps between pushes.
@@ -53,7 +54,7 @@ class Downpour:
     def __post_init__(self) -> None:
         for name in ("n_push", "n_fetch"):
             if getattr(self, name) < 1:
-                raise ValueError(f"algorithm.{name}={getattr(self, name)}: an interval is 1 step or more")
+                raise ConfigError(f"algorithm.{name}", getattr(self, name), "must be 1 step or more")
 
     async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
         s = worker.restore(State(worker.initial()))
@@ -101,7 +102,7 @@ class Downpour:
 
 
 async def fetched(worker: Worker, x: Vector, versions: dict[int, int]) -> Vector:
-    """What the servers answer, and in `versions` which of theirs it is; of one that is gone its part of x."""
+    """Receive the servers' parameters and update `versions`. If a server is gone, keep that part of x."""
     parts = worker.shards(x)
     for server, part in parts.items():
         answer = await worker.receive(server, "parameters", like=(part, 0.0))

@@ -6,7 +6,7 @@ of `Mixing`'s P), G the gradients at X:
     adapt_with_combine (the paper's):   X <- X W - lr step(G, X)       gradient and weight decay at X before mixing
     adapt_then_combine (SGP's code):    X <- (X - lr step(G, X)) W     mixing after the step
 
-The first lets the exchange run beside the gradient; in the second each waits for the other.
+The first order overlaps communication with the gradient computation. The second runs them one after the other.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class DPSGD(Stepwise):
             neighbours = exchange_with_neighbours(worker, W, s.x)
             g = await worker.gradient(s.x)
             x = worker.descend(s.x, g)
-            # X W + (x - X) in one pass over each vector: what is kept of X is its own weight less the whole of it.
+            # Compute X W + (x - X) in one pass over each vector, by subtracting 1 from the worker's own weight.
             s.x = combine(worker, W, s.x, await neighbours, onto=x)
         else:
             g = await worker.gradient(s.x)
@@ -50,7 +50,7 @@ class DPSGD(Stepwise):
 
 
 def exchange_with_neighbours(worker: Worker, W: Mixing, *vectors: Vector) -> Handle[dict[int, Payload]]:
-    """Send these to all neighbours, in one message each."""
+    """Send the vectors to all neighbours, in one message per neighbour."""
     i = worker.rank
     return worker.exchange(dict.fromkeys(W.outgoing[i], vectors), W.incoming[i], like=vectors)
 
@@ -64,16 +64,16 @@ def combine(
     onto: Vector | None = None,
     place: int = 0,
 ) -> Vector:
-    """Column i of X W: sum_j w_ji x_j, neighbours in the order of their ranks; with `onto`, that of X W - X + onto.
+    """Return column i of X W, summed in rank order. With `onto`, return that of X W - X + onto.
 
-    A neighbour that is gone leaves its weight to the worker itself (unverified: the paper knows no failures).
+    The worker takes over the weight of a neighbour that is gone. This is our choice: the paper has no failures.
 
     Args:
-        place: of x_j in the messages.
+        place: the index of x_j in each message.
     """
     i = worker.rank
     own = W.own[i] + sum(w for j, w in W.incoming[i].items() if j not in received)
     mixed = own * x if onto is None else torch.add(onto, x, alpha=own - 1)
     for j, vectors in received.items():
-        mixed.add_(vectors[place], alpha=W.incoming[i][j])  # in place: nobody has seen it yet
+        mixed.add_(vectors[place], alpha=W.incoming[i][j])  # safe in place: `mixed` is a new tensor
     return mixed

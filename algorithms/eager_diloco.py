@@ -1,12 +1,12 @@
 """DiLoCo that does not wait for its outer gradients. Kale, Douillard, Donchev 2025, arXiv:2502.12996.
 
-    H inner steps, from theta_j ;  Delta_j = theta_j - where they end       its mean Delta begins to be taken
-    theta_j <- the outer step from theta_j, as DiLoCo's, with
-        Delta of the block before                                           delayed
-        that, and (Delta_j - Delta_j of the block before) / n               eager: its own part is fresh
+    H inner steps, from theta_j to x_j ;  Delta_j = theta_j - x_j           start the all-reduce of the mean Delta
+    theta_j <- DiLoCo's outer step from theta_j, along
+        the previous Delta                                                  delayed
+        the previous Delta + (Delta_j - the previous Delta_j) / n           eager: the worker's own part is fresh
 
-While a mean is under way the next H steps are taken. What was before the first block counts as 0. At the end, of
-which the paper says nothing, the last mean is taken in without momentum, and then all average their parameters.
+The all-reduce overlaps with the next H steps. In the first block, previous values are 0. The paper does not say how
+training ends. Here the last mean is applied without momentum, and then all workers average their parameters.
 """
 
 from __future__ import annotations
@@ -24,22 +24,22 @@ from distsgd.algorithms.worker import Handle, Symbols, Vector, Worker
 @dataclass
 class State(BlockState):
     m: Vector | None = None  # None: 0
-    delta: Vector | None = None  # its own, of the last block; None: 0
-    mean: Handle[Vector] | None = None  # of all of those, under way
+    delta: Vector | None = None  # this worker's last outer gradient; None: 0
+    mean: Handle[Vector] | None = None  # the pending all-reduce of `delta`
 
 
 @dataclass
 class EagerDiLoCo(Blocks):
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
         period: H, inner steps in a block.
-        momentum: of the inner optimiser, at the end of a block.
-        base: who takes the inner steps.
-        outer_lr: of the outer step.
-        outer_momentum: of the outer step.
-        nesterov: the outer step looks ahead.
-        eager: whether a worker's own part is fresh.
+        momentum: keep or reset the inner optimizer's state after a block.
+        base: the method that takes the inner steps.
+        outer_lr: the outer step's learning rate.
+        outer_momentum: the outer step's momentum.
+        nesterov: use Nesterov momentum in the outer step.
+        eager: use the worker's current outer gradient for its own part of the mean.
     """
 
     outer_lr: float = 0.4

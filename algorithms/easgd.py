@@ -1,16 +1,16 @@
 """Elastic averaging around a centre: EASGD and EAMSGD. Zhang, Choromanska, LeCun, NeurIPS 2015, arXiv:1412.6651.
 
-Asynchronous, with the centre c on a parameter server, after the authors' code; t counts a worker's own steps:
+The asynchronous form follows the authors' code. A parameter server holds the centre c; t counts a worker's own steps:
 
     if t % tau == 0:  pull c ;  e = alpha (x - c) at the x before this step ;  the server: c <- c + e
     EASGD    x <- x - lr step(g(x)) ;  x <- x - e
     EAMSGD   v <- delta v ;  x <- x + v ;  g = grad(x) ;  x <- x - lr g ;  v <- v - lr g ;  x <- x - e
 
-alpha = beta / p. v is local, never reset or sent; torch's Nesterov stores the look-ahead point instead, and the elastic
-pull acts on the stored iterate, so EAMSGD is written out here and wants a local optimiser without momentum.
-Jin et al. (arXiv:1611.04581) exchange at the same point, the x before the step, with beta = 0.8; they have Nesterov's
-momentum, which is EAMSGD with delta = 0.9. Zhang et al.'s EASGD has none. The server forms e itself, from the x that it
-is sent, and answers with the c from before: one round trip, and no other worker in between.
+With p workers, alpha = beta / p. The velocity v is never reset or sent. EAMSGD needs a local optimizer without
+momentum: torch's Nesterov stores the look-ahead point, so the elastic pull would act on the wrong iterate.
+Jin et al. (arXiv:1611.04581) also exchange the x before the step, with beta = 0.8 and Nesterov momentum (EAMSGD with
+delta = 0.9). Zhang et al.'s EASGD has no momentum. The server computes e from the x it receives and replies with the
+old c. So an exchange takes one round trip, and no other worker can interrupt it.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ import torch
 
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Vector, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
@@ -36,7 +37,7 @@ class State:
 class Centre:
     x: Vector
     k: int = 0  # exchanges
-    met: dict[int, int] = field(default_factory=dict)  # by worker: how many there had been after its last one
+    met: dict[int, int] = field(default_factory=dict)  # k after each worker's last exchange
 
 
 @dataclass
@@ -59,7 +60,7 @@ class EASGD:
     def __post_init__(self) -> None:
         check(self.tau, self.beta)
         if not 0 <= self.delta < 1:
-            raise ValueError(f"algorithm.delta={self.delta}: momentum is from 0 to below 1")
+            raise ConfigError("algorithm.delta", self.delta, "must be at least 0 and below 1")
 
     @property
     def weak_on_text(self) -> tuple[str, str] | None:
@@ -82,7 +83,7 @@ class EASGD:
         await worker.leave()
 
     async def pull(self, worker: Worker, x: Vector) -> Vector:
-        """E, which the centre has gained."""
+        """Exchange with the centre, and return the elastic difference e."""
         parts = worker.shards(x)
         for server, part in parts.items():
             worker.send(server, "elastic", (part,))
@@ -96,7 +97,7 @@ class EASGD:
         async for sender, (x,) in worker.messages("elastic", like=(s.x,)):
             worker.send(sender, "centre", (s.x,))
             s.x = s.x + (self.beta / worker.size) * (x - s.x)
-            worker.merged(s.k - s.met.get(sender, 0))  # exchanges of others since they met
+            worker.merged(s.k - s.met.get(sender, 0))  # other workers' exchanges since this sender's last one
             s.k += 1
             s.met[sender] = s.k
             yield s.x
@@ -104,9 +105,9 @@ class EASGD:
 
 def check(tau: int, beta: float) -> None:
     if tau < 1:
-        raise ValueError(f"algorithm.tau={tau}: steps between exchanges with the centre are 1 or more")
+        raise ConfigError("algorithm.tau", tau, "must be 1 step or more")
     if not 0 <= beta <= 1:
-        raise ValueError(f"algorithm.beta={beta}: must be from 0 (never pulled) to 1")
+        raise ConfigError("algorithm.beta", beta, "must be from 0 (never pulled) to 1")
 
 
 @dataclass
@@ -122,7 +123,7 @@ class SyncEASGD(Stepwise):
 
         c <- (1 - beta) c + beta mean_j x_j ;  x <- (1 - alpha) x + alpha c - lr step(g(x)),  with x and c from before
 
-    In LSGD's released code, which has it too, workers are pulled after the step.
+    LSGD's released code also implements this method, but pulls workers after the step.
 
     Args:
         tau: steps between exchanges with the centre.
@@ -149,7 +150,7 @@ class SyncEASGD(Stepwise):
         s.k += 1
 
     def centre(self, s: SyncState) -> Vector:
-        """The copy that each worker has."""
+        """Return this worker's copy of the centre."""
         return s.c
 
     def move(self, s: SyncState, x: Vector) -> None:

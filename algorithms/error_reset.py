@@ -1,12 +1,12 @@
 """Error reset: compression that works with Adam. After CSER, Xie et al., NeurIPS 2020, arXiv:2007.13221.
 
-    p <- e + lr step(g(x - e))      the local optimiser sees the uncompressed gradient
+    p <- e + lr step(g(x - e))      the local optimizer sees the uncompressed gradient
     x <- x - mean_j C(p_j)          C: the compression; x is the same on all workers
     e <- p - C(p)                   what this worker has not sent yet
 
 Error feedback on gradients hands Adam a gradient that is late and wrongly scaled, and Adam's variance keeps the error.
-Here the optimiser's steps are compressed instead. Each worker takes its gradient at x - e, so its own steps are never
-late. The paper uses SGD and two compressors; this is the case with one compressor, at every step, for any optimiser.
+Here the optimizer's steps are compressed instead. Each worker takes its gradient at x - e, so its own steps are never
+late. The paper uses SGD and two compressors; this is the case with one compressor, at every step, for any optimizer.
 PowerSGD does not fit: it subtracts the mean from every p, so the differences between the workers' e would only grow.
 """
 
@@ -20,7 +20,7 @@ from distsgd.algorithms.worker import Worker
 
 @dataclass
 class ErrorReset(Stepwise):
-    """See the module. The compression's feedback keeps e."""
+    """The module's docstring gives the update rule. The compression's feedback keeps e."""
 
     sends = frozenset({"changes"})
     begins_alike = True

@@ -1,4 +1,4 @@
-"""A network cut into fragments of whole blocks of layers, for methods that send one at a time."""
+"""Split a model into fragments of whole blocks of layers, for methods that send one fragment at a time."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ import torch
 from distsgd.algorithms.worker import Layer, Vector
 
 BLOCK = re.compile(r"(.*?\.)?([^.]*_)?\d+(?=\.|$)|.*(?=\.)|.*")
-"""What the names of a block's layers begin with: h.3 of h.3.attention.weight, or else the module: wte of wte.weight."""
+"""Matches a parameter's block (h.3 in h.3.attention.weight), or else its module (wte in wte.weight)."""
 
 
 def part(x: Vector, places: Sequence[Sequence[int]]) -> Vector:
-    """Those places of a vector, one after the other."""
+    """Concatenate the given [start, stop] ranges of x."""
     return torch.cat([x[first:last] for first, last in places])
 
 
 def cut(layers: Sequence[Layer], fragments: int) -> list[list[list[int]]]:
-    """The places of each fragment."""
+    """Return the [start, stop] ranges of each fragment."""
     blocks: dict[str, list[list[int]]] = {}
     for layer in layers:
         places = blocks.setdefault(BLOCK.match(layer.name)[0], [[layer.place.start] * 2])  # type: ignore[index]

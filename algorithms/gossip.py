@@ -7,8 +7,8 @@
           S = sum of the m models received since the last step
           m = 0: unchanged ;  else  x <- (S + c x) / (m + c),  c = 2 if j == i else 1
 
-Both every comm_interval of a worker's own steps. The local step is torch's: with its Nesterov momentum what is
-published and averaged is the look-ahead point, where the released framework keeps x itself.
+A worker communicates every `comm_interval` of its own steps. With torch's Nesterov momentum, workers publish and
+average the look-ahead point. The released framework uses x itself.
 """
 
 from __future__ import annotations
@@ -18,11 +18,12 @@ from dataclasses import dataclass, field
 from typing import ClassVar, Literal
 
 from distsgd.algorithms.worker import Symbols, Vector, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
 class Gossip:
-    """What both have in common.
+    """The base class of pull and push gossip.
 
     Args:
         comm_interval: a worker's steps between communications.
@@ -35,7 +36,7 @@ class Gossip:
 
     def __post_init__(self) -> None:
         if self.comm_interval < 1:
-            raise ValueError(f"algorithm.comm_interval={self.comm_interval}: must be 1 step or more")
+            raise ConfigError("algorithm.comm_interval", self.comm_interval, "must be 1 step or more")
 
     def peers(self, worker: Worker, k: int, rounds: int) -> list[int]:
         random = worker.random("gossip peers", worker.rank, k)
@@ -46,13 +47,13 @@ class Gossip:
 class PullState:
     x: Vector
     published: Vector  # the last x before an average
-    published_at: int = 0  # how far training was
+    published_at: int = 0  # `worker.progress` at that time
     k: int = 0
 
 
 @dataclass
 class GossipPull(Gossip):
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
         rounds: R, models pulled at a time.
@@ -65,7 +66,7 @@ class GossipPull(Gossip):
     def __post_init__(self) -> None:
         super().__post_init__()
         if self.rounds < 1:
-            raise ValueError(f"algorithm.rounds={self.rounds}: models pulled at a time are 1 or more")
+            raise ConfigError("algorithm.rounds", self.rounds, "must be 1 or more")
 
     async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
         s = worker.restore(PullState(worker.initial(), worker.initial()))
@@ -104,15 +105,13 @@ class GossipPull(Gossip):
 class PushState:
     x: Vector
     k: int = 0
-    inbox: list[tuple[Vector, float]] = field(
-        default_factory=list
-    )  # models, and how far training was, since the last merge
-    ended: bool = False  # its own steps
+    inbox: list[tuple[Vector, float]] = field(default_factory=list)  # (model, sender's progress), not yet merged
+    ended: bool = False  # this worker has taken its last step
 
 
 @dataclass
 class GossipPush(Gossip):
-    """See the module."""
+    """The module's docstring gives the update rule."""
 
     async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
         s = worker.restore(PushState(worker.initial()))
@@ -144,5 +143,5 @@ class GossipPush(Gossip):
     async def collect(self, worker: Worker, s: PushState) -> None:
         async for _, message in worker.messages("push", like=(s.x, 0.0)):
             s.inbox.append((message[0], message[1]))
-            if s.ended:  # each as it comes: a mean of all would count the others' next steps as much as their last
+            if s.ended:  # merge at once: one final mean would weight old models as much as the newest
                 self.merge(worker, s, 1)

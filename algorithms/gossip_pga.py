@@ -1,6 +1,6 @@
-"""Gossip-PGA: gossip, and now and then the mean of all. Chen, Yuan, Zhang, Pan, Xu, Yin, ICML 2021, arXiv:2105.09080.
+"""Gossip-PGA: gossip with periodic global averaging. Chen, Yuan, Zhang, Pan, Xu, Yin, ICML 2021, arXiv:2105.09080.
 
-X <- (X - lr step(G, X)) W          W doubly stochastic; in every H-th step the mean over all workers in its place
+X <- (X - lr step(G, X)) W          W is doubly stochastic; every H-th step averages over all workers instead
 """
 
 from __future__ import annotations
@@ -11,14 +11,15 @@ from typing import ClassVar
 from distsgd.algorithms.dpsgd import combine, exchange_with_neighbours
 from distsgd.algorithms.stepwise import State, Stepwise
 from distsgd.algorithms.worker import Symbols, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
 class GossipPGA(Stepwise):
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
-        period: H.
+        period: H, steps between global averages.
     """
 
     period: int = 8
@@ -28,7 +29,7 @@ class GossipPGA(Stepwise):
 
     def __post_init__(self) -> None:
         if self.period < 1:
-            raise ValueError(f"algorithm.period={self.period}: all average every step or less often; use 1 or more")
+            raise ConfigError("algorithm.period", self.period, "must be 1 step or more")
         self.cycle = self.period  # type: ignore[misc]
 
     async def step(self, worker: Worker, s: State) -> None:

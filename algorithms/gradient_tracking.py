@@ -1,9 +1,9 @@
-"""Gradient tracking: gossip that knows the mean gradient. Pu & Nedic 2021, arXiv:1805.11454 (DSGT).
+"""Gradient tracking: gossip that estimates the mean gradient. Pu & Nedic 2021, arXiv:1805.11454 (DSGT).
 
     Y <- Y W + G - G'                   G' the gradients of the step before; Y = G in the first
     X <- (X - lr step(Y, X)) W          W doubly stochastic
 
-The mean of Y is that of G, so that workers with unlike data agree on a minimum of the whole. Both are in one message.
+Y has the same mean as G, so workers with different data converge to a common minimum. X and Y share one message.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class State:
 
 @dataclass
 class GradientTracking(Stepwise):
-    """See the module."""
+    """The module's docstring gives the update rule."""
 
     topology = "doubly_stochastic"
     needs_every_message = True

@@ -1,12 +1,12 @@
 """Grouping-SGD: each group steps together, at its own pace. Jiang et al., CCGRID 2019 (no arXiv number).
 
-After its abstract. A group's workers compute gradients at one x, and its first one, with their mean g, does what a
-worker of asynchronous SGD does (arXiv:1611.04581):
+This follows the paper's abstract. A group's workers compute gradients at the same x. The group's first worker averages
+them to g and acts like a worker of asynchronous SGD (arXiv:1611.04581):
 
     push g ;  the server: x~ <- x~ - lr step(g), at once ;  fetch x~, for the whole group
 
-The paper has several layers of servers, and groups by measured speed: here there is one layer, and who is alike is said
-by `groups`.
+The paper has several layers of servers and forms groups by measured speed. Here there is one layer, and you list the
+workers of similar speed in `groups`.
 """
 
 from __future__ import annotations
@@ -18,22 +18,23 @@ from typing import ClassVar, Literal
 from distsgd.algorithms import downpour
 from distsgd.algorithms.hier_avg import check_groups, group_of
 from distsgd.algorithms.worker import Vector, Worker
+from distsgd.errors import ConfigError
 
 SERVED = downpour.Downpour(n_push=1, n_fetch=1)
 
 
 @dataclass
 class State(downpour.State):
-    members: list[int] | None = None  # whom a group's first worker still waits for
+    members: list[int] | None = None  # the ranks that the group's first worker still waits for
 
 
 @dataclass
 class GroupingSGD:
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
-        S: workers in a group, of adjacent ranks; null: those of a node.
-        groups: the ranks of each group, in place of S.
+        S: workers per group, with adjacent ranks; null: one group per node.
+        groups: the ranks of each group, instead of S.
     """
 
     S: int | None = None
@@ -45,15 +46,15 @@ class GroupingSGD:
 
     def __post_init__(self) -> None:
         if self.S is not None and self.groups is not None:
-            raise ValueError(f"algorithm.S={self.S}: the groups are named by algorithm.groups; leave one of them out")
+            raise ConfigError("algorithm.S", self.S, "algorithm.groups also sets the groups", "leave one of them out")
 
     def check(self, workers: int) -> None:
         check_groups(workers, self.S)
         if self.groups is not None and sorted(rank for group in self.groups for rank in group) != [*range(workers)]:
-            raise ValueError(f"algorithm.groups={self.groups}: must have each rank from 0 to {workers - 1} once")
+            raise ConfigError("algorithm.groups", self.groups, f"must have each rank from 0 to {workers - 1} once")
 
     def mine(self, worker: Worker) -> Sequence[int]:
-        """The ranks of the worker's group, the first of which speaks to the server."""
+        """Return the ranks of the worker's group. The first one talks to the server."""
         if self.groups is None:
             return group_of(worker, self.S).ranks
         return next(group for group in self.groups if worker.rank in group)
@@ -75,11 +76,11 @@ class GroupingSGD:
             if has_work:
                 yield s.x
         if worker.rank != first:
-            worker.send(first, "gradient", (s.x, 0.0))  # there are no more
+            worker.send(first, "gradient", (s.x, 0.0))  # 0.0 says that this worker has finished
         await worker.leave()
 
     async def lead(self, worker: Worker, s: State, g: Vector | None) -> bool:
-        """Take a step with the gradients of all that have one; whether anybody had."""
+        """Take a step along the group's mean gradient. Return False if no member had a gradient."""
         assert s.members is not None
         with_work, gradients = [], int(g is not None)
         for member in list(s.members):

@@ -1,6 +1,6 @@
 """Hier-AVG: local averages inside groups, global ones more rarely. Zhou & Cong 2019, arXiv:1903.05133.
 
-P learners in groups of S; names after the paper, the order of the lines unverified:
+P learners form groups of S. The names are the paper's, but the order of the lines was not checked against it:
 
     K1 times:  w_j <- w_j - lr step(g(w_j))          at the learner's own parameters
     w_j <- mean of w_i over j's group                every K1 steps
@@ -17,17 +17,18 @@ from typing import Literal
 
 from distsgd.algorithms.stepwise import State, Stepwise
 from distsgd.algorithms.worker import Group, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
 class HierAVG(Stepwise):
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
         K1: steps between local averages.
         K2: steps between global ones.
-        S: learners in a group, of adjacent ranks; null: those of a node.
-        momentum: of the local optimiser at an average; what the paper does is unknown.
+        S: learners per group, with adjacent ranks; null: one group per node.
+        momentum: keep or reset the local optimizer's state at an average. The paper's choice is unknown.
     """
 
     K1: int = 4
@@ -41,9 +42,9 @@ class HierAVG(Stepwise):
         self.cycle = self.K2  # type: ignore[misc]
         for name in ("K1", "K2"):
             if getattr(self, name) < 1:
-                raise ValueError(f"algorithm.{name}={getattr(self, name)}: steps between averages are 1 or more")
+                raise ConfigError(f"algorithm.{name}", getattr(self, name), "must be 1 step or more")
         if self.K2 < self.K1:
-            raise ValueError(f"algorithm.K2={self.K2}: global averages are rarer than local ones, K1={self.K1}")
+            raise ConfigError("algorithm.K2", self.K2, f"must be at least K1={self.K1}")
 
     def check(self, workers: int) -> None:
         check_groups(workers, self.S)
@@ -72,11 +73,11 @@ class HierAVG(Stepwise):
 
 def check_groups(workers: int, S: int | None) -> None:
     if S is not None and (S < 1 or workers % S != 0):
-        raise ValueError(f"algorithm.S={S}: the workers of a group must divide all of them, {workers}")
+        raise ConfigError("algorithm.S", S, f"the group size must divide the number of workers, {workers}")
 
 
 def group_of(worker: Worker, S: int | None) -> Group:
-    """The S workers of adjacent ranks that this one belongs to; without S, those of its node."""
+    """Return this worker's group of S adjacent ranks. Without S, return the workers of its node."""
     if S is None:
         return worker.node
     first = worker.rank // S * S

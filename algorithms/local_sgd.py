@@ -1,4 +1,4 @@
-"""Local SGD: steps alone, then all average their parameters. Stich, ICLR 2019, arXiv:1805.09767.
+"""Local SGD: workers take local steps, then average their parameters. Stich, ICLR 2019, arXiv:1805.09767.
 
     H times:  x_i <- x_i - lr step(g(x_i))
     x_i <- mean_j x_j
@@ -17,12 +17,12 @@ from distsgd.algorithms.worker import Symbols
 
 @dataclass
 class LocalSGD(Blocks):
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
         period: H, or K: local steps between averages.
-        momentum: `keep` or `reset` it at an average.
-        base: who takes the local steps.
+        momentum: keep or reset the local optimizer's state at an average.
+        base: the method that takes the local steps.
     """
 
     paper_symbols: ClassVar[Symbols] = {"H": "period", "K": "period", "tau": "period"}

@@ -4,12 +4,13 @@
     every tau steps also      x <- x - lambda (x - x of the local leader)
     every tau_G steps also    x <- x - lambda_G (x - x of the global leader)
 
-A leader is whose last mini-batch had the lowest loss: the local one in a worker's group, the global one of all.
+The leader is the worker whose last mini-batch had the lowest loss, within a group (local) or overall (global).
 
-Synchronous: all terms are taken at the x before the step. In the authors' code tau_G is 4 tau, a leader has the lowest
-mean loss of its last mini-batches, and workers are pulled after the step, and a little towards the last leaders each
-time. Asynchronous: a worker counts its own steps, and is pulled after them. It asks whoever had the lowest loss for x,
-by what each, itself among them, has told last, and tells its own (how the paper's workers learn of it is unverified).
+The synchronous form evaluates all terms at the x before the step. The authors' code differs: tau_G is 4 tau, the loss
+is averaged over recent mini-batches, the pull follows the step, and every step adds a weak pull to the last leaders.
+
+In the asynchronous form, a worker counts its own steps and is pulled after them. It picks the leader from the last
+reported losses, requests that worker's x, and reports its own loss. This protocol was not checked against the paper.
 """
 
 from __future__ import annotations
@@ -23,18 +24,19 @@ import torch
 from distsgd.algorithms.hier_avg import check_groups, group_of
 from distsgd.algorithms.stepwise import State, Stepwise
 from distsgd.algorithms.worker import Group, Symbols, Vector, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
 class Leaders:
-    """What both forms have in common.
+    """The settings that synchronous and asynchronous LSGD share.
 
     Args:
         tau: steps between pulls towards the local leader.
-        global_tau: tau_G, steps between those towards the global one; null: tau.
+        global_tau: tau_G, steps between pulls towards the global leader; null: tau.
         local_pull: lambda.
         global_pull: lambda_G.
-        S: workers in a group, of adjacent ranks; null: those of a node.
+        S: workers per group, with adjacent ranks; null: one group per node.
     """
 
     tau: int = 4
@@ -47,13 +49,13 @@ class Leaders:
         for name in ("tau", "global_tau"):
             interval = getattr(self, name)
             if interval is not None and interval < 1:
-                raise ValueError(f"algorithm.{name}={interval}: steps between pulls are 1 or more")
+                raise ConfigError(f"algorithm.{name}", interval, "must be 1 step or more")
 
     def check(self, workers: int) -> None:
         check_groups(workers, self.S)
 
     def pulls(self, worker: Worker, k: int) -> list[tuple[Group, float]]:
-        """By whose leaders a worker is pulled after k steps, and how strongly."""
+        """Return (group, strength) for each group whose leader pulls this worker after k steps."""
         found = [(group_of(worker, self.S), self.local_pull)] if k % self.tau == 0 else []
         return found + ([(worker.everyone, self.global_pull)] if k % (self.global_tau or self.tau) == 0 else [])
 
@@ -81,7 +83,7 @@ def leader(group: Group, losses: Mapping[int, float]) -> int:
 
 
 async def losses_of_all(worker: Worker) -> dict[int, float]:
-    """The last loss of every worker, by rank."""
+    """Exchange the workers' last losses, and return them by rank."""
     mine = worker.last_loss
     others = [rank for rank in worker.everyone.ranks if rank != worker.rank]
     received = await worker.exchange(dict.fromkeys(others, (mine,)), others, like=(mine,))
@@ -89,7 +91,7 @@ async def losses_of_all(worker: Worker) -> dict[int, float]:
 
 
 async def spread(worker: Worker, x: Vector, leader: int, ranks: Sequence[int]) -> Vector:
-    """The leader's x, on every worker of its group; a worker's own where the leader is gone."""
+    """Broadcast the leader's x to its group. If the leader is gone, return the worker's own x."""
     if worker.rank == leader:
         outgoing = {rank: (x,) for rank in ranks if rank != leader}
         await worker.exchange(outgoing, [], like=(x,))
@@ -102,7 +104,7 @@ async def spread(worker: Worker, x: Vector, leader: int, ranks: Sequence[int]) -
 class AsyncState:
     x: Vector
     k: int = 0
-    losses: dict[int, float] = field(default_factory=dict)  # of those that have told theirs
+    losses: dict[int, float] = field(default_factory=dict)  # the last loss that each worker reported
 
 
 @dataclass

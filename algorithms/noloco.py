@@ -4,7 +4,7 @@
     m <- a m + b mean(Delta) + b (mean(p) - p) ;  p <- p + m            means over the worker and its partner
     theta <- p
 
-The pairs of a block are drawn anew, the same on all workers; with an odd number one of them stays alone.
+All workers draw the same new pairs for each block. With an odd number of workers, one has no partner.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ class State(BlockState):
 
 @dataclass
 class NoLoCo(Blocks):
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
         period: H, inner steps in a block (the paper: 50).
-        momentum: of the inner optimiser, at the end of a block.
-        base: who takes the inner steps.
+        momentum: keep or reset the inner optimizer's state after a block.
+        base: the method that takes the inner steps.
         outer_momentum: a.
         outer_lr: b.
     """
@@ -55,7 +55,7 @@ class NoLoCo(Blocks):
         partner = partner_of(worker, s.k)
         delta, p = mine = self.base.mass(s.inner) - s.x, s.x
         met = await worker.exchange(dict.fromkeys(partner, mine), partner, like=mine)
-        for their_delta, their_p in met.values():  # in place, as here are most of the passes over whole vectors
+        for their_delta, their_p in met.values():  # in place, because these passes over the vectors dominate the cost
             their_delta += delta
             their_delta /= 2
             their_p += p
@@ -69,7 +69,7 @@ class NoLoCo(Blocks):
 
 
 def partner_of(worker: Worker, k: int) -> Sequence[int]:
-    """Whom a worker meets in the random pairing of step k: one rank, or none."""
+    """Return the worker's random partner at step k, as a list of one rank or none."""
     ranks = list(range(worker.size))
     worker.random("pairs", k).shuffle(ranks)
     place = ranks.index(worker.rank)

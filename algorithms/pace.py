@@ -2,8 +2,8 @@
 
     v_j: steps a second in the last block ;  worker j takes the share v_j / max_i v_i of its steps, evenly spread
 
-As the dynamic local updates of Liu et al. 2024 (arXiv:2401.09135), here between synchronous averages. A worker does not
-learn from what it passes over; in an average all count alike.
+These are the dynamic local updates of Liu et al. 2024 (arXiv:2401.09135), applied between synchronous averages. Skipped
+mini-batches are not trained on. All workers have the same weight in an average.
 """
 
 from __future__ import annotations
@@ -15,27 +15,27 @@ import torch
 from distsgd.algorithms.worker import Worker
 
 ROUNDING = 0.5 - 1e-6
-"""Not one half: with a share of 1/2 the last bits of a clock would decide."""
+"""Just below one half, so that rounding errors of the clock do not matter at a share of exactly 1/2."""
 
 
 @dataclass
 class Pace:
-    """Of one worker; a part of its method's state."""
+    """One worker's pace. It is part of the method's state."""
 
-    share: float = 1.0  # of the steps, that it takes
+    share: float = 1.0  # the fraction of steps that the worker takes
     steps: int = 0  # in this block so far
     taken: int = 0
-    since_s: float = 0.0  # that it had computed when the block began
+    since_s: float = 0.0  # `worker.compute_s` at the start of the block
 
     def takes_next(self) -> bool:
-        """Whether the worker takes the next step, or passes over it."""
+        """Return whether the worker takes the next step or skips it."""
         self.steps += 1
         takes = int(self.steps * self.share + ROUNDING) > self.taken
         self.taken += takes
         return takes
 
     async def settle(self, worker: Worker) -> None:
-        """Find the share for the next block, at the end of one; all workers together."""
+        """Compute the share for the next block. All workers must call this at the end of a block."""
         if self.steps == 0:
             return
         speeds = torch.zeros(worker.size, dtype=torch.float64)

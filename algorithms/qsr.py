@@ -2,8 +2,8 @@
 
     H = max(H0, (a / lr)^2, rounded down)          lr at the beginning of the block
 
-While the learning rate rises, in a warm-up, its being low must not make long blocks: H = H0 (the paper's form is
-unverified).
+During warm-up H = H0, because the low learning rate would otherwise give long blocks. This rule was not checked
+against the paper.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import ClassVar
 
 from distsgd.algorithms.blocks import Blocks, BlockState
 from distsgd.algorithms.worker import Symbols, Vector, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
@@ -22,12 +23,12 @@ class State(BlockState):
 
 @dataclass
 class QSR(Blocks):
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
         period: H0.
-        momentum: of the local optimiser, at the end of a block.
-        base: who takes the local steps.
+        momentum: keep or reset the local optimizer's state after a block.
+        base: the method that takes the local steps.
         growth: a.
     """
 
@@ -40,13 +41,13 @@ class QSR(Blocks):
     def __post_init__(self) -> None:
         super().__post_init__()
         if self.growth < 0:
-            raise ValueError(f"algorithm.growth={self.growth}: must be 0 or more; 0 is Local SGD")
+            raise ConfigError("algorithm.growth", self.growth, "must be 0 or more; 0 is Local SGD")
 
     def begin(self, worker: Worker, x: Vector) -> State:
         return State(x, self.begin_base(worker, x))
 
     def length(self, lr: float, next_lr: float) -> int:
-        """Steps in a block that begins at that learning rate."""
+        """Return the length of a block that starts at this learning rate."""
         if next_lr > lr or not lr > 0:
             return self.period
         return max(self.period, int((self.growth / lr) ** 2))

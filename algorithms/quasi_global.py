@@ -1,11 +1,11 @@
-"""QG-DSGDm: gossip with a momentum of where all are going. Lin, Karimireddy, Stich, Jaggi, ICML 2021, arXiv:2102.04761.
+"""QG-DSGDm: gossip with quasi-global momentum. Lin, Karimireddy, Stich, Jaggi, ICML 2021, arXiv:2102.04761.
 
     M' <- b M + G
     X' <- (X - lr M') W                 W doubly stochastic
     M  <- b M + (1 - b) (X - X') / lr
 
-What a worker remembers is how its iterate has moved, neighbours included, and not its own gradients: so it helps where
-their data are unlike. The steps are plain ones; G has the weight decay and the clipping.
+The momentum tracks how the iterate moved, including the pull of the neighbours, instead of the local gradients. This
+helps when workers have different data. The optimizer takes plain SGD steps. G includes weight decay and clipping.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import torch
 from distsgd.algorithms.dpsgd import combine, exchange_with_neighbours
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Vector, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
@@ -28,7 +29,7 @@ class State:
 
 @dataclass
 class QuasiGlobal(Stepwise):
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
         beta: b.
@@ -43,7 +44,7 @@ class QuasiGlobal(Stepwise):
 
     def __post_init__(self) -> None:
         if not 0 <= self.beta < 1:
-            raise ValueError(f"algorithm.beta={self.beta}: a momentum is from 0 to less than 1")
+            raise ConfigError("algorithm.beta", self.beta, "must be at least 0 and below 1")
 
     def begin(self, worker: Worker, x: Vector) -> State:
         return State(x)

@@ -1,6 +1,6 @@
 """SASGD: aggregation of gradients that is sparse in time. Cong, Bhardwaj, Feng, ICPP 2017 (no arXiv number).
 
-The structure is unverified:
+The structure was not checked against the paper:
 
     x' <- x ;  gs <- 0
     T times:  g <- grad(x'; batch) ;  gs <- gs + g ;  x' <- x' - lr g         at the local rate
@@ -12,7 +12,7 @@ rate. The hierarchical follow-up (Cong & Bhardwaj, ICMLA 2017) aggregates inside
 details are unverified:
 
     every T_local steps:  y <- y - lr_s (sum of gs over the group) ;  x' <- y
-    every T steps:        x <- x - lr_p (sum over all of what was summed since the last time) ;  x' <- y <- x
+    every T steps:        x <- x - lr_p (sum of all learners' gradients of these T steps) ;  x' <- y <- x
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ import torch
 from distsgd.algorithms.hier_avg import check_groups, group_of
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Symbols, Vector, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
@@ -33,24 +34,24 @@ class State:
     anchor: Vector  # x
     group_anchor: Vector  # y
     gs: Vector | None = None  # since the last global aggregation; None: 0
-    group_gs: Vector | None = None  # since the last one of any kind
-    lr: float = 0.0  # of the last step
+    group_gs: Vector | None = None  # since the last local or global aggregation
+    lr: float = 0.0  # the last step's learning rate
     k: int = 0
 
 
 @dataclass
 class SASGD(Stepwise):
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
         T: steps between global aggregations.
-        global_rate: lr_p; null: lr / p, of the step at hand.
-        sums: `gradients` (the paper's), or the local optimiser's `steps` divided by lr: the same for plain SGD, and
-            what its momentum makes of them otherwise.
+        global_rate: lr_p; null: the current lr / p.
+        sums: sum `gradients` (the paper's choice), or the local optimizer's `steps` divided by lr. Both are the same
+            for plain SGD, but `steps` includes momentum.
         T_local: steps between aggregations inside a group; null: none (ICPP 2017).
         local_rate: lr_s; null: lr / S.
-        S: learners in a group, of adjacent ranks; null: those of a node.
-        momentum: of the local optimiser, at an aggregation; the paper's has none.
+        S: learners per group, with adjacent ranks; null: one group per node.
+        momentum: keep or reset the local optimizer's state at an aggregation. The paper uses no momentum.
     """
 
     T: int = 8
@@ -67,11 +68,11 @@ class SASGD(Stepwise):
 
     def __post_init__(self) -> None:
         self.cycle = self.T  # type: ignore[misc]
-        self.goes_on = self.global_rate is None and self.local_rate is None  # type: ignore[misc]  # of sums over all
+        self.goes_on = self.global_rate is None and self.local_rate is None  # type: ignore[misc]  # sums need everyone
         for name in ("T", "T_local"):
             interval = getattr(self, name)
             if interval is not None and interval < 1:
-                raise ValueError(f"algorithm.{name}={interval}: steps between aggregations are 1 or more")
+                raise ConfigError(f"algorithm.{name}", interval, "must be 1 step or more")
 
     @property
     def weak_on_text(self) -> tuple[str, str]:

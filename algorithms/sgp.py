@@ -1,8 +1,8 @@
 """Stochastic Gradient Push. Assran, Loizou, Ballas, Rabbat, ICML 2019, arXiv:1811.10792.
 
-Algorithm 1 (SGP, overlap=0), as in the authors' code, and its overlapped form (tau-OSGP, overlap=tau) in the paper's
-order, after secondary notes. x is the push-sum numerator, w the push-sum weight, z = x / w the de-biased iterate, P
-column-stochastic:
+Algorithm 1 (SGP, overlap=0) follows the authors' code. The overlapped form (tau-OSGP, overlap=tau) follows the paper's
+order as secondary sources give it. x is the push-sum numerator, w the push-sum weight, z = x / w the de-biased iterate,
+and P is column-stochastic:
 
     loop k:
       g_i = grad F_i(z_i; batch)                          at the de-biased z
@@ -22,6 +22,7 @@ from typing import ClassVar, Literal
 
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Handle, Payload, Symbols, Vector, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
@@ -30,7 +31,7 @@ class State:
     w: float = 1.0
     k: int = 0
     in_flight: list[tuple[int, Handle[dict[int, Payload]]]] = field(default_factory=list)  # (step posted, exchange)
-    z: Vector | None = None  # x / w, once it has been asked for
+    z: Vector | None = None  # caches x / w
 
 
 @dataclass
@@ -53,7 +54,7 @@ class SGP(Stepwise):
 
     def __post_init__(self) -> None:
         if self.overlap < 0:
-            raise ValueError(f"algorithm.overlap={self.overlap}: the iterations a message may stay in flight are >= 0")
+            raise ConfigError("algorithm.overlap", self.overlap, "must be >= 0")
 
     @property
     def cycle(self) -> int:  # type: ignore[override]
@@ -69,13 +70,13 @@ class SGP(Stepwise):
         P, i = worker.graph.at(s.k), worker.rank
         kept = P.own[i]
         share = {p: (p * s.x, p * s.w) for p in P.outgoing[i].values() if p != kept}
-        s.x *= kept  # in place: it is what `descend` has just made, and on a regular graph also what is sent
+        s.x *= kept  # safe in place: `descend` returned a new vector. On a regular graph it is also the message.
         s.w *= kept
         share[kept] = like = s.x, s.w
         outgoing: dict[int, Payload] = {j: share[p] for j, p in P.outgoing[i].items()}
         s.in_flight.append((s.k, worker.exchange(outgoing, P.incoming[i], like)))
 
-        # Decide first, then take: `arrived` may change between two looks.
+        # Select the due messages once, because `arrived` can change at any time.
         due = [(k, m) for k, m in s.in_flight if self.is_due(s.k - k, m)]
         for entry in due:
             s.in_flight.remove(entry)
@@ -93,14 +94,14 @@ class SGP(Stepwise):
             s.w += w
 
     async def settle(self, worker: Worker, s: State) -> bool:
-        """The mass still under way belongs to the result."""
+        """Add the messages that are still in flight, so that no mass is lost."""
         in_flight, s.in_flight, s.z = s.in_flight, [], None
         for entry in in_flight:
             await self.add(worker, s, *entry)
         return bool(in_flight)
 
     def iterate(self, s: State) -> Vector:
-        """The de-biased z."""
+        """Return the de-biased iterate z."""
         if self.biased or s.w == 1.0:
             return s.x
         if s.z is None:

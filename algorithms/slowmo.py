@@ -4,7 +4,7 @@
     u  <- beta u + (x0 - mean_j x_j) / gamma
     x0 <- x0 - alpha gamma u ;  x_j <- x0
 
-The buffers of the base optimiser are reset at the end of a block for SGD with momentum, kept for Adam. Fairscale always
+The buffers of the base optimizer are reset at the end of a block for SGD with momentum, kept for Adam. Fairscale always
 keeps them, and its beta is 0.5.
 """
 
@@ -27,11 +27,11 @@ class State(BlockState):
 
 @dataclass
 class SlowMo(Blocks):
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
         period: tau, steps of the base method in a block.
-        momentum: of the base optimiser, at the end of a block: `reset` (the paper's for SGD) or `keep` (for Adam).
+        momentum: `reset` the base optimizer's state after a block (the paper's choice for SGD) or `keep` it (for Adam).
         base: the base method: local steps, SGP, overlap SGP, ...
         slow_lr: alpha.
         slow_momentum: beta.

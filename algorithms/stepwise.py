@@ -1,7 +1,7 @@
-"""Synchronous methods as a repeated step: what lets them be combined.
+"""The easiest way to write a synchronous method: subclass `Stepwise` and define one `step`.
 
-A method that gives its step, instead of the whole loop, can be the inner part of another: SlowMo over SGP
-(`algorithms.blocks`), or one method after another (`algorithms.switch`).
+Such methods can also be combined. One can run inside another, as SGP does in SlowMo (`algorithms.blocks`), or after
+another (`algorithms.switch`).
 """
 
 from __future__ import annotations
@@ -17,55 +17,58 @@ from distsgd.algorithms.worker import Vector, Worker
 
 @dataclass
 class State:
-    """What most methods need: the iterate (d,), and the steps taken."""
+    """The state that most methods need: the iterate x of shape (d,), and a step counter k that `step` may advance."""
 
     x: Vector
     k: int = 0
 
 
 class Stepwise(ABC):
-    """The loop around a step. A subclass is a dataclass of its paper's hyper-parameters."""
+    """Runs the training loop around `step`. A subclass is a dataclass of the method's hyperparameters.
+
+    Only `step` is required. `algorithms.worker.Algorithm` explains the class attributes.
+    """
 
     topology: ClassVar[Literal["none", "column_stochastic", "doubly_stochastic", "static"]] = "none"
     synchronous: ClassVar[bool] = True
     sends: ClassVar[frozenset[str]] = frozenset({"parameters"})
-    needs_every_message: ClassVar[bool] = False  # one that is lost would never be made up for
-    begins_alike: ClassVar[bool] = False  # on all workers at the same x
-    goes_on: ClassVar[bool] = False  # without workers that are away: see `Algorithm`
-    optimizer_steps: ClassVar[Literal["any", "plain", "signs"]] = "any"  # plain: without a momentum, which is its own
-    cycle: ClassVar[int | None] = None  # steps until it sends as much again, to whom its graph says; None: not known
+    needs_every_message: ClassVar[bool] = False  # it cannot recover from a lost message
+    begins_alike: ClassVar[bool] = False  # all workers must have the same x when it starts
+    goes_on: ClassVar[bool] = False  # it can continue while workers are absent
+    optimizer_steps: ClassVar[Literal["any", "plain", "signs"]] = "any"  # "plain" and "signs" forbid optimizer momentum
+    cycle: ClassVar[int | None] = None  # its pattern of communication repeats after so many steps; None: unknown
 
     def check(self, workers: int) -> None:  # noqa: B027 - most settings fit any number
-        """Refuse, with ValueError, a number of workers that the settings do not fit."""
+        """Raise a `ConfigError` or `ValueError` if the settings do not fit this number of workers."""
 
     def begin(self, worker: Worker, x: Vector) -> Any:
-        """The state at x, before the first step."""
+        """Return the initial state for the model x. Checkpoints save this state."""
         return State(x)
 
     @abstractmethod
     async def step(self, worker: Worker, s: Any) -> None:
-        """One mini-batch."""
+        """Train on one mini-batch and update the state s."""
 
     async def settle(self, worker: Worker, s: Any) -> bool:
-        """Take in what is still under way, or left over of an interval; whether the iterate has changed."""
+        """Finish pending communication and any incomplete block. Return whether the iterate changed."""
         return False
 
     def iterate(self, s: Any) -> Vector:
-        """Where the gradient is taken, and the model that is evaluated."""
+        """Return the model that gradients and evaluations use."""
         x: Vector = s.x
         return x
 
     def mass(self, s: Any) -> Vector:
-        """What averaging conserves: for push-sum its numerator x, not z = x / w."""
+        """Return the vector that an outer method averages. For push-sum this is the numerator x, not z = x / w."""
         x: Vector = s.x
         return x
 
     def replace(self, s: Any, x: Vector) -> None:
-        """Stand at x in the place of another worker, of whose state s is a copy without what was under way."""
+        """Restart a returning worker at x. The state s is a copy of another worker's, without pending messages."""
         s.x = x
 
     def move(self, s: Any, x: Vector) -> None:
-        """Go on from x, which all workers hold alike; nothing is under way."""
+        """Continue from x. All workers get the same x, and no messages are pending."""
         s.x = x
 
     async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
@@ -84,7 +87,7 @@ class PacedState(State):
 
 @dataclass
 class LocalSteps(Stepwise):
-    """Each worker by itself: x <- x - lr step(g(x)). The inner part of methods that average now and then.
+    """Trains without communication: x <- x - lr step(g(x)). Methods that average periodically use it as their base.
 
     Args:
         by_speed: slower workers take fewer steps: see `algorithms.pace`.

@@ -1,14 +1,15 @@
-"""Streaming DiLoCo: DiLoCo a part at a time, sent while training goes on. Douillard et al. 2025, arXiv:2501.18512.
+"""Streaming DiLoCo: send one fragment at a time while training continues. Douillard et al. 2025, arXiv:2501.18512.
 
-The network is cut into P fragments. Fragment p has theta_p, as all workers had it last, and is due every H steps, at
+The model is split into P fragments. theta_p is the last shared value of fragment p, which is updated every H steps:
 
-    k = t_p (mod H):          its mean over the workers begins to be taken
+    k = t_p (mod H):          start the all-reduce of the fragment
     k = t_p + tau (mod H):    theta_p <- the outer step from theta_p with that mean, as in DiLoCo
                               x_p <- a x_p + (1 - a) theta_p
 
-Between the two a worker trains on. t_p = H (p + 1) / P, rounded down, as in torchft; the merging by `a` is the paper's,
-after secondary notes, as are outer gradients of 4 bits (`compression=int4`). Blocks of layers go round the fragments in
-turn, the paper's strided pattern; of a network with fewer blocks each fragment is a stretch. At the end all meet.
+Workers keep training in between. t_p = H (p + 1) / P, rounded down, as in torchft. According to secondary sources, the
+paper merges with `a` and uses 4-bit outer gradients (`compression=int4`). Blocks of layers are assigned to fragments in
+turn (the paper's strided pattern). A model with too few blocks is cut into equal slices. Training ends with a full
+synchronization.
 """
 
 from __future__ import annotations
@@ -24,34 +25,35 @@ from distsgd.algorithms.diloco import nesterov_step
 from distsgd.algorithms.fragments import cut, part
 from distsgd.algorithms.stepwise import LocalSteps, Stepwise
 from distsgd.algorithms.worker import Handle, Symbols, Vector, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
 class Fragment:
-    places: list[list[int]]  # of its parts in x: from, to
+    places: list[list[int]]  # its [start, stop] ranges in x
     x: Vector  # theta_p
     m: Vector | None = None  # the outer momentum; None: 0
-    mean: Handle[Vector] | None = None  # under way
+    mean: Handle[Vector] | None = None  # the pending all-reduce
 
 
 @dataclass
 class State:
-    inner: Any  # of the base method
+    inner: Any  # the base method's state
     fragments: list[Fragment]
     k: int = 0
 
 
 @dataclass
 class StreamingDiLoCo(Stepwise):
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
         period: H.
         fragments: P.
         overlap: tau; 0 waits for each mean.
-        keep: a, how much of a worker's own fragment is left when theta_p comes.
-        outer_lr, outer_momentum, nesterov: of the outer step.
-        base: who takes the inner steps.
+        keep: a, the weight of the worker's own fragment when it is merged with theta_p.
+        outer_lr, outer_momentum, nesterov: the settings of the outer step.
+        base: the method that takes the inner steps.
     """
 
     period: int = 8
@@ -73,13 +75,14 @@ class StreamingDiLoCo(Stepwise):
 
     def __post_init__(self) -> None:
         if not 1 <= self.fragments <= self.period:
-            raise ValueError(f"algorithm.fragments={self.fragments}: must be from 1 to period={self.period}")
+            raise ConfigError("algorithm.fragments", self.fragments, f"must be from 1 to period={self.period}")
         if not 0 <= self.overlap < self.period:
-            raise ValueError(f"algorithm.overlap={self.overlap}: must be from 0 to below period={self.period}")
+            raise ConfigError("algorithm.overlap", self.overlap, f"must be from 0 to below period={self.period}")
         if not 0 <= self.keep <= 1:
-            raise ValueError(f"algorithm.keep={self.keep}: must be a share, from 0 to 1")
+            raise ConfigError("algorithm.keep", self.keep, "must be a fraction, from 0 to 1")
         if getattr(self.base, "by_speed", False):
-            raise ValueError("algorithm.base.by_speed=true: here no block ends at which all workers meet; leave it out")
+            problem = "needs a step at which all workers wait, and Streaming DiLoCo has none"
+            raise ConfigError("algorithm.base.by_speed", True, problem, "leave it out")
         self.topology = self.base.topology  # type: ignore[misc]
         self.cycle = None if self.base.cycle is None else math.lcm(self.period, self.base.cycle)  # type: ignore[misc]
         self.sends = self.base.sends | {"early changes" if self.overlap else "changes"}  # type: ignore[misc]
@@ -132,7 +135,7 @@ class StreamingDiLoCo(Stepwise):
         changed = await self.base.settle(worker, s.inner)
         for p, fragment in enumerate(s.fragments if steps else ()):
             since = (steps - self.period * (p + 1) // self.fragments) % self.period
-            if since == 0 and (fragment.mean is not None or self.overlap == 0):  # nobody has moved on from it
+            if since == 0 and (fragment.mean is not None or self.overlap == 0):  # it was sent in the last step
                 if fragment.mean is None:
                     continue
             else:

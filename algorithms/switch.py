@@ -1,8 +1,9 @@
-"""One method, then another from a given epoch or step on.
+"""Switch from one method to another at a given epoch or step.
 
-Post-local SGD (Lin, Stich, Patel, Jaggi, ICLR 2020, arXiv:1808.07217): synchronous SGD, then Local SGD. The hybrids of
-Assran et al. (arXiv:1811.10792; secondary): AllReduce SGD for the first 30 epochs or so, then SGP. DiLoCo (Douillard et
-al., arXiv:2311.08105) begins with a model that is trained already; NoLoCo (Kolehmainen et al., arXiv:2506.10911) may.
+Post-local SGD (Lin, Stich, Patel, Jaggi, ICLR 2020, arXiv:1808.07217) switches from synchronous SGD to Local SGD.
+Assran et al. (arXiv:1811.10792) switch from AllReduce to SGP after about 30 epochs, according to secondary sources.
+DiLoCo (Douillard et al., arXiv:2311.08105) starts from a pretrained model, and NoLoCo (Kolehmainen et al.,
+arXiv:2506.10911) can too.
 """
 
 from __future__ import annotations
@@ -14,28 +15,29 @@ from distsgd.algorithms.allreduce import AllReduce
 from distsgd.algorithms.local_sgd import LocalSGD
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Vector, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
 class State:
     x: Vector
-    inner: Any  # the state of the method at work
+    inner: Any  # the state of the active method
     switched: bool = False
     k: int = 0
 
 
 @dataclass
 class Switch(Stepwise):
-    """See the module.
+    """Runs `first`, and later `then`.
 
     Args:
-        epoch: from which on `then` takes the steps.
-        first: a method of steps.
-        then: another.
-        average: average the workers at the switch; needed where `first` leaves them apart and `then` begins at one
-            point, as all that work in blocks do.
-        momentum: of the local optimiser, at the switch.
-        after_steps: how many `first` takes, in place of `epoch`; None: see there.
+        epoch: when to switch.
+        first: the method before the switch.
+        then: the method after the switch.
+        average: average the workers at the switch. This is required if `first` lets their models differ and `then`
+            needs equal models, as all methods with blocks do.
+        momentum: keep or reset the local optimizer's state at the switch.
+        after_steps: if set, switch after this many steps and ignore `epoch`.
     """
 
     epoch: float = 5
@@ -51,12 +53,11 @@ class Switch(Stepwise):
     def __post_init__(self) -> None:
         needs = {self.first.topology, self.then.topology} - {"none"}
         if len(needs) > 1:
-            raise ValueError("algorithm.first and algorithm.then need different kinds of topology: " + ", ".join(needs))
+            problem = f"needs a {self.then.topology} topology, but algorithm.first needs a {self.first.topology} one"
+            raise ConfigError("algorithm.then", ..., problem)
         if self.then.begins_alike and not (self.average or isinstance(self.first, AllReduce)):
-            raise ValueError(
-                "algorithm.average=false: algorithm.first leaves the workers apart, and algorithm.then begins with all "
-                "workers at one point; use average=true"
-            )
+            problem = "algorithm.first lets the workers' models differ, but algorithm.then needs equal models"
+            raise ConfigError("algorithm.average", False, problem, "use average=true")
         self.topology = needs.pop() if needs else "none"  # type: ignore[misc]
         self.sends = self.first.sends | self.then.sends  # type: ignore[misc]
         self.goes_on = self.first.goes_on and self.then.goes_on  # type: ignore[misc]

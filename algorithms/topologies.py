@@ -1,8 +1,8 @@
 """The topologies: functions of the number of workers n that return a checked `Topology`.
 
 Weights are uniform, p = 1 / (out-degree + 1), unless a function says otherwise, and peers that coincide count once. One
-worker alone has the identity matrix. Every function raises ValueError, with the remedy in its message, for an n or an
-option that it cannot serve. L = (n-1).bit_length() is the number of powers of two below n.
+worker alone has the identity matrix. Every function raises a `ConfigError` for an n or an option that it does not
+support. L = (n-1).bit_length() is the number of powers of two below n.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -12,6 +12,7 @@ from random import Random
 from typing import Concatenate, Literal, ParamSpec
 
 from distsgd.algorithms.topology import Mixing, Topology
+from distsgd.errors import ConfigError
 
 Options = ParamSpec("Options")
 
@@ -134,7 +135,7 @@ def torus(n: int, rows: int | None = None) -> Iterator[Mixing]:
         rows = max(d for d in divisors if d <= isqrt(n))
     if rows not in divisors:
         remedy = f"use topology.rows={_either(divisors)}, or leave topology.rows out"
-        raise _refusal(f"torus with topology.rows={rows}", n, f"a number of workers that {rows} divides", remedy)
+        raise _refusal("torus", n, f"a number of workers that topology.rows={rows} divides", remedy)
     columns = n // rows
 
     def neighbours(i: int) -> set[int]:
@@ -186,13 +187,13 @@ def random_regular(n: int, degree: int = 3, seed: int = 0) -> Iterator[Mixing]:
     if n == 1:
         return
     if degree == 1 and n > 2:
-        raise _refusal("random_regular with topology.degree=1", n, "exactly 2 workers", "use topology.degree=2 or more")
+        raise _refusal("random_regular", n, "exactly 2 workers for topology.degree=1", "use topology.degree=2 or more")
     if degree >= n or n * degree % 2:
         fewer = min(degree, n - 1) if n * min(degree, n - 1) % 2 == 0 else degree - 1
         more = max(degree + 1, n + n * degree % 2)
-        needs = f"{'an even number' if degree % 2 else 'a number'} of workers above {degree}"
+        needs = f"{'an even number' if degree % 2 else 'a number'} of workers above topology.degree={degree}"
         remedy = f"use {more}, or topology.degree={fewer}"
-        raise _refusal(f"random_regular with topology.degree={degree}", n, needs, remedy)
+        raise _refusal("random_regular", n, needs, remedy)
     random = Random(seed)
     # Pairing gets stuck in dense graphs, so those are made as the complement of a sparse one.
     dense = 2 * degree > n - 1
@@ -206,7 +207,7 @@ def random_regular(n: int, degree: int = 3, seed: int = 0) -> Iterator[Mixing]:
 
 
 def _pair_up(n: int, degree: int, random: Random) -> list[set[int]]:
-    """A random simple graph of n nodes of one degree: pair free ends at random, again and again, refusing bad pairs."""
+    """Return a random simple regular graph. Pair free edge ends at random, and retry loops and double edges."""
     while True:
         peers: list[set[int]] = [set() for _ in range(n)]
         ends = [i for i in range(n) for _ in range(degree)]
@@ -240,8 +241,8 @@ def random_peer(
 ) -> Iterator[Mixing]:
     """One random peer per worker and step, each chosen independently: column-stochastic only.
 
-    Chosen among="exponential": i + 2^e, e in 0..L-1; among="any": all others. `steps` steps are drawn, decided by seed,
-    then they repeat. They are held in memory: about half a kilobyte for a worker and step.
+    among="exponential" picks i + 2^e with e in 0..L-1, and among="any" picks any other worker. The seed determines
+    `steps` steps, which then repeat. They take about half a kilobyte of memory per worker and step.
     """
     _check_count("random_peer", "steps", steps)
     _check_choice("random_peer", "among", among, ("exponential", "any"))
@@ -259,10 +260,10 @@ def random_peer(
 def sequence(n: int, topologies: Sequence[Topology]) -> Topology:
     """A periodic sequence: one whole period of each of the topologies, one after the other."""
     if not topologies:
-        raise ValueError("topology.sequence is empty: it must hold one topology or more")
+        raise ConfigError("topology.sequence", [], "must hold one topology or more")
     for topology in topologies:
         if topology.size != n:
-            raise _refusal(f"{topology.name} in a sequence", topology.size, f"{n} workers", "make all sizes equal")
+            raise _refusal(topology.name, topology.size, f"{n} workers in this sequence", "make all sizes equal")
     name = f"sequence({', '.join(topology.name for topology in topologies)})"
     return Topology(name, tuple(slot for topology in topologies for slot in topology.slots))
 
@@ -279,18 +280,18 @@ def _circulant(n: int, hops: Iterable[int]) -> Mixing:
     return Mixing.uniform([(i + hop) % n for hop in hops] for i in range(n))
 
 
-def _refusal(name: str, n: int, needs: str, remedy: str) -> ValueError:
-    return ValueError(f"topology={name} needs {needs}, got {n}: {remedy}")
+def _refusal(name: str, n: int, needs: str, remedy: str) -> ConfigError:
+    return ConfigError("topology", name, f"needs {needs}, got {n}", remedy)
 
 
 def _check_count(name: str, key: str, value: int) -> None:
     if not isinstance(value, int) or value < 1:
-        raise ValueError(f"topology={name} got topology.{key}={value}: use a whole number, 1 or more")
+        raise ConfigError(f"topology.{key}", value, f"{name} needs a whole number, 1 or more")
 
 
 def _check_choice(name: str, key: str, value: str, choices: Sequence[str]) -> None:
     if value not in choices:
-        raise ValueError(f"topology={name} got topology.{key}={value}: use {_either(choices)}")
+        raise ConfigError(f"topology.{key}", value, f"{name} needs {_either(choices)}")
 
 
 def _either(values: Iterable[object]) -> str:

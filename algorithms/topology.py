@@ -2,7 +2,7 @@
 
 P[j, i] = p_ji is the share of worker i's value that goes to worker j, so columns belong to senders and rows to
 receivers, and one step of mixing is x_j <- sum_i p_ji x_i. Every matrix is column-stochastic (nothing is lost), which
-is what push-sum needs; `doubly_stochastic` and `symmetric` tell the methods that need more. The generators stand in
+is what push-sum needs. Other methods also need `doubly_stochastic` or `symmetric`. The built-in topologies are in
 `algorithms.topologies`. Building and using a graph needs no torch; the analysis at the end of this file does.
 """
 
@@ -16,10 +16,12 @@ from fractions import Fraction
 from itertools import pairwise
 from typing import TYPE_CHECKING, Protocol
 
+from distsgd.errors import ConfigError
+
 if TYPE_CHECKING:
     from torch import Tensor
 
-TOLERANCE = 1e-12  # of a row's or a column's sum
+TOLERANCE = 1e-12  # for the sum of a row or column
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,14 +96,14 @@ class Mixing:
 
 
 class Graph(Protocol):
-    """What an algorithm is given: the number of workers and the mixing matrix of step k = 0, 1, ..."""
+    """A topology as an algorithm sees it: the number of workers, and a mixing matrix for each step k = 0, 1, ..."""
 
     @property
     def size(self) -> int:
         """The number of workers."""
 
     def at(self, k: int) -> Mixing:
-        """The mixing matrix of step k."""
+        """Return the mixing matrix of step k."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +117,7 @@ class Topology:
         object.__setattr__(self, "slots", tuple(self.slots))
         sizes = sorted({slot.size for slot in self.slots})
         if len(sizes) != 1:
-            raise ValueError(f"topology={self.name} needs one slot or more, all of one size; the sizes are {sizes}")
+            raise ConfigError("topology", self.name, f"needs one slot or more, all of one size; the sizes are {sizes}")
 
     @property
     def size(self) -> int:
@@ -128,7 +130,7 @@ class Topology:
         return len(self.slots)
 
     def at(self, k: int) -> Mixing:
-        """The mixing matrix of step k: it advances once per step."""
+        """Return the mixing matrix of step k."""
         return self.slots[k % self.period]
 
     @property
@@ -160,12 +162,12 @@ class Phases:
         object.__setattr__(self, "phases", tuple(self.phases))
         steps = [step for step, _ in self.phases]
         if not steps or steps[0] != 0:
-            raise ValueError(f"topology.phases starts at {steps or 'nothing'}: the first phase must start at 0")
+            raise ConfigError("topology.phases", ..., f"the first phase must start at 0, got the steps {steps}")
         if any(later <= earlier for earlier, later in pairwise(steps)):
-            raise ValueError(f"topology.phases starts at the steps {steps}: each phase must start after the one before")
+            raise ConfigError("topology.phases", ..., f"each must start after the one before, got the steps {steps}")
         sizes = [topology.size for _, topology in self.phases]
         if len(set(sizes)) != 1:
-            raise ValueError(f"topology.phases has topologies of {sizes} workers: make them all equal")
+            raise ConfigError("topology.phases", ..., f"has topologies of {sizes} workers", "make them all equal")
 
     @property
     def name(self) -> str:
@@ -178,7 +180,7 @@ class Phases:
         return self.phases[0][1].size
 
     def at(self, k: int) -> Mixing:
-        """The mixing matrix of step k >= 0."""
+        """Return the mixing matrix of step k >= 0."""
         start, topology = self.phases[bisect_right(self.phases, k, key=lambda phase: phase[0]) - 1]
         return topology.at(k - start)
 
@@ -201,11 +203,11 @@ class Phases:
 # Analysis ---------------------------------------------------------------------------------------------------------
 
 DENSE_LIMIT = 1024  # workers: beyond this the dense products of `describe` take long
-PRINT_LIMIT = 16  # workers, and slots, whose matrices `describe` prints
+PRINT_LIMIT = 16  # `describe` prints matrices for at most this many workers and slots
 
 
 def matrix(mixing: Mixing) -> Tensor:
-    """P as a dense float64 tensor of shape (n, n), P[j, i] = p_ji."""
+    """Return P as a dense float64 tensor of shape (n, n), with P[j, i] = p_ji."""
     import torch
 
     P = torch.zeros(mixing.size, mixing.size, dtype=torch.float64)
@@ -217,7 +219,7 @@ def matrix(mixing: Mixing) -> Tensor:
 
 
 def product(topology: Topology) -> Tensor:
-    """The product of one period's matrices, later ones on the left: float64, shape (n, n)."""
+    """Return the product of one period's matrices, later ones on the left: float64, shape (n, n)."""
     import torch
 
     P = torch.eye(topology.size, dtype=torch.float64)
@@ -227,7 +229,7 @@ def product(topology: Topology) -> Tensor:
 
 
 def spectral_gap(topology: Topology) -> float:
-    """1 - second largest |eigenvalue| of one period's product: 1 if a period averages exactly, 0 if it never mixes."""
+    """Return 1 - the second largest |eigenvalue| of a period's product. 1 means exact averaging, 0 no mixing."""
     return _gap(product(topology))
 
 
@@ -248,9 +250,9 @@ def _gap(P: Tensor) -> float:
 
 
 def describe(graph: Topology | Phases, unit: str = "step") -> str:
-    """A text for people: degree, stochasticity, spectral gap, whether a period averages exactly, and the matrices.
+    """Describe a graph: degree, stochasticity, spectral gap, whether a period averages exactly, and the matrices.
 
-    `unit` is what the starts of phases count.
+    `unit` names the unit in which phases start, such as "step" or "epoch".
     """
     import torch
 
@@ -290,7 +292,7 @@ def _span(slots: Iterable[Sequence[Mapping[int, float]]]) -> str:
 
 
 def _rows(mixing: Mixing) -> list[str]:
-    """The matrix with fractions such as 1/2, zeros as dots, the columns aligned."""
+    """Format the matrix in aligned columns, with fractions such as 1/2 and dots for zeros."""
     n = mixing.size
     shares = [{**mixing.incoming[j], j: mixing.own[j]} for j in range(n)]
     cells = [[_fraction(row[i]) if i in row else "." for i in range(n)] for row in shares]

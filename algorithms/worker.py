@@ -1,6 +1,6 @@
-"""What an algorithm sees of the machine it runs on.
+"""The interface between an algorithm and the machine that runs it.
 
-An algorithm is a dataclass of the paper's hyper-parameters with one method, an async generator::
+An algorithm is a dataclass of the paper's hyperparameters with one method, an async generator::
 
     async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
         s = worker.restore(State(x=worker.initial()))
@@ -9,14 +9,14 @@ An algorithm is a dataclass of the paper's hyper-parameters with one method, an 
             s.x = worker.descend(s.x, g)
             yield s.x
 
-`await` marks the only places where a worker can be interrupted; `yield` hands the iterate to the runner at the end
-of a step. There is no event loop: a runtime drives the generator and answers what it awaits, on real processes or on
-a virtual cluster, and the algorithm cannot tell which.
+Always `await` a worker method that returns a `Handle`. A worker can only be interrupted at an `await`. `yield` ends a
+step and hands the iterate to the runner. There is no event loop: a runtime drives the generator, on real processes or
+on a virtual cluster, and the algorithm cannot tell which. For a synchronous method, `algorithms.stepwise` provides this
+loop, and you write only the step.
 
-Iterates and gradients are flat vectors of shape (d,). An algorithm may change its vectors in place: what it has sent,
-differentiated or yielded is taken as it was then, and what it receives is its own. Only between asking for a gradient
-and awaiting it may x not be changed: that is refused. What goes round torch's count of changes, `x.data` and NumPy
-views, nobody notices.
+Iterates and gradients are flat vectors of shape (d,). They are copy-on-write: you may change a vector in place after
+you have sent, yielded or received it, and nobody else sees the change. There is one exception: changing x between
+`gradient(x)` and its `await` raises an error. Avoid changes through `x.data` or NumPy views, which cannot be detected.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ Vector = Tensor
 """A flat vector of shape (d,)."""
 
 Payload = tuple[Any, ...]
-"""One message: vectors, and Python floats that travel as float64 (a push-sum weight, say)."""
+"""One message: a tuple of vectors and Python floats, such as a push-sum weight. Floats are sent as float64."""
 
 Symbols = dict[str, str]
 """Maps the symbols of a paper to the names of settings: `{"H": "period"}`."""
@@ -44,7 +44,7 @@ S = TypeVar("S")
 
 
 class Handle(Protocol[T_co]):
-    """Something under way. `await` it for its value; ask `arrived` to learn, without waiting, whether it is there."""
+    """A pending result. `await` it for the value, or read `arrived` to check without waiting."""
 
     @property
     def arrived(self) -> bool: ...
@@ -54,20 +54,22 @@ class Handle(Protocol[T_co]):
 
 @dataclass(frozen=True)
 class Group:
-    """Workers that reduce together, their ranks ascending."""
+    """The workers that take part in an all-reduce, as ascending ranks."""
 
     ranks: tuple[int, ...]
 
     def __post_init__(self) -> None:
         if list(self.ranks) != sorted(set(self.ranks)):
-            raise ValueError(f"the ranks of a group ascend, and each stands there once: {self.ranks}")
+            raise ValueError(f"the ranks of a group must ascend without repeats: {self.ranks}")
 
     def __hash__(self) -> int:
-        return hash((len(self.ranks), self.ranks[:2]))  # in constant time: a step looks groups up by the thousand
+        return hash(
+            (len(self.ranks), self.ranks[:2])
+        )  # constant time, because one step can look up thousands of groups
 
 
 class Layer(NamedTuple):
-    """One of the tensors that a network's parameters are, and where it lies in an iterate: `x[layer.place]`."""
+    """One parameter tensor of the model. `x[layer.place]` is its part of an iterate."""
 
     name: str
     shape: tuple[int, ...]
@@ -82,7 +84,7 @@ class Worker(Protocol):
 
     @property
     def size(self) -> int:
-        """How many workers there are."""
+        """The number of workers."""
 
     @property
     def everyone(self) -> Group:
@@ -90,11 +92,11 @@ class Worker(Protocol):
 
     @property
     def node(self) -> Group:
-        """The workers on this one's node, itself among them."""
+        """The workers on this node, including this one."""
 
     @property
     def servers(self) -> tuple[int, ...]:
-        """Ranks of the parameter server's shards, after those of the workers; empty for a method without `serve`."""
+        """The ranks of the parameter servers, which follow the workers' ranks. Empty for a method without `serve`."""
 
     @property
     def graph(self) -> Graph:
@@ -102,19 +104,19 @@ class Worker(Protocol):
 
     @property
     def layers(self) -> Sequence[Layer]:
-        """What an iterate is made of, in its order. Where only the time is asked for, 100 layers of equal size."""
+        """The layers of an iterate, in order. With problem=none there are 100 layers of equal size."""
 
     @property
     def lr(self) -> float:
-        """The learning rate of the next step, where the schedule has got to."""
+        """The scheduled learning rate of the next step."""
 
     @property
     def progress(self) -> int:
-        """How far training has got, in mini-batches per worker; where workers share them, that is the same for all."""
+        """The mini-batches done per worker. With `budget: shared` this is the average over all workers."""
 
     @property
     def epoch(self) -> float:
-        """Epochs of training done: `progress` in other units."""
+        """The same as `progress`, in epochs."""
 
     @property
     def last_loss(self) -> float:
@@ -122,129 +124,141 @@ class Worker(Protocol):
 
     @property
     def compute_s(self) -> float:
-        """For how long this worker has computed, in seconds of training; waits are left out."""
+        """The seconds that this worker has spent computing, without waiting time."""
 
     def skip(self) -> None:
-        """Pass over the next mini-batch: the schedule goes on as if a step had been taken."""
+        """Skip the next mini-batch. The schedule advances as if a step had been taken."""
 
     def random(self, purpose: str, *keys: int) -> random.Random:
-        """Random numbers by name: the same on all workers that give the same keys."""
+        """Return a random generator. Workers that pass the same purpose and keys get the same numbers."""
 
     def initial(self) -> Vector:
-        """The common starting point x0, the same on every worker; on a server its own part of it."""
+        """Return the initial model x0, which is the same on every worker. A server gets only its shard."""
 
     def restore(self, state: S) -> S:
-        """Declare `state` as all that a checkpoint of this algorithm holds; returns it, or the saved one.
+        """Register the dataclass `state` for checkpoints. Return it, or the saved state if the run resumes.
 
-        `state` is a dataclass. Where a worker of a virtual cluster returns from the dead, its `x` is replaced by an
-        iterate, and its whole numbers (the step) by those of a living worker; the other fields are as given.
+        When a failed virtual worker restarts, `x` is replaced by a current iterate, and integer fields such as the
+        step are copied from a running worker. The other fields stay as given.
         """
 
     def has_work(self) -> Handle[bool]:
-        """Whether there is another mini-batch for this worker."""
+        """Return whether there is another mini-batch for this worker."""
 
     def gradient(self, x: Vector, mean_over: Group | None = None) -> Handle[Vector]:
-        """The gradient of the loss on this worker's next mini-batch, at x.
+        """Compute the gradient at x on this worker's next mini-batch.
 
-        With a group, its mean over the group, reduced while the backward pass still runs.
+        With `mean_over`, average it over that group. The all-reduce overlaps with the backward pass.
         """
 
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:
-        """X after one step of the local optimiser (momentum, weight decay, clipping and schedule are its business).
+        """Return x after one local optimizer step, including momentum, weight decay, clipping and the schedule.
 
-        Of a gradient that is `prepared`, it neither clips it nor adds a weight decay to it.
+        Pass `prepared=True` if g is already clipped and includes weight decay.
         """
 
     def prepared(self, x: Vector, g: Vector, plain: bool = False) -> Vector:
-        """The gradient g at x as a step takes it, clipped and with the weight decay: for methods that sum or send it.
+        """Return g after clipping and weight decay at x. Use this before you sum or send gradients.
 
-        AdamW's decay is no part of a gradient but of its steps, and left to them, unless the method takes a `plain`
-        step x - lr g itself, in which the two are one.
+        AdamW applies its weight decay in the step, so it is not added here. Pass `plain=True` to add it anyway, if
+        your method takes the step x - lr g itself.
         """
 
     def kept(self, x: Vector) -> Vector:
-        """X as it is now, whatever becomes of it in place; memory is copied only then."""
+        """Return a snapshot of x. Memory is copied only if one of the two is changed in place."""
 
     def forget(self) -> None:
-        """Reset what the local optimiser remembers (momentum and the like); its schedule goes on."""
+        """Reset the local optimizer's state, such as its momentum. The schedule continues."""
 
     def merged(self, age: int) -> None:
-        """Tell the staleness of what has just been merged: by how many steps, or updates, it lagged behind."""
+        """Record the staleness of a value that was just merged: its age in steps or updates."""
 
     def exchange(
         self, outgoing: Mapping[int, Payload], incoming: Collection[int], like: Payload | None = None
     ) -> Handle[dict[int, Payload]]:
-        """Post one synchronous neighbour exchange, all messages as one group; await it for {sender: payload}.
+        """Send {receiver: payload} and receive from the ranks in `incoming`. Await it for {sender: payload}.
 
-        All payloads of one exchange have the same layout: that of any outgoing one, or of `like` where a worker may
-        have nothing to send. The senders' order in the result is that of `incoming`; one whose message is lost, or
-        that is gone, is left out.
+        All payloads of one exchange must have the same layout. Pass an example as `like` if a worker may have nothing
+        to send. The result has the order of `incoming`. It omits senders that died or whose message was lost.
         """
 
     def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
-        """The mean of x over the group, as a new vector: x stays as it is, and may be a part of an iterate.
+        """Return the mean of x over the group as a new vector. x may be a part of an iterate.
 
-        It begins at once. Await it then and there, or steps later: until then it goes on while the worker computes.
-        All members ask for the means of a group in the same order.
+        The all-reduce starts immediately. Await it now, or steps later to overlap it with computation. All members
+        of a group must start their all-reduces in the same order.
 
         Args:
-            since: what x was when all members had it alike, 0 for a sum. With a `compression`, what has changed since
-                travels.
-            of: what x is of, where a method takes the means of several vectors in turn: what messages leave out of one
-                is not added to another.
+            since: the last value of x that all members shared, or 0 for a sum. A `compression` sends x - since.
+            of: a name for x, if the method averages several vectors. Each name has its own error feedback.
         """
 
     def with_unsent(self, x: Vector, of: str = "") -> Vector:
-        """X plus this worker's changes that compression has so far left out of `all_reduce(..., since=..., of=of)`."""
+        """Return x plus this worker's changes that compression has held back in `all_reduce(..., of=of)`."""
 
     def compressed(self, x: Vector) -> Payload:
-        """What a message holds of x with the run's `compression`: for methods that send differences to neighbours."""
+        """Encode x with the run's `compression`. Use this to send differences to neighbours."""
 
     def expanded(self, payload: Payload, like: Vector) -> Vector:
-        """The vector of which `compressed` has made this, in the same step; as long as `like`."""
+        """Decode a payload that `compressed` made in the same step. The result has the length of `like`."""
 
     # -- asynchronous messages -------------------------------------------------------------------------------------
 
     def send(self, to: int, channel: str, payload: Payload) -> None:
-        """Send a message, without waiting. Those of one sender arrive on a channel in the order in which they left.
+        """Send a message without waiting. One sender's messages on a channel arrive in order.
 
-        A channel is for one kind of message, of one layout, read either by `receive` or by `messages`.
+        All messages on a channel must have the same layout. Read a channel with `receive` or `messages`, not both.
         """
 
     def receive(self, source: int, channel: str, like: Payload) -> Handle[Payload | None]:
-        """The next message of one sender on a channel, laid out as `like`; None where it died, or it was lost."""
+        """Receive a sender's next message, with the layout of `like`. None means a dead sender or a lost message."""
 
     def messages(self, channel: str, like: Payload) -> AsyncIterator[tuple[int, Payload]]:
-        """(sender, payload) of every message on a channel, as they arrive, until all workers have left."""
+        """Yield (sender, payload) for each message on a channel, until all workers have called `leave`."""
 
     def beside(self, task: Coroutine[Any, Any, None]) -> None:
-        """Let a second task of this worker run beside it: a loop over `messages`, all its memory in the state.
+        """Start a background task that loops over `messages`. It must keep all its data in the method's state.
 
-        It ends when all workers have left, and is never interrupted between two `await`s.
+        The task ends when all workers have called `leave`. It can only be interrupted at an `await`.
         """
 
     def leave(self) -> Handle[None]:
-        """Send nothing more unasked; wait until all workers have got there, and what they sent has been taken in."""
+        """Wait until all workers have finished and their messages are processed. After this call, only send replies."""
 
     def shards(self, x: Vector) -> dict[int, Vector]:
-        """By server, the part of x that it keeps."""
+        """Split x into {server: shard}."""
 
     def joined(self, parts: Mapping[int, Vector]) -> Vector:
-        """The vector of which each server has given its part: the inverse of `shards`."""
+        """Join {server: shard} into one vector. This is the inverse of `shards`."""
 
 
 class Algorithm(Protocol):
-    """A method: see the module's docstring.
+    """A training method. It needs `run` and `topology`. All other attributes are optional.
 
-    `topology` says what it needs: "none" (it uses no graph), "column_stochastic" or "doubly_stochastic" mixing,
-    "static": doubly stochastic, and the same at each step, or "bipartite": at each step, every worker of even rank
-    paired with one of odd rank.
-    What it `sends`, beside bare parameters, can be compressed: "gradients" (`gradient` with `mean_over`), "changes"
-    (`all_reduce` with `since`, awaited then and there), "early changes" (awaited steps later) or "differences"
-    (`compressed`). One that does not say so goes without.
-    One that `goes_on` without workers that are away sends means alone, and awaits each then and there.
-    A `synchronous` one takes equally many steps on every worker. One with a parameter server has a second generator,
-    `serve(worker)`, which runs on each of the servers and yields its part of the centre.
+    How it communicates:
+        topology: the graph it needs. "none", "column_stochastic", "doubly_stochastic", "static" (doubly stochastic
+            and the same in each step) or "bipartite" (each step pairs even ranks with odd ones).
+        synchronous: all workers take the same number of steps. The default is True.
+        serve(worker): a second generator, which runs on each parameter server and yields its shard of the centre.
+        sends: the set of its kinds of message: "gradients" (`gradient` with `mean_over`), "changes" (`all_reduce`
+            with `since`, awaited at once), "early changes" (awaited steps later) or "differences" (`compressed`).
+            These can be compressed. The default, "parameters", cannot.
+        goes_on: it can continue while workers are absent, because it only takes means and awaits each at once.
+
+    For `experiments plan`:
+        has_interval: workers take only local steps between synchronizations, which are `period` steps apart.
+        busy_steps: the steps per period during which a message is in flight.
+        is_composite: it combines other methods, so a plan lists it only on request.
+        final_part: the setting that holds the method which takes the later steps.
+
+    For warnings before a run. Subclasses do not inherit the first two:
+        weak_on_text: (reason, better method), if its defaults train language models badly.
+        short_run_momentum: (setting, value) of an outer momentum that works in short runs.
+        notes_on_length(epochs, steps): returns notes about settings that a run of this length never reaches.
+
+    Read before torch is imported, so they must be literals in the class's own body, in a file of algorithms/:
+        paper_symbols: short names for its settings on the command line.
+        sized_by_layers: its message size depends on the layers' shapes, so `cost.network` is part of a run's identity.
     """
 
     @property

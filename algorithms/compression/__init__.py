@@ -1,1 +1,1 @@
-"""Smaller messages, for any method whose means or differences bear it: the group `compression`."""
+"""The options of `compression=`, which shrink gradients, parameter changes and differences between neighbours."""

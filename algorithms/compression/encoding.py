@@ -1,12 +1,12 @@
-"""What makes vectors smaller for messages, and back; and the mean of vectors that travel so.
+"""Encode and decode vectors, and average them with compressed messages.
 
-Both runtimes send, and charge for, just what `encode` returns. A mean is taken in the two halves of an all-reduce, each
-of them compressed: a worker gathers its part of all vectors, and sends that part's mean to all (as torchft does; with
-feedback in both halves DoubleSqueeze, Tang et al., ICML 2019, arXiv:1905.05957). One that is awaited steps later has no
-second half, which nobody would begin: each worker sends its whole vector to all others, as in Streaming DiLoCo.
+Both runtimes send and count exactly the bytes that `encode` returns. A mean has two phases, and both are compressed:
+each worker gathers one slice of all vectors, then sends that slice's mean to everyone. torchft does the same; with
+feedback in both phases it is DoubleSqueeze (Tang et al., ICML 2019, arXiv:1905.05957). A mean in the background cannot
+start a second phase, so each worker sends its whole vector to all others, as in Streaming DiLoCo.
 
-With `feedback`, what a message has left out is added to the next one. torch's hooks for DDP do some of this, for
-gradients alone and on real processes alone.
+With `feedback`, the compression error is added to the next message. torch's DDP hooks do some of this, but only for
+gradients and only on real processes.
 """
 
 from __future__ import annotations
@@ -24,49 +24,47 @@ from torch import Tensor
 from distsgd.algorithms.worker import Group, Payload, Vector, Worker
 
 Memory = dict[str, Vector]
-"""What a worker keeps from one mean to the next, by name."""
+"""The vectors that a worker keeps from one mean to the next, by name."""
 
 
 class Compression(ABC):
     """A way to take means with smaller messages."""
 
     suits: ClassVar[frozenset[str]] = frozenset({"gradients", "changes", "differences"})
-    """What it may be used for: see `Algorithm.sends`."""
+    """The kinds of message that it can compress: see `sends` in `Algorithm`."""
+    is_coarse: ClassVar[bool] = False
+    """Whether it drops so much that error feedback on gradients works badly with Adam."""
     feedback: bool
 
     @abstractmethod
     async def mean(self, worker: Worker, x: Vector, group: Group, memory: Memory) -> Vector:
-        """The mean of x over a group of several, the same for all of its members."""
+        """Return the mean of x over a group of two or more. All members get the same result."""
 
 
 class Encoding(Compression):
-    """One that makes each vector smaller by itself: the rows of a matrix, of which each becomes a message."""
+    """A compression that encodes each vector separately. It takes a matrix with one row per message."""
 
     block: int = 1
-    """How many numbers it takes together."""
+    """The number of values that are encoded together."""
 
     @property
     @abstractmethod
     def share(self) -> float:
-        """How many bytes are left of each of a float32 vector, nearly."""
+        """The approximate size of a message, as a fraction of the float32 vector."""
 
     @abstractmethod
     def encode(self, rows: Tensor, stream: Random) -> tuple[Tensor, ...]:
-        """What travels of each row, in the rows of one tensor or more.
-
-        Args:
-            stream: random numbers that all workers have alike.
-        """
+        """Return tensors whose i-th rows encode row i. `stream` gives the same random numbers on all workers."""
 
     @abstractmethod
     def decode(self, sent: Sequence[Tensor], like: Tensor, stream: Random) -> Tensor:
-        """The rows again, each as long as those of `like`. The stream is as it was for `encode`."""
+        """Return the decoded rows, as long as those of `like`. `stream` repeats the numbers that `encode` got."""
 
     async def mean(self, worker: Worker, x: Vector, group: Group, memory: Memory) -> Vector:
         ranks, k = group.ranks, worker.progress
-        if not isinstance(x, Tensor):  # where only the time is asked for
+        if not isinstance(x, Tensor):  # problem=none has no real vectors
             part = x[: math.ceil(self.share * x.numel())]
-            await worker.all_reduce(part, group)  # whose messages are as many and as large
+            await worker.all_reduce(part, group)  # this sends the same number and size of messages
             return x
 
         def encoded(rows: Tensor, half: str) -> tuple[Tensor, ...]:
@@ -77,28 +75,28 @@ class Encoding(Compression):
             memory[half] = rows - self.decode(sent, rows, worker.random("compression", k))
             return sent
 
-        block = self.block if len(x) > 32 * len(ranks) * self.block else 1  # of little, what fills a block up is much
+        block = self.block if len(x) > 32 * len(ranks) * self.block else 1  # padding would inflate a short vector
         rows = in_blocks(x, len(ranks) * block).view(len(ranks), -1)
         sent = encoded(rows, "vectors")
-        come = await swapped(worker, {j: tuple(each[i] for each in sent) for i, j in enumerate(ranks)})
-        own = self.decode(come, rows, worker.random("compression", k)).mean(0, keepdim=True)
+        received = await swapped(worker, {j: tuple(each[i] for each in sent) for i, j in enumerate(ranks)})
+        own = self.decode(received, rows, worker.random("compression", k)).mean(0, keepdim=True)
         sent = encoded(own, "means")
-        come = await swapped(worker, dict.fromkeys(ranks, tuple(each[0] for each in sent)))
-        return self.decode(come, rows, worker.random("compression", k)).flatten()[: len(x)]
+        received = await swapped(worker, dict.fromkeys(ranks, tuple(each[0] for each in sent)))
+        return self.decode(received, rows, worker.random("compression", k)).flatten()[: len(x)]
 
 
 async def swapped(worker: Worker, messages: Mapping[int, Payload]) -> list[Tensor]:
-    """Send each of a group its message; what has come from each, and what stays here, as rows in the group's order."""
-    ranks, come = [*messages], {worker.rank: messages[worker.rank]}
+    """Send each group member its message. Return the received ones and the worker's own, as rows in group order."""
+    ranks, received = [*messages], {worker.rank: messages[worker.rank]}
     place = ranks.index(worker.rank)
-    for hop in range(1, len(ranks)):  # one after the other, so that never two send to one
+    for hop in range(1, len(ranks)):  # in turns, so that no worker receives two messages at once
         to, source = ranks[(place + hop) % len(ranks)], ranks[place - hop]
-        come |= await worker.exchange({to: messages[to]}, [source])
-    return [torch.stack(parts) for parts in zip(*(come[rank] for rank in messages), strict=True)]
+        received |= await worker.exchange({to: messages[to]}, [source])
+    return [torch.stack(parts) for parts in zip(*(received[rank] for rank in messages), strict=True)]
 
 
 def in_blocks(x: Tensor, length: int) -> Tensor:
-    """X with as many zeros at the end of its last dimension as make that a multiple of the length."""
+    """Pad the last dimension of x with zeros to a multiple of `length`."""
     missing = -x.shape[-1] % length
     return torch.nn.functional.pad(x, (0, missing)) if missing else x
 

@@ -1,13 +1,13 @@
 """PowerSGD: gradients as products of two thin matrices. Vogels, Karimireddy, Jaggi, NeurIPS 2019, arXiv:1905.13727.
 
-Of each layer, as a matrix M (n, m), with what was left out last time:
+Each layer's gradient, plus the previous error, is a matrix M of shape (n, m):
 
-    P = mean_j M_j Q            Q (m, r): of the last step; random at first
+    P = mean_j M_j Q            Q (m, r) comes from the previous step, and is random at first
     P <- orthonormal columns of the same span
     Q = mean_j M_j' P
     the mean of M is P Q' ;  M - P Q' is added to the next one
 
-Layers of which that would be no smaller, biases among them, travel as they are, beside P.
+Layers that would not get smaller, such as biases, are sent uncompressed together with P.
 """
 
 from __future__ import annotations
@@ -21,11 +21,12 @@ from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Compression, Memory
 from distsgd.algorithms.worker import Group, Layer, Vector, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
 class PowerSGD(Compression):
-    """See the module.
+    """The module's docstring gives the update rule.
 
     Args:
         rank: r.
@@ -40,7 +41,7 @@ class PowerSGD(Compression):
 
     def __post_init__(self) -> None:
         if self.rank < 1:
-            raise ValueError(f"compression.rank={self.rank}: must be 1 or more")
+            raise ConfigError("compression.rank", self.rank, "must be 1 or more")
 
     async def mean(self, worker: Worker, x: Vector, group: Group, memory: Memory) -> Vector:
         thin = [layer for layer in worker.layers if self.pays(layer)]
@@ -54,10 +55,10 @@ class PowerSGD(Compression):
             memory["Q"] = torch.randn(sum(M.shape[1] for M in Ms) * self.rank, generator=generator).to(x)
 
         Ps = [M @ Q for M, Q in zip(Ms, self.columns(memory["Q"], [M.shape[1] for M in Ms]), strict=True)]
-        come = await worker.all_reduce(
+        received = await worker.all_reduce(
             torch.cat([*map(torch.flatten, Ps), *(x[layer.place] for layer in whole)]), group
         )
-        Ps = [torch.linalg.qr(P).Q for P in self.columns(come, [len(M) for M in Ms])]
+        Ps = [torch.linalg.qr(P).Q for P in self.columns(received, [len(M) for M in Ms])]
         memory["Q"] = await worker.all_reduce(
             torch.cat([(M.T @ P).flatten() for M, P in zip(Ms, Ps, strict=True)]), group
         )
@@ -68,32 +69,32 @@ class PowerSGD(Compression):
             left[layer.place] = M.flatten() - mean[layer.place]
         begin = sum(map(torch.numel, Ps))
         for layer in whole:
-            mean[layer.place] = come[begin : begin + size_of(layer)]
+            mean[layer.place] = received[begin : begin + size_of(layer)]
             begin += size_of(layer)
         if self.feedback:
             memory["left out"] = left
         return mean
 
     def pays(self, layer: Layer) -> bool:
-        """Whether two thin matrices are smaller."""
+        """Return whether the two factors are smaller than the layer."""
         return self.thin_size(layer) < size_of(layer)
 
     def thin_size(self, layer: Layer) -> int:
-        """Numbers in two thin matrices."""
+        """Return the number of values in the two factors."""
         n = layer.shape[0] if layer.shape else 1
         return (n + size_of(layer) // n) * self.rank
 
     def share_by_shape(self, layers: Sequence[Layer]) -> float:
-        """How much of a network with these layers travels."""
+        """Return the fraction of a model's size that is sent."""
         travel = sum(min(size_of(layer), self.thin_size(layer)) for layer in layers)
         return travel / sum(map(size_of, layers))
 
     def columns(self, x: Tensor, lengths: Sequence[int]) -> list[Tensor]:
-        """Matrices of r columns, so many rows long, that begin a vector."""
+        """Split the start of x into matrices with `rank` columns and the given numbers of rows."""
         sizes = [length * self.rank for length in lengths]
         return [part.view(-1, self.rank) for part in x[: sum(sizes)].split(sizes)]
 
 
 def size_of(layer: Layer) -> int:
-    """How many numbers it has."""
+    """Return the number of parameters in a layer."""
     return math.prod(layer.shape)

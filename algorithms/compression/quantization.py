@@ -1,7 +1,7 @@
-"""Numbers in fewer bits: bfloat16, whole numbers of 8 or 4 bits, and signs alone.
+"""Send fewer bits per value: bfloat16, 8-bit or 4-bit integers, or only signs.
 
-Whole numbers: as QSGD (Alistarh et al., NeurIPS 2017, arXiv:1610.02132), in blocks, and rounded to the nearest as in
-torchft. Signs: EF-SignSGD (Karimireddy et al., ICML 2019, arXiv:1901.09847), a sign each and the mean of their sizes.
+Integers follow QSGD (Alistarh et al., NeurIPS 2017, arXiv:1610.02132), but in blocks and rounded to nearest, as in
+torchft. Signs follow EF-SignSGD (Karimireddy et al., ICML 2019, arXiv:1901.09847).
 """
 
 from __future__ import annotations
@@ -14,16 +14,17 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Encoding, in_blocks
+from distsgd.errors import ConfigError
 
 SUITS = Encoding.suits | {"early changes"}
 NO_NUMBER = -128
-"""In place of the exponent of a block that has infinities in it, or what is no number."""
+"""The exponent that marks a block with NaN or infinite values."""
 GATHER = sum(1 << 56 - 7 * i for i in range(8))
-"""Times this, the lowest bits of 8 bytes stand side by side in the highest byte."""
+"""Multiplying by this packs the lowest bits of 8 bytes into the highest byte."""
 COPIES = sum(1 << 8 * i for i in range(8))
-"""Times this, a byte stands in all 8."""
+"""Multiplying by this copies a byte into all 8 bytes."""
 ONE_OF_EACH = sum(1 << 9 * i for i in range(7)) - (1 << 63)
-"""Bit i of byte i, as a signed number."""
+"""A mask for bit i of byte i, as a signed integer."""
 
 
 @dataclass
@@ -35,7 +36,7 @@ class BFloat16(Encoding):
     share = 0.5
 
     def encode(self, rows: Tensor, stream: Random) -> tuple[Tensor, ...]:
-        return (rows.bfloat16().view(torch.uint8),)  # which all backends carry
+        return (rows.bfloat16().view(torch.uint8),)  # every backend can send uint8
 
     def decode(self, sent: Sequence[Tensor], like: Tensor, stream: Random) -> Tensor:
         return sent[0].view(torch.bfloat16).to(like.dtype)
@@ -43,9 +44,9 @@ class BFloat16(Encoding):
 
 @dataclass
 class Quantized(Encoding):
-    """Whole numbers of so many bits, with a scale for each block of them.
+    """Sends integers, with one scale per block of values.
 
-    The scales are powers of two, so that small whole numbers stay as they are.
+    The scales are powers of two, so small integers are sent exactly.
 
     Args:
         bits: 8 or 4.
@@ -59,9 +60,9 @@ class Quantized(Encoding):
 
     def __post_init__(self) -> None:
         if self.bits not in (4, 8):
-            raise ValueError(f"compression.bits={self.bits}: must be 4 or 8")
+            raise ConfigError("compression.bits", self.bits, "must be 4 or 8")
         if self.block < 2 or self.block % 2:
-            raise ValueError(f"compression.block={self.block}: must be even, e.g. 256")
+            raise ConfigError("compression.block", self.block, "must be even, e.g. 256")
 
     @property
     def share(self) -> float:
@@ -88,7 +89,7 @@ class Quantized(Encoding):
 
 
 def power_of_two(exponent: Tensor, like: Tensor) -> Tensor:
-    """Of each block; nan for one with numbers that are none."""
+    """Return each block's scale, or NaN for a block that is marked with NO_NUMBER."""
     exponent = exponent.int()
     powers = torch.ldexp(like.new_ones(exponent.shape), exponent)
     return powers.masked_fill_(exponent.abs() == -NO_NUMBER, torch.nan)[..., None]
@@ -96,7 +97,7 @@ def power_of_two(exponent: Tensor, like: Tensor) -> Tensor:
 
 @dataclass
 class Sign(Encoding):
-    """The sign of each number, and the mean of their sizes."""
+    """Sends the sign of each value, and their mean magnitude."""
 
     feedback: bool = True
     block = 8

@@ -1,8 +1,8 @@
-"""A few of a vector's numbers, and 0 for the others.
+"""Send only some entries of a vector. Stich, Cordonnier, Jaggi, NeurIPS 2018, arXiv:1809.07599.
 
-Stich, Cordonnier, Jaggi, NeurIPS 2018, arXiv:1809.07599: the largest, or random ones, with what was left out added to
-the next vector. Random places are the same on all workers, so that they need not travel, and a mean is a plain one.
-Without that memory it is times d / k, and so right on average.
+Top-k sends the largest entries and random-k random ones. Error feedback adds the rest to the next vector. All workers
+draw the same random indices, so random-k sends no indices and uses a plain all-reduce. Without feedback, it scales the
+result by d / k to make it unbiased.
 """
 
 from __future__ import annotations
@@ -16,14 +16,15 @@ from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Encoding, Memory
 from distsgd.algorithms.worker import Group, Vector, Worker
+from distsgd.errors import ConfigError
 
 
 @dataclass
 class Sparse(Encoding):
-    """Some of the numbers.
+    """The base class of top-k and random-k.
 
     Args:
-        kept: share of the numbers that travel.
+        kept: the fraction of the entries that is sent.
     """
 
     kept: float = 0.1
@@ -31,14 +32,14 @@ class Sparse(Encoding):
 
     def __post_init__(self) -> None:
         if not 0 < self.kept <= 1:
-            raise ValueError(f"compression.kept={self.kept}: must be a share above 0 and at most 1")
+            raise ConfigError("compression.kept", self.kept, "must be a fraction above 0 and at most 1")
 
     def count(self, rows: Tensor) -> int:
         return max(1, round(self.kept * rows.shape[1]))
 
 
 class TopK(Sparse):
-    """Those of the largest size, with their places."""
+    """Sends the entries of the largest magnitude, with their indices."""
 
     is_coarse = True
 
@@ -56,7 +57,7 @@ class TopK(Sparse):
 
 
 class RandomK(Sparse):
-    """Random ones, whose places all workers know."""
+    """Sends random entries. All workers draw the same indices."""
 
     is_coarse = True
 
@@ -75,20 +76,20 @@ class RandomK(Sparse):
         return random_places(rows.shape[1], self.count(rows), stream).to(rows.device)
 
     async def mean(self, worker: Worker, x: Vector, group: Group, memory: Memory) -> Vector:
-        if not isinstance(x, Tensor):  # where only the time is asked for
+        if not isinstance(x, Tensor):  # problem=none has no real vectors
             return await super().mean(worker, x, group, memory)
         x = x + memory["vectors"] if "vectors" in memory else x
         places = self.places(x[None], worker.random("compression", worker.progress))
-        come = await worker.all_reduce(x[places], group)
+        received = await worker.all_reduce(x[places], group)
         if self.feedback:
             memory["vectors"] = x.index_fill(0, places, 0)
         else:
-            come = come * (len(x) / len(places))
-        return torch.zeros_like(x).index_copy_(0, places, come)
+            received = received * (len(x) / len(places))
+        return torch.zeros_like(x).index_copy_(0, places, received)
 
 
 def random_places(length: int, number: int, stream: Random) -> Tensor:
-    """So many places of a vector, ascending: one out of each of as many stretches, so that the rest costs nothing."""
+    """Return ascending random indices, one from each of `number` equal slices. The cost does not grow with `length`."""
     generator = torch.Generator().manual_seed(stream.getrandbits(63))
     begin = torch.arange(number + 1) * length // number
     inside = torch.rand(number, generator=generator, dtype=torch.float64) * begin.diff()

@@ -4,4 +4,4 @@ defaults:
 
 _target_: distsgd.algorithms.adpsgd.ADPSGD
 worker: node
-budget: shared             # of mini-batches: shared (whoever is faster does more) | equal
+budget: shared             # shared: faster workers take more mini-batches | equal: all take the same number

@@ -1,24 +1,24 @@
-# DiLoCo (Douillard et al. 2023) from a model that is trained already, as in its paper: synchronous steps come first.
+# DiLoCo (Douillard et al. 2023) from a pretrained model, as in its paper: synchronous steps come first.
 defaults:
   - override /topology@_global_.topology: none
   - override /optimizer@_global_.optimizer: inner_adamw
 
 _target_: distsgd.algorithms.switch.Switch
 worker: gpu
-epoch: 5                   # from which on `then` takes the steps
-after_steps: null          # how many steps `first` takes, in place of epoch
+epoch: 5                   # when to switch from `first` to `then`
+after_steps: null          # if set, switch after this many steps and ignore epoch
 average: false             # average the workers at the switch
-momentum: keep             # of the local optimiser at the switch: keep | reset
+momentum: keep             # the local optimizer's state at the switch: keep | reset
 first:
   _target_: distsgd.algorithms.allreduce.AllReduce
 then:
   _target_: distsgd.algorithms.diloco.DiLoCo
   period: 8                # H: inner steps in a block (the paper: 500)
-  momentum: keep           # of the inner optimiser at the end of a block: keep | reset
+  momentum: keep           # the inner optimizer's state at the end of a block: keep | reset
   outer_lr: 0.7
   outer_momentum: 0.9      # mu
   nesterov: true
-  outer_beta2: null        # of Adam as the outer optimiser, with outer_momentum as its beta1; null: SGD
-  outer_eps: 0.1           # of Adam
-  dropped: 0.0             # probability that a worker's outer gradient is lost, and that it goes on by itself
-  present: null            # how many workers there are, from which step on: [[0,4],[240,8]]; null: all
+  outer_beta2: null        # if set, the outer optimizer is Adam, with outer_momentum as beta1; null: SGD
+  outer_eps: 0.1           # the outer Adam's epsilon
+  dropped: 0.0             # probability that a worker's outer gradient is lost; it then keeps its own model
+  present: null            # [first step, number of workers] pairs, such as [[0,4],[240,8]]; null: all

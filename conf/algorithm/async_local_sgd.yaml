@@ -1,12 +1,12 @@
-# Asynchronous Local SGD (Liu et al. 2024): blocks of steps to a server whose Nesterov momentum is delayed.
+# Asynchronous Local SGD (Liu et al. 2024): workers push their changes to a server with delayed Nesterov momentum.
 defaults:
   - override /topology@_global_.topology: none
   - override /optimizer@_global_.optimizer: inner_adamw
 
 _target_: distsgd.algorithms.async_local_sgd.AsyncLocalSGD
 worker: gpu
-budget: shared             # of mini-batches: shared (whoever is faster does more) | equal
+budget: shared             # shared: faster workers take more mini-batches | equal: all take the same number
 period: 8                  # H: local steps between pushes
 outer_lr: 0.7
-outer_momentum: 0.5        # mu; the paper's 0.9 wants blocks that change little
-early: 0.0                 # c, up to 1 / workers: how much of the momentum goes into the steps in between
+outer_momentum: 0.5        # mu; the paper's 0.9 needs small changes per block
+early: 0.0                 # c, up to 1 / workers: the fraction of the momentum that is applied between its updates

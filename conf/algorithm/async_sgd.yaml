@@ -4,7 +4,7 @@ defaults:
 
 _target_: distsgd.algorithms.downpour.Downpour
 worker: gpu
-budget: shared             # of mini-batches: shared (whoever is faster does more) | equal
+budget: shared             # shared: faster workers take more mini-batches | equal: all take the same number
 lr_per: worker_batch       # the server takes a step with each push: the linear-scaling rule counts a worker's batch
 n_push: 1
 n_fetch: 1

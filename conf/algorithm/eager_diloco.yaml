@@ -1,4 +1,4 @@
-# Eager updates (Kale et al. 2025): DiLoCo that trains on while its outer gradients are under way.
+# Eager updates (Kale et al. 2025): DiLoCo that keeps training while its outer gradients are sent.
 defaults:
   - override /topology@_global_.topology: none
   - override /optimizer@_global_.optimizer: inner_adamw
@@ -6,9 +6,9 @@ defaults:
 _target_: distsgd.algorithms.eager_diloco.EagerDiLoCo
 worker: gpu
 period: 8                  # H: inner steps in a block
-momentum: keep             # of the inner optimiser at the end of a block: keep | reset
+momentum: keep             # the inner optimizer's state at the end of a block: keep | reset
 outer_lr: 0.4
-outer_momentum: 0.5        # DiLoCo's 0.9 wants blocks that change little: what it adds up is a block old
+outer_momentum: 0.5        # DiLoCo's 0.9 needs small changes per block, because the mean is one block old
 nesterov: true
 eager: true                # a worker's own part of the outer gradient is fresh; false: all of it is a block old
 base:

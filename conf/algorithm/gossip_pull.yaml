@@ -4,6 +4,6 @@ defaults:
 
 _target_: distsgd.algorithms.gossip.GossipPull
 worker: node
-budget: shared             # of mini-batches: shared (whoever is faster does more) | equal
+budget: shared             # shared: faster workers take more mini-batches | equal: all take the same number
 comm_interval: 1           # a worker's steps between communications
 rounds: 1                  # R: models pulled at a time

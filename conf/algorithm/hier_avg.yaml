@@ -6,5 +6,5 @@ _target_: distsgd.algorithms.hier_avg.HierAVG
 worker: gpu
 K1: 4                      # steps between local averages
 K2: 8                      # steps between global ones
-S: null                    # learners in a group, of adjacent ranks; null: those of a node
-momentum: keep             # keep | reset, at an average
+S: null                    # learners per group, with adjacent ranks; null: one group per node
+momentum: keep             # the local optimizer's state at an average: keep | reset

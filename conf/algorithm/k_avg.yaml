@@ -5,4 +5,4 @@ defaults:
 _target_: distsgd.algorithms.local_sgd.LocalSGD
 worker: gpu
 period: 8                  # K
-momentum: keep             # keep | reset, at an average
+momentum: keep             # the local optimizer's state at an average: keep | reset

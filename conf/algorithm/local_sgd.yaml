@@ -5,7 +5,7 @@ defaults:
 _target_: distsgd.algorithms.local_sgd.LocalSGD
 worker: gpu
 period: 8                  # H: local steps between averages
-momentum: keep             # keep | reset, at an average
-base:                      # who takes the local steps
+momentum: keep             # the local optimizer's state at an average: keep | reset
+base:                      # the method that takes the local steps
   _target_: distsgd.algorithms.stepwise.LocalSteps
   by_speed: false          # slower workers take fewer steps

@@ -5,7 +5,7 @@ defaults:
 _target_: distsgd.algorithms.lsgd.LSGD
 worker: gpu
 tau: 4                     # steps between pulls towards the local leader
-global_tau: null           # steps between pulls towards the global one; null: tau (the authors' code: 4 tau)
+global_tau: null           # steps between pulls towards the global leader; null: tau (the authors' code: 4 tau)
 local_pull: 0.1            # lambda
 global_pull: 0.1           # lambda_G
-S: null                    # workers in a group, of adjacent ranks; null: those of a node
+S: null                    # workers per group, with adjacent ranks; null: one group per node

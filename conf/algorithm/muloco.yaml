@@ -6,11 +6,11 @@ defaults:
 _target_: distsgd.algorithms.diloco.DiLoCo
 worker: gpu
 period: 8                  # H: inner steps in a block
-momentum: keep             # of the inner optimiser at the end of a block: keep | reset
+momentum: keep             # the inner optimizer's state at the end of a block: keep | reset
 outer_lr: 0.7
 outer_momentum: 0.8
 nesterov: true
-outer_beta2: null          # of Adam as the outer optimiser; null: SGD
+outer_beta2: null          # if set, the outer optimizer is Adam; null: SGD
 outer_eps: 0.1
 dropped: 0.0
 present: null

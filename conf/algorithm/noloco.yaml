@@ -6,7 +6,7 @@ defaults:
 _target_: distsgd.algorithms.noloco.NoLoCo
 worker: gpu
 period: 8                  # H: inner steps in a block (the paper: 50)
-momentum: keep             # of the inner optimiser at the end of a block: keep | reset
+momentum: keep             # the inner optimizer's state at the end of a block: keep | reset
 outer_momentum: 0.5        # a
 outer_lr: 0.7              # b
 base:

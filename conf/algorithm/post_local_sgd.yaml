@@ -4,13 +4,13 @@ defaults:
 
 _target_: distsgd.algorithms.switch.Switch
 worker: gpu
-epoch: 5                   # from which on `then` takes the steps
-after_steps: null          # how many steps `first` takes, in place of epoch
+epoch: 5                   # when to switch from `first` to `then`
+after_steps: null          # if set, switch after this many steps and ignore epoch
 average: false             # average the workers at the switch
-momentum: keep             # of the local optimiser at the switch: keep | reset
+momentum: keep             # the local optimizer's state at the switch: keep | reset
 first:
   _target_: distsgd.algorithms.allreduce.AllReduce
 then:
   _target_: distsgd.algorithms.local_sgd.LocalSGD
   period: 8                # H: local steps between averages
-  momentum: keep           # keep | reset, at an average
+  momentum: keep           # the local optimizer's state at an average: keep | reset

@@ -1,7 +1,7 @@
-# QG-DSGDm (Lin et al. 2021): gossip with a momentum of where all are going, for workers with unlike data.
+# QG-DSGDm (Lin et al. 2021): gossip with quasi-global momentum, for workers with different data.
 defaults:
-  - override /topology@_global_.topology: bipartite_exponential     # an even number of workers; any other is typed
-  - override /optimizer@_global_.optimizer: plain_sgd               # the momentum is the method's
+  - override /topology@_global_.topology: bipartite_exponential     # needs an even number of workers
+  - override /optimizer@_global_.optimizer: plain_sgd               # the method has its own momentum
 
 _target_: distsgd.algorithms.quasi_global.QuasiGlobal
 worker: node

@@ -4,8 +4,8 @@ defaults:
 
 _target_: distsgd.algorithms.qsr.QSR
 worker: gpu
-period: 4                  # H0: the fewest steps in a block; with problem=none, which has no learning rate, all of them
-momentum: keep             # keep | reset, at an average
+period: 4                  # H0: the shortest block; with problem=none every block has this length
+momentum: keep             # the local optimizer's state at an average: keep | reset
 growth: 0.02               # a: a block has (a / lr)^2 steps, but H0 while the learning rate rises; 0: Local SGD
 base:
   _target_: distsgd.algorithms.stepwise.LocalSteps

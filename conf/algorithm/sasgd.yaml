@@ -7,8 +7,8 @@ _target_: distsgd.algorithms.sasgd.SASGD
 worker: gpu
 T: 8                       # steps between global aggregations
 global_rate: null          # lr_p; null: lr / p
-sums: gradients            # gradients (the paper's) | steps, of the local optimiser: for one with momentum
+sums: gradients            # what is summed: gradients (as in the paper) | steps (for an optimizer with momentum)
 T_local: null              # steps between aggregations inside a group; null: none
 local_rate: null           # lr_s; null: lr / S
-S: null                    # learners in a group, of adjacent ranks; null: those of a node
-momentum: keep             # of the local optimiser at an aggregation: keep | reset (the paper's has none)
+S: null                    # learners per group, with adjacent ranks; null: one group per node
+momentum: keep             # the local optimizer's state at an aggregation: keep | reset (the paper uses no momentum)

@@ -5,5 +5,5 @@ defaults:
 _target_: distsgd.algorithms.sgp.SGP
 worker: node
 overlap: 0                 # tau: iterations a message may stay in flight; 0 is Algorithm 1
-merge: arrived             # arrived (the paper's) | exact (tau late to the step, deterministic)
+merge: arrived             # when to add a message: arrived (as in the paper) | exact (after tau steps, deterministic)
 biased: false              # true: hold the push-sum weight at 1

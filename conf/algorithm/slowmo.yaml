@@ -5,7 +5,7 @@ defaults:
 _target_: distsgd.algorithms.slowmo.SlowMo
 worker: gpu
 period: 12                 # tau: steps of the base method in a block
-momentum: reset            # of the base optimiser at the end of a block: reset (the paper's for SGD) | keep (for Adam)
+momentum: reset            # the base optimizer's state after a block: reset (the paper's for SGD) | keep (for Adam)
 slow_lr: 1.0               # alpha
 slow_momentum: 0.7         # beta
 base:                      # the base method

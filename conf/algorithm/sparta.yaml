@@ -4,4 +4,4 @@ defaults:
 
 _target_: distsgd.algorithms.sparta.SPARTA
 worker: gpu
-share: 0.05                # of the parameters, with each step (the authors' example: 0.005)
+share: 0.05                # the fraction of the parameters that each step averages (the authors' example: 0.005)

@@ -1,5 +1,5 @@
-# Whole numbers of 8 bits, with a scale for each block of them.
+# Integers of 8 bits, with a scale for each block of them.
 _target_: distsgd.algorithms.compression.quantization.Quantized
 bits: 8
 block: 256                 # numbers that share a scale
-feedback: false            # add what a message has left out to the next one
+feedback: false            # add the compression error to the next message

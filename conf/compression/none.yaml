@@ -1,2 +1,2 @@
-# Messages hold vectors as they are.
+# No compression.
 {}

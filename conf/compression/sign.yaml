@@ -1,3 +1,3 @@
-# EF-SignSGD (Karimireddy et al. 2019): the sign of each number, and the mean of their sizes.
+# EF-SignSGD (Karimireddy et al. 2019): send the sign of each value, and their mean magnitude.
 _target_: distsgd.algorithms.compression.quantization.Sign
-feedback: true             # add what a message has left out to the next one
+feedback: true             # add the compression error to the next message

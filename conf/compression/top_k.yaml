@@ -1,4 +1,4 @@
-# Top-k (Stich et al. 2018): the largest numbers, with their places.
+# Top-k (Stich et al. 2018): send the largest entries, with their indices.
 _target_: distsgd.algorithms.compression.sparsification.TopK
-kept: 0.1                  # share of the numbers that travel
-feedback: true             # add what a message has left out to the next one
+kept: 0.1                  # the fraction of the entries that is sent
+feedback: true             # add the compression error to the next message

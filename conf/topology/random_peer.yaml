@@ -2,4 +2,4 @@
 _target_: distsgd.algorithms.topologies.random_peer
 among: exponential    # exponential: i + 2^e | any: all other workers
 steps: 1000           # drawn once, then repeated
-seed: 0               # of the graph, apart from the run's seed
+seed: 0               # the graph's seed, independent of the run's

@@ -2,4 +2,4 @@
 # Symmetric, doubly stochastic.
 _target_: distsgd.algorithms.topologies.random_regular
 degree: 3    # below the number of workers; degree x workers must be even
-seed: 0      # of the graph, apart from the run's seed
+seed: 0      # the graph's seed, independent of the run's

@@ -9,6 +9,7 @@ import pytest
 import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from refusals import refused
 
 from distsgd.algorithms import topologies
 from distsgd.algorithms.topologies import (
@@ -83,7 +84,7 @@ def strongly_connected(graph: Topology) -> bool:
 def test_every_topology_is_checked_data(name: str, n: int) -> None:
     make, allows, properties = TABLE[name]
     if not allows(n):
-        with pytest.raises(ValueError, match=f"topology=.* needs .*, got {n}: use"):
+        with refused("topology", mentions=[f"got {n}", "use"]):
             make(n)
         return
     graph = make(n)
@@ -271,65 +272,31 @@ def test_sequence_plays_whole_periods() -> None:
 
 
 @pytest.mark.parametrize(
-    ("make", "message"),
+    ("make", "setting", "facts"),
     [
-        (
-            lambda: hypercube(6),
-            "topology=hypercube needs a power of two workers, got 6: use 4 or 8, or topology=one_peer_exponential",
-        ),
-        (
-            lambda: bipartite_exponential(5),
-            "topology=bipartite_exponential needs an even number of workers, got 5: use 4 or 6, or topology=ring",
-        ),
-        (
-            lambda: torus(6, rows=4),
-            "topology=torus with topology.rows=4 needs a number of workers that 4 divides, got 6:"
-            " use topology.rows=1, 2, 3 or 6, or leave topology.rows out",
-        ),
+        (lambda: hypercube(6), "topology=hypercube", ["power of two", "6", "4 or 8", "topology=one_peer_exponential"]),
+        (lambda: bipartite_exponential(5), "topology=bipartite_exponential", ["even", "5", "4 or 6", "topology=ring"]),
+        (lambda: torus(6, rows=4), "topology=torus", ["topology.rows=4", "got 6", "topology.rows=1, 2, 3 or 6"]),
         (
             lambda: random_regular(7, degree=3),
-            "topology=random_regular with topology.degree=3 needs an even number of workers above 3, got 7:"
-            " use 8, or topology.degree=2",
+            "topology=random_regular",
+            ["even", "degree=3", "7", "use 8", "degree=2"],
         ),
-        (
-            lambda: random_regular(5, degree=8),
-            "topology=random_regular with topology.degree=8 needs a number of workers above 8, got 5:"
-            " use 9, or topology.degree=4",
-        ),
-        (
-            lambda: random_regular(6, degree=1),
-            "topology=random_regular with topology.degree=1 needs exactly 2 workers, got 6:"
-            " use topology.degree=2 or more",
-        ),
-        (lambda: ring(0), "topology=ring needs at least 1 worker, got 0: use 1 or more"),
-        (
-            lambda: k_peer_exponential(8, peers=0),
-            "topology=k_peer_exponential got topology.peers=0: use a whole number, 1 or more",
-        ),
-        (
-            lambda: k_peer_exponential(8, hops=cast(Any, "even")),
-            "topology=k_peer_exponential got topology.hops=even: use consecutive or powers",
-        ),
-        (
-            lambda: star(8, weights=cast(Any, "equal")),
-            "topology=star got topology.weights=equal: use uniform or metropolis",
-        ),
-        (lambda: random_peer(8, steps=0), "topology=random_peer got topology.steps=0: use a whole number, 1 or more"),
-        (
-            lambda: random_peer(8, among=cast(Any, "all")),
-            "topology=random_peer got topology.among=all: use exponential or any",
-        ),
-        (lambda: sequence(4, []), "topology.sequence is empty: it must hold one topology or more"),
-        (
-            lambda: sequence(4, [ring(4), ring(5)]),
-            "topology=ring in a sequence needs 4 workers, got 5: make all sizes equal",
-        ),
+        (lambda: random_regular(5, degree=8), "topology=random_regular", ["degree=8", "5", "use 9", "degree=4"]),
+        (lambda: random_regular(6, degree=1), "topology=random_regular", ["2 workers", "degree=1", "6", "degree=2"]),
+        (lambda: ring(0), "topology=ring", ["got 0", "1 or more"]),
+        (lambda: k_peer_exponential(8, peers=0), "topology.peers=0", ["k_peer_exponential", "1 or more"]),
+        (lambda: k_peer_exponential(8, hops=cast(Any, "even")), "topology.hops=even", ["consecutive or powers"]),
+        (lambda: star(8, weights=cast(Any, "equal")), "topology.weights=equal", ["star", "uniform or metropolis"]),
+        (lambda: random_peer(8, steps=0), "topology.steps=0", ["random_peer", "1 or more"]),
+        (lambda: random_peer(8, among=cast(Any, "all")), "topology.among=all", ["exponential or any"]),
+        (lambda: sequence(4, []), "topology.sequence=[]", []),
+        (lambda: sequence(4, [ring(4), ring(5)]), "topology=ring", ["sequence", "4 workers", "got 5"]),
     ],
 )
-def test_errors_say_what_to_do(make: Callable[[], object], message: str) -> None:
-    with pytest.raises(ValueError) as error:  # noqa: PT011 (the whole message is compared)
+def test_errors_say_what_to_do(make: Callable[[], object], setting: str, facts: list[str]) -> None:
+    with refused(*setting.split("="), mentions=facts):
         make()
-    assert str(error.value) == message
 
 
 @settings(deadline=None)

@@ -7,6 +7,7 @@ import pytest
 import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from refusals import refused
 
 from distsgd.algorithms import topology
 from distsgd.algorithms.topologies import complete, one_peer_exponential, random_peer, ring, star
@@ -63,23 +64,24 @@ def test_phases_start_at_their_own_first_slot() -> None:
 
 
 @pytest.mark.parametrize(
+    ("make", "key", "facts"),
+    [
+        (lambda: Phases(()), "topology.phases", ["at 0", "[]"]),
+        (lambda: Phases(((1, ring(4)),)), "topology.phases", ["at 0", "[1]"]),
+        (lambda: Phases(((0, ring(4)), (0, complete(4)))), "topology.phases", ["[0, 0]", "after"]),
+        (lambda: Phases(((0, ring(4)), (9, ring(5)))), "topology.phases", ["[4, 5] workers"]),
+        (lambda: Topology("mine", ()), "topology", ["slot", "[]"]),
+        (lambda: Topology("mine", (*ring(3).slots, *ring(4).slots)), "topology", ["size", "[3, 4]"]),
+    ],
+)
+def test_inconsistent_graphs_are_refused(make: Callable[[], object], key: str, facts: list[str]) -> None:
+    with refused(key, mentions=facts):
+        make()
+
+
+@pytest.mark.parametrize(
     ("make", "message"),
     [
-        (lambda: Phases(()), "topology.phases starts at nothing: the first phase must start at 0"),
-        (lambda: Phases(((1, ring(4)),)), "topology.phases starts at [1]: the first phase must start at 0"),
-        (
-            lambda: Phases(((0, ring(4)), (0, complete(4)))),
-            "topology.phases starts at the steps [0, 0]: each phase must start after the one before",
-        ),
-        (
-            lambda: Phases(((0, ring(4)), (9, ring(5)))),
-            "topology.phases has topologies of [4, 5] workers: make them all equal",
-        ),
-        (lambda: Topology("mine", ()), "topology=mine needs one slot or more, all of one size; the sizes are []"),
-        (
-            lambda: Topology("mine", (*ring(3).slots, *ring(4).slots)),
-            "topology=mine needs one slot or more, all of one size; the sizes are [3, 4]",
-        ),
         (lambda: Mixing([], []), "a mixing matrix needs as many columns as workers: 0 own, 0 outgoing"),
         (lambda: Mixing([0.5, 1], [{2: 0.5}, {}]), "worker 0 cannot send to 2: peers are the other ranks in 0..1"),
         (lambda: Mixing.uniform([[0], [0]]), "worker 0 cannot send to 0: peers are the other ranks in 0..1"),
