@@ -1,10 +1,4 @@
-"""The configuration: its checks, what follows from it, and the frozen form that every rank reads.
-
-compose (Hydra, launching process only) -> resolve (fill what was left to defaults) -> check -> freeze to config.yaml.
-Nothing here imports torch before `resolve` has passed its cheap checks.
-"""
-
-from __future__ import annotations
+"""Check a composed configuration, derive values from it, and write it as config.yaml. Nothing here imports torch."""
 
 from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter
@@ -13,9 +7,9 @@ from typing import Any
 
 from omegaconf import DictConfig, OmegaConf
 
+from distsgd.errors import ConfigError, as_typed, require
 from distsgd.runner import corrections, names
 from distsgd.runner.build import renamed
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.schema import Composed, Config, Settings
 
 CHOICES = {
@@ -59,29 +53,27 @@ AT_LEAST = {
 
 
 def conf_dir() -> Path:
-    """The Hydra tree."""
+    """Return the folder of the built-in YAML files."""
     return Path(__file__).resolve().parents[1] / "conf"
 
 
 def select(config: Mapping[str, object], key: str) -> Any:
-    """The value at a dotted key; None where it is absent."""
+    """Return the value of a dotted key, or None if it is absent."""
     value: Any = config
     for part in key.split("."):
-        if not isinstance(value, dict) or part not in value:
-            return None
-        value = value[part]
+        value = value.get(part) if isinstance(value, dict) else None
     return value
 
 
 def has(config: Mapping[str, object], key: str) -> bool:
-    """Whether a dotted key is there, whatever its value."""
+    """Return whether a dotted key exists, even with the value null."""
     group, _, name = key.rpartition(".")
     node = select(config, group) if group else config
     return isinstance(node, dict) and name in node
 
 
 def plain(composed: DictConfig, choices: dict[str, str | None]) -> Composed:
-    """Plain containers from what Hydra composed."""
+    """Convert Hydra's result to plain dicts and lists."""
     container = OmegaConf.to_container(composed, resolve=True)
     assert isinstance(container, dict)
     config = Composed({str(key): renamed(value, names.full) for key, value in container.items()})
@@ -90,56 +82,35 @@ def plain(composed: DictConfig, choices: dict[str, str | None]) -> Composed:
 
 
 def checked(config: Composed, overrides: Sequence[str] = ()) -> Composed:
-    """A composed configuration with what was typed, checked for values that no machine would accept.
-
-    Raises:
-        ConfigError: a value outside its range or choices.
-    """
-    config["typed"] = [override.lstrip("+").partition("=")[0] for override in overrides]  # the keys alone
+    """Record the typed keys and the corrections, and refuse values that are wrong on any machine."""
+    config["typed"] = [override.lstrip("+").partition("=")[0] for override in overrides]
     for group, option in config.choices.items():
-        if ".." in str(option).split("/"):  # the names of some are part of a run's folder
-            raise ConfigError(f"{group}={option}: must be below the folder {group}/ of conf or --config-dir")
-    if "'_target_'" in config.results_dir:
-        raise ConfigError(
-            f"results_dir={config.results_dir}: names a folder by all settings of an option; "
-            "each method's runs have one of their own below it"
-        )
-    if not isinstance(config["launcher"], dict) or "kind" not in config["launcher"]:
-        name = config.choices.get("launcher")
-        raise ConfigError(
-            f"launcher={name}: has no kind; a file of your own begins with `defaults: [slurm]`, or [local]"
-        )
-    for key in ("steps", "tokens"):
-        value = config[key]
-        if isinstance(value, float) and value.is_integer():
-            config[key] = int(value)
+        if ".." in str(option).split("/"):  # option names become part of a run's path
+            raise ConfigError(group, option, f"must be below the folder {group}/ of conf or --config-dir")
+    problem, remedy = "contains all settings of an option", "use a plain name, as each method gets its own subfolder"
+    require("'_target_'" not in config.results_dir, "results_dir", config.results_dir, problem, remedy)
+    remedy = "begin your own file with `defaults: [slurm]` or `defaults: [local]`"
+    require(has(config, "launcher.kind"), "launcher", config.choices.get("launcher"), "has no kind", remedy)
+    for node, key in ((config, "steps"), (config, "tokens"), (config["evaluation"], "every")):
+        if isinstance(node[key], float) and node[key].is_integer():
+            node[key] = int(node[key])
     for key, least in AT_LEAST.items():
-        value = select(config, key)
-        if value is not None and (isinstance(value, bool) or not isinstance(value, int) or value < least):
-            raise ConfigError(f"{key}={value}: must be a whole number, {least} or more")
+        if (value := select(config, key)) is not None and (type(value) is not int or value < least):
+            raise ConfigError(key, value, f"must be a whole number, {least} or more")
     for key, allowed in CHOICES.items():
-        value = select(config, key)
-        if value not in allowed and has(config, key):
-            raise ConfigError(f"{key}={value}: must be one of {', '.join(map(_as_yaml, allowed))}")
+        if (value := select(config, key)) not in allowed and has(config, key):
+            raise ConfigError(key, value, f"must be one of {', '.join(map(as_typed, allowed))}")
     for key in ("optimizer.lr", "optimizer.reference_lr"):
-        value = select(config, key)
-        if value is not None and not _is_positive(value):
-            raise ConfigError(f"{key}={value}: must be a positive number")
-    if not _is_positive(every := config.evaluation.every):
-        raise ConfigError(f"evaluation.every={every}: must be a positive number of epochs, 2 or 0.25")
-    if float(every).is_integer():
-        config["evaluation"]["every"] = int(every)  # 1.0 is the same run as 1
-    if wrong_before := corrections.concerning(config):
-        config["corrections"] = wrong_before
+        require((value := select(config, key)) is None or _is_positive(value), key, value, "must be a positive number")
+    every = config.evaluation.every
+    require(_is_positive(every), "evaluation.every", every, "must be a positive number of epochs, such as 2 or 0.25")
+    if applied := [each.name for each in corrections.CORRECTIONS if each.concerns(config)]:
+        config["corrections"] = applied
     return config
 
 
 def _is_positive(value: Any) -> bool:
-    return isinstance(value, int | float) and not isinstance(value, bool) and 0 < value < 1e6
-
-
-def _as_yaml(value: str | bool | None) -> str:
-    return "null" if value is None else str(value).lower() if isinstance(value, bool) else value
+    return type(value) in (int, float) and bool(0 < value < 1e6)
 
 
 def _function_of(attribute: str) -> Callable[..., Any]:
@@ -155,56 +126,51 @@ servers, processes = map(_function_of, ("servers", "processes"))
 
 
 def time_as_for(config: Settings) -> str | None:
-    """What a virtual clock tells the time of, if that is not what is trained: "ResNet-50 on V100"."""
+    """Return the workload whose time is simulated, such as "ResNet-50 on V100". None means the trained model."""
     cost = config.cost
     modelled = cost["message_bytes"] is not None or cost["seconds_per_gradient"] is not None
     return cost["of"] or ("work of a given cost" if modelled else None)
 
 
 def iterations(config: Settings, per_epoch: int) -> int:
-    """Of each worker, in all."""
-    config = Settings.of(config)
-    return round(config.epochs * per_epoch)
+    """Return the total number of steps per worker."""
+    return round(Settings.of(config).epochs * per_epoch)
 
 
 def scaled_lr(config: Config) -> float:
-    """The learning rate: as given, or by the linear-scaling rule reference_lr x batch / 256 (Goyal et al. 2017).
-
-    Raises:
-        ConfigError: neither lr nor reference_lr is set.
-    """
+    """Return `optimizer.lr`, or else reference_lr x batch / 256 (the linear-scaling rule, Goyal et al. 2017)."""
     config = Config.of(config)
     optimizer = config.optimizer
     if optimizer.get("lr") is not None:
         return float(optimizer["lr"])
     if optimizer.get("reference_lr") is None:
-        raise ConfigError("optimizer.lr=null: set it, or set optimizer.reference_lr (the rate per 256 samples)")
+        raise ConfigError("optimizer.lr", None, "set it, or set optimizer.reference_lr (the rate per 256 samples)")
     return float(optimizer["reference_lr"]) * batch_of_lr(config) / 256
 
 
 def known_lr(config: Settings) -> float | None:
-    """The learning rate of a configuration that need not be resolved; None where it follows from what is left open."""
-    config = Settings.of(config)
-    optimizer, its = config.optimizer, config
-    open_keys = (its["batch_size"], its["gpus_per_node"], optimizer.get("reference_lr"))
-    return None if optimizer.get("lr") is None and None in open_keys else scaled_lr(Config(config))
+    """Return the learning rate, or None if it depends on values that are not resolved yet."""
+    config = Config(config)
+    inputs = config.batch_size, config.gpus_per_node, config.optimizer.get("reference_lr")
+    return None if config.optimizer.get("lr") is None and None in inputs else scaled_lr(config)
 
 
 def follows_rule(config: Settings) -> bool:
-    """Whether the learning rate is the linear-scaling rule's, filled in or not."""
-    optimizer = config.optimizer
-    by_rule = Settings(config | {"optimizer": optimizer | {"lr": None}})
-    return optimizer.get("lr") in (None, known_lr(by_rule))
+    """Return whether the learning rate follows the linear-scaling rule."""
+    optimizer = Settings.of(config).optimizer
+    return optimizer.get("lr") in (None, known_lr(config | {"optimizer": optimizer | {"lr": None}}))
 
 
 def batch_of_lr(config: Config) -> int:
-    """Samples that the linear-scaling rule counts: of all workers, or of those with whose mean a step is taken."""
-    algorithm = config.algorithm
-    groups, S = algorithm.get("groups"), algorithm.get("S") or config.workers // config.nodes
-    together = {"worker_batch": 1, "group_batch": config.workers // len(groups) if groups else S}
-    return config.global_batch_size * together.get(str(algorithm.get("lr_per")), config.workers) // config.workers
+    """Return the batch size for the linear-scaling rule. A method's YAML chooses it with `lr_per`."""
+    method, workers = config.algorithm, config.workers
+    averaged = 1 if method.get("lr_per") == "worker_batch" else workers
+    if method.get("lr_per") == "group_batch":  # such a method lists its `groups`, or gives their size `S`
+        groups = method.get("groups")
+        averaged = workers // len(groups) if groups else method.get("S") or workers // config.nodes
+    return config.global_batch_size * averaged // workers
 
 
 def freeze(config: Config) -> str:
-    """The text of config.yaml."""
+    """Return the text of config.yaml."""
     return OmegaConf.to_yaml(OmegaConf.create(dict(config)))

@@ -1,78 +1,57 @@
-"""Corrections of wrong results: what tells a run made since from one that the same command made before.
+"""The record of bug fixes that changed results.
 
-A configuration that one concerns has its name under `corrections`, in config.yaml and in the run's identity. So the
-command makes the run again, beside the earlier one, and says why; tables and lists keep the two apart. Every other
-configuration keeps its identity.
+An affected run lists the fix under `corrections`, which is part of its identity. So the same command makes a new run
+beside the wrong one and says why, and tables keep the two apart. All other runs keep their identity.
 
-To enter one, in the commit that mends what was wrong, append to CORRECTIONS:
-
-    Correction(
-        "sasgd_weight_decay",
-        "SASGD with sums=gradients left weight decay out",
-        lambda config: uses(config, "distsgd.algorithms.sasgd.SASGD") and bool(config["optimizer"].get("weight_decay")),
-    ),
-
-`concerns` is asked about the configuration as composed, where what was left open (batch_size, device, optimizer.lr) is
-null. Let it hold for those whose numbers have changed, and for no others: they would be run again for nothing. An entry
-stays for good, as it is: run folders have its name.
-
-Some corrections depend on what the files hold. These are in OF_DATA, and a data set lists the ones that apply to it in
-its attribute `corrections`.
+Add an entry in the commit that fixes such a bug, and never change it: run folders depend on it. A fix that depends on
+the content of data files goes into OF_DATA, and a dataset lists those that apply in its attribute `corrections`.
 """
-
-from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from distsgd.runner.build import targets
-
-if TYPE_CHECKING:
-    from distsgd.runner.schema import Settings
+from distsgd.runner.schema import Settings
 
 
 @dataclass(frozen=True)
 class Correction:
-    """
-    Args:
-        name: a word or a few, joined by underscores.
-        wrong: what was, as part of a sentence: "SASGD with sums=gradients left weight decay out".
-        concerns: whether the results of a configuration have changed by it.
-    """
-
     name: str
-    wrong: str
-    concerns: Callable[[Settings], bool]
+    wrong: str  # completes the sentence "made again, because ..."
+    concerns: Callable[[Settings], bool]  # true only if results changed; batch_size, device and lr may still be open
+
+
+def uses(config: Settings, *classes: str) -> bool:
+    """Return whether the method, or a method inside it, is one of these `_target_`s."""
+    return not {*classes}.isdisjoint(targets(config["algorithm"]))
+
+
+def _decays(config: Settings, method: str) -> bool:
+    return uses(config, method) and not config.timing_only and bool(config.optimizer.get("weight_decay"))
+
+
+def _sasgd_decays(config: Settings) -> bool:
+    return _decays(config, "distsgd.algorithms.sasgd.SASGD") and config.algorithm.get("sums") != "steps"
+
+
+def _downpour_decays(config: Settings) -> bool:
+    is_adamw = config.optimizer.get("_target_") == "torch.optim.AdamW" or config.optimizer.get("decoupled_weight_decay")
+    return _decays(config, "distsgd.algorithms.downpour.Downpour") and not is_adamw
+
+
+def _evaluated_late(config: Settings) -> bool:
+    """Return whether this is a virtual run with shared mini-batches that is evaluated before its end."""
+    if not config.launcher.simulated or not config.shares_work or config.timing_only:
+        return False
+    if config.evaluation.every_steps is None:
+        return config.steps is not None or config.evaluation.every < config.epochs
+    return config.steps is None or config.evaluation.every_steps < config.steps
 
 
 CORRECTIONS: tuple[Correction, ...] = (
-    Correction(
-        "sasgd_weight_decay",
-        "SASGD with sums=gradients left weight decay out",
-        lambda config: (
-            uses(config, "distsgd.algorithms.sasgd.SASGD")
-            and config["algorithm"].get("sums") != "steps"
-            and decays(config)
-        ),
-    ),
-    Correction(
-        "downpour_weight_decay",
-        "Downpour's server took weight decay once a push, at its own x, and not with each gradient",
-        lambda config: (
-            uses(config, "distsgd.algorithms.downpour.Downpour") and decays(config) and not decoupled(config)
-        ),
-    ),
-    Correction(
-        "evaluated_late",
-        "a virtual run whose workers take mini-batches from one another was scored when the slowest had ended a step",
-        lambda config: (
-            config["launcher"]["kind"] == "simulated"
-            and config["algorithm"].get("budget") == "shared"
-            and config["problem"].get("kind") != "none"
-            and evaluates_meanwhile(config)
-        ),
-    ),
+    Correction("sasgd_weight_decay", "SASGD with sums=gradients left weight decay out", _sasgd_decays),
+    Correction("downpour_weight_decay", "Downpour applied weight decay per push, not per gradient", _downpour_decays),
+    Correction("evaluated_late", "evaluations waited for the slowest virtual worker to end its step", _evaluated_late),
 )
 OF_READING = {
     "text_markup": "JSON or a table was misread, for example as plain text with its markup",
@@ -88,36 +67,7 @@ OF_DATA = OF_READING | {
 }
 
 
-def uses(config: Settings, *classes: str) -> bool:
-    """Whether the method, or one inside it, is one of these `_target_`s."""
-    return not {*classes}.isdisjoint(targets(config["algorithm"]))
-
-
-def decays(config: Settings) -> bool:
-    """Whether steps are taken, and with a weight decay."""
-    return config["problem"].get("kind") != "none" and bool(config["optimizer"].get("weight_decay"))
-
-
-def evaluates_meanwhile(config: Settings) -> bool:
-    """Whether a run has evaluations before the one at its end."""
-    every, steps = config["evaluation"].get("every_steps"), config.get("steps")
-    if every is None:
-        return steps is not None or bool(config["evaluation"]["every"] < config["epochs"])
-    return steps is None or bool(every < steps)
-
-
-def decoupled(config: Settings) -> bool:
-    """Whether the weight decay is AdamW's, no part of the gradient."""
-    optimizer = config["optimizer"]
-    return optimizer.get("_target_") == "torch.optim.AdamW" or bool(optimizer.get("decoupled_weight_decay"))
-
-
-def concerning(config: Settings) -> list[str]:
-    """The names of those that concern a configuration."""
-    return [each.name for each in CORRECTIONS if each.concerns(config)]
-
-
 def wrong(names: list[str]) -> str:
-    """What was wrong before these."""
+    """Describe the bugs that these corrections fixed."""
     known = {each.name: each.wrong for each in CORRECTIONS} | OF_DATA
     return "; ".join(known.get(name, name) for name in names)

@@ -1,33 +1,30 @@
-"""The names of this project's code, which has moved: `algorithms.sgp.SGP` is `distsgd.algorithms.sgp.SGP`.
+"""Keep short module names working: `algorithms.sgp.SGP` means `distsgd.algorithms.sgp.SGP`.
 
-In the first release `algorithms`, `models` and `runner` were packages of their own. Configurations, checkpoints, queued
-jobs and users' files of that time name them, and go on working. A module of the user's with such a name comes first.
+In the first release, `algorithms`, `models` and `runner` were top-level packages. Configurations, checkpoints, queued
+jobs and users' files still use those names. If the user has a module of the same name, theirs wins.
 """
 
-from __future__ import annotations
-
-import importlib
 import importlib.util
 import pkgutil
 import sys
-from collections.abc import Sequence
 from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from types import ModuleType
+from typing import Any
 
 PACKAGE = "distsgd"
 ROOMS = ("algorithms", "models", "runner")
 
 
 def short(target: str) -> str:
-    """The name as in the first release; identities are made of these."""
+    """Return the name without `distsgd.`, which is the form that identities hash."""
     bare = target.removeprefix(f"{PACKAGE}.")
     return bare if bare.partition(".")[0] in ROOMS else target
 
 
 def full(target: str) -> str:
-    """The name to import: one of the first release is this project's, unless a module of the user's has it."""
+    """Return the name to import: add `distsgd.` to a short name, unless it belongs to a user's module."""
     room, *inside = target.split(".")
     if room not in ROOMS:
         return target
@@ -37,25 +34,23 @@ def full(target: str) -> str:
 
 
 def _has(target: str) -> bool:
-    """Whether it is in a package of the user's, which may bear the name of ours alone."""
+    """Return whether a user's package, such as their own `models`, defines the target."""
     install()
     try:
         pkgutil.resolve_name(target)
-    except AttributeError:
-        return False
-    except Exception:  # whoever needs it tells what is wrong
-        return True
+    except Exception as error:  # other errors are reported when the target is built
+        return not isinstance(error, AttributeError)
     return True
 
 
 def install() -> None:
-    """Let the names of the first release be imported in this process."""
-    if sys.meta_path[0] is not FINDER:  # in a job it is the last at first: see runner.launchers.queued_before
+    """Make the short names importable in this process."""
+    if sys.meta_path[0] is not FINDER:  # in a job it starts out last: see runner.launchers.queued_before
         sys.meta_path[:] = [FINDER, *(each for each in sys.meta_path if each is not FINDER)]
 
 
 def _theirs(name: str) -> ModuleSpec | None:
-    """A module of that name that is the user's: no mere folder, nor another checkout of this project."""
+    """Find the user's module of this name. Plain folders and other checkouts of this project do not count."""
     found = _outside(name)
     return found if found is not None and found.loader is not None else None
 
@@ -63,7 +58,7 @@ def _theirs(name: str) -> ModuleSpec | None:
 def _ours(name: str) -> ModuleSpec | None:
     try:
         return importlib.util.find_spec(f"{PACKAGE}.{name}")
-    except ModuleNotFoundError:  # what it would lie in
+    except ModuleNotFoundError:  # the parent package does not exist
         return None
 
 
@@ -77,14 +72,12 @@ def _outside(name: str) -> ModuleSpec | None:
 
 
 class _Moved(MetaPathFinder, Loader):
-    """Finds a module of this project under its first name. There is one of each, whatever it is imported as."""
+    """Imports a module of this project by its short name. Both names give the same module object."""
 
     def __init__(self) -> None:
         self.specs: dict[str, ModuleSpec | None] = {}
 
-    def find_spec(
-        self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
-    ) -> ModuleSpec | None:
+    def find_spec(self, name: str, path: Any = None, target: ModuleType | None = None) -> ModuleSpec | None:
         if name.partition(".")[0] not in ROOMS:
             return None
         others = [finder for finder in sys.meta_path if finder not in (self, PathFinder)]
@@ -97,7 +90,7 @@ class _Moved(MetaPathFinder, Loader):
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
         module = importlib.import_module(f"{PACKAGE}.{spec.name}")
-        self.specs[spec.name] = module.__spec__  # Python is about to put the other one there
+        self.specs[spec.name] = module.__spec__  # the import system is about to overwrite it
         return module
 
     def exec_module(self, module: ModuleType) -> None:

@@ -1,12 +1,11 @@
-"""The table of methods in docs/methods.md, from the code: what each is, what it sends, what it costs, its settings.
+"""Make the table of all methods in conf/algorithm: paper, communication, vector operations and settings.
 
     python scripts/method_table.py            prints it
     python scripts/method_table.py --write    puts it into docs/methods.md
 
-Messages, bytes and vector operations are counted in a short run of each method on the virtual cluster, 4 workers of
-one GPU, with a gradient that is always the same and an optimiser that does nothing. Methods with groups run with S=2,
-asynchronous ones with equal shares, and those that change at some epoch are counted before and after it. Some methods
-draw their peers by chance: their numbers are means of a sample.
+Each method runs briefly on 4 virtual workers, with a constant gradient and an optimizer that does nothing. Groups have
+2 workers, and asynchronous workers take equally many steps. A method that switches is counted before and after the
+switch. For methods with random peers, the numbers are sample means.
 """
 
 from __future__ import annotations
@@ -28,6 +27,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from distsgd import algorithms
 from distsgd.algorithms.worker import Layer
+from distsgd.errors import as_typed
 from distsgd.runner.build import locate
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.compose import compose
@@ -45,22 +45,16 @@ DIMENSION = 64 * 64
 WORKERS = 4
 MODEL_BYTES = 102228128  # of cost=resnet50_v100
 LEAST = 48  # steps of each worker in a phase
-LEAST_PART = 1 / 4  # of a vector; what is smaller is not counted
+LEAST_PART = 1 / 4  # smaller fractions of a vector are not counted
 HEADERS = ("`algorithm=`", "paper", "waits", "sent", "reads + writes", "settings and defaults")
-NOTES = """\
-Counted by `scripts/method_table.py` in short runs of 4 workers, groups of 2. waits: synchronous methods take equally
-many steps on every worker. sent: by a worker, per step, in models (n); a message of a few numbers counts as a message.
-reads + writes: of vectors, per step, by what stands in the method's file: every operation of torch reads each
-vector it is given and writes each that it makes; a view is free. Not counted, being the same for all: the gradient,
-the optimiser's step, the sums inside an all-reduce. Settings beside these: `worker: node | gpu`, what a worker is."""
 
 
 Counts = Counter[str]
-"""What one worker or server did: reads, writes, messages, reductions, bytes."""
+"""The reads, writes, messages, all-reduces and bytes of one worker or server."""
 
 
 class VectorOperations(TorchDispatchMode):
-    """Counts what a file of algorithms/ reads and writes of vectors, in units of DIMENSION elements."""
+    """Counts the vectors that code in algorithms/ reads and writes, in units of DIMENSION elements."""
 
     def __init__(self, counts: dict[int, Counts]) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
@@ -77,27 +71,27 @@ class VectorOperations(TorchDispatchMode):
 
 
 def vectors(value: Any) -> float:
-    """How much of an iterate it is, or how many."""
+    """Return the size of a value as a multiple of the iterate's size."""
     share = value.numel() / DIMENSION if isinstance(value, torch.Tensor) else 0.0
     return share if share >= LEAST_PART else 0.0
 
 
 def is_view(func: Any) -> bool:
-    """Whether what an operation returns shares the memory of what it was given."""
+    """Return whether an operation's result shares memory with its input."""
     return any(
         returned.alias_info is not None and not returned.alias_info.is_write for returned in func._schema.returns
     )
 
 
 def caller() -> int | None:
-    """Which worker or server asked for the operation; None where no file of algorithms/ did so itself."""
+    """Return the rank that runs the current operation, or None if the caller is not in algorithms/."""
     frame: Any = sys._getframe(2)
     while frame is not None and "/torch/" in frame.f_code.co_filename:
         frame = frame.f_back
     task = None
     while frame is not None and frame.f_code.co_filename.startswith(ALGORITHMS):
         frame, task = frame.f_back, frame
-    worker = None if task is None else task.f_locals.get("worker")  # None: of a compression
+    worker = None if task is None else task.f_locals.get("worker")  # a compression may have no worker
     return None if worker is None else int(worker.rank)
 
 
@@ -109,7 +103,7 @@ class SameGradient(NoGradients):
 
 
 def count(option: str) -> tuple[list[dict[str, float]], dict[str, float]]:
-    """What a worker does in a step of each phase, and what the servers do meanwhile, in the mean."""
+    """Return the mean counts per step: a worker's for each phase, and the servers' for the whole run."""
     config, steps = configuration(option)
     simulation = Simulation(config, torch.device("cpu"))
     cluster = simulation.cluster
@@ -132,7 +126,7 @@ def count(option: str) -> tuple[list[dict[str, float]], dict[str, float]]:
     with VectorOperations(counts):
         simulation.run(yielded)
     simulation.close()
-    # The first half of a phase is left out: some of what a method remembers begins as nothing.
+    # Skip the first half of each phase, because momentum and other state do not exist in the first steps.
     ends = sorted(marks)
     phases = [
         mean(marks[end] - marks[begin], steps * WORKERS) for begin, end in zip(ends[0::2], ends[1::2], strict=True)
@@ -148,7 +142,7 @@ def mean(total: Counts, steps: int) -> dict[str, float]:
 
 
 def configuration(option: str) -> tuple[Config, int]:
-    """One epoch of each phase, and how many steps half of it has: a multiple of every period."""
+    """Return a run with one epoch per phase, and the steps in half an epoch, which are a multiple of every period."""
     config, node = copy.deepcopy(composed()), read(option)
     steps = math.lcm(*(value for value in leaves(node) if type(value) is int and value > 0))
     steps *= -(-LEAST // steps)
@@ -167,7 +161,7 @@ def configuration(option: str) -> tuple[Config, int]:
 
 @cache
 def composed() -> Composed:
-    """What all runs have in common; composing takes longer than a run."""
+    """Compose the shared settings once, because composing takes longer than a run."""
     setting = ("launcher=simulated", "problem=none", "cost=resnet50_v100", "device=cpu", "batch_size=1")
     place = f"results_dir={tempfile.gettempdir()}"
     [(config, _)] = compose([*setting, f"nodes={WORKERS}", "gpus_per_node=1", place])
@@ -175,13 +169,13 @@ def composed() -> Composed:
 
 
 def brought(node: dict[str, Any]) -> dict[str, str]:
-    """What a method chooses of other groups: {"topology": "ring"}, of `override /topology@_global_.topology: ring`."""
+    """Return the options that a method's `defaults` choose in other groups, such as {"topology": "ring"}."""
     choices = [choice for override in node.get("defaults", []) for choice in override.items()]
     return {where.partition("/")[2].partition("@")[0]: choice for where, choice in choices}
 
 
 def leaves(node: Any) -> Iterator[Any]:
-    """The values of a tree, but not the epoch of a change."""
+    """Yield the values of a tree, except the epoch of a switch."""
     if isinstance(node, dict):
         for key, value in node.items():
             yield from leaves(value) if key != "epoch" else ()
@@ -209,7 +203,7 @@ def watch(member: VirtualWorker, counts: Counts) -> None:
 
 
 def read(option: str, group: str = "algorithm") -> dict[str, Any]:
-    """An option's own file."""
+    """Read an option's YAML file."""
     node: dict[str, Any] = yaml.safe_load((conf_dir() / group / f"{option}.yaml").read_text()) or {}
     return node
 
@@ -236,14 +230,14 @@ def waits(target: Any) -> str:
 
 
 def sent(done: dict[str, float]) -> str:
-    """`1 message, 1 n`."""
+    """Format the communication: `1 message, 1 n`."""
     named = [(f"{number(done[what])} {what}", done[what]) for what in ("messages", "all-reduces") if done.get(what)]
     texts = [text[:-1] if each == 1 else text for text, each in named]
     return ", ".join([*texts, f"{number(done['bytes'] / MODEL_BYTES)} n"])
 
 
 def touched(done: dict[str, float]) -> str:
-    """`2 + 1`."""
+    """Format the reads and writes: `2 + 1`."""
     return " + ".join(number(done.get(what, 0)) for what in ("reads", "writes"))
 
 
@@ -252,7 +246,7 @@ def number(value: float) -> str:
 
 
 def paper(option: str, docstring: str) -> str:
-    """Who and when, after the head of the YAML file; where, after the module's docstring."""
+    """Return the authors and year from the YAML file's first line, and the arXiv number from the docstring."""
     head = (conf_dir() / "algorithm" / f"{option}.yaml").read_text().split("\n", 1)[0]
     who = re.search(r"([A-Z][a-z]+(?:, [A-Z][a-z]+)*(?: & [A-Z][a-z]+)?(?: et al\.)?) (\d{4})", head)
     if who is None:
@@ -264,35 +258,34 @@ def paper(option: str, docstring: str) -> str:
 
 
 def keys(node: dict[str, Any]) -> str:
-    """`period=8`; of what is composed, the class."""
+    """Format the settings: `period=8`. An inner method is shown by its class name."""
     shown = {key: value for key, value in node.items() if key not in ("_target_", "worker", "defaults")}
     shown |= {group: choice for group, choice in brought(node).items() if choice != "none"}
     return ", ".join(f"`{key}={plain(value)}`" for key, value in shown.items())
 
 
 def plain(value: Any) -> str:
-    if isinstance(value, dict):
+    if isinstance(value, dict) and "_target_" in value:
         return str(value["_target_"]).rpartition(".")[2]
-    return str(value).lower() if isinstance(value, bool) else "null" if value is None else str(value)
+    return as_typed(value)
 
 
-def table() -> str:
-    """The table, in Markdown."""
-    options = sorted(path.stem for path in (conf_dir() / "algorithm").glob("*.yaml"))
+def table(options: Sequence[str] = ()) -> str:
+    """Return the Markdown table of these methods, or of all."""
+    options = options or sorted(path.stem for path in (conf_dir() / "algorithm").glob("*.yaml"))
     rows: list[Sequence[str]] = [HEADERS, ["---"] * len(HEADERS), *map(row, options)]
-    return "\n".join(f"| {' | '.join(cells)} |" for cells in rows) + f"\n\n{NOTES}\n"
+    return "".join(f"| {' | '.join(cells)} |\n" for cells in rows)
 
 
-def replaced(page: str) -> str:
-    """The page with the table as it is now."""
+def replaced(page: str, options: Sequence[str] = ()) -> str:
+    """Return the page with a fresh table."""
     before, rest = page.split(f"{BEGIN}\n", 1)
     _, after = rest.split(END, 1)
-    return f"{before}{BEGIN}\n\n{table()}\n{END}{after}"
+    return f"{before}{BEGIN}\n\n{table(options)}\n{END}{after}"
 
 
 if __name__ == "__main__":
     if "--write" in sys.argv[1:]:
-        path = PAGE
-        path.write_text(replaced(path.read_text()))
+        PAGE.write_text(replaced(PAGE.read_text()))
     else:
         print(table())

@@ -1,10 +1,13 @@
-"""Enter configuration keys that are new into runner/ledger.yaml, at the default they have now.
-
-A key that stands there already is never changed: see runner/identity.py. One that an old option gets enters `<group>/*`
-too, for the options of users that are based on it. Run after adding a key or an option:
+"""Add new configuration keys to runner/ledger.yaml, with their current defaults. Run this after adding a key.
 
     python scripts/update_ledger.py          # writes
     python scripts/update_ledger.py --check  # exit status 1 if a key is missing
+
+Existing entries never change: see runner/identity.py. A new key of an existing option is also added to `<group>/*`, for
+users' options that inherit it.
+
+A new method needs no entry, and --check asks for none. Writing adds one. Its default settings then disappear from its
+label, and its runs get new identities once.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from distsgd.runner.identity import GROUPS, LEDGER, OUTSIDE, VIRTUAL_GROUPS, fla
 
 
 def defaults_now() -> dict[str, dict[str, Any]]:
-    """For the top level ("") and each `<group>/<option>`: key -> its default in conf/."""
+    """Return the current defaults in conf/, for the top level ("") and each `<group>/<option>`."""
     sections = {"": _keys(conf_dir() / "config.yaml", "", {"defaults", "hydra", *OUTSIDE})}
     for group in (*GROUPS, *VIRTUAL_GROUPS):
         for path in sorted((conf_dir() / group).glob("*.yaml")):
@@ -36,7 +39,7 @@ def _keys(path: Path, prefix: str, left_out: set[str]) -> dict[str, Any]:
 
 
 def _with_bases(path: Path) -> Any:
-    """A file on top of those of its own folder that its defaults list names."""
+    """Load a file, merged over the files of the same folder that its `defaults` name."""
     content = OmegaConf.load(path)
     listed: list[Any] = content.get("defaults", []) if isinstance(content, DictConfig) else []
     bases = [base for base in listed if isinstance(base, str) and base not in ("schema", "_self_")]
@@ -49,6 +52,8 @@ def main() -> int:
     missing = 0
     for section, defaults in defaults_now().items():
         is_new = section not in content
+        if is_new and section.startswith("algorithm/") and "--check" in sys.argv[1:]:
+            continue
         entries = content.setdefault(section, {})
         for key, default in defaults.items():
             if key not in entries:

@@ -1,4 +1,4 @@
-"""The parts that a resolved configuration names."""
+"""Build the parts that a resolved configuration names."""
 
 from __future__ import annotations
 
@@ -21,25 +21,18 @@ if TYPE_CHECKING:
 
 
 def make_model(config: Config, dataset: Dataset) -> nn.Module:
-    """The network, its initial parameters a function of the seed alone."""
-    config = Config.of(config)
+    """Return the network. Its initial parameters depend only on the seed."""
     from distsgd.runner.network import make_network
 
+    config = Config.of(config)
     return make_network(config.model, dataset.shape, dataset.classes, config.seed)
 
 
 def make_sampler(config: Config, dataset: Dataset) -> Sampler:
-    """Which sample when: see runner.data.sampling."""
+    """Return the sampler, which decides which worker sees which samples when."""
     config = Config.of(config)
-    sampler: Sampler = build(
-        config.sampling,
-        "sampling",
-        dataset.train_labels,
-        seed=config.seed,
-        ranks=config.ranks,
-        batch_size=config.batch_size,
-    )
-    return sampler
+    given = {"seed": config.seed, "ranks": config.ranks, "batch_size": config.batch_size}
+    return cast("Sampler", build(config.sampling, "sampling", dataset.train_labels, **given))
 
 
 def make_algorithm(config: Config) -> Algorithm:
@@ -47,15 +40,13 @@ def make_algorithm(config: Config) -> Algorithm:
     node = {key: value for key, value in config.algorithm.items() if key not in ("worker", "budget", "lr_per")}
     algorithm = build(node, "algorithm")
     if not hasattr(algorithm, "run") or not hasattr(algorithm, "topology"):
-        raise ConfigError(
-            f"algorithm._target_={node['_target_']}: an algorithm has a `topology` and an async generator "
-            "`run(worker)`, see algorithms/worker.py"
-        )
+        problem = "an algorithm needs a `topology` and an async generator `run(worker)`, see algorithms/worker.py"
+        raise ConfigError("algorithm._target_", node["_target_"], problem)
     return cast("Algorithm", algorithm)
 
 
 def methods_in(algorithm: Algorithm) -> Iterator[Algorithm]:
-    """A method, and those that it is made of."""
+    """Yield a method and all methods inside it."""
     yield algorithm
     for name in ("base", "first", "then"):
         if hasattr(algorithm, name):
@@ -63,13 +54,13 @@ def methods_in(algorithm: Algorithm) -> Iterator[Algorithm]:
 
 
 def make_optimizer(config: Config, iterations_per_epoch: int, problem: Problem, *, serves: bool) -> LocalOptimizer:
-    """The local optimiser of a worker, or of a server."""
-    config = Config.of(config)
+    """Return the local optimizer of a worker or a server."""
     from distsgd.runner.optimizer import LocalOptimizer
 
+    config = Config.of(config)
     paced = serves or config.shares_work
     span = make_span(config, iterations_per_epoch)
-    layers = None if serves and config.server.shards > 1 else problem.layers  # a part of a vector has none
+    layers = None if serves and config.server.shards > 1 else problem.layers  # a shard has no whole layers
     return LocalOptimizer(config.optimizer, config.schedule, problem.x0, span, layers=layers, paced=paced)
 
 

@@ -1,98 +1,87 @@
-"""What kind of method a configuration has, and what follows from that for the rest of it."""
+"""Check that the method fits the other settings. `algorithms.worker.Algorithm` explains the attributes read here."""
 
-from __future__ import annotations
+from collections.abc import Sequence
 
-import inspect
-from typing import TYPE_CHECKING
-
-from distsgd.runner import names
-from distsgd.runner.build import locate
-from distsgd.runner.configuration import losses
+from distsgd.runner.build import as_config_error
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm, methods_in
-from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import chosen, later, ledger
+from distsgd.runner.configuration.inherited import drop_unused_method_settings
+from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.identity import chosen
 from distsgd.runner.schema import Config
 
-if TYPE_CHECKING:
-    from distsgd.algorithms.worker import Algorithm
 
-
-def resolve(config: Config) -> None:
-    """What kind of method this is, and what follows from that."""
-    _drop_defaults_of_other_parts(config)
+def resolve_method(config: Config) -> None:
+    """Build and check the method, and fill in `asynchronous`, `servers` and `evaluated_model`."""
+    drop_unused_method_settings(config)
     algorithm, name = make_algorithm(config), chosen(config, "algorithm")
-    is_compressed = make_compression(config, algorithm) is not None
-    _check_optimizer(config, algorithm)
-    losses.check(config, algorithm, is_compressed)
+    parts, is_compressed = [*methods_in(algorithm)], make_compression(config, algorithm) is not None
+    _check_optimizer(config, parts, name)
+    _check_failures(config, parts, is_compressed)
     config["asynchronous"] = not getattr(algorithm, "synchronous", True)
-    serves = hasattr(algorithm, "serve")
-    config["servers"] = config.server.shards if serves else 0
-    if not serves and config.server.shards > 1:
-        raise ConfigError(f"server.shards={config.server.shards}: {name} has no parameter server; leave it out")
-    if not serves and config.server.placement != "beside_0":
-        raise ConfigError(f"server.placement={config.server.placement}: {name} has no parameter server; leave it out")
-    has_centre = serves or hasattr(algorithm, "centre")
-    if not has_centre and config.evaluation.model == "centre":
-        raise ConfigError(f"evaluation.model=centre: {name} has no centre; use mean or auto")
-    asked = config.evaluation.model
-    if asked == "workers" and config.evaluation.own != "always":
-        raise ConfigError("evaluation.own=end: evaluation.model=workers shows their own models each time; use always")
-    config["evaluated_model"] = asked if asked != "auto" else "centre" if has_centre else "mean"
-    if not config.asynchronous and config.shares_work:
-        raise ConfigError(
-            f"algorithm.budget=shared: {name} is synchronous, its workers take equally many steps; leave it out"
-        )
+    _resolve_centre(config, algorithm, name)
     if config.asynchronous and config.backend == "nccl":
-        raise ConfigError(
-            f"backend=nccl: {name} is asynchronous, and NCCL can neither receive from any sender nor serve two threads "
-            "of a process; leave it out, and messages are staged through the host with gloo"
-        )
-    if config.shares_work and config.sampling["_target_"] != "distsgd.runner.data.sampling.GlobalBatches":
-        raise ConfigError(
-            f"sampling={config.choices['sampling']}: gives each worker samples of its own, which "
-            f"algorithm.budget=shared (the default of {name}) hands around; add algorithm.budget=equal"
-        )
-    check = getattr(algorithm, "check", None)
-    if check is not None:
-        try:
+        problem = f"{name} is asynchronous, but NCCL cannot receive from an unknown sender or serve two threads"
+        raise ConfigError("backend", "nccl", problem, "leave it out, and gloo stages the messages through the host")
+    if config.shares_work:
+        problem = f"{name} is synchronous, so all workers take the same number of steps"
+        require(config.asynchronous, "algorithm.budget", "shared", problem, "leave it out")
+        if config.sampling["_target_"] != "distsgd.runner.data.sampling.GlobalBatches":
+            problem = f"gives each worker its own samples, but {name} pools them (algorithm.budget=shared)"
+            raise ConfigError("sampling", config.choices["sampling"], problem, "add algorithm.budget=equal")
+    try:
+        if check := getattr(algorithm, "check", None):
             check(config.workers)
-        except ValueError as error:
-            raise ConfigError(str(error)) from error
+    except ConfigError:
+        raise
+    except ValueError as error:  # from a user's method
+        raise as_config_error(error, "algorithm") from error
 
 
-def _drop_defaults_of_other_parts(config: Config) -> None:
-    """Drop defaults that another class in a part of a method does not know: `algorithm.base._target_=...SGP`."""
-    node, option = config.algorithm, config.choices["algorithm"]
-    defaults = later("algorithm") | ledger().get(f"algorithm/{option}", {})
-    for key, default in defaults.items():
-        part, _, name = key.rpartition(".")
-        inner = node.get(part)
-        if not isinstance(inner, dict) or name == "_target_" or inner.get(name, ...) != default:
-            continue
-        if names.short(str(inner.get("_target_"))) == defaults.get(f"{part}._target_"):
-            continue  # it is the part that has them
-        parameters = inspect.signature(locate(inner.get("_target_"), f"algorithm.{part}")).parameters
-        is_known = name in parameters or any(each.kind is each.VAR_KEYWORD for each in parameters.values())
-        if not is_known and f"algorithm.{key}" not in config.typed:
-            del inner[name]
+def _resolve_centre(config: Config, algorithm: object, name: str) -> None:
+    config["servers"] = config.server.shards if hasattr(algorithm, "serve") else 0
+    for key, default in {"shards": 1, "placement": "beside_0"}.items():
+        if not config.servers and config.server[key] != default:
+            raise ConfigError(f"server.{key}", config.server[key], f"{name} has no parameter server", "leave it out")
+    has_centre, model = config.servers or hasattr(algorithm, "centre"), config.evaluation.model
+    require(has_centre or model != "centre", "evaluation.model", model, f"{name} has no centre", "use mean or auto")
+    problem = "evaluation.model=workers needs the workers' own models at every evaluation"
+    require(model != "workers" or config.evaluation.own == "always", "evaluation.own", "end", problem, "use always")
+    config["evaluated_model"] = model if model != "auto" else "centre" if has_centre else "mean"
 
 
-def _check_optimizer(config: Config, algorithm: Algorithm) -> None:
-    """Refuse what a method's own steps leave no room for."""
-    optimizer = config.optimizer
-    steps = {getattr(each, "optimizer_steps", "any") for each in methods_in(algorithm)} - {"any"}
-    if not steps:
-        return
-    name, option = chosen(config, "algorithm"), config.choices["optimizer"]
-    plain = "signed_sgd" if "signs" in steps else "plain_sgd"
-    if optimizer.get("momentum") or "betas" in optimizer:
-        typed, instead = f"optimizer={option}", f"use optimizer={plain}"
-        if option == plain:
-            typed, instead = f"optimizer.momentum={optimizer['momentum']}", "leave it out"
-        raise ConfigError(f"{typed}: {name} has a momentum of its own, and takes plain steps; {instead}")
+def _check_optimizer(config: Config, parts: Sequence[object], name: str) -> None:
+    optimizer, option = config.optimizer, config.choices["optimizer"]
+    steps = {getattr(part, "optimizer_steps", "any") for part in parts} - {"any"}
+    if steps and (optimizer.get("momentum") or "betas" in optimizer):
+        plain = "signed_sgd" if "signs" in steps else "plain_sgd"
+        problem = f"{name} has its own momentum, so the optimizer must have none"
+        require(option == plain, "optimizer", option, problem, f"use optimizer={plain}")
+        raise ConfigError("optimizer.momentum", optimizer["momentum"], problem, "leave it out")
     if "signs" in steps and optimizer.get("clip_norm") is not None:
-        raise ConfigError(
-            f"optimizer.clip_norm={optimizer['clip_norm']}: {name} takes steps of signs, which are as long with any "
-            "gradient; leave it out"
+        problem = f"{name} takes sign steps, whose length does not depend on the gradient"
+        raise ConfigError("optimizer.clip_norm", optimizer["clip_norm"], problem, "leave it out")
+
+
+def _check_failures(config: Config, parts: Sequence[object], is_compressed: bool) -> None:
+    """Refuse lost messages and absent workers if the method or the compression cannot recover from them."""
+    name = f"compression={config.choices.get('compression')}" if is_compressed else chosen(config, "algorithm")
+    needs_every_message = is_compressed or any(getattr(part, "needs_every_message", False) for part in parts)
+    if needs_every_message and config.launcher.simulated:
+        lossy = [f"cluster.{link}.loss" for link in ("inter", "intra") if (config.cluster.get(link) or {}).get("loss")]
+        lossy += ["failures.plan" for event in config.failures["plan"] if {"loss", "dies_at_s"} & {*event}]
+        if lossy:
+            raise ConfigError(lossy[0], ..., f"{name} needs every message", "leave it out, or pause workers instead")
+    if config.failures["collective"] == "continue" and (is_compressed or not all(map(_allows_absences, parts))):
+        detail = " with these settings" if getattr(type(parts[0]), "goes_on", False) and not is_compressed else ""
+        remedy = (
+            "use a method that only averages, such as allreduce, local_sgd or diloco, or set goes_on = True in your "
+            "own class. Gossip methods continue without this setting"
         )
+        raise ConfigError("failures.collective", "continue", f"{name} cannot do without a worker{detail}", remedy)
+
+
+def _allows_absences(method: object) -> bool:
+    """Return `goes_on`. A user's subclass must set it again, because it may send more than its base class."""
+    is_declared = type(method).__module__.startswith("distsgd.") or "goes_on" in vars(type(method))
+    return is_declared and bool(getattr(method, "goes_on", False))

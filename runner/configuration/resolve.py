@@ -1,88 +1,74 @@
-"""From a composed configuration to one that is sure to start: defaults resolved, every part built once.
+"""Turn a composed configuration into one that can run.
 
-Everything that can be wrong with a configuration is found here, before any process starts: see `runner.build` for how
-it is reported.
+`resolve` fills in the open values and builds every part once, so mistakes are found before any process starts.
 """
 
-from __future__ import annotations
-
 import copy
-import inspect
 import json
 import pickle
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, cast
 
-from distsgd.runner import config as configs
-from distsgd.runner.build import locate
+from distsgd.runner import data
 from distsgd.runner.cluster import make
-from distsgd.runner.configuration import method, provenance, run_length, slurm_settings
+from distsgd.runner.config import iterations, scaled_lr, select
+from distsgd.runner.configuration import inherited, provenance, run_length, slurm_settings
 from distsgd.runner.configuration.factories import make_algorithm, make_sampler, make_span
 from distsgd.runner.configuration.graphs import make_graph
-from distsgd.runner.data import LOADERS
-from distsgd.runner.data import prepare as prepare_dataset
+from distsgd.runner.configuration.method import resolve_method
 from distsgd.runner.data.files import notes
 from distsgd.runner.emulation import limits
-from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import PROVENANCE, VIRTUAL_GROUPS, chosen, has_own_dataset, later, ledger
+from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.identity import PROVENANCE, VIRTUAL_GROUPS, chosen
 from distsgd.runner.machine.resources import cores, memory
 from distsgd.runner.runs.folder import check_writable, run_folder
-from distsgd.runner.schema import Composed, Config, Node, Settings
+from distsgd.runner.schema import Composed, Config, Settings
 
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
-    from distsgd.runner.data.sampling import Sampler
 
 
 def resolve(composed: Composed) -> Config:
-    """Fill in what was left open (launcher, gpus_per_node, device, backend, batch_size, lr) and check that it can run.
-
-    Raises:
-        ConfigError: it cannot; see law 9 in DESIGN.md for what the message holds.
-    """
+    """Fill in the open values (gpus_per_node, device, backend, batch_size, lr) in place, or raise a `ConfigError`."""
     config = _promoted(composed)
-    run_length.choose(config, config.typed)
-    for group in ("dataset", "model", "topology", "sampling", "schedule", "compression"):
-        _drop_settings_of_another(config, group)
-    _drop_newer_settings(config)
-    if config.launcher.on_slurm:
-        slurm_settings.resolve(config)
-    elif config.gpus_per_node is None:
-        config["gpus_per_node"] = config.cluster.get("gpus_per_node", 1) if config.launcher.simulated else 1
-    _resolve_launcher(config)
-    _resolve_virtual(config)
-    method.resolve(config)  # from here on torch is loaded
-    _resolve_device(config)
-    _resolve_threads(config)
-    if config.record_every is None and not config.launcher.simulated:
-        config["record_every"] = 1
-    if config.warmup_iterations is None:  # caches and buffers warm up, a model of them does not
-        config["warmup_iterations"] = 0 if config.launcher.simulated else 10
-    if config.timing_only:
-        _resolve_batch(config, config.problem.train_samples)
-        run_length.resolve(config, make.iterations_per_epoch(config))
-        make_graph(config, make_algorithm(config), config.workers, make.iterations_per_epoch(config))
-        dataset = None
-    else:
-        dataset = _prepared_dataset(json.dumps(config.dataset), config.dry_run)  # once for all cells of a sweep
-        _resolve_batch(config, dataset.train_size)
-        if getattr(dataset, "judged_by", "top1") == "loss":
-            config["judged_by"], config["tokens_per_sample"] = "loss", dataset.shape[0]
-            if (bytes_per_token := getattr(dataset, "bytes_per_token", None)) is not None:
-                config["bytes_per_token"] = bytes_per_token
-        sampler = make_sampler(config, dataset)
-        run_length.resolve(config, sampler.iterations_per_epoch)
-        _check_parts(config, dataset, sampler)
-    if config.launcher.has_cluster:
-        make.check(config)
-    if config.launcher.emulated:
-        limits.check(config)
+    launcher = _RULES.get(config.launcher.kind, _Local)()
+    run_length.choose_unit(config)
+    inherited.drop_unused_settings(config)
+    launcher.resolve_settings(config)
+    resolve_method(config)  # this imports torch, so the quick checks come first
+    launcher.resolve_device(config)
+    dataset = None if config.timing_only else _dataset(config)
+    steps_per_epoch = _resolve_batches(config, dataset)
+    run_length.convert_to_epochs(config, steps_per_epoch)
+    make_graph(config, make_algorithm(config), config.workers, steps_per_epoch)
+    if dataset is not None:
+        _check_optimizer(config, steps_per_epoch)
+        _check_model(config, dataset, launcher)
+        _check_tensorboard(config)
+    launcher.check_resolved(config)
     if getattr(dataset, "is_sampled", False):
-        dataset = _evaluated_as_before(config) or dataset
-    provenance.enter(config, dataset)
+        dataset = _text_of_earlier_run(config) or dataset
+    provenance.record(config, dataset)
     if not config.dry_run:
         check_writable(config.results_dir)
     return config
+
+
+class Resolver:
+    """Resolves the runs of a sweep. Runs that differ only in their seed are checked once."""
+
+    def __init__(self) -> None:
+        self._known: dict[str, bytes] = {}
+
+    def __call__(self, config: Composed) -> Config:
+        without_seed = json.dumps({**config, "seed": None})
+        if without_seed in self._known:
+            config.update(pickle.loads(self._known[without_seed]) | {"seed": config.seed})
+            return _promoted(config)
+        resolved = resolve(config)
+        if not any(key in resolved for key in PROVENANCE):  # `provenance.record` looks at each seed's own folder
+            self._known[without_seed] = pickle.dumps(resolved)
+        return resolved
 
 
 def _promoted(composed: Composed) -> Config:
@@ -93,301 +79,259 @@ def _promoted(composed: Composed) -> Config:
     return cast("Config", composed)
 
 
-class Resolver:
-    """`resolve` for the cells of one command: of those that differ in the seed alone, the first is checked for all."""
+class _Rules:
+    """A launcher's defaults and checks. This base class has those that all real processes share."""
 
-    def __init__(self) -> None:
-        self._known: dict[str, bytes] = {}
+    def resolve_settings(self, config: Config) -> None:
+        _fill(config, gpus_per_node=1, record_every=1, warmup_iterations=10)
+        require(not config.timing_only, "problem", "none", "only simulates time", "add launcher=simulated")
+        remedy = "add launcher=simulated, or leave it out"
+        require(not config.problem.batched, "problem.batched", True, "is for virtual workers", remedy)
 
-    def __call__(self, config: Composed) -> Config:
-        seed = config.seed
-        rest = json.dumps({**config, "seed": None})
-        if rest in self._known:
-            config.update(pickle.loads(self._known[rest]) | {"seed": seed})  # as `resolve` does, in place
-            return _promoted(config)
-        resolved = resolve(config)
-        if not any(key in resolved for key in PROVENANCE):  # or else each run has its own: see `provenance.enter`
-            self._known[rest] = pickle.dumps(resolved)
-        return resolved
+    def resolve_device(self, config: Config) -> None:
+        processes = local_ranks(config) - config.servers  # servers run on the CPU
+        gpus = _use_this_machine(config, processes)
+        _choose_backend(config)
+        if config.backend == "nccl" and (config.device != "cuda" or gpus < processes):
+            problem = f"needs device=cuda and one GPU per process ({processes}), this machine has {gpus}"
+            raise ConfigError("backend", "nccl", problem, "use backend=gloo to share GPUs, or device=cpu")
 
+    def check_model(self, config: Config, size_bytes: int, changed_attribute: str | None) -> None:
+        """Check that the launcher can train the model."""
 
-def steps_of(config: Config) -> int:
-    """How many steps each worker takes, in a resolved configuration that trains."""
-    if config.steps is not None:
-        return config.steps
-    dataset = _prepared_dataset(json.dumps(config.dataset), config.dry_run)
-    return configs.iterations(config, make_sampler(config, dataset).iterations_per_epoch)
+    def check_resolved(self, config: Config) -> None:
+        """Run the checks that need the complete configuration."""
 
 
-def _own_defaults(config: Config, group: str) -> dict[str, Any]:
-    """What the option that was chosen has, where another `_target_` was put in its place; else nothing."""
-    option = config.choices.get(group)
-    return ledger().get(f"{group}/{option}", {}) if chosen(config, group) != option else {}
-
-
-def _drop_settings_of_another(config: Config, group: str) -> None:
-    """Drop what belongs to the chosen option where another `_target_` was typed in its place, unless that takes it.
-
-    Graphs, samplings and schedules keep what they take, for they are often variants of the option; data sets and models
-    keep only what they cannot do without.
-    """
-    if defaults := _own_defaults(config, group):
-        node = config[group]
-        parameters = inspect.signature(locate(node["_target_"], group)).parameters.values()
-        is_variant = group not in ("dataset", "model")
-        if is_variant and any(each.kind is each.VAR_KEYWORD for each in parameters):
+class _Local(_Rules):
+    def resolve_settings(self, config: Config) -> None:
+        _refuse_cluster(config)
+        super().resolve_settings(config)
+        if config.choices["launcher"] == "auto" and config.ranks > 8 * cores():
+            problem = (
+                f"{config.ranks} processes are too many for {cores()} cores (gpus_per_node={config.gpus_per_node})"
+            )
+            remedy = "use launcher=simulated for virtual workers, or launcher=local to start them anyway"
+            raise ConfigError("nodes", config.nodes, problem, remedy)
+        kind, rendezvous, rank = config.launcher.kind, config.launcher.rendezvous, config.launcher.node_rank or 0
+        remedy = "use launcher=auto, local, slurm, emulated or simulated"
+        require(kind == "local", "launcher.kind", kind, "is unknown", remedy)
+        if rendezvous is None:
+            require(rank == 0, "launcher.node_rank", rank, "needs launcher.rendezvous=host:port, the address of node 0")
             return
-        needed = {each.name for each in parameters if is_variant or each.default is each.empty}
-        for key in defaults.keys() & node.keys() - needed - {"_target_"}:
-            if f"{group}.{key}" not in config.typed:
-                del node[key]
-
-
-def _drop_newer_settings(config: Config) -> None:
-    """A user's data set that is based on `text` or `imagenet` does not inherit the settings that these got later."""
-    node = config.dataset
-    if not has_own_dataset(config):
-        return
-    if "loader_processes" in node and node["loader_processes"] is None:
-        node["loader_processes"] = LOADERS
-    newer = later("dataset") | {"evaluated_samples": node.get("evaluated_samples")}
-    if {"by_name", "token_bits"} <= node.keys() or {"loader_processes", "resize"} <= node.keys():
-        named = inspect.signature(locate(node["_target_"], "dataset")).parameters
-        for key in newer.keys() & node.keys():
-            is_wanted = f"dataset.{key}" in config.typed or (key in named and node[key] is not None)
-            if node[key] == newer[key] and not is_wanted:
-                del node[key]
-
-
-def _evaluated_as_before(config: Config) -> Dataset | None:
-    """The text without sampling, if a released version has made this very run: then it is found, or continued."""
-    is_default = "evaluated_samples" in config.dataset and "dataset.evaluated_samples" not in config.typed
-    if config.rerun or not is_default or not provenance.predates_sampling(config):
-        return None
-    before, said = copy.deepcopy(config), {**notes}
-    before["dataset"]["evaluated_samples"] = None
-    dataset = _prepared_dataset(json.dumps(before["dataset"]), config.dry_run)
-    notes.clear()
-    notes.update(said)
-    provenance.enter(before, dataset)
-    if not run_folder(before).exists():
-        return None
-    notes["runs from an earlier version keep evaluating all held-out text; rerun=true makes them again"] = None
-    config["dataset"] = before["dataset"]
-    return dataset
-
-
-def _chosen(config: Config, group: str) -> str:
-    """An option as it was typed, or the `_target_` in its place."""
-    if _own_defaults(config, group):
-        return f"{group}._target_={chosen(config, group)}"
-    return f"{group}={config.choices[group]}"
-
-
-def _resolve_batch(config: Config, train_size: int) -> None:
-    config["batch_size"] = config.batch_size or max(1, min(32, train_size // (8 * config.ranks)))
-    config["optimizer"]["lr"] = configs.scaled_lr(config)
-
-
-def _resolve_virtual(config: Config) -> None:
-    """The keys of a virtual cluster belong to launcher=simulated or emulated, and these need them."""
-    chosen = {group: config.choices.get(group) or "none" for group in VIRTUAL_GROUPS}
-    if config.launcher.has_cluster and "inter" not in config.cluster:
-        raise ConfigError(
-            f"cluster={chosen['cluster']}: launcher={config.launcher.kind} needs one that says how its links "
-            "are, e.g. cluster=10gbe; a file of your own begins with `defaults: [10gbe]`"
-        )
-    if config.launcher.simulated:
-        if config.timing_only and config.evaluation.every != 1:
-            raise ConfigError("evaluation.every: problem=none has nothing to evaluate; leave it out")
-        if config.problem.batched:
-            _check_batched(config)
-        if config.checkpoint_every is not None:
-            raise ConfigError(
-                f"checkpoint_every={config.checkpoint_every}: a checkpoint would hold up virtual workers, and what "
-                "is simulated comes out the same when it is run again; leave it out"
-            )
-        return
-    experiment = str(config.choices.get("experiment") or "")
-    for group, choice in chosen.items() if not config.launcher.emulated else ():
-        if choice != "none":
-            instead = f"add launcher=simulated or launcher=emulated, or leave {group} out"
-            if experiment.endswith("/virtual"):
-                instead = f"{experiment} has it. Leave launcher out; real processes have scale=laptop and scale=paper"
-            raise ConfigError(f"{group}={choice}: is for a virtual cluster; {instead}")
-    modelled = ("cost.message_bytes", "cost.seconds_per_gradient", "failures.plan")
-    set_for_it = [key for key in modelled if configs.select(config, key)]
-    if config.failures["collective"] == "continue":
-        set_for_it.append("failures.collective=continue")
-    if set_for_it and not config.launcher.emulated:
-        raise ConfigError(
-            f"{set_for_it[0]}: is for a virtual cluster; add launcher=simulated or launcher=emulated, or leave it out"
-        )
-    if config.timing_only:
-        raise ConfigError("problem=none: asks for the time only, which needs a virtual clock; add launcher=simulated")
-    if config.problem.batched:
-        raise ConfigError("problem.batched=true: is for virtual workers; add launcher=simulated, or leave it out")
-
-
-def _check_batched(config: Config) -> None:
-    problem = config["problem"] | {"accumulate": config["problem"].get("accumulate", 1) > 1}
-    for key in ("autocast", "channels_last", "compile", "accumulate"):
-        if problem[key]:
-            raise ConfigError(f"problem.batched=true: cannot be combined with problem.{key}; leave one of them out")
-
-
-def _resolve_launcher(config: Config) -> None:
-    launcher, processes = config["launcher"], config.ranks
-    if config.launcher.has_cluster or config.launcher.on_slurm:
-        return
-    if config.choices["launcher"] == "auto":
-        room = 8 * cores()
-        if processes > room:
-            raise ConfigError(
-                f"nodes={config.nodes} gpus_per_node={config.gpus_per_node}: {processes} processes are too many "
-                f"for this machine's {cores()} cores; launcher=simulated runs them as virtual workers, "
-                "launcher=local starts them all the same"
-            )
-    if launcher["kind"] != "local":
-        raise ConfigError(
-            f"launcher.kind={launcher['kind']}: is unknown; use launcher=auto, local, slurm, emulated or simulated"
-        )
-    rendezvous, node_rank = launcher.get("rendezvous"), launcher.get("node_rank") or 0
-    if rendezvous is None and node_rank != 0:
-        raise ConfigError(f"launcher.node_rank={node_rank}: needs launcher.rendezvous=host:port, the address of node 0")
-    if not isinstance(node_rank, int) or not 0 <= node_rank < config.nodes:
-        raise ConfigError(f"launcher.node_rank={node_rank}: must be between 0 and nodes - 1 = {config.nodes - 1}")
-    if rendezvous is not None:
+        if not isinstance(rank, int) or not 0 <= rank < config.nodes:
+            raise ConfigError("launcher.node_rank", rank, f"must be between 0 and nodes - 1 = {config.nodes - 1}")
         host, _, port = str(rendezvous).rpartition(":")
         if not host or not port.isdigit() or not 0 < int(port) < 65536:
-            raise ConfigError(f"launcher.rendezvous={rendezvous}: must be host:port, e.g. 10.0.0.1:29500")
+            raise ConfigError("launcher.rendezvous", rendezvous, "must be host:port, e.g. 10.0.0.1:29500")
 
 
-def local_ranks(config: Config) -> int:
-    """Processes that this machine starts."""
-    config = Config.of(config)
-    servers = config.servers
-    if not config["launcher"].get("rendezvous"):
-        return config.processes
-    if servers:
-        raise ConfigError(
-            f"launcher.rendezvous={config.launcher.rendezvous}: {chosen(config, 'algorithm')} has a parameter "
-            "server, which launcher=local can start on one machine only; leave it out, or use launcher=simulated"
-        )
-    return int(config.gpus_per_node)
+class _Slurm(_Rules):
+    def resolve_settings(self, config: Config) -> None:
+        slurm_settings.resolve(config)
+        _refuse_cluster(config)
+        super().resolve_settings(config)
+
+    def resolve_device(self, config: Config) -> None:
+        if config.device == "auto":  # the job's nodes have GPUs, even if this machine has none
+            config["device"] = "cuda"
+        _choose_backend(config)
+        if config.backend == "nccl" and config.device != "cuda":
+            raise ConfigError("backend", "nccl", "needs device=cuda", "leave one of them out")
 
 
-def _resolve_device(config: Config) -> None:
-    if config.launcher.on_slurm:
-        _resolve_device_on_slurm(config)
-        return
+class _Emulated(_Rules):
+    def resolve_settings(self, config: Config) -> None:
+        _require_cluster(config)
+        super().resolve_settings(config)
+
+    def resolve_device(self, config: Config) -> None:
+        require(config.backend != "nccl", "backend", "nccl", "bypasses the emulated links", "leave it out to use gloo")
+        config["backend"] = "gloo"
+        super().resolve_device(config)
+
+    def check_model(self, config: Config, size_bytes: int, changed_attribute: str | None) -> None:
+        limits.settle_pace(config, size_bytes, "=".join(_choice(config, "model")))
+
+    def check_resolved(self, config: Config) -> None:
+        make.check(config)
+        limits.check(config)
+
+
+class _Simulated(_Rules):
+    def resolve_settings(self, config: Config) -> None:
+        _fill(config, gpus_per_node=config.cluster.get("gpus_per_node", 1), warmup_iterations=0)  # no caches to warm
+        _require_cluster(config)
+        if config.timing_only and config.evaluation.every != 1:
+            raise ConfigError("evaluation.every", ..., "problem=none has nothing to evaluate", "leave it out")
+        enabled = {**config.problem, "accumulate": config.problem.accumulate > 1}
+        for key in ("autocast", "channels_last", "compile", "accumulate"):
+            if config.problem.batched and enabled[key]:
+                raise ConfigError("problem.batched", True, f"cannot be combined with problem.{key}", "leave one out")
+        problem = "virtual runs have no checkpoints, and running one again gives the same result"
+        require(config.checkpoint_every is None, "checkpoint_every", config.checkpoint_every, problem, "leave it out")
+
+    def resolve_device(self, config: Config) -> None:
+        _use_this_machine(config, processes=1)
+        require(config.backend == "auto", "backend", config.backend, "virtual workers need none", "leave it out")
+        config["backend"] = None
+
+    def check_model(self, config: Config, size_bytes: int, changed_attribute: str | None) -> None:
+        if changed_attribute is not None:
+            problem = f"changes its attribute {changed_attribute} while it trains, and virtual workers would share it"
+            remedy = "make it a buffer (self.register_buffer), or use launcher=local"
+            raise ConfigError(*_choice(config, "model"), problem, remedy)
+        if config.device == "cpu" and (needed := config.workers * size_bytes) > memory():
+            problem = (
+                f"the parameters of {config.workers} virtual workers alone take {needed / 1e9:.3g} GB "
+                f"(gpus_per_node={config.gpus_per_node}), and there are {memory() / 1e9:.3g} GB here"
+            )
+            raise ConfigError("nodes", config.nodes, problem, "use fewer, a smaller model, or problem=none for timings")
+
+    def check_resolved(self, config: Config) -> None:
+        make.check(config)
+
+
+_RULES: dict[str, type[_Rules]] = {"local": _Local, "slurm": _Slurm, "emulated": _Emulated, "simulated": _Simulated}
+
+
+def _fill(config: Config, **defaults: int) -> None:
+    config.update({key: value for key, value in defaults.items() if config[key] is None})
+
+
+def _require_cluster(config: Config) -> None:
+    problem = f"launcher={config.launcher.kind} needs a cluster that describes its links"
+    remedy = "use e.g. cluster=10gbe, or begin your own file with `defaults: [10gbe]`"
+    require("inter" in config.cluster, "cluster", config.choices.get("cluster") or "none", problem, remedy)
+
+
+def _refuse_cluster(config: Config) -> None:
+    problem, remedy = "is for a virtual cluster", "add launcher=simulated or launcher=emulated, or leave it out"
+    if (experiment := str(config.choices.get("experiment"))).endswith("/virtual"):
+        remedy = f"{experiment} sets it. Leave launcher out, or use scale=laptop or scale=paper for real processes"
+    for group in VIRTUAL_GROUPS:
+        require(config.choices.get(group) in (None, "none"), group, config.choices.get(group), problem, remedy)
+    for key in ("cost.message_bytes", "cost.seconds_per_gradient", "failures.plan"):
+        require(not select(config, key), key, ..., problem, remedy)
+    require(config.failures["collective"] != "continue", "failures.collective", "continue", problem, remedy)
+
+
+def _use_this_machine(config: Config, processes: int) -> int:
+    """Choose the device, check the number of threads, and return the number of GPUs."""
     import torch
 
-    gpus, virtual = torch.cuda.device_count(), config.launcher.simulated
-    processes = 1 if virtual else local_ranks(config) - config.servers  # a server is a task of the CPU
+    gpus, threads = torch.cuda.device_count(), config.threads_per_worker
     if config.device == "auto":
         config["device"] = "cuda" if gpus >= processes else "cpu"
     if config.device == "cuda" and gpus == 0:
-        raise ConfigError("device=cuda: torch sees no GPU here; use device=cpu, or install a CUDA driver")
-    if virtual:
-        if config.backend != "auto":
-            raise ConfigError(f"backend={config.backend}: virtual workers need none; leave it out")
-        config["backend"] = None
-        return
-    if config.backend == "auto":
-        between_gpus = config.device == "cuda" and not config.asynchronous and not config.launcher.emulated
-        config["backend"] = "nccl" if between_gpus else "gloo"
-    if config.backend == "nccl" and config.launcher.emulated:
-        raise ConfigError("backend=nccl: goes round the links of emulated hosts; leave it out, and gloo uses them")
-    if config.backend == "nccl" and (config.device != "cuda" or gpus < processes):
-        raise ConfigError(
-            f"backend=nccl: needs device=cuda and one GPU per process ({processes}), this machine has {gpus}; "
-            "backend=gloo shares GPUs between processes, device=cpu needs none"
-        )
+        raise ConfigError("device", "cuda", "torch sees no GPU here", "use device=cpu, or install a CUDA driver")
+    if threads > 1 and threads > cores():
+        raise ConfigError("threads_per_worker", threads, f"this machine has {cores()} cores", "use fewer")
+    return gpus
 
 
-def _resolve_device_on_slurm(config: Config) -> None:
-    """What the nodes of the job will have; this machine, where it is submitted, need not have it."""
-    if config.device == "auto":
-        config["device"] = "cuda"
+def _choose_backend(config: Config) -> None:
     if config.backend == "auto":
         config["backend"] = "nccl" if config.device == "cuda" and not config.asynchronous else "gloo"
-    if config.backend == "nccl" and config.device != "cuda":
-        raise ConfigError("backend=nccl: needs device=cuda; leave one of them out")
 
 
-def _resolve_threads(config: Config) -> None:
-    threads = config.threads_per_worker
-    if config.launcher.on_slurm:  # see slurm_settings.resolve
-        return
-    if threads > 1 and threads > cores():
-        raise ConfigError(f"threads_per_worker={threads}: this machine has {cores()} cores; use fewer")
+def local_ranks(config: Config) -> int:
+    """Return the number of processes that this machine starts."""
+    config = Config.of(config)
+    if not (address := config.launcher.rendezvous):
+        return config.processes
+    problem = f"{chosen(config, 'algorithm')} has a parameter server, so launcher=local runs it on one machine only"
+    require(not config.servers, "launcher.rendezvous", address, problem, "leave it out, or use launcher=simulated")
+    return config.gpus_per_node
 
 
-@lru_cache(maxsize=4)
-def _prepared_dataset(frozen: str, dry_run: bool) -> Dataset:
-    return prepare_dataset(json.loads(frozen), dry_run=dry_run)
+def steps_of(config: Config) -> int:
+    """Return the number of steps that each worker takes in a run that trains."""
+    return config.steps or iterations(config, make_sampler(config, _dataset(config)).iterations_per_epoch)
 
 
-def _without_download(config: Config) -> Node:
-    """The `model` node; in a dry run without the weights that torchvision would fetch."""
-    model = config.model
-    if not config.dry_run or not model.get("weights") or not model["_target_"].startswith("torchvision."):
-        return model
-    notes[f"model.weights={model['weights']}: without dry_run, it is downloaded unless it is there"] = None
-    return model | {"weights": None}
+def _dataset(config: Config) -> "Dataset":
+    return _prepared_dataset(json.dumps(config.dataset), config.dry_run)
 
 
-def _check_parts(config: Config, dataset: Dataset, sampler: Sampler) -> None:
-    """Build every part as a rank will, and let each refuse what it cannot do."""
+@lru_cache(maxsize=4)  # the runs of a sweep share their dataset
+def _prepared_dataset(settings: str, dry_run: bool) -> "Dataset":
+    return data.prepare(json.loads(settings), dry_run=dry_run)
+
+
+def _resolve_batches(config: Config, dataset: "Dataset | None") -> int:
+    """Fill in the values that depend on the data, and return the number of steps per epoch."""
+    samples = config.problem.train_samples if dataset is None else dataset.train_size
+    _fill(config, batch_size=max(1, min(32, samples // (8 * config.ranks))))
+    config.optimizer["lr"] = scaled_lr(config)
+    if dataset is None:
+        return make.iterations_per_epoch(config)
+    if config.batch_size % (parts := config.problem.accumulate):
+        raise ConfigError("problem.accumulate", parts, f"batch_size={config.batch_size} does not divide by {parts}")
+    if getattr(dataset, "judged_by", "top1") == "loss":
+        config["judged_by"], config["tokens_per_sample"] = "loss", dataset.shape[0]
+        if (bytes_per_token := getattr(dataset, "bytes_per_token", None)) is not None:
+            config["bytes_per_token"] = bytes_per_token
+    return make_sampler(config, dataset).iterations_per_epoch
+
+
+def _text_of_earlier_run(config: Config) -> "Dataset | None":
+    """Switch to evaluating all held-out text if an earlier version made this run that way, so that it is found."""
+    is_default = "evaluated_samples" in config.dataset and "dataset.evaluated_samples" not in config.typed
+    if config.rerun or not is_default or not provenance.predates_sampling(config):
+        return None
+    earlier, saved_notes = copy.deepcopy(config), {**notes}
+    earlier.dataset["evaluated_samples"] = None
+    dataset = _dataset(earlier)
+    notes.clear()
+    notes.update(saved_notes)
+    provenance.record(earlier, dataset)
+    if not run_folder(earlier).exists():
+        return None
+    notes["runs from an earlier version keep evaluating all held-out text; rerun=true makes them again"] = None
+    config["dataset"] = earlier.dataset
+    return dataset
+
+
+def _choice(config: Config, group: str) -> tuple[str, str]:
+    """Return the key and value that chose a part: ("model", "mlp") or ("model._target_", "mynet.MyNet")."""
+    name = chosen(config, group)
+    return group if name == config.choices[group] else f"{group}._target_", str(name)
+
+
+def _check_optimizer(config: Config, steps_per_epoch: int) -> None:
     import torch
 
-    from distsgd.runner.network import changed_attribute, keeps_state, parameter_bytes
     from distsgd.runner.optimizer import LocalOptimizer
 
-    make_graph(config, make_algorithm(config), config.workers, sampler.iterations_per_epoch)
-    span = make_span(config, sampler.iterations_per_epoch)
-    local = LocalOptimizer(config.optimizer, config.schedule, torch.zeros(1), span)
-    if config.servers > 1 and local.by_layer is not None:
-        raise ConfigError(
-            f"server.shards={config.servers}: {_chosen(config, 'optimizer')} treats layers apart, and each server "
-            "has parts of some; use one server, or another optimiser"
-        )
+    optimizer = LocalOptimizer(config.optimizer, config.schedule, torch.zeros(1), make_span(config, steps_per_epoch))
+    if config.servers > 1 and optimizer.by_layer is not None:
+        problem = f"{'='.join(_choice(config, 'optimizer'))} needs whole layers, but the shards split them"
+        raise ConfigError("server.shards", config.servers, problem, "use one server, or another optimizer")
     try:
-        local.descend(torch.zeros(1), torch.zeros(1))
+        optimizer.descend(torch.zeros(1), torch.zeros(1))
     except (RuntimeError, TypeError) as error:
-        name = config.optimizer["_target_"]
-        raise ConfigError(f"optimizer._target_={name}: cannot take a step from a gradient alone ({error})") from error
-    parts = config["problem"].get("accumulate", 1)
-    if config.batch_size % parts:
-        raise ConfigError(
-            f"problem.accumulate={parts}: batch_size={config.batch_size} does not divide into so many equal parts"
-        )
-    chosen = _chosen(config, "model"), _chosen(config, "dataset")
-    model = _without_download(config)
-    keeps = keeps_state(model, dataset.shape, dataset.classes, chosen)
-    if config.problem.batched and keeps:
-        raise ConfigError(
-            f"problem.batched=true: {chosen[0]} has BatchNorm or dropout, whose state each "
-            "worker keeps for itself; leave it out, or choose mlp or lenet"
-        )
-    changed = changed_attribute(model, dataset.shape, dataset.classes, chosen)
-    if config.launcher.simulated and changed is not None:
-        raise ConfigError(
-            f"{chosen[0]}: changes its attribute {changed} while it trains, which virtual workers would share; make it "
-            "a buffer (self.register_buffer), of which each has its own, or choose launcher=local"
-        )
-    workers, size = config.workers, parameter_bytes(model, dataset.shape, dataset.classes, chosen)
-    if config.launcher.simulated and config.device == "cpu" and workers * size > memory():
-        raise ConfigError(
-            f"nodes={config.nodes} gpus_per_node={config.gpus_per_node}: the parameters of {workers} virtual "
-            f"workers alone take {workers * size / 1e9:.3g} GB, and there are {memory() / 1e9:.3g} GB here; use "
-            "fewer, a smaller model, or problem=none for the time alone"
-        )
-    if config.launcher.emulated:
-        limits.settle_pace(config, size, chosen[0])
+        problem = f"cannot take a step from a gradient alone ({error})"
+        raise ConfigError("optimizer._target_", config.optimizer["_target_"], problem) from error
+
+
+def _check_model(config: Config, dataset: "Dataset", launcher: _Rules) -> None:
+    from distsgd.runner.network import changed_attribute, keeps_state, parameter_bytes
+
+    model, name = config.model, "=".join(_choice(config, "model"))
+    if config.dry_run and model.get("weights") and model["_target_"].startswith("torchvision."):
+        notes[f"model.weights={model['weights']}: without dry_run, it is downloaded unless it is there"] = None
+        model = model | {"weights": None}
+    network = model, dataset.shape, dataset.classes, (name, "=".join(_choice(config, "dataset")))
+    if keeps_state(*network) and config.problem.batched:
+        problem = f"{name} has BatchNorm or dropout, which need a separate state for each worker"
+        raise ConfigError("problem.batched", True, problem, "leave it out, or choose mlp or lenet")
+    launcher.check_model(config, parameter_bytes(*network), changed_attribute(*network))
+
+
+def _check_tensorboard(config: Config) -> None:
     if config.tensorboard:
         try:
-            import torch.utils.tensorboard
+            import torch.utils.tensorboard  # noqa: F401
         except ImportError as error:
-            raise ConfigError("tensorboard=true: is not installed; pip install 'distsgd[tensorboard]'") from error
+            raise ConfigError("tensorboard", True, "is not installed", "pip install 'distsgd[tensorboard]'") from error

@@ -1,4 +1,4 @@
-"""What the contract asks of: every option of conf/algorithm by being there, and what watches them at work."""
+"""Helpers for the contract tests, which run every method in conf/algorithm and watch what it does."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from torch import Tensor
 from distsgd.runner.config import conf_dir, select, servers, workers
 from distsgd.runner.configuration.factories import make_model, make_sampler
 from distsgd.runner.data import load as load_dataset
+from distsgd.runner.identity import ledger
 from distsgd.runner.problem import make_problem
 from distsgd.runner.schema import Config
 from distsgd.runner.training.components import assemble
@@ -32,7 +33,7 @@ ADAMW = {
     "async_local_sgd",
     "allreduce_then_diloco",
     "allreduce_then_noloco",
-}  # of which the contract asks for AdamW, without and with decay
+}  # these are tested with AdamW, without and with weight decay
 
 # Softmax regression on classes that no plane separates: convex, with an optimum at finite x.
 CONVEX = (
@@ -43,8 +44,13 @@ CONVEX = (
 VIRTUAL = ("launcher=simulated", "launcher.threads=1", "cluster=laptop")
 
 
+def is_built_in(option: str) -> bool:
+    """Return whether the tables in this file cover a method. A new method needs no entry in them."""
+    return f"algorithm/{option}" in ledger()
+
+
 def optimizers(option: str) -> dict[str, tuple[str, ...]]:
-    """What a method is combined with."""
+    """Return the optimizer settings that a method is tested with."""
     if option in ADAMW:
         return {"AdamW": ("optimizer.weight_decay=0", RATE), "AdamW, decay": ("optimizer.weight_decay=0.01", RATE)}
     decay = "optimizer.weight_decay=0.01"
@@ -59,7 +65,7 @@ def optimizers(option: str) -> dict[str, tuple[str, ...]]:
     return {"plain": (*plain, "optimizer.lr=0.2"), "momentum": (*heavy_ball, decay, RATE, *steps)}
 
 
-# What happens rarely happens several times in a short run: a switch of methods, the end of a long block.
+# These settings make switches and the ends of long blocks happen within a short run.
 SHORT = {
     **dict.fromkeys(SWITCHES, ("algorithm.epoch=5",)),
     **dict.fromkeys(("bmuf", "slowmo", "slowmo_sgp", "slowmo_osgp"), ("algorithm.period=4",)),
@@ -83,7 +89,7 @@ GO_ON = {
     "hier_sasgd": ("algorithm.T_local=2", "algorithm.T=4"),
     **dict.fromkeys(("post_local_sgd", "allreduce_then_diloco"), SWITCHED_SOON),
 }
-"""Methods that go on without workers that are away, with short blocks."""
+"""The methods that continue while workers are absent, with settings for short blocks."""
 
 
 @cache
@@ -111,7 +117,7 @@ def changed(config: Config, **values: Any) -> Config:
 
 
 def exact(config: Config) -> Config:
-    """The same, merging what arrives at a step that does not depend on the clock."""
+    """Return a copy that merges messages at fixed steps, independent of the clock."""
     config = deepcopy(config)
     nodes = [config["algorithm"]]
     for node in nodes:
@@ -125,7 +131,7 @@ def exact(config: Config) -> Config:
 
 
 class Told:
-    """A handle whose value is told."""
+    """A handle that passes its value to a callback."""
 
     def __init__(self, handle: Any, tell: Any) -> None:
         self.handle, self.tell = handle, tell
@@ -145,7 +151,7 @@ def vectors_in(value: Any) -> Iterator[Tensor]:
 
 
 class Watched:
-    """A worker or server: all vectors that leave its method's hands, and what that does when there is no work left."""
+    """Records the vectors that a method hands to its worker, and what it does after the last mini-batch."""
 
     def __init__(self, worker: Any) -> None:
         self.worker, self.x = worker, worker.initial()
@@ -192,7 +198,7 @@ class Watched:
 
 
 def on_processes(configs: list[Config]) -> list[dict[str, Any]]:
-    """In a process of a group: run these one after the other; what each worker or server has to tell."""
+    """Run the configurations in turn on this rank, and return what was recorded."""
     return [_on_a_process(config) for config in configs]
 
 
@@ -214,7 +220,7 @@ def _on_a_process(config: Config) -> dict[str, Any]:
 
 
 def simulated(config: Config) -> tuple[Simulation, list[dict[str, Any]]]:
-    """The same on the virtual cluster, of all workers and then servers; and the simulation, which has ended."""
+    """Run on the virtual cluster. Return the finished simulation and the records of workers, then servers."""
     simulation = Simulation(config, CPU)
     members = [*simulation.cluster.workers, *simulation.cluster.servers]
     watched = [Watched(member) for member in members]
@@ -273,12 +279,12 @@ def optimum(decay: float) -> float:
 
 
 def decay_of(config: Config) -> float:
-    """Of the objective: AdamW's is none of a loss."""
+    """Return the weight decay that is part of the objective. AdamW's is not."""
     decoupled = config["optimizer"]["_target_"] == "torch.optim.AdamW"
     return 0.0 if decoupled else float(config["optimizer"]["weight_decay"])
 
 
 def gap(config: Config, told: list[dict[str, Any]]) -> float:
-    """How far the evaluated model's objective is from the least there is."""
+    """Return how far the evaluated model's objective is above the minimum."""
     decay = decay_of(config)
     return objective(evaluated(config, told), decay)[0] - optimum(decay)

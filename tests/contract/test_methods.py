@@ -1,4 +1,4 @@
-"""The contract of every method on the virtual cluster. What is in conf/algorithm is asked, by being there."""
+"""The contract that every method in conf/algorithm must meet on the virtual cluster."""
 
 from __future__ import annotations
 
@@ -10,7 +10,21 @@ from typing import Any
 import pytest
 import torch
 from harness import configure
-from methods import CPU, GO_ON, OPTIONS, VIRTUAL, changed, convex, digits, evaluated, exact, gap, optimizers, simulated
+from methods import (
+    CPU,
+    GO_ON,
+    OPTIONS,
+    VIRTUAL,
+    changed,
+    convex,
+    digits,
+    evaluated,
+    exact,
+    gap,
+    is_built_in,
+    optimizers,
+    simulated,
+)
 
 from distsgd.algorithms.stepwise import LocalSteps, State
 from distsgd.algorithms.worker import Worker
@@ -21,7 +35,7 @@ from distsgd.runner.training.simulated_run import simulate
 from distsgd.runner.training.simulation import Simulation
 
 GAP = 0.025
-"""In nats, of the 0.5 at the start: what 144 noisy steps leave of it."""
+"""The gap in nats that may remain after 144 noisy steps. It starts at 0.5."""
 
 TOP1 = 0.93
 COMBINED = [(option, name) for option in OPTIONS for name in optimizers(option)]
@@ -69,7 +83,7 @@ def check_conduct(config: Config, told: list[dict[str, Any]]) -> None:
 
 
 def check_end(simulation: Simulation) -> None:
-    """Nothing is under way, waited for, or left lying."""
+    """Check that no message or task is left."""
     cluster = simulation.cluster
     assert not cluster.engine.tasks
     assert not cluster.engine._events
@@ -157,6 +171,6 @@ def test_a_change_in_place_is_noticed():
     assert all(each["changed"] > 0 for each in told)
 
 
-@pytest.mark.parametrize("option", OPTIONS)
+@pytest.mark.parametrize("option", [option for option in OPTIONS if is_built_in(option)])
 def test_what_goes_on_without_a_worker_is_tried_with_absences(option):
     assert getattr(make_algorithm(digits(option)), "goes_on", False) == (option in GO_ON)

@@ -42,8 +42,9 @@ def beats_one_machine(config):
 @pytest.mark.parametrize("line", LINES)
 def test_a_method_beats_one_machine_or_says_what_does(line):
     config = configure(EXAMPLE, line)
-    assert bool(warnings(config)) != beats_one_machine(config)
-    for warning in warnings(config):
+    found = warnings(config)
+    assert beats_one_machine(config) != bool(found)
+    for warning in found:
         advice = re.findall(r"[\w.]+=[\w.]+", warning.rpartition(". ")[2])
         better = configure(EXAMPLE, *([line] if ". Add " in warning else []), *advice)
         assert not warnings(better)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 from harness import configure
+from refusals import refused
 
 from distsgd.algorithms import topologies
 from distsgd.runner.config import workers
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.graphs import make_graph, make_schedule
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.schema import Config
 
 RING = {"_target_": "algorithms.topologies.ring"}
@@ -77,26 +77,25 @@ def test_allreduce_has_none():
 
 
 @pytest.mark.parametrize(
-    ("overrides", "message"),
+    ("typed", "key", "value", "facts"),
     [
-        (("algorithm=sgp", "topology=none"), r"topology=none: sgp needs one, e\.g\. topology=ring"),
-        (("algorithm=dpsgd", "topology=none"), r"topology=none: dpsgd needs one"),
-        (("algorithm=allreduce", "topology=ring"), r"topology=ring: allreduce uses no topology; leave it out"),
-        (("algorithm=allreduce", "topology=sequence"), r"topology=sequence: allreduce uses no topology"),
-        (("algorithm=allreduce", "topology=two_then_one_peer"), r"topology=two_then_one_peer: allreduce uses no"),
-        (("algorithm=dpsgd", "topology=random_peer"), r"topology=random_peer: dpsgd .* doubly stochastic .*; use"),
-        (("algorithm=dpsgd", "topology=star"), r"topology=star: dpsgd needs a doubly stochastic .* 4 workers"),
-        (("algorithm=dpsgd", "nodes=3"), r"topology=bipartite_exponential needs an even number .* got 3: use 2 or 4"),
-        (("algorithm=sgp", "topology=hypercube", "nodes=6"), r"topology=hypercube needs a power of two .* use 4 or 8"),
-        (("algorithm=sgp", "topology=torus", "topology.rows=3"), r"topology\.rows=3 .* use topology\.rows=1, 2 or 4"),
-        (("algorithm=sgp", "topology=ring", "topology.directed=1"), r"topology\.directed=1: must be true or false"),
-        (("algorithm=sgp", "topology=sequence", "topology.sequence=[]"), r"topology\.sequence is empty"),
+        ("algorithm=sgp topology=none", "topology", "none", ["sgp", "topology=ring"]),
+        ("algorithm=dpsgd topology=none", "topology", "none", ["dpsgd", "topology=ring"]),
+        ("algorithm=allreduce topology=ring", "topology", "ring", "allreduce"),
+        ("algorithm=allreduce topology=sequence", "topology", "sequence", "allreduce"),
+        ("algorithm=allreduce topology=two_then_one_peer", "topology", "two_then_one_peer", "allreduce"),
+        ("algorithm=dpsgd topology=random_peer", "topology", "random_peer", ["dpsgd", "doubly stochastic"]),
+        ("algorithm=dpsgd topology=star", "topology", "star", ["dpsgd", "doubly stochastic", "4 workers"]),
+        ("algorithm=dpsgd nodes=3", "topology", "bipartite_exponential", ["even", "3", "2 or 4"]),
+        ("algorithm=sgp topology=hypercube nodes=6", "topology", "hypercube", ["power of two", "4 or 8"]),
+        ("algorithm=sgp topology=torus topology.rows=3", "topology", "torus", ["rows=3", "topology.rows=1, 2 or 4"]),
+        ("algorithm=sgp topology=ring topology.directed=1", "topology.directed", 1, "true or false"),
+        ("algorithm=sgp topology=sequence topology.sequence=[]", "topology.sequence", [], ()),
     ],
-    ids=lambda value: " ".join(value) if isinstance(value, tuple) else "",
 )
-def test_what_does_not_fit_is_refused(overrides, message):
-    with pytest.raises(ConfigError, match=message):
-        configure(*overrides)
+def test_what_does_not_fit_is_refused(typed, key, value, facts):
+    with refused(key, value, mentions=facts):
+        configure(*typed.split())
 
 
 @pytest.mark.parametrize("weights", ["metropolis"])
@@ -105,20 +104,19 @@ def test_what_mixes_doubly_is_not_refused(weights):
 
 
 @pytest.mark.parametrize(
-    ("phases", "message"),
+    ("phases", "key", "facts"),
     [
-        ([], r"first phase must start at 0"),
-        ([{"epoch": 1, "topology": RING}], r"first phase must start at 0"),
-        ([{"epoch": 0, "topology": RING}, {"epoch": 0, "topology": COMPLETE}], r"must start after the one before"),
-        ([{"epoch": 0}], r"topology\.phases: .* must hold `epoch` and `topology`"),
-        ([{"epoch": 0, "topology": RING, "peers": 2}], r"topology\.phases: .* must hold `epoch` and `topology`"),
-        ([{"epoch": 0, "topology": {**RING, "peers": 2}}], r"topology\.peers: ring has no such setting; .*directed"),
-        ([{"epoch": 0, "topology": {"_target_": None}}], r"topology\._target_=null: must name what to call"),
+        ([], "topology.phases", "at 0"),
+        ([{"epoch": 1, "topology": RING}], "topology.phases", ["at 0", "[10]"]),
+        ([{"epoch": 0, "topology": RING}, {"epoch": 0, "topology": COMPLETE}], "topology.phases", "[0, 0]"),
+        ([{"epoch": 0}], "topology.phases", "`topology`"),
+        ([{"epoch": 0, "topology": RING, "peers": 2}], "topology.phases", ["peers", "`topology`"]),
+        ([{"epoch": 0, "topology": {**RING, "peers": 2}}], "topology.peers", ["ring", "directed"]),
+        ([{"epoch": 0, "topology": {"_target_": None}}], "topology._target_", ()),
     ],
-    ids=lambda value: str(value)[:60] if isinstance(value, list) else "",
 )
-def test_phases_that_do_not_follow_each_other_are_refused(phases, message):
-    with pytest.raises(ConfigError, match=message):
+def test_phases_that_do_not_follow_each_other_are_refused(phases, key, facts):
+    with refused(key, mentions=facts):
         make_schedule({"phases": phases}, 4, 10)
 
 
@@ -126,5 +124,5 @@ def test_every_phase_must_mix_as_the_method_needs():
     star = {"_target_": "algorithms.topologies.star"}
     config = configure("algorithm=dpsgd", "topology=two_then_one_peer")
     config["topology"] = {"phases": [{"epoch": 0, "topology": RING}, {"epoch": 1, "topology": star}]}
-    with pytest.raises(ConfigError, match="dpsgd needs a doubly stochastic"):
+    with refused("topology", mentions=["dpsgd", "doubly stochastic"]):
         graph(config, 10)

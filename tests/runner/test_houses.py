@@ -1,4 +1,4 @@
-"""The layout of the house: what may import what, what loads torch, and what every method brings along."""
+"""Check the layout: which packages may import which, what loads torch, and that methods match their YAML files."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ import inspect
 import re
 import subprocess
 import sys
+from functools import cache
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +17,8 @@ import pytest
 from omegaconf import OmegaConf
 
 from distsgd.runner.build import build, locate
+from distsgd.runner.configuration.code_fingerprint import is_own
+from distsgd.runner.declarations import declared
 from distsgd.runner.identity import GROUPS, VIRTUAL_GROUPS
 from distsgd.runner.optimizer import OURS
 
@@ -26,7 +30,7 @@ MAY_IMPORT = {
     "scripts": {"runner", "algorithms", "models"},
 }
 FLOORS = {*MAY_IMPORT, "tests", "harness"}
-ROOMS = {  # of runner/, and which of them each stands on; all stand on the modules that lie in none
+ROOMS = {  # the packages of runner/ and those that each may import; all may import runner/*.py
     "machine": "",
     "data": "machine",
     "runs": "machine",
@@ -46,18 +50,28 @@ ROOMS = {  # of runner/, and which of them each stands on; all stand on the modu
     "planning",
 }
 COMMANDS = {"main", "experiments"}
-"""Modules in no room that stand on all of them."""
-LOAD_TORCH = {"layered", "network", "optimizer", "problem", "randomness", "machine.clock", "machine.halting"}
-"""For the processes of a run."""
+"""These top-level modules may import every package."""
+LOAD_TORCH = {
+    "layered",
+    "network",
+    "optimizer",
+    "problem",
+    "randomness",
+    "torch_shortcuts",
+    "machine.clock",
+    "machine.halting",
+}
+"""Only the processes of a run import these."""
 FOUNDATIONS = {"__init__", "worker", "topology", "topologies", "stepwise", "blocks", "fragments", "pace"}
-"""What methods stand on."""
+"""The files in algorithms/ that hold no method."""
 METHODS = sorted({path.stem for path in (ROOT / "algorithms").glob("*.py")} - FOUNDATIONS)
 METHOD_FILES = sorted((ROOT / "conf/algorithm").glob("*.yaml"))
 OPTIONS = sorted(path for group in GROUPS for path in (ROOT / "conf" / group).glob("*.yaml"))
 
 
+@cache
 def named(path: Path) -> set[str]:
-    """What a file imports, wherever in it the import stands."""
+    """Return everything that a file imports, also inside functions."""
     names = set()
     for node in ast.walk(ast.parse(path.read_text())):
         if isinstance(node, ast.Import):
@@ -141,7 +155,7 @@ def test_whoever_reports_or_launches_loads_no_torch():
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
-@pytest.mark.parametrize("method", METHODS)
+@pytest.mark.parametrize("method", [name for name in METHODS if not is_own(f"distsgd.algorithms.{name}")])
 def test_a_method_names_its_paper(method):
     docstring = ast.get_docstring(ast.parse((ROOT / "algorithms" / f"{method}.py").read_text()))
     assert docstring
@@ -173,14 +187,24 @@ def test_a_method_and_its_file_agree(path):
     assert method.__module__.startswith("distsgd.algorithms.")
     assert method.topology in {"none", "column_stochastic", "doubly_stochastic", "static", "bipartite"}
     assert inspect.isasyncgenfunction(method.run)
-    assert node["worker"] in {"node", "gpu"}
+    assert node.get("worker", "node") in {"node", "gpu"}
+    if is_own(method.__module__):  # a new method's YAML may leave settings out, or choose other defaults
+        build(settings_of(node), "algorithm")
+        return
     assert ("budget" in node) == (not method.synchronous)
-    if (
-        method.__module__ == f"distsgd.algorithms.{path.stem}"
-    ):  # the method as its class has it, and not another one of it
+    if method.__module__ == f"distsgd.algorithms.{path.stem}":  # not a variant of the method
         settings = settings_of(node)
         assert not leaves_open(settings)
         assert build(settings, "algorithm") == method()
+
+
+@pytest.mark.parametrize("attribute", ["paper_symbols", "sized_by_layers"])
+def test_attributes_read_from_the_source_are_those_of_the_classes(attribute):
+    paths = [path.relative_to(ROOT).with_suffix("") for path in (ROOT / "algorithms").rglob("[a-z]*.py")]
+    modules = [import_module(".".join(["distsgd", *path.parts])) for path in paths]
+    classes = [each for module in modules for _, each in inspect.getmembers(module, inspect.isclass)]
+    own = {f"{each.__module__}.{each.__name__}": vars(each)[attribute] for each in classes if attribute in vars(each)}
+    assert declared(attribute) == own != {}
 
 
 def test_every_method_has_a_file():

@@ -180,7 +180,7 @@ def test_methods_whose_defaults_have_changed_are_known():
     changed = {}
     for path in (conf_dir() / "algorithm").glob("*.yaml"):
         today = dict(flat({key: value for key, value in read_yaml(path)[0].items() if key != "defaults"}))
-        then = ledger()[f"algorithm/{path.stem}"]
+        then = ledger().get(f"algorithm/{path.stem}", today)
         if differs := {k: v for k, v in today.items() if not k.endswith("_target_") and then[k] != v}:
             changed[path.stem] = differs
     assert changed == DEFAULTS_SINCE

@@ -5,12 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from refusals import refused
 
 from distsgd.runner.config import conf_dir, select
 from distsgd.runner.configuration.compose import compose
-from distsgd.runner.configuration.letters import BY_CLASS
 from distsgd.runner.configuration.short_names import in_full
 from distsgd.runner.configuration.typed import settings
+from distsgd.runner.declarations import declared
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.schema import Node
 from distsgd.runner.yaml_files import read_yaml
@@ -60,13 +61,13 @@ def test_a_class_of_your_own_keeps_its_letters(tmp_path: Path) -> None:
     for chosen in (from_file, "algorithm=local_sgd algorithm._target_=mine.DiLoCo"):
         [method] = methods(f"{chosen} algorithm.H=77")
         assert (method["H"], method["period"]) == (77, 8)
-    with pytest.raises(ConfigError, match=r"^algorithm\.mu: there is no such key"):
+    with refused("algorithm.mu"):
         methods(f"{from_file} algorithm.mu=0.5")
 
 
 def test_every_letter_stands_for_a_key_that_exists() -> None:
     options = [read_yaml(path)[0] for path in (conf_dir() / "algorithm").glob("*.yaml")]
-    for name, letters in BY_CLASS.items():
-        keys = {key for option in options if option.get("_target_", "").endswith(f".{name}") for key in option}
+    for name, letters in declared("paper_symbols").items():
+        keys = {key for option in options if option.get("_target_") == name for key in option}
         assert set(letters.values()) <= keys, name
         assert keys.isdisjoint(letters), name

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 import pytest
 import torch
 from harness import configure
+from refusals import refused
 
 from distsgd.algorithms.stepwise import State
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.runtimes.encoding import decode, encode
 from distsgd.runner.runtimes.handles import Ready
 
@@ -19,37 +19,31 @@ SGP = ("algorithm.base._target_=distsgd.algorithms.sgp.SGP", "topology=one_peer_
 def test_another_base_brings_its_own_settings():
     """LocalSteps has `by_speed`, which SGP does not know."""
     assert configure("algorithm=diloco", *SGP)["algorithm"]["base"].keys() == {"_target_"}
-    with pytest.raises(ConfigError, match=r"base\.by_speed: SGP has no such setting"):
+    with refused("algorithm.base.by_speed", mentions="SGP"):
         configure("algorithm=diloco", *SGP, "algorithm.base.by_speed=true")
 
 
 @pytest.mark.parametrize(
-    ("typed", "told"),
+    ("typed", "key", "value", "facts"),
     [
+        ("qg_dsgdm optimizer.momentum=0.9", "optimizer.momentum", 0.9, "qg_dsgdm"),
+        ("qg_dsgdm optimizer=sgd", "optimizer", "sgd", ["qg_dsgdm", "optimizer=plain_sgd"]),
+        ("decoupled_momentum optimizer=adamw", "optimizer", "adamw", "optimizer=signed_sgd"),
+        ("decoupled_momentum optimizer.clip_norm=1", "optimizer.clip_norm", 1, "sign"),
+        ("grouping_sgd algorithm.S=2 algorithm.groups=[[0,1,2,3]]", "algorithm.S", 2, "algorithm.groups"),
+        ("streaming_diloco algorithm.base._target_=algorithms.local_sgd.LocalSGD", "algorithm.base", "LocalSGD", "SGP"),
         (
-            ("algorithm=qg_dsgdm", "optimizer.momentum=0.9"),
-            "optimizer.momentum=0.9: qg_dsgdm has a momentum of its own.*leave it out",
-        ),
-        (("algorithm=qg_dsgdm", "optimizer=sgd"), "optimizer=sgd: qg_dsgdm has a momentum of its own.*=plain_sgd"),
-        (("algorithm=decoupled_momentum", "optimizer=adamw"), "optimizer=adamw: .*use optimizer=signed_sgd"),
-        (("algorithm=decoupled_momentum", "optimizer.clip_norm=1"), "optimizer.clip_norm=1: .*steps of signs"),
-        (("algorithm=grouping_sgd", "algorithm.S=2", "algorithm.groups=[[0,1,2,3]]"), "algorithm.S=2: the groups are"),
-        (
-            ("algorithm=streaming_diloco", "algorithm.base._target_=distsgd.algorithms.local_sgd.LocalSGD"),
-            "algorithm.base=LocalSGD: begins with all workers at one point",
-        ),
-        (
-            (
-                *("algorithm=slowmo", "algorithm.base._target_=distsgd.algorithms.gradient_tracking.GradientTracking"),
-                *("topology=bipartite_exponential", "launcher=simulated", "cluster.inter.loss=0.1"),
-            ),
-            "cluster.inter.loss: slowmo needs every message",
+            "slowmo algorithm.base._target_=algorithms.gradient_tracking.GradientTracking "
+            "topology=bipartite_exponential launcher=simulated cluster.inter.loss=0.1",
+            "cluster.inter.loss",
+            ...,
+            "slowmo",
         ),
     ],
 )
-def test_what_does_not_go_together_is_refused(typed, told):
-    with pytest.raises(ConfigError, match=told):
-        configure(*typed, "nodes=4", "device=cpu")
+def test_what_does_not_go_together_is_refused(typed, key, value, facts):
+    with refused(key, value, mentions=facts):
+        configure(*f"algorithm={typed} nodes=4 device=cpu".split())
 
 
 @dataclass

@@ -8,12 +8,12 @@ import os
 import pytest
 import torch
 from harness import configure
+from refusals import refused
 
 from distsgd.runner.config import global_batch_size, ranks, workers
 from distsgd.runner.configuration.factories import make_algorithm, make_model, make_sampler, make_span
 from distsgd.runner.configuration.resolve import local_ranks, resolve
 from distsgd.runner.data import load
-from distsgd.runner.errors import ConfigError
 
 
 def typed(value: object) -> str:
@@ -102,62 +102,58 @@ def test_an_algorithm_gets_its_settings_but_not_the_runners():
 
 
 def test_what_is_no_algorithm_is_refused():
-    with pytest.raises(ConfigError, match=r"algorithm\._target_=.*NoMethod: an algorithm has a `topology` and"):
+    with refused("algorithm._target_", f"{__name__}.NoMethod", mentions=["topology", "run"]):
         configure(f"algorithm._target_={__name__}.NoMethod")
 
 
 @pytest.mark.parametrize(
-    ("overrides", "message"),
+    ("line", "key", "value", "facts"),
     [
-        (("nodes=2", "batch_size=719"), r"^batch_size=719: 2 processes .* need 1438 .* has 1437, 718 per process; use"),
-        (("sampling=label_skew", "sampling.alpha=0"), r"^sampling\.alpha=0: must be a positive number"),
-        (("model=cifar_cnn",), r"^model=cifar_cnn takes RGB images of 32x32 pixels, .* 1x8x8 .* or model=mlp"),
-        (("model.hidden=[0]",), r"model\.hidden=\[0\] must be a list of positive integers"),
-        (("dataset.train_samples=0",), r"^dataset\.train_samples=0: must be between 1 and 1437, or null"),
-        (("dataset=fashion_mnist", "dataset.root=/no/such/folder"), r"^dataset\.root=/no/such/folder: "),
-        (("nodes=100000",), r"^nodes=100000 gpus_per_node=1: 100000 processes are too many .* launcher=local"),
-        ((f"threads_per_worker={1 + (os.cpu_count() or 1)}",), r"^threads_per_worker=\d+: this machine has \d+ cores"),
-        (("launcher=local", "launcher.node_rank=1"), r"^launcher\.node_rank=1: needs launcher\.rendezvous=host:port"),
-        (("launcher=local", "launcher.rendezvous=here"), r"^launcher\.rendezvous=here: must be host:port, e\.g\."),
-        (
-            ("launcher=local", "launcher.rendezvous=localhost:29500", "launcher.node_rank=abc"),
-            r"^launcher\.node_rank=abc: must be between 0 and nodes - 1",
-        ),
-        (("algorithm=sgp", "topology=two_then_one_peer", "topology.phases=3"), r"^topology\.phases=3: must be a list"),
-        (("algorithm=sgp", "topology=sequence", "topology.sequence=5"), r"^topology\.sequence=5: must be a list"),
-        (("algorithm=sgp", "topology=sequence", "topology.sequence=[3]"), r"^topology=3: must name a topology"),
-        (("schedule=steps", "schedule.milestones=[9,3]"), r"^schedule\.milestones=\[9, 3\]: .* increasing order"),
-        (("optimizer.nesterov=true", "optimizer.momentum=0"), r"^optimizer: Nesterov momentum requires"),
-        (("+optimizer.momentun=0.9",), r"^optimizer\.momentun: SGD has no such setting; did you mean momentum\?"),
-        (("+optimizer.params=3",), r"^optimizer\.params: SGD has no such setting; .*known: dampening, [^:]*$"),
-        (("+sampling.seed=3",), r"^sampling\.seed: GlobalBatches has no such setting; known: none$"),
+        ("nodes=2 batch_size=719", "batch_size", 719, [1438, 1437, 718]),
+        ("sampling=label_skew sampling.alpha=0", "sampling.alpha", 0, "positive"),
+        ("model=cifar_cnn", "model", "cifar_cnn", ["32x32", "1x8x8", "model=mlp"]),
+        ("model.hidden=[0]", "model.hidden", [0], "positive"),
+        ("dataset.train_samples=0", "dataset.train_samples", 0, [1437, "null"]),
+        ("dataset=fashion_mnist dataset.root=/no/such/folder", "dataset.root", "/no/such/folder", ()),
+        ("nodes=100000", "nodes", 100000, ["gpus_per_node=1", "launcher=local"]),
+        (f"threads_per_worker={1 + (os.cpu_count() or 1)}", "threads_per_worker", ..., "cores"),
+        ("launcher=local launcher.node_rank=1", "launcher.node_rank", 1, "launcher.rendezvous=host:port"),
+        ("launcher=local launcher.rendezvous=here", "launcher.rendezvous", "here", "host:port"),
+        ("launcher=local launcher.rendezvous=localhost:29500 launcher.node_rank=a", "launcher.node_rank", "a", "nodes"),
+        ("algorithm=sgp topology=two_then_one_peer topology.phases=3", "topology.phases", 3, "list"),
+        ("algorithm=sgp topology=sequence topology.sequence=5", "topology.sequence", 5, "list"),
+        ("algorithm=sgp topology=sequence topology.sequence=[3]", "topology", 3, "_target_"),
+        ("schedule=steps schedule.milestones=[9,3]", "schedule.milestones", [9, 3], "increasing"),
+        ("optimizer.nesterov=true optimizer.momentum=0", "optimizer", ..., "Nesterov"),
+        ("+optimizer.momentun=0.9", "optimizer.momentun", ..., ["SGD", "momentum?"]),
+        ("+optimizer.params=3", "optimizer.params", ..., ["SGD", "known: dampening"]),
+        ("+sampling.seed=3", "sampling.seed", ..., ["GlobalBatches", "known: none"]),
     ],
-    ids=typed,
 )
-def test_what_cannot_run_is_refused(overrides, message, tmp_path):
-    with pytest.raises(ConfigError, match=message) as caught:
-        configure(*overrides, results_dir=tmp_path)
+def test_what_cannot_run_is_refused(line, key, value, facts, tmp_path):
+    with refused(key, value, mentions=facts) as caught:
+        configure(*line.split(), results_dir=tmp_path)
     assert len(str(caught.value).splitlines()) <= 2
     assert list(tmp_path.iterdir()) == []
 
 
 def test_results_that_cannot_be_written_are_refused():
-    with pytest.raises(ConfigError, match=r"^results_dir=/dev/null/x: cannot be written \(Not a directory\); choose"):
+    with refused("results_dir", "/dev/null/x", mentions="Not a directory"):
         configure(results_dir="/dev/null/x")
 
 
 @without_gpu
 @pytest.mark.parametrize(
-    ("overrides", "message"),
+    ("overrides", "facts"),
     [
-        (("device=cuda",), r"^device=cuda: torch sees no GPU here; use device=cpu"),
-        (("backend=nccl",), r"^backend=nccl: needs device=cuda and one GPU per process \(4\), this machine has 0"),
-        (("device=cuda", "backend=gloo"), r"^device=cuda: torch sees no GPU here"),
+        (("device=cuda",), "device=cpu"),
+        (("backend=nccl",), ["device=cuda", "(4)", "has 0"]),
+        (("device=cuda", "backend=gloo"), "device=cpu"),
     ],
     ids=typed,
 )
-def test_gpus_that_are_not_there_are_refused(overrides, message):
-    with pytest.raises(ConfigError, match=message):
+def test_gpus_that_are_not_there_are_refused(overrides, facts):
+    with refused(*overrides[0].split("="), mentions=facts):
         configure(*overrides)
 
 

@@ -12,7 +12,7 @@ import torch
 from harness import configure
 from PIL import Image
 
-from distsgd.runner.configuration import provenance
+from distsgd.runner.configuration import code_fingerprint, provenance
 from distsgd.runner.data.dataset import InMemory
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.identity import GROUPS, UNKNOWN, identity
@@ -35,8 +35,8 @@ class Mine(LocalSteps):
 
 
 def naming(**groups: object) -> Config:
-    """As much of a configuration as its code is read from."""
-    return {**{key: {} for key in GROUPS}, "launcher": {"kind": "local"}, **groups}
+    """Return just enough of a configuration to fingerprint its code."""
+    return Config({**{key: {} for key in GROUPS}, "launcher": {"kind": "local"}, **groups})
 
 
 @pytest.fixture
@@ -88,14 +88,14 @@ def test_a_process_refuses_code_that_has_changed_since_its_run_was_asked_for(pac
 
 
 def test_only_the_modules_that_came_with_this_project_are_its_own():
-    """A new method of the project's is entered in `provenance.OURS`."""
     for package in ("algorithms", "models"):
         modules = {path.stem for path in (ROOT / package).glob("[a-z]*") if path.suffix == ".py" or path.is_dir()}
-        assert modules == {*provenance.OURS[package].split()}
+        built_in = {name for name in modules if not code_fingerprint.is_own(f"distsgd.{package}.{name}")}
+        assert built_in == {*provenance.OURS[package].split()}
     mine, ours = {"_target_": "distsgd.algorithms.mine.Mine"}, {"_target_": "distsgd.models.mlp"}
-    assert provenance._own_targets(naming(algorithm=mine, model=ours)) == [mine["_target_"]]
-    assert not provenance._is_own("models")
-    assert provenance._is_own("algorithms.rates")
+    assert code_fingerprint.own_targets(naming(algorithm=mine, model=ours)) == {mine["_target_"]}
+    assert not code_fingerprint.is_own("models")
+    assert code_fingerprint.is_own("algorithms.rates")
 
 
 class Wrapped:
@@ -162,7 +162,7 @@ def test_other_data_make_another_run_wherever_they_lie(tmp_path):
     write_json(run_folder(old) / "summary.json", {})
     again = of("birds")
     assert run_folder(again) == run_folder(old)
-    assert "whether they have changed since is not known" in finished_before(run_folder(again), again)
+    assert "no record of its code and data" in finished_before(run_folder(again), again)
     assert run_folder(of("flowers")) == run_folder(flowers)
     anew = of("birds", "rerun=true")
     assert run_folder(anew) == run_folder(birds)
@@ -212,7 +212,7 @@ def test_what_has_changed_since_the_earlier_run_is_said(tmp_path):
 
 
 def test_the_fingerprint_of_ordinary_code_is_as_released(package):
-    assert provenance.of_code(MINE) == "e1c766"
+    assert provenance.of_code(dict(MINE)) == "e1c766"
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,65 @@
+"""Drop settings that a user's class inherits from a built-in option but cannot use.
+
+For example, `model._target_=mynet.MyNet` starts from model=mlp, but MyNet takes no `hidden`. Typed settings are kept.
+"""
+
+import inspect
+from collections.abc import Mapping
+
+from distsgd.runner import names
+from distsgd.runner.build import locate
+from distsgd.runner.data import LOADERS
+from distsgd.runner.identity import added_later, chosen, has_own_dataset, ledger_entry
+from distsgd.runner.schema import Config, Node
+
+
+def drop_unused_settings(config: Config) -> None:
+    """Drop the settings of replaced options. Datasets and models keep those they require, others those they accept."""
+    for group in ("dataset", "model", "topology", "sampling", "schedule", "compression"):
+        if chosen(config, group) == config.choices.get(group):
+            continue
+        node = config[group]
+        required = {name for name, each in _parameters(node, group).items() if each.default is each.empty}
+        for key in ledger_entry(config, group).keys() & node.keys() - {"_target_"}:
+            is_used = key in required if group in ("dataset", "model") else _accepts(node, group, key)
+            if not is_used and f"{group}.{key}" not in config.typed:
+                del node[key]
+    if has_own_dataset(config):
+        _drop_newer_dataset_settings(config)
+
+
+def drop_unused_method_settings(config: Config) -> None:
+    """Drop the default settings of a replaced inner method, as after `algorithm.base._target_=...SGP`."""
+    defaults = added_later("algorithm") | ledger_entry(config, "algorithm")
+    for key, default in defaults.items():
+        part, _, name = key.rpartition(".")
+        inner = config.algorithm.get(part)
+        if isinstance(inner, dict) and name != "_target_" and inner.get(name, ...) == default:
+            is_replaced = names.short(str(inner.get("_target_"))) != defaults.get(f"{part}._target_")
+            if (
+                is_replaced
+                and not _accepts(inner, f"algorithm.{part}", name)
+                and f"algorithm.{key}" not in config.typed
+            ):
+                del inner[name]
+
+
+def _drop_newer_dataset_settings(config: Config) -> None:
+    """Keep a user's dataset that is based on `text` or `imagenet` from inheriting settings that these got later."""
+    node = config.dataset
+    if node.get("loader_processes", ...) is None:
+        node["loader_processes"] = LOADERS
+    newer = added_later("dataset") | {"evaluated_samples": node.get("evaluated_samples")}
+    if {"by_name", "token_bits"} <= node.keys() or {"loader_processes", "resize"} <= node.keys():
+        for key in newer.keys() & node.keys():
+            is_used = key in _parameters(node, "dataset") and node[key] is not None
+            if node[key] == newer[key] and not is_used and f"dataset.{key}" not in config.typed:
+                del node[key]
+
+
+def _parameters(node: Node, path: str) -> Mapping[str, inspect.Parameter]:
+    return inspect.signature(locate(node.get("_target_"), path)).parameters
+
+
+def _accepts(node: Node, path: str, name: str) -> bool:
+    return any(each.name == name or each.kind is each.VAR_KEYWORD for each in _parameters(node, path).values())
