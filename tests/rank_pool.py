@@ -116,6 +116,7 @@ def _call_in_group(call: bytes, rank: int, size: int, folder: str) -> None:
     dist.init_process_group(
         "gloo", init_method=f"file://{folder}/store", rank=rank, world_size=size, timeout=timedelta(seconds=60)
     )
+    dist.barrier()  # Otherwise a quick rank could leave while another is still connecting to it.
     torch.save(function(*arguments), f"{folder}/{rank}.pt")
     dist.destroy_process_group()
 
