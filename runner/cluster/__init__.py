@@ -1,5 +1,4 @@
-"""The virtual cluster as plain data and arithmetic: links, compute, failures, what the modelled work costs.
+"""The arithmetic of the virtual cluster: links, compute times, failures and the cost of the modelled workload.
 
-Nothing here knows of tensors, algorithms or events; `runner.runtimes.virtual` asks, with a virtual time in hand. All
-times are seconds, all sizes bytes, all bandwidths bytes per second and direction.
+Times are in seconds, sizes in bytes, and bandwidths in bytes per second in each direction.
 """

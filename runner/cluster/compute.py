@@ -1,48 +1,26 @@
-"""How long one gradient takes: constant, spread or replayed, on machines that are equal or not.
-
-The time of draw k on a GPU is a pure function of (seed, rank, k): the same whatever order the workers ask in.
-"""
-
-from __future__ import annotations
+"""The time per gradient: constant, random or replayed from a run. It depends only on (seed, rank, step)."""
 
 import hashlib
 import json
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
 
-from distsgd.runner.errors import ConfigError
+from distsgd.runner.cluster.checks import FRACTION, NON_NEGATIVE, ONE_OR_MORE, SECONDS, check_numbers, is_number
+from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.randomness import stream_seed
 from distsgd.runner.runs.files import read_rows
 
-BLOCK = 256
-"""Draws whose randomness is made together."""
+BLOCK = 256  # random times are drawn for this many steps at once
+Trace = list[list[float]]  # the seconds of each gradient, for each recorded worker
+KEY, TRACE = "cluster.compute", "cluster.compute.trace"
 
 
 @dataclass
 class Compute:
-    """Seconds per gradient (forward and backward pass of one mini-batch on one GPU).
-
-    Args:
-        seconds: the mean. None: that of the trace.
-        distribution: `constant`, or `lognormal` with the same mean.
-        sigma: of the logarithm, for lognormal.
-        trace: a run's folder or one of its rank-*.jsonl: GPU r takes the compute times of recorded rank r (mod their
-            number), over and over, scaled to the mean `seconds` where that is given.
-        trace_sha256: of what the trace holds, filled in when a configuration is resolved.
-        slow: GPU rank -> factor, for machines that are always slower.
-        transient_probability: of a gradient being slowed down for once.
-        transient_factor: by how much.
-        sleep_ranks: GPUs that sleep after each gradient, Uniform[sleep_low_s, sleep_high_s] (Jin et al. 2016: chosen
-            ranks, 0 to 0.3 s).
-        sleep_low_s: as above.
-        sleep_high_s: as above.
-
-    Raises:
-        ConfigError: a value out of range, or a trace that cannot be read.
-    """
+    """The time of one forward and backward pass on one GPU. conf/cluster/10gbe.yaml explains the settings."""
 
     seconds: float | None = None
     distribution: Literal["constant", "lognormal"] = "constant"
@@ -57,86 +35,64 @@ class Compute:
     sleep_high_s: float = 0.3
 
     def __post_init__(self) -> None:
-        key = "cluster.compute"
         if self.seconds is None and self.trace is None:
-            raise ConfigError(f"{key}.seconds=null: seconds per gradient are needed, or a trace, or a cost group")
-        if self.seconds is not None and not 0 <= self.seconds < math.inf:
-            raise ConfigError(f"{key}.seconds={self.seconds}: must be 0 or more")
-        if not 0 <= self.sigma < math.inf:
-            raise ConfigError(f"{key}.sigma={self.sigma}: must be 0 or more")
-        if not 0 <= self.transient_probability <= 1:
-            raise ConfigError(f"{key}.transient_probability={self.transient_probability}: must be between 0 and 1")
-        if not 1 <= self.transient_factor < math.inf:
-            raise ConfigError(f"{key}.transient_factor={self.transient_factor}: must be 1 or more")
+            raise ConfigError(f"{KEY}.seconds", None, "the time per gradient is missing", "set it, a trace or a cost")
+        check_numbers(KEY, vars(self), optional=True, seconds=SECONDS, sleep_low_s=SECONDS, sleep_high_s=SECONDS)
+        check_numbers(KEY, vars(self), sigma=NON_NEGATIVE, transient_probability=FRACTION, transient_factor=ONE_OR_MORE)
         if (self.transient_probability > 0) != (self.transient_factor > 1):
-            raise ConfigError(
-                f"{key}.transient_probability={self.transient_probability} transient_factor={self.transient_factor}: "
-                "have an effect together; set a probability above 0 and a factor above 1, or leave both out"
-            )
-        if not 0 <= self.sleep_low_s <= self.sleep_high_s < math.inf:
-            raise ConfigError(
-                f"{key}.sleep_low_s={self.sleep_low_s} sleep_high_s={self.sleep_high_s}: must be 0 <= low <= high"
-            )
+            problem = f"together with transient_factor={self.transient_factor} this slows nothing down"
+            remedy = "set a probability above 0 and a factor above 1, or leave both out"
+            raise ConfigError(f"{KEY}.transient_probability", self.transient_probability, problem, remedy)
+        if self.sleep_low_s > self.sleep_high_s:
+            raise ConfigError(f"{KEY}.sleep_low_s", self.sleep_low_s, f"is above sleep_high_s={self.sleep_high_s}")
         slow = {} if self.slow is None else self.slow
-        if not (isinstance(slow, dict) and all(_is_rank(r) and _is_factor(f) for r, f in slow.items())):
-            raise ConfigError(f"{key}.slow={self.slow}: must map GPU ranks to positive factors, e.g. {{3: 2.0}}")
-        if not (isinstance(self.sleep_ranks, list) and all(map(_is_rank, self.sleep_ranks))):
-            raise ConfigError(f"{key}.sleep_ranks={self.sleep_ranks}: must be GPU ranks, e.g. [0, 5]")
+        if not (_holds_ranks(slow, dict) and all(is_number(each) and 0 < each < math.inf for each in slow.values())):
+            raise ConfigError(f"{KEY}.slow", slow, "must map GPU ranks to positive factors, e.g. {3: 2.0}")
+        if not _holds_ranks(self.sleep_ranks, list):
+            raise ConfigError(f"{KEY}.sleep_ranks", self.sleep_ranks, "must be GPU ranks, e.g. [0, 5]")
 
     def check_ranks(self, ranks: int) -> None:
-        """Refuse GPUs that do not exist.
+        """Refuse settings that name a GPU which the run does not have."""
+        for name in ("slow", "sleep_ranks"):
+            if (rank := max(getattr(self, name) or [0])) >= ranks:
+                problem = f"there is no GPU {rank}; nodes x gpus_per_node = {ranks}, so the GPUs are 0 to {ranks - 1}"
+                raise ConfigError(f"{KEY}.{name}", ..., problem)
 
-        Raises:
-            ConfigError: `slow` or `sleep_ranks` names one.
-        """
-        for name, named in (("slow", self.slow or {}), ("sleep_ranks", self.sleep_ranks)):
-            for rank in named:
-                if rank >= ranks:
-                    raise ConfigError(
-                        f"cluster.compute.{name}: there is no GPU {rank}; nodes x gpus_per_node = {ranks}, "
-                        f"they are 0 to {ranks - 1}"
-                    )
-
-
-def _is_rank(value: object) -> bool:
-    return isinstance(value, int) and not isinstance(value, bool) and value >= 0
+    @property
+    def is_steady(self) -> bool:
+        """Whether each GPU takes the same time in every step."""
+        is_random = self.distribution != "constant" or self.sleep_ranks or self.transient_probability
+        return self.trace is None and not is_random
 
 
-def _is_factor(value: object) -> bool:
-    return isinstance(value, int | float) and not isinstance(value, bool) and 0 < value < math.inf
+def _holds_ranks(value: Any, container: type[Any]) -> bool:
+    return isinstance(value, container) and all(type(rank) is int and rank >= 0 for rank in value)
 
 
 def make_clock(compute: Compute, seed: int, workers: int, gpus_per_worker: int) -> Callable[[int, int], float]:
-    """(worker, draw) -> seconds of its gradient: that of the slowest of the worker's `gpus_per_worker` GPUs."""
-    plain = compute.distribution == "constant" and compute.trace is None
-    if plain and not compute.slow and not compute.sleep_ranks and compute.transient_probability == 0:
+    """Return the function (worker, step) -> seconds that the worker's slowest GPU takes for its gradient."""
+    if compute.is_steady and not compute.slow:
         seconds = float(compute.seconds or 0.0)
         return lambda worker, draw: seconds
-    recorded = None if compute.trace is None else _recorded(compute.trace, compute.seconds, compute.trace_sha256)
-    blocks: dict[int, tuple[int, list[float]]] = {}  # the block of draws that each worker is in
+    recorded = None if compute.trace is None else _scaled_trace(compute.trace, compute.seconds, compute.trace_sha256)
+    blocks: dict[int, tuple[int, list[float]]] = {}  # worker -> its current block and the times in it
 
     def seconds_of(worker: int, draw: int) -> float:
         block, place = divmod(draw, BLOCK)
         held = blocks.get(worker)
         if held is None or held[0] != block:
-            held = blocks[worker] = block, _block(compute, recorded, seed, worker, gpus_per_worker, block)
+            ranks = range(worker * gpus_per_worker, (worker + 1) * gpus_per_worker)
+            held = blocks[worker] = block, _draw_block(compute, recorded, seed, ranks, block)
         return held[1][place]
 
     return seconds_of
 
 
-def _block(
-    compute: Compute,
-    recorded: Sequence[Sequence[float]] | None,
-    seed: int,
-    worker: int,
-    gpus_per_worker: int,
-    block: int,
-) -> list[float]:
+def _draw_block(compute: Compute, recorded: Trace | None, seed: int, ranks: range, block: int) -> list[float]:
     import numpy as np
 
     slowest = np.zeros(BLOCK)
-    for rank in range(worker * gpus_per_worker, (worker + 1) * gpus_per_worker):
+    for rank in ranks:
         stream = np.random.default_rng(stream_seed(seed, "compute times", rank, block))
         normal, transient, sleep = stream.standard_normal(BLOCK), stream.random(BLOCK), stream.random(BLOCK)
         if recorded is None:
@@ -151,53 +107,40 @@ def _block(
         if rank in compute.sleep_ranks:
             times = times + compute.sleep_low_s + (compute.sleep_high_s - compute.sleep_low_s) * sleep
         slowest = np.maximum(slowest, times)
-    values: list[float] = slowest.tolist()
-    return values
+    return list(slowest.tolist())
 
 
-def _recorded(trace: str, mean_s: float | None, sha256: str | None) -> list[list[float]]:
-    """Compute times by recorded rank, scaled to the mean `mean_s` where that is given."""
+def _scaled_trace(trace: str, mean_s: float | None, sha256: str | None) -> Trace:
+    """Read a trace, and scale it to the mean `mean_s` if that is given."""
     times = read_trace(trace)
-    if sha256 not in (None, digest(times)):
-        raise ConfigError(f"cluster.compute.trace={trace}: is not what it was when this run was configured; start anew")
+    require(sha256 in (None, digest(times)), TRACE, trace, "has changed since this run began", "start a new run")
     mean = sum(map(sum, times)) / sum(map(len, times))
-    if not 0 < mean < math.inf:
-        raise ConfigError(f"cluster.compute.trace={trace}: its mean compute time is {mean} s; record another run")
+    require(0 < mean < math.inf, TRACE, trace, f"its mean compute time is {mean} s", "record another run")
     scale = 1.0 if mean_s is None else mean_s / mean
     return [[scale * time for time in row] for row in times]
 
 
-def digest(times: list[list[float]]) -> str:
-    """What a trace holds, in 16 hexadecimal digits: a run is told by that, not by where the trace lies."""
+def digest(times: Trace) -> str:
+    """Hash a trace, so that a run's identity depends on its content and not on its path."""
     return hashlib.sha256(json.dumps(times).encode()).hexdigest()[:16]
 
 
-def read_trace(trace: str) -> list[list[float]]:
-    """Compute times per gradient, in seconds, of each recorded worker in order.
-
-    Raises:
-        ConfigError: it cannot be read, or holds none.
-    """
+def read_trace(trace: str) -> Trace:
+    """Read the compute times from a run's folder, or from one of its rank-*.jsonl files."""
     where = Path(trace).expanduser()
-    files = (
-        sorted(file for file in where.glob("rank-*.jsonl") if file.stem[5:].isdigit()) if where.is_dir() else [where]
-    )
-    recorded: dict[tuple[str, int], list[float]] = {}  # of each worker in each file
-    for file in files:
+    files = [file for file in where.glob("rank-*.jsonl") if file.stem[5:].isdigit()] if where.is_dir() else [where]
+    recorded: dict[tuple[str, int], list[float]] = {}  # by (file, worker)
+    for file in sorted(files):
         steps: dict[int, int] = {}
         try:
             for row in read_rows(file):
                 worker, step, seconds = row["worker"], row["step"], float(row["compute_s"])
                 count = step - steps.get(worker, 0)
-                if count > 0:  # a row may cover many steps, and the last one none
+                if count > 0:  # a row may cover many steps, and the last row may cover none
                     recorded.setdefault((file.name, worker), []).append(max(seconds / count, 0.0))
                     steps[worker] = step
         except (OSError, ValueError, KeyError, TypeError) as error:
-            raise ConfigError(
-                f"cluster.compute.trace={trace}: {file.name} cannot be read ({type(error).__name__}: {error}); "
-                "name a run's folder or one of its rank-*.jsonl"
-            ) from error
-    times = [recorded[key] for key in sorted(recorded)]
-    if not times:
-        raise ConfigError(f"cluster.compute.trace={trace}: holds no recorded iterations; name the folder of a run")
-    return times
+            problem = f"{file.name} cannot be read ({type(error).__name__}: {error})"
+            raise ConfigError(TRACE, trace, problem, "name a run's folder or one of its rank-*.jsonl") from error
+    require(recorded, TRACE, trace, "holds no recorded iterations", "name a run's folder")
+    return [recorded[key] for key in sorted(recorded)]

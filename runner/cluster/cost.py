@@ -1,33 +1,16 @@
-"""What the modelled work costs, apart from the problem that is really trained."""
-
-from __future__ import annotations
+"""The workload that the virtual clock times. It may differ from the model that is actually trained."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from distsgd.runner.errors import ConfigError
+from distsgd.runner.cluster.checks import FRACTION, POSITIVE, check_numbers
 
-Pause = tuple[float, float, int]
-"""(from when, until when a worker stands still, its place among those of a reduction)"""
+Pause = tuple[float, float, int]  # start, end, and the index of the paused worker within the reduction
 
 
 @dataclass
 class Cost:
-    """The work whose time the virtual clock tells.
-
-    Args:
-        of: what it is, for tables: "ResNet-50"; None: the problem itself.
-        message_bytes: of one vector (d,); None: what the problem's own vectors have.
-        seconds_per_gradient: of one mini-batch on one GPU; None: the cluster's `compute.seconds`.
-        overlap_backward: whether an averaged gradient is reduced bucket by bucket while the backward pass still runs,
-            as torch's DDP does, or after it.
-        backward_share: of a gradient's time, the part that is the backward pass.
-        bucket_bytes: size of a bucket.
-        first_bucket_bytes: of the first one, smaller so that the reduction starts early.
-
-    Raises:
-        ConfigError: a value is out of range.
-    """
+    """Message size, compute time and gradient buckets. conf/cost/none.yaml explains the settings."""
 
     of: str | None = None
     message_bytes: int | None = None
@@ -38,17 +21,13 @@ class Cost:
     first_bucket_bytes: int = 2**20
 
     def __post_init__(self) -> None:
-        for name in ("message_bytes", "seconds_per_gradient", "bucket_bytes", "first_bucket_bytes"):
-            value = getattr(self, name)
-            if value is not None and not value > 0:
-                raise ConfigError(f"cost.{name}={value}: must be positive")
-        if not 0 <= self.backward_share <= 1:
-            raise ConfigError(f"cost.backward_share={self.backward_share}: must be between 0 and 1")
+        check_numbers("cost", vars(self), optional=True, message_bytes=POSITIVE, seconds_per_gradient=POSITIVE)
+        check_numbers("cost", vars(self), bucket_bytes=POSITIVE, first_bucket_bytes=POSITIVE, backward_share=FRACTION)
 
     def buckets(self, nbytes: float) -> list[tuple[float, float]]:
-        """(bytes, share of the gradient's time after which it is ready) of each bucket, in the order of readiness.
+        """Return the size of each bucket, and the fraction of the compute time after which it is ready.
 
-        The backward pass is taken to produce its gradients at a steady rate of bytes.
+        This assumes that the backward pass produces bytes at a constant rate.
         """
         if not self.overlap_backward:
             return [(nbytes, 1.0)]
@@ -68,14 +47,10 @@ def reduced_at(
     seconds: Sequence[float],
     pauses: Sequence[Pause] = (),
 ) -> float:
-    """When the last bucket is reduced, for workers that started their gradients at times and take so many seconds.
+    """Return when the last bucket is reduced, given when each worker `started` its gradient and its `seconds`.
 
-    A bucket is reduced when all workers have it and the one before it is done. While one of them stands still, so does
-    the reduction.
-
-    Args:
-        all_reduce_s: (bytes, the time at which it begins) -> seconds of an all-reduce.
-        pauses: in the order of their beginnings.
+    A bucket's all-reduce starts when all workers have the bucket and the previous one is done. It takes
+    `all_reduce_s(bytes, start time)`, and stalls while any worker is paused. `pauses` are sorted by their start.
     """
     import numpy as np
 
@@ -92,7 +67,7 @@ def reduced_at(
 def _reduced_from(
     begin: float, nbytes: float, all_reduce_s: Callable[[float, float], float], pauses: Sequence[Pause]
 ) -> float:
-    """When a reduction is over that could begin then."""
+    """Return the end of an all-reduce that is ready to start at `begin`."""
     left = 1.0
     for since_s, until_s, _ in pauses:
         if begin < until_s:

@@ -1,36 +1,30 @@
-"""Links and what crosses them: the time of a message, and of an all-reduce in closed form.
+"""The time that messages and all-reduces take on the cluster's links.
 
-A message of n bytes leaves when the sender's egress is free, occupies it for n / bandwidth, and its head reaches the
-receiver a latency later; there it waits for the ingress, which it occupies for n / bandwidth too. Alone it takes
-latency + n / bandwidth; N messages to one receiver take latency + N n / bandwidth. Both directions of a link are
-independent. What a parameter server suffers from is not modelled anywhere: it follows. Where a plan of failures changes
-a link meanwhile, what has not crossed it yet goes on at the new pace; it is felt at both ends at the same time.
+A message of n bytes occupies the sender's egress for n / bandwidth. Its first byte arrives one latency later, and it
+then occupies the receiver's ingress for n / bandwidth. So N messages to one receiver, such as a parameter server, take
+latency + N n / bandwidth. The two directions of a link are independent. If a link changes during a transfer, the
+remaining bytes move at the new speed.
 
-An all-reduce takes a closed form from its last member's arrival on (Thakur, Rabenseifner, Gropp 2005). It too goes on
-at the pace of the links of each time. While one is waited for nothing else is under way; of those that go on while
-workers compute see `runner.runtimes.virtual.sharing`.
+An all-reduce starts when its last member arrives, and a formula gives its time (Thakur, Rabenseifner, Gropp 2005).
+`runner.runtimes.virtual.sharing` handles all-reduces that overlap with other traffic.
 """
 
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Literal, TypeGuard
+from typing import Any, Literal
 
-from distsgd.runner.errors import ConfigError
-
-LEAST_BANDWIDTH = 1e5
-"""Bytes per second. Whoever asks for less has another unit in mind."""
-UNIT = "in bytes per second: 10 Gbit/s is 1.25e9, 100 Mbit/s is 1.25e7"
-TOO_SLOW = f"must be 1e5 or more, {UNIT}"
+from distsgd.runner.cluster.checks import BANDWIDTH, EFFICIENCY, FRACTION, PLAUSIBLE_BANDWIDTH, SECONDS, check_numbers
+from distsgd.runner.errors import require
 
 
 def seconds_of(pace: Callable[[float], tuple[float, float]], begin_s: float) -> float:
-    """How long some work takes that begins at a time.
+    """Return the duration of a transfer whose speed may change.
 
-    Args:
-        pace: time -> (seconds that all of the work takes at the pace of that time, until when it keeps that pace).
+    `pace(now)` returns how long the whole transfer would take at the current speed, and when that speed ends.
     """
     now, left = begin_s, 1.0
     while True:
@@ -43,46 +37,29 @@ def seconds_of(pace: Callable[[float], tuple[float, float]], begin_s: float) -> 
 
 @dataclass(frozen=True)
 class Link:
-    """One direction of a link.
+    """One direction of a link."""
 
-    Args:
-        latency_s: seconds until the first byte arrives.
-        bandwidth: bytes per second.
-        efficiency: the share of the bandwidth that payload gets (protocol overhead, a slow stack).
-        loss: probability that a message never arrives.
-        until_s: virtual time when it becomes `then`.
-
-    Raises:
-        ConfigError: a value is out of range.
-    """
-
-    latency_s: float
+    latency_s: float  # until the first byte arrives
     bandwidth: float
-    efficiency: float = 1.0
-    loss: float = 0.0
-    key: str = "cluster.link"  # where it stands in the configuration, for messages
-    until_s: float = math.inf
+    efficiency: float = 1.0  # the fraction of the bandwidth left after protocol overhead
+    loss: float = 0.0  # the probability that a message is lost
+    key: str = "cluster.link"  # its key in the configuration, for errors
+    until_s: float = math.inf  # at this virtual time, `then` replaces this link
     then: Link | None = None
 
     def __post_init__(self) -> None:
-        if not (is_number(self.latency_s) and 0 <= self.latency_s < math.inf):
-            raise ConfigError(f"{self.key}.latency_s={self.latency_s}: must be seconds, 0 or more, e.g. 5e-5")
-        if not (is_number(self.bandwidth) and self.bandwidth > 0):
-            raise ConfigError(f"{self.key}.bandwidth={self.bandwidth}: must be a positive number, {UNIT}")
-        if not (is_number(self.efficiency) and 0 < self.efficiency <= 1):
-            raise ConfigError(f"{self.key}.efficiency={self.efficiency}: must be above 0 and at most 1")
-        if not (is_number(self.loss) and 0 <= self.loss <= 1):
-            raise ConfigError(f"{self.key}.loss={self.loss}: must be a probability, between 0 and 1")
+        values = vars(self)
+        check_numbers(self.key, values, latency_s=SECONDS, bandwidth=BANDWIDTH, efficiency=EFFICIENCY, loss=FRACTION)
 
     def at(self, now: float) -> Link:
-        """What it is at that time, not before it became what it is."""
+        """Return the state of the link at a later time."""
         link = self
         while now >= link.until_s and link.then is not None:
             link = link.then
         return link
 
     def seconds(self, nbytes: float, begin_s: float = 0.0) -> float:
-        """How long so many bytes occupy it that begin to cross it at that time."""
+        """Return how long a transfer that starts at `begin_s` occupies the link."""
         whole_s = nbytes / (self.bandwidth * self.efficiency)
         if begin_s + whole_s <= self.until_s:
             return whole_s
@@ -95,51 +72,26 @@ class Link:
 
 
 def make_link(node: Any, key: str, base: Link | None = None) -> Link:
-    """A link from its configuration; what is left out is as in `base`."""
-    if not isinstance(node, Mapping):
-        raise ConfigError(f"{key}={node}: must hold latency_s and bandwidth (bytes per second)")
-    fields = ("latency_s", "bandwidth", "efficiency", "loss")
-    settings = {} if base is None else {name: getattr(base, name) for name in fields}
-    settings |= node
-    unknown = sorted(set(settings) - set(fields))
-    if unknown:
-        raise ConfigError(f"{key}.{unknown[0]}: a link has no such setting; known: {', '.join(fields)}")
-    missing = sorted({"latency_s", "bandwidth"} - set(settings))
-    if missing:
-        raise ConfigError(f"{key}.{missing[0]}: is missing")
+    """Build a link from its settings. Those that are left out come from `base`."""
+    require(isinstance(node, Mapping), key, node, "must hold latency_s and bandwidth (bytes per second)")
+    known = ("latency_s", "bandwidth", "efficiency", "loss")
+    settings = {name: getattr(base, name) for name in known if base is not None} | dict(node)
+    for name in [*node, "bandwidth", "latency_s"]:
+        require(name in known, f"{key}.{name}", ..., "a link has no such setting", f"known: {', '.join(known)}")
+        require(name in settings, f"{key}.{name}", ..., "is missing")
     link = Link(**settings, key=key)
-    if link.bandwidth < LEAST_BANDWIDTH:
-        raise ConfigError(f"{key}.bandwidth={link.bandwidth}: {TOO_SLOW}")
+    check_numbers(key, settings, bandwidth=PLAUSIBLE_BANDWIDTH)
     return link
 
 
-def is_number(value: object) -> TypeGuard[int | float]:
-    """Whether it is one: in YAML, true is not."""
-    return isinstance(value, int | float) and not isinstance(value, bool)
-
-
-LinkChange = Callable[[Link], Link]
-"""A link as it is at time 0, with what it becomes: failures make such changes."""
+LinkChange = Callable[[Link], Link]  # applies the failure plan to a link
 
 
 @dataclass
 class Network:
-    """All links of a cluster of `nodes` nodes, with `workers_per_node` workers of `gpus_per_worker` GPUs on each.
+    """All links of a cluster, and how long each is busy. conf/cluster/10gbe.yaml explains the settings.
 
-    Workers of different nodes share their nodes' network cards; workers of one node talk over its inner links, one
-    each way per worker.
-
-    Args:
-        inter: between nodes.
-        intra: between the GPUs of a node.
-        overrides: links between two nodes, one way, that differ.
-        core_bandwidth: bytes per second through a switch that all messages between nodes share; None: no limit.
-        reduction: the form of an all-reduce.
-        changes: what failures do to the link between two nodes, one way.
-        reduction_link: the links between nodes as an all-reduce finds them, where its own stack (thread hand-overs,
-            summing) makes them other than they are for messages; None: as `inter`.
-        server_nodes: on which node each server runs, whose ranks follow the workers'; nodes beyond `nodes` are theirs.
-        protocol: of exchanges: `eager` messages leave at once, those by `rendezvous` when their receiver asks for them.
+    The workers of a node share its network card. Within a node, each worker has its own link in each direction.
     """
 
     nodes: int
@@ -147,12 +99,12 @@ class Network:
     gpus_per_worker: int
     inter: Link
     intra: Link
-    overrides: Mapping[tuple[int, int], Link]
+    overrides: Mapping[tuple[int, int], Link]  # cluster.links, by (source node, target node)
     core_bandwidth: float | None = None
     reduction: Literal["ring", "tree"] = "ring"
     changes: Mapping[tuple[int, int], LinkChange] | None = None
     reduction_link: Link | None = None
-    server_nodes: Sequence[int] = ()
+    server_nodes: Sequence[int] = ()  # the node of each server; the servers' ranks follow the workers'
     protocol: Literal["eager", "rendezvous"] = "eager"
 
     def __post_init__(self) -> None:
@@ -162,9 +114,7 @@ class Network:
         self._egress, self._ingress = [0.0] * nodes, [0.0] * nodes
         self._inner_egress, self._inner_ingress = [0.0] * len(self._node), [0.0] * len(self._node)
         self._core = 0.0
-        self.named = self._links_that_differ(self.inter)
-        """Links between two nodes, one way, that differ from `inter`, or will."""
-
+        self.named = self._links_that_differ(self.inter)  # those that cluster.links or the failure plan name
         self._named_reducing = self._links_that_differ(self.reduction_link or self.inter)
 
     def _links_that_differ(self, base: Link) -> dict[tuple[int, int], Link]:
@@ -172,7 +122,7 @@ class Network:
         return {**self.overrides, **changes}
 
     def link(self, source: int, target: int, now: float) -> Link:
-        """The link from one worker to another, as it is now."""
+        """Return the current link from one worker to another."""
         a, b = self._node[source], self._node[target]
         if a == b:
             return self.intra
@@ -182,22 +132,15 @@ class Network:
         return (self.intra if self._node[source] == self._node[target] else self.inter).latency_s
 
     def leave(self, link: Link, source: int, nbytes: float, now: float, slower: float = 1.0) -> float:
-        """Post a message now: when its head reaches the receiver (or the core switch before it).
-
-        Args:
-            slower: so many times as long as alone it takes to leave.
-        """
+        """Send a message and return when its first byte arrives. Other traffic slows it by the factor `slower`."""
         free, place = (self._inner_egress, source) if link is self.intra else (self._egress, self._node[source])
         start = max(now, free[place])
         free[place] = start + link.seconds(nbytes, start) * slower
         return start + (link.latency_s if start < link.until_s else link.at(start).latency_s)
 
     def arrive(self, link: Link, target: int, nbytes: float, now: float, slower: float = 1.0) -> float:
-        """The head of a message is there now: when all of it is. To be called in the order of the heads."""
-        if link is self.intra:
-            free, place = self._inner_ingress, target
-        else:
-            free, place = self._ingress, self._node[target]
+        """Return when a message's last byte arrives, if its first byte arrives now. Call this in order of time."""
+        free, place = (self._inner_ingress, target) if link is self.intra else (self._ingress, self._node[target])
         tail = now
         if self.core_bandwidth is not None and link is not self.intra:
             now = max(now, self._core)
@@ -210,40 +153,38 @@ class Network:
         return [*dict.fromkeys(self._node[worker] for worker in workers)]
 
     def leaves_at(self, source: int) -> float:
-        """When what a worker's node has sent to others has left."""
+        """Return when a worker's node finishes sending."""
         return self._egress[self._node[source]]
 
     def arrives_at(self, target: int) -> float:
-        """When what others have sent to a worker's node is there."""
+        """Return when a worker's node finishes receiving."""
         return self._ingress[self._node[target]]
 
     def busy_until(self, nodes: Sequence[int]) -> float:
-        """When the messages of these nodes have left, and come."""
+        """Return when these nodes finish sending and receiving."""
         return max(max(self._egress[node], self._ingress[node]) for node in nodes)
 
     def backlog_s(self, worker: int, now: float) -> float:
-        """For how long a worker's links are busy with what has been sent."""
+        """Return the seconds of traffic queued on a worker's links."""
         node = self._node[worker]
         cards = self._egress[node], self._ingress[node], self._inner_egress[worker], self._inner_ingress[worker]
         return sum(until_s - now for until_s in cards if until_s > now)
 
     @property
     def quiet_s(self) -> float:
-        """When all that was sent has arrived."""
+        """The time at which all messages sent so far have arrived."""
         return max(*self._ingress, *self._inner_ingress)
 
     def gather_s(self, nbytes: float) -> float:
-        """Seconds in which the GPUs of one worker, each with its share of a vector of nbytes, all have the whole."""
-        return (self.gpus_per_worker - 1) * self.intra.latency_s + self.intra.seconds(
-            nbytes * (self.gpus_per_worker - 1) / self.gpus_per_worker
-        )
+        """Return the time of an all-gather among the GPUs of one worker."""
+        others = self.gpus_per_worker - 1
+        return others * self.intra.latency_s + self.intra.seconds(nbytes * others / self.gpus_per_worker)
 
     def all_reduce_s(self, workers: Sequence[int], nbytes: float, now: float) -> float:
-        """Seconds of an all-reduce of nbytes over all GPUs of some workers.
+        """Return the time of an all-reduce over all GPUs of these workers: within nodes, across, and within again.
 
-        Inside each node first, then between the nodes, each GPU with its share, then inside again: for a ring of N
-        that is 2 (N - 1) latency + 2 (N - 1) / N n / bandwidth on each level. A tree is binomial: reduce, then
-        broadcast, 2 ceil(log2 N) (latency + n / bandwidth).
+        On each level, a ring of N takes 2 (N - 1) latency + 2 (N - 1) / N n / bandwidth for n bytes. A binomial tree
+        reduces and then broadcasts, which takes 2 ceil(log2 N) (latency + n / bandwidth).
         """
         first, last = workers[0] // self.workers_per_node, workers[-1] // self.workers_per_node
         if first == last:  # ranks ascend
@@ -252,22 +193,20 @@ class Network:
             nodes: Sequence[int] = range(self.nodes)
             inside = self.workers_per_node * self.gpus_per_worker
         else:
-            each: dict[int, int] = {}
-            for worker in workers:
-                each[worker // self.workers_per_node] = each.get(worker // self.workers_per_node, 0) + 1
-            nodes, inside = list(each), max(each.values()) * self.gpus_per_worker
+            per_node = Counter(worker // self.workers_per_node for worker in workers)
+            nodes, inside = list(per_node), max(per_node.values()) * self.gpus_per_worker
         inside_s = self._collective_s(inside, self.intra, nbytes)
         return self._between_s(nodes, nbytes, now + inside_s / 2) + inside_s
 
     def mean_s(self, workers: Sequence[int], nbytes: float, now: float) -> float:
-        """Seconds of a mean of vectors that all GPUs of a worker hold alike: each sends its share, and then gathers."""
+        """Return the time to average one vector per worker. Each GPU averages a slice and then gathers the rest."""
         if self.gpus_per_worker == 1:
             return self.all_reduce_s(workers, nbytes, now)
         nodes = [worker // self.workers_per_node for worker in workers]
         return self._between_s(nodes, nbytes, now) + self.gather_s(nbytes)
 
     def _between_s(self, nodes: Sequence[int], nbytes: float, begin_s: float) -> float:
-        """The level between the nodes, at any time at the pace that it would have with the links of that time."""
+        """Return the time of an all-reduce across nodes, whose links may change meanwhile."""
         base = self.reduction_link or self.inter
         if not self._named_reducing:
             return self._collective_s(len(nodes), base, nbytes, shared=True)
@@ -275,7 +214,7 @@ class Network:
 
         def pace(now: float) -> tuple[float, float]:
             around = [link.at(now) for link in links]
-            slow = min(around, key=lambda link: link.bandwidth * link.efficiency)  # a ring runs at its pace
+            slow = min(around, key=lambda link: link.bandwidth * link.efficiency)  # it limits the whole ring
             slowest = Link(max(link.latency_s for link in around), slow.bandwidth, slow.efficiency)
             whole_s = self._collective_s(len(nodes), slowest, nbytes, shared=True)
             return whole_s, min(link.until_s for link in around)
@@ -283,13 +222,13 @@ class Network:
         return seconds_of(pace, begin_s)
 
     def _collective_s(self, n: int, link: Link, nbytes: float, shared: bool = False) -> float:
-        """One level; where the core is `shared`, the messages of a step cross it together."""
+        """Return the time of one level of an all-reduce. If `shared`, its messages all cross the core switch."""
         if n == 1:
             return 0.0
         through_core = 0.0 if not shared or self.core_bandwidth is None else nbytes / self.core_bandwidth
         if self.reduction == "tree":
             total_s = 0.0
-            while n > 1:  # a round halves those that still have something to send
+            while n > 1:  # each round halves the number of senders
                 total_s += link.latency_s + max(link.seconds(nbytes), n // 2 * through_core)
                 n -= n // 2
             return 2 * total_s

@@ -1,222 +1,165 @@
-"""The parts of a virtual cluster, from a resolved configuration; each refuses what it cannot be."""
-
-from __future__ import annotations
+"""Builds and checks the parts of a virtual cluster from a resolved configuration."""
 
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from distsgd.runner.build import build, misplaced
+from distsgd.runner.cluster.checks import PLAUSIBLE_BANDWIDTH, check_numbers, node_pairs, require_entry
 from distsgd.runner.cluster.compute import Compute, digest, make_clock, read_trace
 from distsgd.runner.cluster.cost import Cost
-from distsgd.runner.cluster.failures import Failures, each_of
-from distsgd.runner.cluster.links import LEAST_BANDWIDTH, TOO_SLOW, UNIT, Link, Network, is_number, make_link
-from distsgd.runner.errors import ConfigError
+from distsgd.runner.cluster.failures import PLAN, Failures, each_of
+from distsgd.runner.cluster.links import Link, Network, make_link
+from distsgd.runner.config import select
+from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.identity import ledger
-from distsgd.runner.schema import Config
+from distsgd.runner.schema import Config, Node
 
-NEEDED = ("inter", "intra", "reduction", "compute")
-KEYS = {*NEEDED, "gpus_per_node", "links", "core_bandwidth", "reduction_link", "protocol"}
-BEGIN = "begin your cluster file with `defaults: [10gbe]`"
+REQUIRED = ("inter", "intra", "reduction", "compute")
+KEYS = {*REQUIRED, "gpus_per_node", "links", "core_bandwidth", "reduction_link", "protocol"}
+
+
+def _require_keys(node: Node, path: str, *keys: str) -> None:
+    """Refuse a user's own YAML file that lacks one of the keys."""
+    group = path.partition(".")[0]
+    remedy = f"begin your {group} file with `defaults: [{'10gbe' if group == 'cluster' else 'none'}]`"
+    for key in keys:
+        require(key in node, f"{path}.{key}", ..., "is missing", remedy)
 
 
 def cost(config: Config) -> Cost:
-    """What the modelled work costs."""
-    config = Config.of(config)
-    node = _whole_group(config, "cost", "_target_", "of", "message_bytes", "seconds_per_gradient")
-    # 1e8 is a whole number of bytes, though YAML reads it as a float
+    node = {key: value for key, value in Config.of(config).cost.items() if key != "network"}
+    _require_keys(node, "cost", "_target_", "of", "message_bytes", "seconds_per_gradient")
+    # YAML reads 1e8 as a float, but it is a whole number of bytes.
     whole = {k: int(v) for k, v in node.items() if k.endswith("_bytes") and isinstance(v, float) and v.is_integer()}
-    of_work = {key: value for key, value in (node | whole).items() if key != "network"}
-    made: Cost = build(of_work, "cost")
-    return made
-
-
-def _whole_group(config: Config, group: str, *needed: str) -> dict[str, Any]:
-    """The node of a group whose file may be the user's own."""
-    node: dict[str, Any] = config[group]
-    for key in needed:
-        if key not in node:
-            raise ConfigError(f"{group}.{key}: is missing; begin your {group} file with `defaults: [none]`")
-    return node
+    return cast(Cost, build(node | whole, "cost"))
 
 
 def vector_bytes(cost: Cost, own: int | None) -> int:
-    """Bytes of a vector (d,) in a message.
-
-    Args:
-        own: of the problem's own; None where there is no problem.
-    """
-    nbytes = cost.message_bytes if cost.message_bytes is not None else own
-    if nbytes is None:
-        raise ConfigError("cost=none: problem=none has no messages of its own; choose a cost, e.g. cost=resnet50_v100")
+    """Return the size of a message with all parameters. `own` is the size of the trained model, if there is one."""
+    if (nbytes := cost.message_bytes or own) is None:
+        raise ConfigError("cost", "none", "problem=none needs a message size", "choose a cost, e.g. cost=resnet50_v100")
     return nbytes
 
 
 def workers_per_node(config: Config) -> int:
-    return int(config.gpus_per_node) // config.gpus_per_worker
+    return config.gpus_per_node // config.gpus_per_worker
 
 
 def server_nodes(config: Config) -> list[int]:
-    """The node of each server: node 0, or nodes of their own after the others."""
-    beside = config.server.placement == "beside_0"
-    return [0 if beside else config.nodes + shard for shard in range(config.servers)]
+    """Return the node of each parameter server: node 0, or an extra node after those of the workers."""
+    return [0 if config.server.placement == "beside_0" else config.nodes + shard for shard in range(config.servers)]
 
 
 def network(config: Config) -> Network:
-    """The links, with what the plan of failures does to them."""
+    """Build the links, including the changes that the failure plan makes to them."""
     config = Config.of(config)
-    node, nodes = config.cluster, config.nodes
-    unknown = sorted(set(node) - KEYS)
-    if unknown:
-        hint = misplaced(unknown[0], node, "cluster", KEYS)
-        raise ConfigError(f"cluster.{unknown[0]}: a cluster has no such setting; {hint}")
-    missing = [key for key in NEEDED if key not in node]
-    if missing:
-        raise ConfigError(f"cluster.{missing[0]}: is missing; {BEGIN}")
-    core = node.get("core_bandwidth")
-    if core is not None and not (is_number(core) and core > 0):
-        raise ConfigError(f"cluster.core_bandwidth={core}: must be null for no limit, or positive, {UNIT}")
-    if core is not None and core < LEAST_BANDWIDTH:
-        raise ConfigError(f"cluster.core_bandwidth={core}: {TOO_SLOW}")
-    if node["reduction"] not in ("ring", "tree"):
-        raise ConfigError(f"cluster.reduction={node['reduction']}: must be one of ring, tree")
-    protocol = node.get("protocol", "eager")
-    if protocol not in ("eager", "rendezvous"):
-        raise ConfigError(f"cluster.protocol={protocol}: must be one of eager, rendezvous")
-    intra = make_link(node["intra"], "cluster.intra")
-    inter = intra if _is_one_node(config) else make_link(node["inter"], "cluster.inter")
-    reduction_link = None
-    if node.get("reduction_link") is not None:
-        reduction_link = make_link(node["reduction_link"], "cluster.reduction_link")
-    return Network(
-        nodes,
-        workers_per_node(config),
-        config.gpus_per_worker,
-        inter,
-        intra,
-        _overrides(node.get("links") or [], nodes, inter, reduction_link or inter),
-        core,
-        node["reduction"],
-        failures(config).link_changes(nodes),
-        reduction_link,
-        server_nodes(config),
-        protocol,
-    )
-
-
-def _is_one_node(config: Config) -> bool:
-    """Whether the cluster has no links between nodes."""
-    if config.cluster["inter"] is None and any([config.nodes > 1, *server_nodes(config)]):
-        raise ConfigError(
-            f"nodes={config.nodes}: cluster={config.choices.get('cluster')} is one node (cluster.inter=null); "
-            "use nodes=1 (a server beside_0), a cluster of nodes such as cluster=10gbe, or say what is between them, "
-            "e.g. 'cluster.inter={latency_s: 5e-5, bandwidth: 1.25e9}'"
+    node, nodes, servers = config.cluster, config.nodes, server_nodes(config)
+    for key in sorted(set(node) - KEYS):
+        raise ConfigError(f"cluster.{key}", ..., "a cluster has no such setting", misplaced(key, node, "cluster", KEYS))
+    _require_keys(node, "cluster", *REQUIRED)
+    check_numbers("cluster", node, optional=True, core_bandwidth=PLAUSIBLE_BANDWIDTH)
+    core, reduction, protocol = node.get("core_bandwidth"), node["reduction"], node.get("protocol", "eager")
+    require(reduction in ("ring", "tree"), "cluster.reduction", reduction, "must be one of ring, tree")
+    require(protocol in ("eager", "rendezvous"), "cluster.protocol", protocol, "must be one of eager, rendezvous")
+    if node["inter"] is None and (nodes > 1 or any(servers)):
+        problem = f"cluster={config.choices.get('cluster')} is one node (cluster.inter=null)"
+        remedy = (
+            "use nodes=1 (with server.placement=beside_0), choose a larger cluster such as cluster=10gbe, or add links "
+            "with 'cluster.inter={latency_s: 5e-5, bandwidth: 1.25e9}'"
         )
-    return config.cluster["inter"] is None
+        raise ConfigError("nodes", nodes, problem, remedy)
+
+    def optional_link(key: str) -> Link | None:
+        return None if node.get(key) is None else make_link(node[key], f"cluster.{key}")
+
+    intra = make_link(node["intra"], "cluster.intra")
+    inter, reduction_link = optional_link("inter") or intra, optional_link("reduction_link")
+    overrides = _overrides(node.get("links") or [], nodes, inter, reduction_link or inter)
+    changes = failures(config).link_changes(nodes)
+    shape = nodes, workers_per_node(config), config.gpus_per_worker
+    return Network(*shape, inter, intra, overrides, core, reduction, changes, reduction_link, servers, protocol)
 
 
-def _overrides(entries: Any, nodes: int, inter: Link, reducing: Link) -> dict[tuple[int, int], Link]:
-    """Links that differ: [{link: [2, 5], both_ways: true, bandwidth: 1.0e8}, ...]."""
-    if not isinstance(entries, list):
-        raise ConfigError(f"cluster.links={entries}: must be a list, e.g. [{{link: [2, 5], bandwidth: 1.0e8}}]")
-    found: dict[tuple[int, int], Link] = {}
+def _overrides(entries: Any, nodes: int, inter: Link, reduction_link: Link) -> dict[tuple[int, int], Link]:
+    """Build the links of `cluster.links`, by (source node, target node)."""
+    example = "[{link: [2, 5], bandwidth: 1.0e8}]"
+    require(isinstance(entries, list), "cluster.links", entries, f"must be a list, e.g. {example}")
+    links: dict[tuple[int, int], Link] = {}
     for entry in entries:
-        ends = entry.get("link") if isinstance(entry, dict) else None
-        if not (
-            isinstance(ends, list)
-            and len(ends) == 2
-            and ends[0] != ends[1]
-            and all(type(e) is int and 0 <= e < nodes for e in ends)
-        ):
-            raise ConfigError(
-                f"cluster.links: {entry} must name two nodes of 0 to {nodes - 1}, e.g. {{link: [0, 1], bandwidth: 1e8}}"
-            )
-        changed = {key: value for key, value in entry.items() if key not in ("link", "both_ways")}
-        key, both_ways = f"cluster.links[{ends[0]}, {ends[1]}]", entry.get("both_ways", False)
-        link = make_link(changed, key, base=inter)
-        if all(replace(link, key=usual.key) == usual for usual in (inter, reducing)):
-            raise ConfigError(f"{key}: is as all links are, cluster.inter; say what differs, or leave it out")
-        if not isinstance(both_ways, bool):
-            raise ConfigError(f"{key}.both_ways={both_ways}: must be true or false")
-        for a, b in [ends, ends[::-1]] if both_ways else [ends]:
-            found[a, b] = link
-    return found
+        pairs = node_pairs("cluster.links", entry, nodes)
+        settings = {key: value for key, value in entry.items() if key not in ("link", "both_ways")}
+        link = make_link(settings, f"cluster.links{entry['link']}", base=inter)
+        differs = any(replace(link, key=usual.key) != usual for usual in (inter, reduction_link))
+        require(differs, link.key, ..., "is the same as cluster.inter", "change a value, or remove the entry")
+        links |= dict.fromkeys(pairs, link)
+    return links
 
 
 def compute(config: Config) -> Compute:
-    """How the GPUs compute; a cost group's seconds per gradient take the place of the cluster's."""
+    """Build the model of compute times. `cost.seconds_per_gradient` overrides `cluster.compute.seconds`."""
     node = config.cluster["compute"]
-    if not isinstance(node, dict):
-        raise ConfigError(f"cluster.compute={node}: must hold the settings of runner.cluster.compute.Compute")
-    if "_target_" not in node:
-        raise ConfigError(f"cluster.compute._target_: is missing; {BEGIN}")
+    require(isinstance(node, dict), "cluster.compute", node, "must hold the settings shown in conf/cluster/10gbe.yaml")
+    _require_keys(node, "cluster.compute", "_target_")
     seconds = cost(config).seconds_per_gradient
-    if seconds is not None:
-        node = {**node, "seconds": seconds}
-    made: Compute = build(node, "cluster.compute")
-    made.check_ranks(config.ranks)
-    return made
+    built: Compute = build(node if seconds is None else node | {"seconds": seconds}, "cluster.compute")
+    built.check_ranks(config.ranks)
+    return built
 
 
 def seconds_of(config: Config) -> Callable[[int, int], float]:
-    """(worker, draw) -> seconds of its gradient."""
+    """Return the function (worker, step) -> seconds that the gradient takes."""
     config = Config.of(config)
     return make_clock(compute(config), config.seed, config.workers, config.gpus_per_worker)
 
 
 def failures(config: Config) -> Failures:
-    made: Failures = build(_whole_group(config, "failures", "_target_"), "failures")
-    return made
+    _require_keys(config.failures, "failures", "_target_")
+    return cast(Failures, build(config.failures, "failures"))
+
+
+def absences(config: Config) -> list[list[tuple[float, float]]] | None:
+    """Return when each worker is dead, if the others continue without it (failures.collective=continue)."""
+    if (plan := failures(config)).collective != "continue":
+        return None
+    return [plan.absences(rank, config.workers, workers_per_node(config)) for rank in range(config.workers)]
+
+
+def is_predictable(config: Config) -> bool:
+    """Return whether a run is synchronous, has no failures or lossy default links, and uses no code of the user's."""
+    is_lossy = any(select(config, f"cluster.{link}.loss") for link in ("inter", "intra"))
+    return not (config.asynchronous or config.failures["plan"] or is_lossy or config.code)
 
 
 def iterations_per_epoch(config: Config) -> int:
-    """How many iterations an epoch has without a data set, whose size problem=none states.
-
-    Raises:
-        ConfigError: a global batch is larger than that.
-    """
+    """Return the length of an epoch with problem=none, which has a number of samples but no dataset."""
     config = Config.of(config)
     samples, batch = config.problem.train_samples, config.global_batch_size
-    if batch > samples:
-        raise ConfigError(
-            f"problem.train_samples={samples}: one global batch of {batch} samples is more; use a smaller batch_size "
-            "or fewer nodes"
-        )
+    problem = f"is less than one global batch of {batch} samples"
+    require(batch <= samples, "problem.train_samples", samples, problem, "use a smaller batch_size or fewer nodes")
     return int(samples // batch)
 
 
 def check(config: Config) -> None:
-    """Make every part once, and note what a trace holds.
-
-    Raises:
-        ConfigError: one of them cannot be.
-    """
+    """Build every part once to find wrong settings. Store the hash and absolute path of a trace in `config`."""
     config = Config.of(config)
     network(config)
     node = config.cluster["compute"]
     if isinstance(node, dict) and isinstance(node.get("trace"), str):
         node["trace_sha256"] = digest(read_trace(node["trace"]))
-        node["trace"] = str(Path(node["trace"]).expanduser().resolve())  # found from wherever the run is started
+        node["trace"] = str(Path(node["trace"]).expanduser().resolve())
     seconds_of(config)(0, 0)
-    _check_seconds(config)
-    vector_bytes(cost(config), None if config.timing_only else 1)
-    if config.servers and config.server.placement == "beside_0":
-        for entry in config.failures["plan"]:
-            if isinstance(entry, dict) and 0 in each_of(entry, "node") and "dies_at_s" in entry:
-                raise ConfigError(
-                    f"failures.plan: {entry} takes the parameter server with it, which runs beside node 0, and no "
-                    "method goes on without it; name the workers ({worker: 0, ...}), or add server.placement=own"
-                )
-    failures(config).happenings(config.workers, workers_per_node(config))
-
-
-def _check_seconds(config: Config) -> None:
-    """Refuse two times for one gradient; that of a cluster file of the user's own gives way in silence."""
-    typed, of_cost = config.cluster["compute"].get("seconds"), cost(config).seconds_per_gradient
+    # A user's own cluster file is not in the ledger, so the cost overrides its time without an error.
     default = ledger().get(f"cluster/{config.choices.get('cluster')}", {}).get("compute.seconds")
-    if of_cost is not None and default is not None and typed not in (None, default):
-        raise ConfigError(
-            f"cluster.compute.seconds={typed}: has no effect beside cost.seconds_per_gradient={of_cost}; leave it out, "
-            "or set cost.seconds_per_gradient"
-        )
+    cost_s = cost(config).seconds_per_gradient
+    if cost_s is not None and default is not None and node.get("seconds") not in (None, default):
+        problem = f"has no effect because cost.seconds_per_gradient={cost_s} overrides it"
+        raise ConfigError("cluster.compute.seconds", node["seconds"], problem, "set cost.seconds_per_gradient instead")
+    vector_bytes(cost(config), None if config.timing_only else 1)
+    if 0 in server_nodes(config):
+        problem = "also kills the parameter server on node 0, and no method can continue without it"
+        remedy = "name the workers ({worker: 0, ...}), or add server.placement=own"
+        for entry in config.failures["plan"]:
+            require_entry(0 not in each_of(entry, "node") or "dies_at_s" not in entry, PLAN, entry, problem, remedy)
+    failures(config).happenings(config.workers, workers_per_node(config))

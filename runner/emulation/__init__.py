@@ -1,1 +1,1 @@
-"""Hosts of a small cluster on this machine: networks of their own on a switch, with links that the kernel shapes."""
+"""Emulates a small cluster on this machine: network namespaces on a switch, with rate-limited links."""

@@ -1,29 +1,19 @@
-"""Linux namespaces: networks of one's own, which are gone with the last process that uses them.
-
-Root may make them. Whoever is not root may do so in a user namespace of their own, where the kernel allows it.
-"""
-
-from __future__ import annotations
+"""Linux network namespaces. Each one disappears with the last process that uses it."""
 
 import ctypes
 import os
 from pathlib import Path
 
-USERS, NETWORK = 0x10000000, 0x40000000
-"""Linux: CLONE_NEWUSER and CLONE_NEWNET."""
-OWN_NETWORK, OWN_USERS = Path("/proc/self/ns/net"), Path("/proc/self/ns/user")
+USERS, NETWORK = 0x10000000, 0x40000000  # CLONE_NEWUSER and CLONE_NEWNET
+OWN_NETWORK = "/proc/self/ns/net"
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def enter_own_network() -> bool:
-    """Put this process, which has one thread as yet, into a network of its own, in which it may make others.
+    """Move this single-threaded process into a new network namespace, from which it can create more.
 
-    Returns:
-        Whether it has entered a user namespace for that; it is who it was there, but for groups.
-
-    Raises:
-        OSError: it may not.
+    Without root, that needs a user namespace first. Return whether one was created.
     """
     user, group = os.geteuid(), os.getegid()
     try:
@@ -39,20 +29,17 @@ def enter_own_network() -> bool:
 
 
 def make(kind: int) -> None:
-    """Put this thread into a new namespace of that kind; of users, the process, which has no other thread.
-
-    Raises:
-        OSError: it may not.
-    """
-    _call(_libc.unshare, kind)
+    """Move this thread into a new namespace."""
+    _call("unshare", kind)
 
 
-def enter(namespace: int, kind: int) -> None:
-    """Put this thread into a namespace that is open under that number; errors as `make`."""
-    _call(_libc.setns, namespace, kind)
+def enter(path: str, kind: int) -> None:
+    """Move this thread into the namespace that a file in /proc refers to."""
+    with Path(path).open("rb", buffering=0) as namespace:
+        _call("setns", namespace.fileno(), kind)
 
 
-def _call(function: ctypes._NamedFuncPointer, *arguments: int) -> None:
-    if function(*arguments) != 0:
+def _call(function: str, *arguments: int) -> None:
+    if getattr(_libc, function)(*arguments) != 0:
         number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number), function.__name__)
+        raise OSError(number, os.strerror(number), function)

@@ -1,138 +1,110 @@
-"""The process that holds the emulated hosts: with it, and with the processes that run on them, they are gone."""
-
-from __future__ import annotations
+"""The switch process owns the emulated hosts. They disappear when it and the run's processes have exited."""
 
 import multiprocessing
 import os
 import signal
 import sys
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
+from datetime import timedelta
 from multiprocessing.connection import Connection
 from typing import Any
 
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.links import Link
 from distsgd.runner.emulation import cabling, namespaces
+from distsgd.runner.emulation.cabling import Named
 from distsgd.runner.errors import RunFailedError
+from distsgd.runner.machine.clock import TrainingClock
 from distsgd.runner.machine.lifeline import die_with, die_with_parent
 from distsgd.runner.schema import Config
 
-PORT = 29500
-"""Of the run's store, which lies on the switch. It is free: nobody else is in that network."""
-PATIENCE_S = 60.0
-GONE = "the process that held the emulated hosts was killed; the same command goes on"
-Named = Mapping[tuple[int, int], Link]
-"""Links from one host to another."""
+PORT = 29500  # the run's store listens here; the port is always free in the switch's private network
+TIMEOUT_S, POLL_S = 60.0, 0.005
+DUE = "links change at {} s"  # rank 0 sets this key in the store when its clock reaches that time
+GONE = "the process that held the emulated hosts was killed; run the same command again to resume"
 
 
 @dataclass(frozen=True)
 class Hosts:
-    """Hosts that there are while a process holds them.
-
-    Args:
-        switch: the id of that process.
-        networks: by rank, the open file of it that is the network of the rank's host.
-        has_users: whether they belong to a user namespace, that of the process.
-    """
-
-    switch: int
-    networks: Sequence[int]
-    has_users: bool
+    switch: int  # the id of the switch process
+    networks: Sequence[int]  # for each rank, that process's file descriptor of the host's namespace
+    has_users: bool  # whether the hosts belong to a user namespace
 
     def enter(self, rank: int) -> None:
-        """Move this process, which has one thread as yet, onto the host of a rank, and let it end with the switch.
-
-        Raises:
-            OSError: the switch is gone.
-        """
-        there = f"/proc/{self.switch}"
+        """Move this single-threaded process onto the host of a rank, and make it exit when the switch does."""
         if self.has_users:
-            _enter(f"{there}/ns/user", namespaces.USERS)
-        _enter(f"{there}/fd/{self.networks[rank]}", namespaces.NETWORK)
-        os.environ |= {
-            "GLOO_SOCKET_IFNAME": cabling.CABLE,
-            "MASTER_ADDR": cabling.SWITCH,
-            "MASTER_PORT": str(PORT),
-        }
+            namespaces.enter(f"/proc/{self.switch}/ns/user", namespaces.USERS)
+        namespaces.enter(f"/proc/{self.switch}/fd/{self.networks[rank]}", namespaces.NETWORK)
+        os.environ.update(GLOO_SOCKET_IFNAME=cabling.CABLE, MASTER_ADDR=cabling.SWITCH, MASTER_PORT=str(PORT))
         die_with(self.switch)
 
 
-def _enter(path: str, kind: int) -> None:
-    namespace = os.open(path, os.O_RDONLY)
-    try:
-        namespaces.enter(namespace, kind)
-    finally:
-        os.close(namespace)
-
-
-@contextmanager
-def hosts_of(config: Config) -> Iterator[Hosts]:
-    """The hosts of a run, one for each node and for each server that has its own; gone at the end.
-
-    Raises:
-        RunFailedError: they cannot be made, or the process that held them was killed.
-    """
-    network, servers = make.network(config), make.server_nodes(config)
-    hosts = max([config.nodes - 1, *servers]) + 1
-    places = [*(rank // config.gpus_per_node for rank in range(config.ranks)), *servers]
-    with connected(hosts, network.inter, network.named, places, config.launcher.slower) as made:
-        yield made
+def hosts_of(config: Config) -> AbstractContextManager[Hosts]:
+    """Create a host for each node of a run, including the nodes of parameter servers."""
+    network = make.network(config)
+    places = [*(rank // config.gpus_per_node for rank in range(config.ranks)), *network.server_nodes]
+    return connected(max(places) + 1, network.inter, network.named, places, config.launcher.slower)
 
 
 @contextmanager
 def connected(hosts: int, usual: Link, named: Named, places: Sequence[int], slower: float = 1.0) -> Iterator[Hosts]:
-    """So many hosts, with these links between them; errors as `hosts_of`.
-
-    Args:
-        places: by rank, its host.
-        slower: how many times slower than asked for the links are.
-    """
+    """Create hosts whose links are slowed down by the factor `slower`. `places` gives the host of each rank."""
     context = multiprocessing.get_context("forkserver")
-    here, there = context.Pipe(duplex=False)
-    process = context.Process(target=_hold, args=(there, places, (hosts, usual, named, slower)), name="switch")
+    reader, writer = context.Pipe(duplex=False)
+    process = context.Process(target=_switch, args=(writer, hosts, usual, named, places, slower), name="switch")
     process.start()
-    there.close()
+    writer.close()
     try:
-        made = here.recv() if here.poll(PATIENCE_S) else f"not within {PATIENCE_S:g} s"
-        if not isinstance(made, Hosts):
-            raise RunFailedError(f"the hosts could not be made: {made}")
-        yield made
+        answer = reader.recv() if reader.poll(TIMEOUT_S) else f"timed out after {TIMEOUT_S:g} s"
+        if not isinstance(answer, Hosts):
+            raise RunFailedError(f"the hosts could not be created: {answer}")
+        yield answer
     except Exception as error:
         if process.is_alive() or isinstance(error, RunFailedError):
             raise
         raise RunFailedError(GONE) from error
     finally:
-        here.close()
+        reader.close()
         process.kill()
         process.join()
 
 
-def _hold(pipe: Connection, places: Sequence[int], wanted: tuple[int, Link, Named, float]) -> None:
-    """Make the hosts, tell of them, and change their links when that is due, until this process is ended."""
-    for number in (signal.SIGINT, signal.SIGHUP, signal.SIGTERM):  # which reach all processes of a terminal
+def _switch(pipe: Connection, hosts: int, usual: Link, named: Named, places: Sequence[int], slower: float) -> None:
+    """Create the hosts, send them to the launcher, and apply link changes until this process is killed."""
+    for number in (signal.SIGINT, signal.SIGHUP, signal.SIGTERM):  # a terminal sends these to all its processes
         signal.signal(number, signal.SIG_IGN)
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())  # torch misses the names of the hosts
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())  # torch warns that the hosts have no names
     try:
         has_users = namespaces.enter_own_network()
-        made = cabling.Cabling(*wanted)
-        store = _store()
+        networks, ends = cabling.connect(hosts, usual, named, slower)
+        from torch.distributed import TCPStore  # type: ignore[attr-defined]
+
+        store = TCPStore(cabling.SWITCH, PORT, is_master=True, wait_for_workers=False, timeout=timedelta(days=365))
     except Exception as error:
         pipe.send(f"{type(error).__name__}: {error}")
         return
     die_with_parent()
-    pipe.send(Hosts(os.getpid(), [made.networks[host] for host in places], has_users))
+    pipe.send(Hosts(os.getpid(), [networks[host] for host in places], has_users))
     pipe.close()
-    for time_s in cabling.changes(wanted[2]):
-        store.wait([cabling.DUE.format(time_s)])
-        made.change(time_s)
+    for time_s in cabling.change_times(named):
+        store.wait([DUE.format(time_s)])
+        for end in ends:
+            end.change(time_s)
     signal.pause()
 
 
-def _store() -> Any:
-    from datetime import timedelta
+def announce_link_changes(config: Config, clock: TrainingClock, store: Any) -> None:
+    """Start a thread on rank 0 that notifies the switch when a link change is due. It needs its own `store` client."""
+    times = cabling.change_times(make.network(config).named)
 
-    from torch.distributed import TCPStore  # type: ignore[attr-defined]
+    def watch() -> None:
+        for time_s in times:
+            while clock.stands or clock.now() < time_s:
+                time.sleep(POLL_S)
+            store.set(DUE.format(time_s), "")
 
-    return TCPStore(cabling.SWITCH, PORT, is_master=True, wait_for_workers=False, timeout=timedelta(days=365))
+    threading.Thread(target=watch, name="links", daemon=True).start()

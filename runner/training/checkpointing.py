@@ -12,7 +12,7 @@ from typing import Any
 import torch.distributed as dist
 from torch import Tensor
 
-from distsgd.runner.emulation.timetable import announce
+from distsgd.runner.emulation.switch import announce_link_changes
 from distsgd.runner.errors import HaltedError
 from distsgd.runner.machine.halting import POLL_S, SIGNALS, Halt, default_store
 from distsgd.runner.machine.suspension import SUSPENSIONS
@@ -87,7 +87,7 @@ class Keeper:
         clock = self.parts.clock
         clock.restart(0.0 if self.saved is None else self.saved["clock_s"])
         if self.config.launcher.emulated and dist.get_rank() == 0:
-            announce(self.config, clock, default_store().clone())
+            announce_link_changes(self.config, clock, default_store().clone())
         return self.x
 
     def _is_due(self) -> bool:
