@@ -1,1 +1,1 @@
-"""What the processes of a run do: training, or simulating it; evaluations, checkpoints, records."""
+"""What the processes of a run do: train or simulate, evaluate, save checkpoints and record results."""

@@ -1,106 +1,152 @@
-"""Training asynchronously on real processes: nobody stands still for an evaluation, so it comes afterwards.
+"""Asynchronous training on real processes.
 
-Wherever one is due each worker keeps its iterate and its buffers, after its first step that ends there or later, and
-each server its part of the centre; once all is done, the processes evaluate these together, one after the other.
+Nobody pauses for an evaluation. Each process takes a snapshot when one is due, and all snapshots are evaluated after
+training. For a checkpoint, worker 0 asks everyone to pause: see `runner.runtimes.real.consistent_cut`.
 """
 
-from __future__ import annotations
-
-from collections.abc import Mapping
-from pathlib import Path
+import threading
+import time
+from typing import TypedDict
 
 import torch.distributed as dist
 from torch import Tensor
 
-from distsgd.runner.runs.divergence import ends_runs
-from distsgd.runner.runs.files import Row, write_json
-from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.errors import HaltedError
+from distsgd.runner.machine.halting import POLL_S, SIGNALS
+from distsgd.runner.runs.evaluation_steps import EvaluationSteps
+from distsgd.runner.runs.files import Row
+from distsgd.runner.runtimes.gradients import copied
+from distsgd.runner.runtimes.real.consistent_cut import Cut, settle
+from distsgd.runner.runtimes.real.messages import Post
 from distsgd.runner.runtimes.vectors import as_it_is
-from distsgd.runner.schema import Config
-from distsgd.runner.training.checkpointing import AsynchronousKeeper
-from distsgd.runner.training.components import Parts
-from distsgd.runner.training.evaluation import Evaluator, everyones, gather
-from distsgd.runner.training.pending_evaluations import Epochs, Kept
-from distsgd.runner.training.recording import Recorder
-from distsgd.runner.training.summary import summarise
+from distsgd.runner.training.checkpointing import Checkpointer
+from distsgd.runner.training.evaluation import Evaluator, gather
 
 
-def train_asynchronously(parts: Parts, config: Config, folder: Path) -> None:
-    """Run the configuration's algorithm to its end, on this process of the process group."""
-    mesh, worker = parts.mesh, parts.worker
-    epochs = Epochs(parts, config)
-    keeper = AsynchronousKeeper(parts, config, folder)
-    journal = None if mesh.is_server else keeper.journal(mesh.rank)
-    recorder = Recorder(journal, config, worker, parts.iterations_per_epoch, "wall") if journal else None
-    stops = ends_runs(config)
-    x = keeper.begin(recorder, epochs)
-    if mesh.lane == 0:
-        for x in map(as_it_is, parts.iterates()):
-            if recorder is not None:
-                recorder.step()
-                worker.is_over = stops and not worker.loss.isfinite()
-            epochs.note(x)
-            keeper.step(x)
+class Snapshot(TypedDict):
+    x: Tensor  # a worker's parameters, or a server's shard of the centre; on the CPU
+    time_s: float
+    buffers: dict[str, Tensor]
+    bytes_sent: int
+
+
+class AsynchronousTraining:
+    """The training loop of one process of a worker or a parameter server."""
+
+    def __init__(self, checkpointer: Checkpointer, steps: EvaluationSteps) -> None:
+        self.checkpointer, self.steps = checkpointer, steps
+        self.parts, self.config, self.recorder = checkpointer.parts, checkpointer.config, checkpointer.recorder
+        self.x: Tensor = checkpointer.saved.get("x", self.parts.problem.x0)
+        saved = checkpointer.saved.get("epochs", {"kept": {}, "next_end": steps.after(0)})
+        self.next_step: int = saved["next_end"]  # the next step to evaluate
+        self.snapshots: dict[int, Snapshot] = {at: each | {"x": each["x"].cpu()} for at, each in saved["kept"].items()}
+
+    def run(self, evaluator: Evaluator) -> Row:
+        """Train, then evaluate all snapshots. Return the final scores."""
+        worker = self.parts.worker
+        self.checkpointer.start_clock()
+        if worker.post is None:
+            self._follow()
+        else:
+            self._lead(worker.post)
+        self.snapshots[self.steps.last] = self._take_snapshot(self.steps.last)
+        worker.close()
+        scores = [self._evaluate(evaluator, step) for step in sorted(self.snapshots)]
+        return scores[-1]
+
+    def _lead(self, post: Post) -> None:
+        """Run the algorithm. Servers and the first process of each worker do this."""
+        worker, stop_diverged = self.parts.worker, self.config.evaluation.stop_diverged
+        cut = post.cut = Cut(post, worker.clock, worker.hold_followers, self._save)
+        dist.barrier()  # everyone must be listening before worker 0 asks for a pause
+        if worker.rank == 0:
+            threading.Thread(target=_pause_on_signal, args=(post, cut), name="signals", daemon=True).start()
+        for x in self.parts.iterates():
+            self.x = as_it_is(x)
+            self._record_step()
+            if worker.is_server:
+                continue
+            worker.is_over = stop_diverged and not worker.loss.isfinite()
+            if worker.rank == 0 and not post.has_left and not cut.asked and self.checkpointer.is_due():
+                post.call_hold()
+            if cut.asked:
+                post.turn.lock.release()
+                try:
+                    cut.stand()
+                finally:
+                    post.turn.lock.acquire()
         worker.leave().wait()
         worker.release_followers()
-    else:
-        assert recorder is not None
-        for held in worker.follow():
-            if held:
-                keeper.follow()
+
+    def _follow(self) -> None:
+        """Compute gradients for the first process of this worker, and take part in checkpoints."""
+        dist.barrier()  # matches the barrier in `_lead`
+        for is_checkpoint in self.parts.worker.follow():
+            if is_checkpoint:
+                with self.parts.clock.paused():
+                    settle(lambda: (0, 0, 0))
+                    halted = self._save()
+                if halted is not None:
+                    raise halted
             else:
-                recorder.step()
-                epochs.note(x)
-    epochs.finish(x)
-    worker.close()
-    final = _evaluate(parts, config, epochs.kept, recorder)
-    staleness = everyones(worker.split.staleness)
-    if recorder is not None and journal is not None:
-        recorder.close()
-        journal.close()
-        totals = gather(recorder.totals(), mesh.training)
-    late_s = None if worker.modelled is None else float(gather([worker.modelled.late_s]).mean())
-    parts.batches.close()
-    dist.barrier()  # all files are closed
-    if mesh.rank == 0:  # the run is finished
-        per_epoch = parts.iterations_per_epoch
-        summary = summarise(config, totals, final, per_epoch, staleness, keeper.restarts, late_s)
-        write_json(RunFolder(folder).summary_file, summary)
+                self._record_step()
 
+    def _record_step(self) -> None:
+        if self.recorder is not None:
+            self.recorder.step()
+        if self.next_step <= min(self.parts.worker.draw, self.steps.last - 1):
+            self._take_snapshot(self.parts.worker.draw)
 
-def _evaluate(parts: Parts, config: Config, kept: Mapping[int, Kept], recorder: Recorder | None) -> Row:
-    """Collective over all processes: every end of `Epochs`; the scores of the last."""
-    mesh, problem = parts.mesh, parts.problem
-    calibration = parts.dataset.batches(parts.sampler, min(mesh.rank, mesh.ranks - 1), config.seed)
-    evaluator = Evaluator(mesh, problem, parts.dataset, calibration, config["evaluation"])
-    final: Row = {}
-    for end, there in sorted(kept.items()):
-        centre = _whole(parts, there.x).to(problem.device) if mesh.servers else None
-        if mesh.is_server:
-            continue
-        x = there.x
-        if mesh.inside is not None:  # the first process of a worker alone knows
+    def _take_snapshot(self, step: int) -> Snapshot:
+        """Store the current state for all evaluations that are due by `step`, except the final one."""
+        x, buffers = as_it_is(self.x.cpu()), copied(self.parts.problem.buffers())
+        now = Snapshot(
+            x=x, time_s=self.parts.clock.now(), buffers=buffers, bytes_sent=self.parts.worker.split.bytes_sent
+        )
+        while self.next_step <= min(step, self.steps.last - 1):
+            self.snapshots[self.next_step] = now
+            self.next_step = self.steps.after(self.next_step)
+        return now
+
+    def _save(self) -> HaltedError | None:
+        """Save a checkpoint. If worker 0 has received a signal, return the error that stops the run."""
+        step = self.checkpointer.save(self.x, {"kept": self.snapshots, "next_end": self.next_step})
+        number = int(gather([SIGNALS.number or 0])[0])
+        return HaltedError(step, number) if number else None
+
+    def _evaluate(self, evaluator: Evaluator, step: int) -> Row:
+        mesh, problem, snapshot = self.parts.mesh, self.parts.problem, self.snapshots[step]
+        x, is_last = snapshot["x"], step == self.steps.last
+        centre = self._gather_centre(x).to(problem.device) if mesh.servers else None
+        if self.recorder is None:  # a server only contributes its shard
+            return {}
+        if mesh.inside is not None:  # only the first process of a worker has the parameters
             x = mesh.broadcast(x.clone(), mesh.process_of(mesh.worker), mesh.inside)
-        x = x.to(problem.device)
         for name, buffer in problem.buffers().items():
-            buffer.copy_(there.buffers[name])
-        assert recorder is not None
-        recorder.evaluating(end)
-        final = evaluator.evaluate(x, centre, last=end == max(kept), bytes_sent=there.bytes_sent)
-        times = gather([there.time_s], mesh.training)
-        # The centre is that of the moment when so many mini-batches had been taken.
-        is_moment = config.shares_work and end < max(kept) and config.evaluated_model == "centre"
-        time_s = float(times.min() if is_moment else times.max())
-        recorder.evaluation(final, end, time_s)
-    calibration.close()
-    return {**final, "batch_norm": config.evaluation.batch_norm if problem.buffers() else None}
+            buffer.copy_(snapshot["buffers"][name])
+        self.recorder.evaluating(step)
+        scores = evaluator.evaluate(x.to(problem.device), centre, is_last, snapshot["bytes_sent"])
+        times = gather([snapshot["time_s"]], mesh.training)
+        # With shared mini-batches, the centre's snapshot dates from when the first worker reached the step.
+        is_early = self.config.shares_work and not is_last and self.config.evaluated_model == "centre"
+        return self.recorder.evaluation(scores, step, float(times.min() if is_early else times.max()))
+
+    def _gather_centre(self, own_shard: Tensor) -> Tensor:
+        mesh, worker = self.parts.mesh, self.parts.worker
+        shards = worker.shards(self.parts.problem.x0.to("cpu", copy=True))
+        for server, shard in shards.items():
+            shard = own_shard if mesh.worker == server else shard
+            shards[server] = mesh.broadcast(shard.clone(), mesh.process_of(server))
+        return worker.joined(shards)
 
 
-def _whole(parts: Parts, part: Tensor) -> Tensor:
-    """The centre of which each server has its part, on every process."""
-    mesh = parts.mesh
-    pieces = parts.worker.shards(parts.problem.x0.to("cpu", copy=True))
-    for server, piece in pieces.items():
-        piece = part.clone() if mesh.worker == server else piece.clone()
-        pieces[server] = mesh.broadcast(piece, mesh.process_of(server))
-    return parts.worker.joined(pieces)
+def _pause_on_signal(post: Post, cut: Cut) -> None:
+    """Ask for a checkpoint after a signal, even while worker 0 is blocked waiting for others."""
+    SIGNALS.wait()
+    while True:  # a checkpoint that is already in progress may have missed the signal
+        with post.turn.lock:
+            if post.has_left or post.failure is not None:
+                return
+            if not cut.asked:
+                post.call_hold()
+        time.sleep(POLL_S)

@@ -1,6 +1,4 @@
-"""All that one process of a run on real processes is made of."""
-
-from __future__ import annotations
+"""Builds the parts that one real process needs for training."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,8 +9,8 @@ import torch
 import torch.distributed as dist
 
 from distsgd.algorithms.worker import Algorithm, Vector
-from distsgd.runner import config as configs
 from distsgd.runner.cluster import make
+from distsgd.runner.config import iterations
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm, make_model, make_optimizer, make_sampler
 from distsgd.runner.configuration.graphs import make_graph
@@ -32,26 +30,15 @@ from distsgd.runner.training.proportions import whole_bytes
 
 
 def _modelled(config: Config, worker: int, problem: Problem, own_bytes: int, clock: TrainingClock) -> Modelled:
-    """What the work of a worker, or of a server, is to take on emulated hosts."""
+    """Build the padding that gives an emulated worker the compute time and message size of `cost`."""
     cost, seconds_of = make.cost(config), make.seconds_of(config)
     pauses = make.failures(config).pauses(worker, config.workers, make.workers_per_node(config))
     vector_bytes = make.vector_bytes(cost, problem.x0.nbytes)
     return Modelled(cost, partial(seconds_of, worker), vector_bytes, own_bytes, problem, pauses, clock)
 
 
-def _attendance(config: Config, worker: ProcessWorker) -> Attendance | None:
-    """What a worker whose workers come and go is seen through."""
-    if not config.launcher.emulated or config.failures["collective"] != "continue":
-        return None
-    size = config.workers, make.workers_per_node(config)
-    failures = make.failures(config)
-    return Attendance(worker, [failures.absences(rank, *size) for rank in range(worker.size)])
-
-
 @dataclass
 class Parts:
-    """All that one process of a run is made of."""
-
     mesh: Mesh
     dataset: Dataset
     sampler: Sampler
@@ -60,7 +47,8 @@ class Parts:
     algorithm: Algorithm
     clock: TrainingClock
     worker: ProcessWorker
-    attendance: Attendance | None = None  # where workers come and go
+    attendance: Attendance | None = None  # only with failures.collective=continue
+    batch_queue: SharedBatchQueue | None = None  # only if the workers share their mini-batches
 
     @property
     def iterations_per_epoch(self) -> int:
@@ -68,20 +56,20 @@ class Parts:
 
     @property
     def centre(self) -> Vector | None:
-        """The centre of a method whose workers each have a copy of it."""
+        """This worker's copy of the centre variable, if the method has one."""
         centre = getattr(self.algorithm, "centre", None)
         return None if centre is None else centre(self.worker.state)
 
     @contextmanager
     def paused(self) -> Iterator[None]:
-        """All processes stop their clocks; one whose worker is away only when the others have got there."""
+        """Stop the training clock. An absent worker first waits for the others to reach this step."""
         if self.attendance is not None:
             self.worker.wire.timed(dist.barrier)
         with self.clock.paused():
             yield
 
     def iterates(self) -> Iterator[Vector]:
-        """What the algorithm yields, step by step: running it is reading this."""
+        """Run the algorithm, and yield its parameters after each step."""
         worker = self.worker
         if self.attendance is not None:
             run = self.attendance.run(self.algorithm)
@@ -91,11 +79,10 @@ class Parts:
 
 
 def assemble(config: Config, device: torch.device) -> Parts:
-    """Make this process's parts of the resolved configuration, inside its process group. Collective."""
+    """Build this process's parts. All processes of the process group must call this together."""
     config = Config.of(config)
-    servers, asynchronous = config.servers, config.asynchronous
-    mesh = Mesh(config.gpus_per_worker, str(config.backend), servers, asynchronous)
-    assert mesh.ranks == config.ranks, f"{mesh.ranks} training processes, {config.ranks} are wanted"
+    mesh = Mesh(config.gpus_per_worker, str(config.backend), config.servers, config.asynchronous)
+    assert mesh.ranks == config.ranks, f"{mesh.ranks} training processes, expected {config.ranks}"
     dataset = load_checked(config, mesh.rank)
     problem = make_problem(config, make_model(config, dataset), device)
     dataset = dataset.to(device, problem.dtype)
@@ -103,32 +90,34 @@ def assemble(config: Config, device: torch.device) -> Parts:
     shared = config.shares_work
     batches = dataset.batches(QueuedBatches(sampler, mesh.per_worker) if shared else sampler, mesh.rank, config.seed)
     if isinstance(batches, TrainingBatches) and not mesh.is_server:
-        batches.start()  # before the clock does
+        batches.start()  # start loading before the clock runs
     per_epoch = sampler.iterations_per_epoch
     algorithm = make_algorithm(config)
     compression = make_compression(config, algorithm)
-    # The stream that computes, not the device: messages may stay under way while the clock is read.
+    # Wait only for the compute stream, so that messages stay in flight while the clock is read.
     synchronize = (lambda: torch.cuda.current_stream().synchronize()) if device.type == "cuda" else None
-    clock = TrainingClock(synchronize, config["launcher"].get("slower") or 1.0)
-    modelled = None
+    clock = TrainingClock(synchronize, config.launcher.slower or 1.0)
+    modelled, absences = None, None
     if config.launcher.emulated:
         own_bytes = whole_bytes(config, problem, algorithm, compression)
-        modelled = _modelled(config, mesh.worker, problem, own_bytes, clock)
+        modelled, absences = _modelled(config, mesh.worker, problem, own_bytes, clock), make.absences(config)
+    batch_queue = SharedBatchQueue(iterations(config, per_epoch) * mesh.workers) if shared else None
     worker = ProcessWorker(
         mesh,
         problem,
         batches,
-        draws=configs.iterations(config, per_epoch),
+        draws=iterations(config, per_epoch),
         optimizer=make_optimizer(config, per_epoch, problem, serves=mesh.is_server),
         graph=make_graph(config, algorithm, mesh.workers, per_epoch),
         clock=clock,
         per_node=config.workers // config.nodes,
         per_epoch=per_epoch,
         seed=config.seed,
-        claims=SharedBatchQueue(configs.iterations(config, per_epoch) * mesh.workers) if shared else None,
-        asynchronous=asynchronous,
-        timeout_s=config["launcher"].get("timeout_s", 1800.0),
+        claims=batch_queue,
+        asynchronous=config.asynchronous,
+        timeout_s=config.launcher.get("timeout_s", 1800.0),
         modelled=modelled,
     )
     worker.compress(compression, algorithm)
-    return Parts(mesh, dataset, sampler, batches, problem, algorithm, clock, worker, _attendance(config, worker))
+    attendance = Attendance(worker, absences) if absences else None
+    return Parts(mesh, dataset, sampler, batches, problem, algorithm, clock, worker, attendance, batch_queue)

@@ -1,4 +1,4 @@
-"""What the server that workers are forked from has loaded: all that a rank imports, so that none has to."""
+"""The fork server imports this module once, so that each rank starts with its imports already loaded."""
 
 import distsgd.runner.training.train  # noqa: F401
 from distsgd import models  # noqa: F401

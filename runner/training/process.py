@@ -1,6 +1,4 @@
-"""What every process of a run does first: its log, its signals, its device; then it trains, or simulates."""
-
-from __future__ import annotations
+"""The entry point of each process of a run. It sets up the log, signals and device, then trains or simulates."""
 
 import faulthandler
 import multiprocessing
@@ -30,84 +28,71 @@ from distsgd.runner.schema import Config
 from distsgd.runner.training.simulated_run import simulate
 from distsgd.runner.training.train import train
 
-UNDER_WAY = re.compile(
-    r"('|must be Tensor, not )(\w*Request|Gradient|\w+Gradient|Reduction|Composed|Exchange|Receipt|Receive|coroutine)\b"
-)
-"""Types of what a worker returns, in Python's messages."""
+AWAITABLES = r"\w*Request|\w*Gradient|Reduction|Composed|Exchange|Receipt|Receive|coroutine"
+NOT_AWAITED = re.compile(rf"('|must be Tensor, not )({AWAITABLES})\b")  # how these types appear in Python's errors
 
 
 def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedError | None:
-    """One process of a run, from start to end. Its place is in the environment, as torch's elastic launch sets it.
+    """Run the rank that torch's environment variables name. Any error is also written to log/rank-*.error.json.
 
-    Args:
-        stops: signals after which the run makes a checkpoint and stops; none where they are watched for already.
-
-    Returns:
-        Where the run has stopped after a signal; None where it has come to its end.
-
-    Raises:
-        Exception: whatever went wrong, after writing it to `log/rank-<rank>.error.json`.
+    After one of the signals in `stops`, the run saves a checkpoint and this returns a `HaltedError`.
     """
-    run = Path(folder)
-    rank = int(os.environ["RANK"])
-    report_file = RunFolder(run).error_file(rank)
-    report_file.unlink(missing_ok=True)  # of an earlier attempt
+    run, rank = RunFolder(Path(folder)), int(os.environ["RANK"])
+    run.error_file(rank).unlink(missing_ok=True)  # left by an earlier attempt
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # Ctrl-C ends a rank at once, also inside torch
     if stops:
         SIGNALS.watch(*stops)
     die_with_parent()
     keep_freed_memory()
-    log = RunFolder(run).log_file(rank).open("a", buffering=1)
+    log = run.log_file(rank).open("a", buffering=1)
     os.dup2(log.fileno(), sys.stdout.fileno())
     os.dup2(log.fileno(), sys.stderr.fileno())
-    for stream in (sys.stdout, sys.stderr):  # whatever the terminal's encoding
+    for stream in (sys.stdout, sys.stderr):  # the log is UTF-8 on any terminal
         stream.reconfigure(encoding="utf-8")  # type: ignore[union-attr]
-    faulthandler.register(signal.SIGTERM, log, chain=True)  # a rank that is stopped says where it stood
+    faulthandler.register(signal.SIGTERM, log, chain=True)  # log a traceback if this rank is terminated
     try:
-        config = RunFolder(run).config()
+        config = run.config()
         provenance.check(config)
-        seed_generators(config.seed, "global generators", rank)  # workers of a method that draws from them differ
+        seed_generators(config.seed, "global generators", rank)  # each rank gets different random numbers
         device = _device(config)
         if config.launcher.simulated:
-            simulate(config, run, device)
+            simulate(config, run.path, device)
         else:
             with process_group(config):
-                train(config, run, device)
+                train(config, run.path, device)
     except HaltedError as halted:
-        if rank == 0 and not config.launcher.on_slurm:  # whose task knows what comes next
-            RunFolder(run).write_state("interrupted", str(halted), halted=str(halted))
-        _end_helpers()
+        if rank == 0 and not config.launcher.on_slurm:  # a SLURM task writes the state itself
+            run.write_state("interrupted", str(halted), halted=str(halted))
+        _kill_loaders()
         return halted
     except BaseException as error:
-        foreseen = isinstance(error, (RunFailedError, DataError))  # these say all there is to say
-        report = {
-            "rank": rank,
-            "time": time.time(),
-            "error": str(error) if foreseen else _told(error),
-            "traceback": "" if foreseen else traceback.format_exc(),
-        }
-        write_json(report_file, report)
-        _end_helpers()
+        is_expected = isinstance(error, (RunFailedError, DataError))  # these need no traceback
+        text, trace = (str(error), "") if is_expected else (describe_error(error), traceback.format_exc())
+        write_json(run.error_file(rank), {"rank": rank, "time": time.time(), "error": text, "traceback": trace})
+        _kill_loaders()
         if isinstance(error, SystemExit):
             os._exit(1)  # exit status 0 would pass for success
         raise
     return None
 
 
-def _told(error: BaseException) -> str:
-    """The error, with advice after a missing `await` or a timeout."""
+def describe_error(error: BaseException) -> str:
+    """Format an error, with advice if it points to a missing `await` or a timeout."""
     text = f"{type(error).__name__}: {error}"
-    if isinstance(error, TypeError | AttributeError) and UNDER_WAY.search(text):
-        text += "; what a worker is asked for has to be awaited: x = await worker.all_reduce(x, group)"
+    if isinstance(error, TypeError | AttributeError) and NOT_AWAITED.search(text):
+        text += "; a worker method has to be awaited: x = await worker.all_reduce(x, group)"
     if isinstance(error, RuntimeError) and "Timed out waiting" in text:
         text += "; another worker did not answer in time. If it is only slow, raise launcher.timeout_s"
     return text
 
 
-def _end_helpers() -> None:
-    """Loaders of a rank that stops midway: its end would wait for theirs, which nobody calls any more."""
-    for helper in multiprocessing.active_children():
-        helper.kill()
+_told = describe_error
+
+
+def _kill_loaders() -> None:
+    """Kill the data loaders. A rank that stops early would otherwise wait for them forever."""
+    for loader in multiprocessing.active_children():
+        loader.kill()
 
 
 def _device(config: Config) -> torch.device:
@@ -116,7 +101,7 @@ def _device(config: Config) -> torch.device:
         return torch.device("cpu")
     if torch.cuda.device_count() == 0:
         raise RunFailedError(
-            f"device=cuda: torch sees no GPU on {platform.node()}; ask for nodes that have some, or use device=cpu"
+            f"device=cuda: torch sees no GPU on {platform.node()}; request GPU nodes, or use device=cpu"
         )
     device = torch.device("cuda", int(os.environ["LOCAL_RANK"]) % torch.cuda.device_count())
     torch.cuda.set_device(device)
@@ -124,7 +109,7 @@ def _device(config: Config) -> torch.device:
 
 
 def describe_machine() -> dict[str, Any]:
-    """Versions that bear on numbers, for environment.json."""
+    """Return the versions and hardware that can affect results, for environment.json."""
     return {
         "python": platform.python_version(),
         "torch": torch.__version__,

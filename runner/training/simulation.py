@@ -1,8 +1,7 @@
-"""Training on the virtual cluster: all workers of a run in this process."""
-
-from __future__ import annotations
+"""Runs all workers of a virtual cluster in this process."""
 
 import copy
+from collections import Counter
 from collections.abc import AsyncGenerator, Callable
 from functools import partial
 from typing import Any
@@ -32,35 +31,34 @@ from distsgd.runner.runtimes.virtual.simulator import Cluster, VirtualWorker
 from distsgd.runner.schema import Config
 from distsgd.runner.training.proportions import whole_bytes
 
+OnStep = Callable[[VirtualWorker, Vector], None]
+
+
+def _ignore(*_: object) -> None:
+    pass
+
 
 class Simulation:
-    """All parts of a run on the virtual cluster.
-
-    Args:
-        config: resolved.
-        device: that computes the gradients.
-        steps: how many the workers take; None: those of the configuration.
-    """
+    """The parts of a simulated run. `device` computes the gradients, and `steps` overrides the configured length."""
 
     def __init__(self, config: Config, device: torch.device, steps: int | None = None) -> None:
-        config = Config.of(config)
-        self.config, self.gpus_per_worker = config, config.gpus_per_worker
-        self.size, self.processes = config.workers, config.ranks
+        self.config = config = Config.of(config)
+        self.size, self.processes, self.gpus_per_worker = config.workers, config.ranks, config.gpus_per_worker
         self.algorithm = make_algorithm(config)
-        self.algorithms: dict[int, Algorithm] = {}  # each member's own, for it may remember something itself
+        self.algorithms: dict[int, Algorithm] = {}  # a copy for each worker and server, as on real processes
         self.replicas: Replicas | None = None
         if config.timing_only:
             self.per_epoch = make.iterations_per_epoch(config)
-            source: Source = NoGradients()
+            self.source: Source = NoGradients()
         else:
-            source = self._make_source(device)
+            self.source = self._make_source(device)
         problem = None if self.replicas is None else self.replicas.problem
         compression, cost = make_compression(config, self.algorithm), make.cost(config)
         self.cluster = Cluster(
             make.network(config),
             cost,
             make.seconds_of(config),
-            source,
+            self.source,
             vector_bytes=make.vector_bytes(cost, None if problem is None else problem.x0.nbytes),
             own_bytes=0 if problem is None else whole_bytes(config, problem, self.algorithm, compression),
             gpus_per_worker=self.gpus_per_worker,
@@ -71,20 +69,17 @@ class Simulation:
         graph = make_graph(config, self.algorithm, self.size, self.per_epoch)
         everyone = Group(tuple(range(self.size)))
         draws = configs.iterations(config, self.per_epoch) if steps is None else steps
-        self.claims = LocalBatchQueue(draws * self.size) if config.shares_work else None
-        self.hold_at: int | None = None
+        self.queue = LocalBatchQueue(draws * self.size) if config.shares_work else None
+        self.hold_at: int | None = None  # workers pause at this step
         x0: Vector = STAND_IN if self.replicas is None else self.replicas.problem.x0  # type: ignore[assignment]
-
-        def member(rank: int) -> VirtualWorker:
-            per_node, servers = make.workers_per_node(config), config.servers
-            where = self.cluster, rank, everyone, per_node, servers
-            return VirtualWorker(*where, graph, draws, self.per_epoch, x0, self._make_optimizer(rank), self.claims)
-
-        members = [member(rank) for rank in range(self.size + config.servers)]
+        layout = everyone, make.workers_per_node(config), config.servers, graph
+        members = [
+            VirtualWorker(self.cluster, rank, *layout, draws, self.per_epoch, x0, self._optimizer(rank), self.queue)
+            for rank in range(self.size + config.servers)
+        ]
         for each in members:
             each.compress(compression, self.algorithm)
         self.cluster.settle(members[: self.size], members[self.size :])
-        self.source = source
 
     def _make_source(self, device: torch.device) -> Source:
         config = self.config
@@ -93,84 +88,62 @@ class Simulation:
         self.dataset: Dataset = dataset.to(device, problem.dtype)
         self.sampler = make_sampler(config, dataset)
         self.per_epoch = self.sampler.iterations_per_epoch
-        threads = 1 if device.type == "cuda" else config["launcher"].get("threads") or cores()
+        threads = 1 if device.type == "cuda" else config.launcher.threads or cores()
         self.replicas = Replicas(problem, self.processes, threads, config.threads_per_worker)
         source = Batched if config.problem.batched else Pool
         return source(self.replicas, self.make_batches())
 
     def learn_from(self, source: Source) -> None:
-        """Have the gradients from there; before anything begins."""
-        self.source = self.cluster.source = source
+        """Replace the source of gradients before the run starts."""
+        self.cluster.source = source
 
     def make_batches(self) -> list[Batches]:
-        """The training mini-batches of every rank."""
+        """Return the training mini-batches of each rank."""
         return [self.dataset.batches(self.sampler, rank, self.config.seed) for rank in range(self.processes)]
 
-    def _make_optimizer(self, rank: int) -> LocalOptimizer | None:
+    def _optimizer(self, rank: int) -> LocalOptimizer | None:
         if self.replicas is None:
             return None
         return make_optimizer(self.config, self.per_epoch, self.replicas.problem, serves=rank >= self.size)
 
-    def run(
-        self,
-        yielded: Callable[[VirtualWorker, Vector], None],
-        changed: Callable[[], None] = lambda: None,
-        served: Callable[[VirtualWorker, Vector], None] = lambda server, x: None,
-    ) -> None:
-        """Run from the start of all workers to the end of the last.
+    def run(self, yielded: OnStep, changed: Callable[[], None] = _ignore, served: OnStep = _ignore) -> None:
+        """Run all workers to the end.
 
-        Args:
-            yielded: called with each iterate of each worker.
-            changed: called when a worker has died or returned.
-            served: called with each iterate of a server.
-
-        Raises:
-            RunFailedError: a method waited in vain for a worker that is gone, or all are.
-            DeadlockError: it waits for what will never happen.
+        It calls `yielded` after a worker's step, `served` after a server's, and `changed` if a worker dies or returns.
         """
         self.start(yielded, changed, served)
         self.go_on()
 
     def go_on(self) -> None:
-        """Go on to the end, or, with `hold_at`, until all workers are held and nothing is under way."""
+        """Advance the clock to the end, or until all workers have paused at `hold_at` and no message is in flight."""
         cluster = self.cluster
         with seldom_collecting():
             cluster.engine.run()
-        if cluster.engine.held:  # an exchange that nobody waits for yet makes nothing happen when it arrives
+        if cluster.engine.held:  # a message that nobody awaits yet has no event, so skip ahead to its arrival
             gathered_s = [worker.gathered_s for worker in cluster.workers]
             cluster.engine.now = max(cluster.engine.now, cluster.network.quiet_s, *gathered_s)
         if not any(worker.task for worker in self.cluster.workers):
             raise RunFailedError(f"no worker is alive after {self.cluster.engine.now:.6g} s of virtual time")
 
-    def start(
-        self,
-        yielded: Callable[[VirtualWorker, Vector], None],
-        changed: Callable[[], None] = lambda: None,
-        served: Callable[[VirtualWorker, Vector], None] = lambda server, x: None,
-    ) -> None:
-        """Let all workers and servers begin: see `run`."""
-        failures = make.failures(self.config)
-        size = self.size, make.workers_per_node(self.config)
-        plan = failures.happenings(*size)
-        goes_on = failures.collective == "continue"
-        absences = [failures.absences(rank, *size) for rank in range(self.size)] if goes_on else []
-        if goes_on:
+    def start(self, yielded: OnStep, changed: Callable[[], None] = _ignore, served: OnStep = _ignore) -> None:
+        """Start all workers and servers without advancing the clock. The arguments are those of `run`."""
+        failures, absences = make.failures(self.config), make.absences(self.config)
+        plan = failures.happenings(self.size, make.workers_per_node(self.config))
+        if absences:  # `Attendance` handles deaths and returns
             plan = [each for each in plan if each.what in ("pauses", "resumes")]
 
-        def own(member: VirtualWorker) -> Any:
+        def copy_for(member: VirtualWorker) -> Any:
             self.algorithms[member.rank] = copy.deepcopy(self.algorithm)
             return self.algorithms[member.rank]
 
         def start(worker: VirtualWorker) -> None:
-            run = Attendance(worker, absences).run(own(worker)) if goes_on else own(worker).run(worker)
-            if self.config.asynchronous:
-                run = to_the_end(run, worker)
-            self.cluster.start(worker, run, lambda x: note(worker, x))
+            run = Attendance(worker, absences).run(copy_for(worker)) if absences else copy_for(worker).run(worker)
+            run = _run_then_leave(run, worker) if self.config.asynchronous else run
+            self.cluster.start(worker, run, partial(after_step, worker))
 
-        take_place = getattr(self.algorithm, "replace", None)
-        mishaps = Mishaps(self.cluster, failures, plan, start, changed, take_place)
+        mishaps = Mishaps(self.cluster, failures, plan, start, changed, getattr(self.algorithm, "replace", None))
 
-        def note(worker: VirtualWorker, x: Vector) -> None:
+        def after_step(worker: VirtualWorker, x: Vector) -> None:
             if plan:
                 mishaps.yielded(worker, x)
             yielded(worker, x)
@@ -178,26 +151,25 @@ class Simulation:
                 self.cluster.engine.hold(worker.task)
 
         for server in self.cluster.servers:
-            self.cluster.start(server, own(server).serve(server), partial(served, server))
+            self.cluster.start(server, copy_for(server).serve(server), partial(served, server))
         for worker in self.cluster.workers:
             start(worker)
 
     def save(self) -> Saved:
-        """All that this run is while its workers are held: tensors and plain containers."""
-        members = [member.save() for member in self.members]
-        claimed = self.claims.taken if self.claims is not None else 0
-        return {"members": members, "claimed": claimed, "time_s": self.cluster.engine.now}
+        """Return the state of a paused run as tensors and plain containers."""
+        members, taken = [member.save() for member in self.members], 0 if self.queue is None else self.queue.taken
+        return {"members": members, "claimed": taken, "time_s": self.cluster.engine.now}
 
     def load(self, saved: Saved) -> None:
-        """Take up from there; before `run`."""
+        """Restore a saved state before the run starts."""
         for member, own in zip(self.members, saved["members"], strict=True):
             member.load(own)
-        if self.claims is not None:
-            self.claims.taken = saved["claimed"]
+        if self.queue is not None:
+            self.queue.taken = saved["claimed"]
         self.cluster.engine.now = saved["time_s"]
 
     def release(self) -> None:
-        """Let the workers that are held go on."""
+        """Let the paused workers continue."""
         self.hold_at = None
         self.cluster.engine.release()
 
@@ -205,13 +177,16 @@ class Simulation:
     def members(self) -> list[VirtualWorker]:
         return self.cluster.members
 
+    @property
+    def staleness(self) -> Counter[int]:
+        return sum((member.split.staleness for member in self.members), Counter[int]())
+
     def close(self) -> None:
         self.cluster.engine.close()
         self.source.close()
 
 
-async def to_the_end(run: AsyncGenerator[Vector, None], worker: VirtualWorker) -> AsyncGenerator[Vector, None]:
-    """The algorithm's run, and then the leaving of workers that have not left by themselves."""
+async def _run_then_leave(run: AsyncGenerator[Vector, None], worker: VirtualWorker) -> AsyncGenerator[Vector, None]:
     async for x in run:
         yield x
     await worker.leave()

@@ -1,43 +1,43 @@
-"""summary.json: what a finished run comes to."""
-
-from __future__ import annotations
+"""Writes summary.json, the results of a finished run."""
 
 from collections.abc import Mapping
+from pathlib import Path
 
 from torch import Tensor
 
 from distsgd.runner import config as configs
 from distsgd.runner.identity import VIRTUAL_GROUPS, chosen, identity, provenance, settings, variant
-from distsgd.runner.runs.files import Row, finite
+from distsgd.runner.runs.files import Row, finite, write_json
+from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config
 
 
-def summarise(
+def write_summary(
     config: Config,
+    folder: Path,
     totals: Tensor,
     final: Row,
     per_epoch: int,
-    staleness: Mapping[int, int] | None = None,
+    staleness: Mapping[int, int],
     restarts: int = 0,
     late_s: float | None = None,
-) -> Row:
-    """The summary of a run.
+) -> None:
+    """Write the summary, which marks the run as finished. Its times are means over workers, but the slowest ends it.
 
     Args:
-        totals: (processes or virtual workers, 9), `Recorder.totals()` of each. The summary has their means, but
-            training ends with the last of them, for which the others wait.
+        totals: `Recorder.totals()` of each process or virtual worker, shape (n, 9).
         final: the scores of the last evaluation.
-        staleness: how often what was merged was how many steps old, over all workers and servers.
-        restarts: how often it went on from a checkpoint.
-        late_s: by which gradients took longer than they were to take, in the mean; None where they take what they take.
+        staleness: the number of merged updates for each age in steps.
+        late_s: the mean time by which emulated gradients overran their modelled duration.
     """
-    merged = sum((staleness or {}).values())
+    merged, planned = sum(staleness.values()), configs.iterations(config, per_epoch)
+    tokens = planned * config.global_batch_size * config.get("tokens_per_sample", 0)
     *_, compute_s, _, data_s, bytes_sent, _, _ = totals.mean(0).tolist()
     training_s, *_, suspended_s, _ = totals.max(0).values.tolist()
-    warm = totals[~totals[:, 1].isnan()]  # those that got beyond their warm-up; where none did it is not known
+    warm = totals[~totals[:, 1].isnan()]  # only workers that finished their warm-up know their time per iteration
     iteration_s, diverged_at = finite(float(warm.mean(0)[1])), finite(float(totals[:, -1].min()))
     choices, timing_only, has_cluster = config.choices, config.timing_only, config.launcher.has_cluster
-    return {
+    summary = {
         "identity": identity(config),
         "experiment": choices.get("experiment"),
         **{group: chosen(config, group) for group in ("algorithm", "topology", "problem")},
@@ -60,9 +60,10 @@ def summarise(
         "lr": config.optimizer["lr"],
         "seed": config.seed,
         "epochs": config.epochs,
-        "iterations": configs.iterations(config, per_epoch) if diverged_at is None else int(totals[:, 2].max()),
+        "iterations": planned if diverged_at is None else int(totals[:, 2].max()),
         "evaluated_model": config.evaluated_model,
-        **_of_text(config, per_epoch),
+        **{key: config[key] for key in ("judged_by", "bytes_per_token") if key in config},
+        **({"tokens": tokens} if tokens else {}),
         **final,
         "diverged_at": None if diverged_at is None else int(diverged_at),
         "training_time_s": training_s,
@@ -72,18 +73,10 @@ def summarise(
         "wait_s": training_s - compute_s - data_s,
         "data_s": data_s,
         "suspended_s": suspended_s,
-        "staleness": ",".join(f"{age}:{count}" for age, count in sorted((staleness or {}).items())),
-        "staleness_mean": sum(age * n for age, n in (staleness or {}).items()) / merged if merged else None,
+        "staleness": ",".join(f"{age}:{count}" for age, count in sorted(staleness.items())),
+        "staleness_mean": sum(age * n for age, n in staleness.items()) / merged if merged else None,
         "bytes_sent": round(bytes_sent * config.gpus_per_worker),
         "restarts": restarts,
         **({} if late_s is None else {"late_s": late_s}),
     }
-
-
-def _of_text(config: Config, per_epoch: int) -> Row:
-    """What a run has that learns from text: how it is judged, and how many tokens it was trained on."""
-    told: Row = {key: config[key] for key in ("judged_by", "bytes_per_token") if key in config}
-    if "tokens_per_sample" in config:
-        samples = configs.iterations(config, per_epoch) * config.global_batch_size
-        told["tokens"] = samples * config.tokens_per_sample
-    return told
+    write_json(RunFolder(folder).summary_file, summary)

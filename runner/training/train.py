@@ -1,75 +1,93 @@
-"""Training on real processes: one process of a run makes its parts, drives the algorithm, records and evaluates."""
+"""Training on real processes: each one builds its parts, runs the algorithm, records and evaluates."""
 
-from __future__ import annotations
-
+from collections.abc import Mapping
 from pathlib import Path
 
 import torch
 import torch.distributed as dist
 
 from distsgd.algorithms.worker import Vector
-from distsgd.runner.runs.divergence import ends_runs, has_diverged
+from distsgd.runner.errors import HaltedError
+from distsgd.runner.machine.halting import Halt, default_store
+from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
-from distsgd.runner.runs.files import Row, write_json
-from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.files import Row
 from distsgd.runner.runtimes.vectors import as_it_is
 from distsgd.runner.schema import Config
-from distsgd.runner.training.asynchronous import train_asynchronously
-from distsgd.runner.training.checkpointing import SynchronousKeeper
+from distsgd.runner.training.asynchronous import AsynchronousTraining
+from distsgd.runner.training.checkpointing import Checkpointer
 from distsgd.runner.training.components import assemble
-from distsgd.runner.training.evaluation import Evaluator, everyones, gather
-from distsgd.runner.training.recording import Recorder
-from distsgd.runner.training.summary import summarise
+from distsgd.runner.training.evaluation import Evaluator, gather
+from distsgd.runner.training.summary import write_summary
 
 
 def train(config: Config, folder: Path, device: torch.device) -> None:
-    """Run the configuration's algorithm to its end, on this process of the process group."""
+    """Run this process's part of a training run. The process group must exist."""
     config = Config.of(config)
     parts = assemble(config, device)
+    mesh, worker = parts.mesh, parts.worker
+    # BatchNorm recalibration has its own batches, so that it does not disturb the prefetching for training.
+    calibration = parts.dataset.batches(parts.sampler, min(mesh.rank, mesh.ranks - 1), config.seed)
+    evaluator = Evaluator(mesh, parts.problem, parts.dataset, calibration, config.evaluation)
+    steps = EvaluationSteps.of(config.evaluation.every, parts.iterations_per_epoch, config.epochs)
+    checkpointer = Checkpointer(parts, config, folder)
     if config.asynchronous:
-        train_asynchronously(parts, config, folder)
-        return
-    worker, per_epoch = parts.worker, parts.iterations_per_epoch
-    evaluations = EvaluationSteps.of(config.evaluation.every, per_epoch, config.epochs)
-    # Batches of its own: where they are read ahead, recalibration must not disturb those of training.
-    calibration = parts.dataset.batches(parts.sampler, parts.mesh.rank, config.seed)
-    evaluator = Evaluator(parts.mesh, parts.problem, parts.dataset, calibration, config["evaluation"])
-    keeper = SynchronousKeeper(parts, config, folder)
-    journal = keeper.journal(parts.mesh.rank)
-    recorder = Recorder(journal, config, worker, per_epoch, "wall")
-    stops = ends_runs(config)
+        final = AsynchronousTraining(checkpointer, steps).run(evaluator)
+    else:
+        final = _train_synchronously(checkpointer, steps, evaluator)
+    parts.batches.close()
+    calibration.close()
+    if (recorder := checkpointer.recorder) is not None:
+        recorder.close()
+        recorder.journal.close()
+        totals = gather(recorder.totals(), mesh.training)
+    staleness = _sum_histograms(worker.split.staleness if mesh.lane == 0 else {})  # count each worker once
+    late_s = None if worker.modelled is None else float(gather([worker.modelled.late_s]).mean())
+    dist.barrier()  # all files are closed
+    if mesh.rank == 0:
+        final["batch_norm"] = config.evaluation.batch_norm if parts.problem.buffers() else None
+        write_summary(
+            config, folder, totals, final, parts.iterations_per_epoch, staleness, checkpointer.restarts, late_s
+        )
+
+
+def _train_synchronously(checkpointer: Checkpointer, steps: EvaluationSteps, evaluator: Evaluator) -> Row:
+    """Train with all processes at the same step. Return the final scores."""
+    parts, worker, recorder = checkpointer.parts, checkpointer.parts.worker, checkpointer.recorder
+    assert recorder is not None
 
     def evaluate(x: Vector, last: bool = False) -> Row:
         recorder.evaluating()
         is_away = None if parts.attendance is None else worker.is_away
         return evaluator.evaluate(x, parts.centre, last, worker.split.bytes_sent, is_away)
 
-    x = keeper.begin(recorder)
+    x = checkpointer.saved.get("x", parts.problem.x0)
+    checkpointer.start_clock()
+    halt = Halt(default_store(), dist.get_rank(), dist.get_world_size(), lambda: worker.draw)
     for x in parts.iterates():
         recorder.step()
-        if worker.draw >= evaluations.last:
+        if worker.draw >= steps.last:
             x = as_it_is(x)
-        if evaluations.is_due(worker.draw) and worker.draw < evaluations.last:
+        elif steps.is_due(worker.draw):
             with parts.paused():
                 scores = evaluate(x)
-                if stops and has_diverged(scores):  # on all processes alike; the last evaluation follows
-                    break
+                if checkpointer.config.evaluation.stop_diverged and has_diverged(scores):
+                    break  # all processes see the same scores, so all stop here
                 recorder.evaluation(scores, time_s=None if parts.attendance is None else parts.clock.stopped_s)
-                dist.barrier()  # or the first to resume would be charged for the last to evaluate
-        keeper.step(x)
-    keeper.finish()
+                dist.barrier()  # otherwise waiting for the slowest evaluation would count as training time
+        is_due, halts = checkpointer.is_due(), halt.is_at(worker.draw)
+        if is_due or halts:
+            with parts.paused():
+                step = checkpointer.save(x)
+            if halts:
+                raise HaltedError(step, halt.number)
+    halt.close()
     worker.close()
-    final = recorder.evaluation(evaluate(x, last=True))
-    recorder.close()
-    journal.close()
-    parts.batches.close()
-    calibration.close()
-    has_buffers = bool(parts.problem.buffers())
-    final["batch_norm"] = config.evaluation.batch_norm if has_buffers else None
-    totals = gather(recorder.totals())
-    staleness = everyones(worker.split.staleness if parts.mesh.lane == 0 else {})  # once for each worker
-    late_s = None if worker.modelled is None else float(gather([worker.modelled.late_s]).mean())
-    dist.barrier()  # all files are closed
-    if parts.mesh.rank == 0:  # the run is finished
-        summary = summarise(config, totals, final, per_epoch, staleness, keeper.restarts, late_s)
-        write_json(RunFolder(folder).summary_file, summary)
+    return recorder.evaluation(evaluate(x, last=True))
+
+
+def _sum_histograms(counts: Mapping[int, int]) -> dict[int, int]:
+    """Add up the histograms of all processes."""
+    largest = int(gather([max(counts, default=0)]).max())
+    sums = gather([counts.get(value, 0) for value in range(largest + 1)]).sum(0)
+    return {value: int(count) for value, count in enumerate(sums.tolist()) if count}

@@ -1,105 +1,82 @@
-"""Evaluation on the virtual cluster: of snapshots of the workers, as `runner.training.evaluation` scores real ones."""
+"""Evaluation in the simulator. It scores snapshots of the workers, so it takes no virtual time."""
 
-from __future__ import annotations
-
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 import torch
 from torch import Tensor
 
-from distsgd.algorithms.worker import Vector
 from distsgd.runner.problem import Score
-from distsgd.runner.runs.divergence import ends_runs, has_diverged
+from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runtimes.gradients import Buffers, Replicas, copied
 from distsgd.runner.runtimes.vectors import as_it_is
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
-from distsgd.runner.training.evaluation import NOTHING, RECALIBRATION_BATCHES, fold, mean_in_order, of_centre, scores
+from distsgd.runner.training.evaluation import NOT_SCORED, RECALIBRATION_BATCHES, fold, mean_in_order, partial_scores
 from distsgd.runner.training.recording import Recorder
 from distsgd.runner.training.simulation import Simulation
 
 
 @dataclass
 class Snapshot:
-    """A worker where an evaluation is due: its iterate, the buffers of each of its GPUs, its copy of a centre; and what
-    each of its GPUs has sent.
-    """
+    """The state of a worker between two steps."""
 
     x: Tensor
-    buffers: list[Buffers]
+    buffers: list[Buffers]  # for each of its GPUs
     centre: Tensor | None
-    bytes_sent: int
+    bytes_sent: int  # per GPU
+
+
+Snapshots = dict[int, Snapshot]  # by worker
+Evaluate = Callable[[Snapshots, list[Tensor], bool], Row]
 
 
 class Evaluator:
-    """Scores the workers, as `runner.training.evaluation` does on real processes: part by part, in the pool."""
+    """Scores snapshots in a thread pool. It splits the test set as real processes do, to get the same bits."""
 
     def __init__(self, simulation: Simulation, replicas: Replicas) -> None:
-        settings = simulation.config["evaluation"]
         self.replicas, self.dataset, self.gpus_per_worker = replicas, simulation.dataset, simulation.gpus_per_worker
-        self.algorithms = simulation.algorithms
-        self.batch_norm, self.batch_size = settings["batch_norm"], settings["batch_size"]
-        self.own_always = settings["own"] == "always"
+        self.settings, self.batched = simulation.config.evaluation, simulation.config.problem.batched
         self.calibration = simulation.make_batches() if replicas.buffers else []
-        # As many parts of the test set as real processes would score give their sums, bit for bit, but take longer.
-        self.in_one = simulation.config.problem.batched
 
-    def snapshot(self, worker: VirtualWorker, x: Tensor) -> Snapshot:
-        """The worker between two steps."""
-        centre_of = getattr(self.algorithms[worker.rank], "centre", None)
-        centre = None if centre_of is None else as_it_is(centre_of(worker.state))
-        buffers = worker.cluster.source.buffers_of(worker.processes)
-        return Snapshot(as_it_is(x), buffers, centre, worker.split.bytes_sent)
-
-    def evaluate(self, workers: dict[int, Snapshot], centre: dict[int, Vector], last: bool = False) -> Row:
-        """The row of an evaluation, from the living workers, and the parts of a centre on servers, by rank.
-
-        Args:
-            last: whether this is the run's last evaluation.
-        """
-        parts = [(rank, lane) for rank in sorted(workers) for lane in range(self.gpus_per_worker)]
-        first = workers[parts[0][0]].x
+    def evaluate(self, workers: Snapshots, server_shards: list[Tensor], last: bool) -> Row:
+        gpus = [(rank, lane) for rank in sorted(workers) for lane in range(self.gpus_per_worker)]
+        first = workers[min(workers)]
         mean = mean_in_order(workers[rank].x for rank in sorted(workers))
-        buffers = self._mean_buffers(mean.to(first.dtype), workers, parts) if self.replicas.buffers else {}
-        shares = 1 if self.in_one else len(parts)
+        buffers = self._mean_buffers(mean.to(first.x.dtype), workers, gpus) if self.replicas.buffers else {}
+        parts = 1 if self.batched else len(gpus)  # problem.batched prefers speed to equal bits
+        centre = torch.cat(server_shards) if server_shards else first.centre
+        xs = [as_it_is(workers[rank].x) for rank, _ in gpus]  # two threads must not read the same tensor
+        centres = [] if centre is None else [as_it_is(centre) for _ in range(parts)]
 
-        xs = [as_it_is(workers[rank].x) for rank, _ in parts]  # no two threads read one tensor
+        def score_on(gpu: int) -> list[float]:
+            rank, lane = gpus[gpu]
+            own = NOT_SCORED
+            if last or self.settings.own == "always":
+                own = self._score(xs[gpu], workers[rank].buffers[lane] if buffers else {}, lane, self.gpus_per_worker)
+            averaged = self._score(mean.to(first.x.dtype), buffers, gpu, parts) if gpu < parts else NOT_SCORED
+            central = self._score(centres[gpu], buffers, gpu, parts) if gpu < len(centres) else NOT_SCORED
+            return partial_scores(xs[gpu], mean, workers[rank].bytes_sent, own, averaged, central)
 
-        def one(place: int) -> list[float]:
-            rank, lane = parts[place]
-            x, own = xs[place], NOTHING
-            if self.own_always or last:
-                own = self._score(x, workers[rank].buffers[lane] if buffers else {}, lane, self.gpus_per_worker)
-            together = NOTHING
-            if place < shares:
-                together = self._score(mean.to(first.dtype), buffers, place, shares)
-            distance = float(torch.linalg.vector_norm(x.double() - mean))
-            return scores(distance, own, together, workers[rank].bytes_sent)
-
-        rows = self.replicas.map(one, range(len(parts)))
-        row = fold(torch.tensor(rows, dtype=torch.float64), self.gpus_per_worker)
-        whole = torch.cat(list(centre.values())) if centre else workers[parts[0][0]].centre
-        if whole is not None:
-            centres = [as_it_is(whole) for _ in range(shares)]
-            scored = self.replicas.map(lambda part: self._score(centres[part], buffers, part, shares), range(shares))
-            parts_of_it = [[score.correct, score.loss, score.samples] for score in scored]
-            row |= of_centre(torch.tensor(parts_of_it, dtype=torch.float64))
-        return row
+        rows = self.replicas.map(score_on, range(len(gpus)))
+        return fold(torch.tensor(rows, dtype=torch.float64), self.gpus_per_worker)
 
     def _score(self, x: Tensor, buffers: Buffers, part: int, parts: int) -> Score:
         problem = self.replicas.holding(buffers)
-        return problem.evaluate(x, self.dataset.test_batches(self.batch_size, part, parts))
+        return problem.evaluate(x, self.dataset.test_batches(self.settings.batch_size, part, parts))
 
-    def _mean_buffers(self, mean: Tensor, workers: dict[int, Snapshot], parts: list[tuple[int, int]]) -> Buffers:
-        """The buffers of the mean model."""
-        every = [workers[rank].buffers[lane] for rank, lane in parts]
-        if self.batch_norm == "own":
+    def _mean_buffers(self, mean: Tensor, workers: Snapshots, gpus: list[tuple[int, int]]) -> Buffers:
+        every = [workers[rank].buffers[lane] for rank, lane in gpus]
+        if self.settings.batch_norm == "own":
             return every[0]
-        if self.batch_norm == "recalibrate":
-            ranks = [rank * self.gpus_per_worker + lane for rank, lane in parts]
+        if self.settings.batch_norm == "recalibrate":
+            ranks = [rank * self.gpus_per_worker + lane for rank, lane in gpus]
             every = self.replicas.map(lambda rank: self._recalibrated(mean, rank), ranks)
-        return mean_of(every)
+        return {
+            name: mean_in_order(each[name] for each in every).to(first.dtype) if first.is_floating_point() else first
+            for name, first in every[0].items()
+        }
 
     def _recalibrated(self, mean: Tensor, rank: int) -> Buffers:
         buffers = copied(self.replicas.buffers[rank])
@@ -109,94 +86,86 @@ class Evaluator:
         return buffers
 
 
-def mean_of(every: list[Buffers]) -> Buffers:
-    """The mean of each floating-point buffer in float64, in the order given; the others as in the first."""
-    mean = dict(every[0])
-    for name, first in mean.items():
-        if first.is_floating_point():
-            mean[name] = mean_in_order(buffers[name] for buffers in every).to(first.dtype)
-    return mean
+class EvaluatedRun:
+    """Runs a simulation, and evaluates it whenever that is due.
 
-
-class Epochs:
-    """Evaluates where an epoch, or a part, ends, on snapshots: no clock runs on.
-
-    Where workers take equal shares, that is when the last living one has come there, each as it was there. Where they
-    take mini-batches from one another, it is the moment when the first of the last round of these is done, and all are
-    as they are then.
+    A step is evaluated once all living workers have reached it, using the snapshot of each at that step. If workers
+    share their mini-batches, it is evaluated as soon as one reaches it, using the current state of all.
     """
 
-    def __init__(self, simulation: Simulation, evaluator: Evaluator, recorder: Recorder) -> None:
-        self.workers, self.engine = simulation.cluster.workers, simulation.cluster.engine
-        self.evaluator, self.recorder = evaluator, recorder
-        config = simulation.config
+    def __init__(self, simulation: Simulation, evaluate: Evaluate, recorders: list[Recorder]) -> None:
+        self.simulation, self.evaluate, self.recorders = simulation, evaluate, recorders
+        self.cluster, config = simulation.cluster, simulation.config
         self.steps = EvaluationSteps.of(config.evaluation.every, simulation.per_epoch, config.epochs)
-        self.next_end = self.steps.after(0)
-        self.stops = ends_runs(config)
-        self.reached: dict[int, dict[int, Snapshot | None]] = {}  # draw at an epoch's end -> worker -> snapshot
-        self.shared = simulation.config.shares_work
-        self.latest: dict[int, Vector] = {w.rank: w.initial() for w in self.workers} if self.shared else {}
-        self.centre: dict[int, Vector] = {s.rank: s.initial() for s in simulation.cluster.servers}
+        self.next_step, self.shared = self.steps.after(0), config.shares_work
+        self.reached: dict[int, dict[int, Snapshot | None]] = {}  # step -> worker -> snapshot, or None if it was away
+        self.latest = {worker.rank: worker.initial() for worker in self.cluster.workers if self.shared}
+        self.shards = {server.rank: server.initial() for server in self.cluster.servers}
 
-    def served(self, server: VirtualWorker, x: Vector) -> None:
-        self.centre[server.rank] = as_it_is(x)
+    def run(self) -> Row:
+        """Return the final scores."""
+        self.simulation.run(self._worker_stepped, self._evaluate_ready, self._server_stepped)
+        current = self._current()
+        while self.next_step < self.steps.last:  # a worker ran out of work before it reached this step
+            self._record(self._scores(current | self._stored()))
+        end_s = max(recorder.end_s for recorder in self.recorders)
+        return self.recorders[0].evaluation(self._scores(current | self._stored(), last=True), self.steps.last, end_s)
 
-    def yielded(self, worker: VirtualWorker, x: Vector) -> None:
+    def _server_stepped(self, server: VirtualWorker, x: Tensor) -> None:
+        self.shards[server.rank] = as_it_is(x)
+
+    def _worker_stepped(self, worker: VirtualWorker, x: Tensor) -> None:
+        self.recorders[worker.rank].step()
         self.latest[worker.rank] = as_it_is(x) if self.shared or worker.draw >= self.steps.last else x
         if self.shared:
-            while self.next_end <= worker.draw and self.next_end < self.steps.last:
-                self.evaluate(self.everyone())
-        elif self.steps.is_due(worker.draw) and self.next_end <= worker.draw < self.steps.last:
-            here = None if worker.is_away else self.evaluator.snapshot(worker, x)
-            self.reached.setdefault(worker.draw, {}).setdefault(worker.rank, here)
-            self.check()
-        elif worker.draw > self.next_end and worker.rank not in self.reached.get(self.next_end, ()):
-            self.check()  # it returned at this end or beyond: nobody has to wait for it there
+            while self.next_step <= worker.draw and self.next_step < self.steps.last:
+                self._evaluate_next(self._current())
+        elif self.next_step <= worker.draw < self.steps.last and self.steps.is_due(worker.draw):
+            snapshot = None if worker.is_away else self._snapshot(worker)
+            self.reached.setdefault(worker.draw, {}).setdefault(worker.rank, snapshot)
+            self._evaluate_ready()
+        elif worker.draw > self.next_step and worker.rank not in self.reached.get(self.next_step, ()):
+            self._evaluate_ready()  # the worker rejoined after that step, so the evaluation need not wait for it
 
-    def everyone(self) -> dict[int, Snapshot]:
-        """The living workers as they are."""
-        living = [worker for worker in self.workers if worker.task is not None and not worker.is_away]
-        return {w.rank: self.evaluator.snapshot(w, self.latest[w.rank]) for w in living if w.rank in self.latest}
+    def _snapshot(self, worker: VirtualWorker) -> Snapshot:
+        get_centre = getattr(self.simulation.algorithms[worker.rank], "centre", None)
+        centre = None if get_centre is None else as_it_is(get_centre(worker.state))
+        buffers = self.cluster.source.buffers_of(worker.processes)
+        return Snapshot(as_it_is(self.latest[worker.rank]), buffers, centre, worker.split.bytes_sent)
 
-    def check(self) -> None:
-        """Evaluate what is complete; called also when a worker has died or returned."""
-        living = [worker for worker in self.workers if worker.task is not None]
-        if self.shared:  # who returns is there again with its first step
+    def _current(self) -> Snapshots:
+        present = [worker for worker in self.cluster.workers if worker.task is not None and not worker.is_away]
+        return {worker.rank: self._snapshot(worker) for worker in present if worker.rank in self.latest}
+
+    def _stored(self) -> Snapshots:
+        return {rank: snapshot for rank, snapshot in self.reached.get(self.next_step, {}).items() if snapshot}
+
+    def _evaluate_ready(self) -> None:
+        """Evaluate the steps that all living workers have reached. This also runs when a worker dies or returns."""
+        living = [worker for worker in self.cluster.workers if worker.task is not None]
+        if self.shared:  # a returning worker counts again after its first step
             self.latest = {worker.rank: self.latest[worker.rank] for worker in living if worker.rank in self.latest}
             return
-        while living and self.next_end < self.steps.last:
-            there = self.reached.get(self.next_end, {})
-            if any(worker.draw <= self.next_end and worker.rank not in there for worker in living):
+        while living and self.next_step < self.steps.last:
+            arrived = self.reached.get(self.next_step, {})
+            if any(worker.draw <= self.next_step and worker.rank not in arrived for worker in living):
                 return
-            self.evaluate(those_there(there))
+            self._evaluate_next(self._stored())
 
-    def evaluate(self, there: dict[int, Snapshot]) -> None:
-        """Score the next end on these, and go on to the one after it."""
-        if there:
-            scores = self._scores(there)
-            if self.stops and has_diverged(scores):
-                self.steps = replace(self.steps, last=self.next_end)  # `final` follows
-                self.engine.stop()
-                return
-            self.recorder.evaluation(scores, self.next_end, self.engine.now)
-        self.reached.pop(self.next_end, None)
-        self.next_end = self.steps.after(self.next_end)
+    def _evaluate_next(self, snapshots: Snapshots) -> None:
+        scores = self._scores(snapshots) if snapshots else {}
+        if self.simulation.config.evaluation.stop_diverged and has_diverged(scores):
+            self.steps = replace(self.steps, last=self.next_step)  # `run` records it as the final evaluation
+            self.cluster.engine.stop()
+        else:
+            self._record(scores)
 
-    def final(self) -> Row:
-        """The last evaluation, after the end of training."""
-        every = self.everyone()
-        while self.next_end < self.steps.last:  # a worker found nothing left to do before it got there
-            there = {**every, **those_there(self.reached.pop(self.next_end, {}))}
-            self.recorder.evaluation(self._scores(there), self.next_end, self.engine.now)
-            self.next_end = self.steps.after(self.next_end)
-        there = {**every, **those_there(self.reached.get(self.steps.last, {}))}
-        return self._scores(there, last=True)
+    def _scores(self, snapshots: Snapshots, last: bool = False) -> Row:
+        self.recorders[0].evaluating(self.next_step)
+        return self.evaluate(snapshots, list(self.shards.values()), last)
 
-    def _scores(self, there: dict[int, Snapshot], last: bool = False) -> Row:
-        self.recorder.evaluating(self.next_end)
-        return self.evaluator.evaluate(there, self.centre, last)
-
-
-def those_there(reached: dict[int, Snapshot | None]) -> dict[int, Snapshot]:
-    """Without the workers that were away."""
-    return {rank: there for rank, there in reached.items() if there is not None}
+    def _record(self, scores: Row) -> None:
+        if scores:
+            self.recorders[0].evaluation(scores, self.next_step, self.cluster.engine.now)
+        self.reached.pop(self.next_step, None)
+        self.next_step = self.steps.after(self.next_step)
