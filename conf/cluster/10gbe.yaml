@@ -1,31 +1,31 @@
-# Nodes of 8 GPUs on 10 Gbit/s Ethernet: the SGP paper's cluster. Latencies, the inner links and `compute` are
-# assumptions.
+# Nodes of 8 GPUs on 10 Gbit/s Ethernet, as in the SGP paper. The latencies, `intra` and `compute` are assumptions.
 gpus_per_node: 8
-inter:                     # between nodes, each way; every node has one network card
+inter:                     # the links between nodes, per direction; each node has one network card
   latency_s: 5.0e-5
   bandwidth: 1.25e+9       # bytes per second: 10 Gbit/s
-  efficiency: 1.0          # share of the bandwidth that payload gets
+  efficiency: 1.0          # the fraction of the bandwidth left after protocol overhead
   loss: 0.0                # probability that a message never arrives
-intra:                     # between the GPUs of a node, each way
+intra:                     # the links between the GPUs of a node, per direction
   latency_s: 1.0e-5
   bandwidth: 1.0e+11       # NVLink of a DGX-1
   efficiency: 1.0
   loss: 0.0
-links: []                  # links that differ: [{link: [2, 5], both_ways: true, bandwidth: 1.0e+8}, ...]
+links: []                  # exceptions to inter: [{link: [2, 5], both_ways: true, bandwidth: 1.0e+8}, ...]
 core_bandwidth: null       # bytes per second through a switch that all nodes share; null: no limit
-protocol: eager            # a message leaves at once; rendezvous: when its receiver asks for it, as over gloo and NCCL
-reduction: ring            # ring | tree
-reduction_link: null       # inter, as an all-reduce finds it, where its own stack makes that another; null: as inter
+protocol: eager            # eager: send at once | rendezvous: send when the receiver asks, like gloo and NCCL
+reduction: ring            # the all-reduce algorithm: ring | tree
+reduction_link: null       # replaces inter for all-reduces, whose software overhead may differ; null: use inter
 compute:
   _target_: distsgd.runner.cluster.compute.Compute
-  seconds: 0.005           # mean, of one mini-batch of a small network on one GPU; a cost group brings its own
+  seconds: 0.005           # the mean time per mini-batch on one GPU; cost.seconds_per_gradient overrides it
   distribution: constant   # constant | lognormal
-  sigma: 0.1               # of the logarithm
-  trace: null              # a run's folder or rank-*.jsonl to replay
-  trace_sha256: null       # of what it holds; filled in
+  sigma: 0.1               # for lognormal: the standard deviation of log(time)
+  trace: null              # replay the compute times in a run's folder or rank-*.jsonl, in a loop; GPU r replays
+                           # rank r modulo the number of ranks. Times are scaled to `seconds` unless that is null.
+  trace_sha256: null       # the hash of the trace; filled in automatically
   slow: null               # GPU rank -> factor, for machines that are always slower: {3: 2.0}
-  transient_probability: 0.0   # of one gradient being slowed down
-  transient_factor: 1.0        # by how much
-  sleep_ranks: []          # GPUs that sleep after each gradient (Jin et al. 2016), uniformly between:
-  sleep_low_s: 0.0
+  transient_probability: 0.0 # the probability that a gradient is unusually slow
+  transient_factor: 1.0    # how many times longer it then takes
+  sleep_ranks: []          # these GPUs sleep after each gradient (Jin et al. 2016)
+  sleep_low_s: 0.0         # the sleep time is uniform between sleep_low_s and sleep_high_s
   sleep_high_s: 0.3

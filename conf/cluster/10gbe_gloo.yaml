@@ -1,5 +1,5 @@
-# 10 Gbit/s Ethernet at the share of a link that this runner's messages and all-reduces over gloo reach, copies and sums
-# included: measured at 0.5 and 1 Gbit/s, on 2 and 4 hosts (results/link_efficiency.txt). All else as in 10gbe.
+# 10 Gbit/s Ethernet with the efficiency that distsgd reaches over gloo, including copies and sums.
+# It was measured at 0.5 and 1 Gbit/s on 2 and 4 hosts (results/link_efficiency.txt).
 defaults:
   - 10gbe
 

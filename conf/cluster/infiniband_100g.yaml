@@ -1,4 +1,4 @@
-# Nodes of 8 GPUs on 100 Gbit/s InfiniBand; all else, and its comments, as in 10gbe. The latency is an assumption.
+# Nodes of 8 GPUs on 100 Gbit/s InfiniBand. The latency is an assumption. 10gbe.yaml has the other settings.
 defaults:
   - 10gbe
 

@@ -1,4 +1,4 @@
-# Islands of 8 GPUs on links of 100 Mbit/s; all else as in islands_1g.
+# Like islands_1g, but the sites are connected at 100 Mbit/s.
 defaults:
   - islands_1g
 

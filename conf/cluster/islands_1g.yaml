@@ -1,5 +1,5 @@
-# Islands of 8 GPUs, one a node, that reach each other over the internet at 1 Gbit/s; all else, and its comments, as in
-# 10gbe. The latency is an assumption: sites of one continent.
+# Each node is a site with 8 GPUs, connected over the internet at 1 Gbit/s.
+# The latency assumes sites on one continent. 10gbe.yaml has the other settings.
 defaults:
   - 10gbe
 

@@ -1,5 +1,4 @@
-# Processes of one machine without GPUs; all else as in 10gbe. The values are guesses: `experiments calibrate`
-# measures a machine and writes such a file.
+# Processes on one machine without GPUs. These values are guesses; `experiments calibrate` measures your machine.
 defaults:
   - 10gbe
 

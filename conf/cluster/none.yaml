@@ -1,2 +1,2 @@
-# No virtual cluster: a run on real processes. launcher=simulated chooses cluster=10gbe unless told otherwise.
+# No virtual cluster: the run uses real processes. launcher=simulated defaults to cluster=10gbe.
 {}

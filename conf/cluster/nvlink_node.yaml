@@ -1,4 +1,4 @@
-# One node of 8 GPUs with NVLink (nodes=1), each a worker of its own (algorithm.worker=gpu); all else as in 10gbe.
+# One node of 8 GPUs with NVLink. Use it with nodes=1 and algorithm.worker=gpu.
 defaults:
   - 10gbe
 

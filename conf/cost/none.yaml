@@ -1,10 +1,10 @@
-# The clock tells the time of the problem that is trained: its own message sizes, the cluster's compute time.
+# Times the model that is actually trained, with its own message sizes and the cluster's compute time.
 _target_: distsgd.runner.cluster.cost.Cost
-of: null                   # what the time is of, for tables
-message_bytes: null        # of one vector of parameters; null: the problem's own
-seconds_per_gradient: null # of one mini-batch on one GPU; null: cluster.compute.seconds
-network: null              # whose messages these are, where what travels of a layer depends on its shape; null: the own one
-overlap_backward: true     # an averaged gradient is reduced while the backward pass still runs (today's DDP)
-backward_share: 0.6667     # part of a gradient's time that is the backward pass
-bucket_bytes: 26214400     # as torch's DDP
-first_bucket_bytes: 1048576
+of: null                   # the name of the workload in tables, such as ResNet-50
+message_bytes: null        # the size of all parameters; null: that of the trained model
+seconds_per_gradient: null # the time per mini-batch on one GPU; null: cluster.compute.seconds
+network: null              # the model whose layer shapes set compression ratios; null: the trained model
+overlap_backward: true     # all-reduce the gradient in buckets during the backward pass, as DDP does
+backward_share: 0.6667     # the fraction of a gradient's time spent in the backward pass
+bucket_bytes: 26214400     # the default of torch's DDP
+first_bucket_bytes: 1048576 # the first bucket is smaller, so that the all-reduce starts early

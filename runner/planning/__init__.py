@@ -1,1 +1,1 @@
-"""What each method would take on a cluster: asked of the virtual clock, a thousand times in seconds."""
+"""Estimates how fast each method would train on a cluster, from many short timing-only simulations."""

@@ -1,6 +1,4 @@
-"""How long a step takes, and the bandwidth that a share of computing needs: answers of the virtual clock."""
-
-from __future__ import annotations
+"""Uses the simulator to find the time per step of a method, and the bandwidth that it needs."""
 
 import math
 from dataclasses import dataclass, field
@@ -8,9 +6,6 @@ from typing import Any
 
 import torch
 
-from distsgd.algorithms.blocks import Blocks
-from distsgd.algorithms.stepwise import LocalSteps
-from distsgd.algorithms.streaming_diloco import StreamingDiLoCo
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.errors import ConfigError, DistsgdError
@@ -19,95 +14,68 @@ from distsgd.runner.schema import Config
 from distsgd.runner.training import repetition
 from distsgd.runner.training.simulation import Simulation
 
-SAMPLED = 96
-"""Steps of a method whose steps do not repeat."""
-CYCLES = 100
-"""From one meeting to the next, in the search for a pace: with compressed means, steps may never quite repeat."""
-GRID = [10 ** (place / 4) for place in range(20, 53)]
-"""Bandwidths that are looked at first, in bytes per second: answers to one question serve others."""
-OF_INTERVALS = ("period", "H", "tau", "T", "K2")
-"""What papers call the steps between two meetings."""
-BUCKETS = 100
-"""Of a gradient, at most: the thousands of a large model's take as long in the end."""
+SAMPLED = 96  # the number of steps to simulate if they cannot be extrapolated
+CYCLES = 100  # limits the search for repeating steps, which may never succeed with compression
+GRID = [10 ** (place / 4) for place in range(20, 53)]  # bytes per second; searches share their results on this grid
+INTERVAL_KEYS = ("period", "H", "tau", "T", "K2")  # what papers call the number of steps between synchronizations
+BUCKETS = 100  # more gradient buckets would slow the simulation and hardly change the result
 
 
 def has_interval(config: Config) -> bool:
-    """Whether a method meets every `period` local steps, and nothing else happens in between."""
-    config = Config.of(config)
-    algorithm: Any = make_algorithm(config)
-    meets = isinstance(algorithm, Blocks | StreamingDiLoCo)
-    return meets and type(algorithm.base) is LocalSteps and not algorithm.base.by_speed
-
-
-def can_meet_every(config: Config, interval: int) -> bool:
-    """Whether that `period` suits its other settings."""
-    changed: Any = config | {"algorithm": config.algorithm | {"period": interval}}
-    try:
-        make_algorithm(changed)
-    except ConfigError:
-        return False
-    return True
+    """Return whether workers synchronize every `period` steps, and do not communicate in between."""
+    return getattr(make_algorithm(config), "has_interval", False)
 
 
 @dataclass
 class Asked:
-    """A method on a cluster whose links are as fast as one likes.
-
-    Args:
-        interval: local steps between two meetings, of a method that `has_interval`; None: as it is.
-    """
+    """The time per step of one method on one cluster, as a function of the bandwidth between nodes."""
 
     config: Config
-    interval: int | None = None
-    known: dict[float | None, float] = field(default_factory=dict, repr=False)
+    interval: int | None = None  # overrides the period of a method that `has_interval`
+    known: dict[float | None, float] = field(default_factory=dict, repr=False)  # bandwidth -> seconds per step
 
-    @property
-    def gradient_s(self) -> float:
-        return float(make.compute(self.config).seconds or 0.0)
+    def __post_init__(self) -> None:
+        self.config = Config.of(self.config)
+        self.gradient_s = float(make.compute(self.config).seconds or 0.0)
 
     @property
     def steps_between(self) -> int | None:
-        """Two meetings of workers that train alone in between; None for a method without any such."""
+        """The number of steps between synchronizations, or None if the method has no such setting."""
         settings = self.config.algorithm
-        return self.interval or next((int(settings[name]) for name in OF_INTERVALS if settings.get(name)), None)
+        return self.interval or next((int(settings[name]) for name in INTERVAL_KEYS if settings.get(name)), None)
 
     def step_s(self, bandwidth: float | None = None) -> float:
-        """Seconds a step; None: on the cluster's own links."""
+        """Return the seconds per step at a bandwidth, by default the cluster's own."""
         if bandwidth not in self.known:
             try:
-                self.known[bandwidth] = self._ask(bandwidth)
+                self.known[bandwidth] = self._simulate(bandwidth)
             except DistsgdError:
                 raise
-            except Exception as error:  # a method of the user's may raise anything
-                raise ConfigError(
-                    f"{chosen(self.config, 'algorithm')}: fails in a plan ({type(error).__name__}: {error}). A plan "
-                    "trains nothing and has no named layers, see problem=none in docs/virtual-cluster.md; to time a "
-                    "method that needs them, run it with launcher=simulated and a model"
-                ) from error
+            except Exception as error:  # a user's own method may raise anything
+                problem = f"fails in a plan ({type(error).__name__}: {error}), which has no real model or named layers"
+                remedy = "time it with launcher=simulated and a model instead (see problem=none in docs/simulator.md)"
+                raise ConfigError(chosen(self.config, "algorithm"), ..., problem, remedy) from error
         return self.known[bandwidth]
 
-    def _ask(self, bandwidth: float | None) -> float:
-        config = Config(dict(self.config))
+    def _simulate(self, bandwidth: float | None) -> float:
+        config, cost = self.config, dict(self.config.cost)
         if bandwidth is not None:
-            config["cluster"] = _faster(config.cluster, bandwidth)
-        nbytes = config.cost["message_bytes"] or 0
-        config["cost"] = config.cost | {"bucket_bytes": max(config.cost["bucket_bytes"], nbytes // BUCKETS)}
-        period, alone_s = 1, 0.0
-        if self.interval is not None:
-            algorithm: Any = make_algorithm(self.config)
-            if isinstance(algorithm, StreamingDiLoCo):  # steps while nothing is under way take their own time alone
-                period = min(self.interval, algorithm.fragments * (algorithm.overlap + 1))
-                alone_s = (self.interval - period) * self.gradient_s
-            else:  # as many gradients in a row are one that takes as long
-                config["cost"] = config.cost | {"seconds_per_gradient": self.interval * self.gradient_s}
-            config["algorithm"] = config.algorithm | {"period": period}
-            config["epochs"] = CYCLES * period / make.iterations_per_epoch(self.config)
-        repeated = period if self.interval else self.steps_between or 1
-        sampled = 2 * repeated * max(4, SAMPLED // (2 * repeated))  # each half has whole periods
-        return (period * _pace_s(Config(config), sampled) + alone_s) / (self.interval or 1)
+            config = config | {"cluster": _with_bandwidth(config.cluster, bandwidth)}
+        cost["bucket_bytes"] = max(cost["bucket_bytes"], (cost["message_bytes"] or 0) // BUCKETS)
+        if self.interval is None:
+            return _steady_step_s(config | {"cost": cost}, self.steps_between or 1)
+        if busy_steps := getattr(make_algorithm(config), "busy_steps", None):  # skip the steps without traffic
+            period = min(self.interval, busy_steps)
+            skipped_s = (self.interval - period) * self.gradient_s
+        else:  # treat all local steps of an interval as one long step
+            period, skipped_s = 1, 0.0
+            cost["seconds_per_gradient"] = self.interval * self.gradient_s
+        epochs = CYCLES * period / make.iterations_per_epoch(config)
+        config = config | {"cost": cost, "epochs": epochs, "algorithm": config.algorithm | {"period": period}}
+        return (period * _steady_step_s(config, period) + skipped_s) / self.interval
 
     def needed(self, computing: float) -> float:
-        """The least bandwidth at which that share of the time is spent computing; infinite where none does."""
+        """Return the lowest bandwidth at which workers compute for this fraction of the time, or inf."""
         wanted_s = self.gradient_s / computing * (1 + 1e-9)
         low, high = 0, len(GRID) - 1
         if self.step_s(GRID[high]) > wanted_s:
@@ -117,41 +85,37 @@ class Asked:
         while high - low > 1:
             middle = (low + high) // 2
             low, high = (low, middle) if self.step_s(GRID[middle]) <= wanted_s else (middle, high)
-        # With the time of a byte a step's grows in straight pieces: it lies on the one before, or near the chord.
+        # The step time is piecewise linear in 1 / bandwidth. Extend the previous piece first, then interpolate.
         slow, fast = GRID[low], GRID[high]
         for ends in ((GRID[max(low - 1, 0)], slow), None):
-            at = min(max(self._where(wanted_s, *(ends or (slow, fast))), slow), fast)
+            at = min(max(self._interpolate(wanted_s, *(ends or (slow, fast))), slow), fast)
             slow, fast = (slow, at) if self.step_s(at) <= wanted_s else (at, fast)
-        return self._where(wanted_s, slow, fast)
+        return self._interpolate(wanted_s, slow, fast)
 
-    def _where(self, wanted_s: float, slow: float, fast: float) -> float:
-        """The bandwidth at which a step would take so long, on a straight line through these two."""
+    def _interpolate(self, wanted_s: float, slow: float, fast: float) -> float:
+        """Return the bandwidth at which a step takes `wanted_s`, on the line through two known bandwidths."""
         slow_s, fast_s = self.step_s(slow), self.step_s(fast)
         part = (wanted_s - fast_s) / (slow_s - fast_s) if slow_s > fast_s else 0.0
         per_byte = 1 / fast + part * (1 / slow - 1 / fast)
         return 1 / per_byte if per_byte > 0 else math.inf
 
 
-def _pace_s(config: Config, sampled: int) -> float:
-    """Seconds a step; where steps do not repeat, of so many."""
-    pace = repetition.find(config)
-    if pace is not None:
+def _steady_step_s(config: Config, period: int) -> float:
+    if (pace := repetition.find(config)) is not None:
         return pace.step_s
-    simulation = Simulation(config, torch.device("cpu"), sampled)
+    half = period * max(4, SAMPLED // (2 * period))
+    simulation = Simulation(config, torch.device("cpu"), 2 * half)
     engine, ends_s = simulation.cluster.engine, [0.0]
     simulation.run(lambda worker, x: ends_s.append(engine.now) if worker.rank == 0 else None)
     simulation.close()
-    if config.asynchronous:  # nobody waits for what is under way, which has to arrive all the same
-        return engine.now / sampled
-    half = sampled // 2  # by then it is in its stride; at its end all meet once more
-    return (ends_s[sampled] - ends_s[half]) / (sampled - half)
+    if config.asynchronous:  # include the time until the last messages arrive
+        return engine.now / (2 * half)
+    return (ends_s[2 * half] - ends_s[half]) / half  # the first half is a warm-up
 
 
-def _faster(cluster: dict[str, Any], bandwidth: float) -> dict[str, Any]:
-    """The same cluster on links between its nodes of that bandwidth."""
-    usual = cluster["inter"]["bandwidth"]
+def _with_bandwidth(cluster: dict[str, Any], bandwidth: float) -> dict[str, Any]:
     changed = {"inter": cluster["inter"] | {"bandwidth": bandwidth}}
     if cluster.get("reduction_link") is not None:
-        share = cluster["reduction_link"]["bandwidth"] / usual
+        share = cluster["reduction_link"]["bandwidth"] / cluster["inter"]["bandwidth"]
         changed["reduction_link"] = cluster["reduction_link"] | {"bandwidth": share * bandwidth}
     return cluster | changed

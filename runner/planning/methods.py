@@ -1,16 +1,13 @@
-"""All methods as configurations of one and the same run.
+"""Builds a configuration for each method on the same cluster.
 
-To compose each as a command line would take longer than to ask the clock about it. So one is composed, and gets the
-settings of the others, with those that they bring along. Only methods with settings of their own are composed.
+Composing each with Hydra would take longer than simulating it. So Hydra composes one, and the other methods' YAML files
+are merged into copies of it. Only methods with overrides, and users' classes, are composed separately.
 """
-
-from __future__ import annotations
 
 import copy
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
-from typing import Any
 
 from distsgd.runner import identity
 from distsgd.runner.build import nearest
@@ -18,12 +15,12 @@ from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.configuration.typed import own_folders
-from distsgd.runner.errors import ConfigError
-from distsgd.runner.schema import Composed, Config
+from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.schema import Composed, Config, Node
 from distsgd.runner.yaml_files import read_yaml
 
 TIMES_ALONE = ("launcher=simulated", "problem=none", "batch_size=1", "steps=120000", "dry_run=true")
-BROUGHT_ALONG = re.compile(r"override /(\w+)@")
+SELECTS_GROUP = re.compile(r"override /(\w+)@")
 
 
 def on_cluster(
@@ -32,16 +29,13 @@ def on_cluster(
     left_out: Callable[[str, Config, ConfigError], None] = lambda name, config, why: None,
     longest: int | None = None,
 ) -> Iterator[tuple[str, Config]]:
-    """Each method, or the chosen ones, by name, on the cluster of what is typed for `run-experiment`.
+    """Yield the name and timing-only configuration of each `chosen` method, or of all.
 
     Args:
-        typed: with `algorithm._target_=...` it names a method beside those, the first one; any other `algorithm.KEY=`
-            is for the chosen methods that have it.
-        left_out: called with each method that what is typed does not suit.
-        longest: steps between two meetings that methods are asked about, which a setting of theirs may have to fit.
-
-    Raises:
-        ConfigError: what is typed cannot run, or no method can.
+        typed: overrides for `run-experiment`. `algorithm._target_=...` adds a method, which comes first. Otherwise
+            `algorithm.KEY=...` applies to the chosen methods that have this key.
+        left_out: is called for each method that cannot run with these overrides.
+        longest: the period to use if an override conflicts with a method's default period.
     """
     own = [word for word in typed if _key(word).startswith("algorithm.")]
     words = [*TIMES_ALONE, *(word for word in typed if word not in own)]
@@ -50,61 +44,53 @@ def on_cluster(
     [(base, _)] = compose(words)
     folders = [*own_folders([*typed]), conf_dir()]
     known = sorted({path.stem for folder in folders for path in (folder / "algorithm").glob("*.yaml")})
-    for name in chosen or ():
-        if name not in known:
-            raise ConfigError(f"--methods {name}: there is no such method; {nearest(name, known)}")
+    defaults = {name: _default_settings(name, known, words, folders) for name in chosen or ()}
     if any(_key(word) == "algorithm._target_" for word in own):
         [(config, _)] = compose([*words, *own])
         yield identity.chosen(config, "algorithm"), resolve(config)
         own = []
-    options = {_key(word) for word in typed}
-    settings = _by_method(own, {name: _read("algorithm", name, folders)[0] for name in chosen or ()})
-    found, problem = 0, None
+    for word in own:
+        if not any(_setting(word) in settings for settings in defaults.values()):
+            hint = nearest(_setting(word), {key for settings in defaults.values() for key in settings} - {"_target_"})
+            raise ConfigError(_key(word), word.partition("=")[2], f"{' or '.join(defaults)} has no such setting", hint)
+    errors = []
     for name in chosen or known:
-        if its := settings.get(name):
-            [(config, _)] = compose([*words, f"algorithm={name}", *its])
-            name += f" ({', '.join(word.removeprefix('algorithm.') for word in its)})"
-            if longest is not None and "algorithm.period" not in map(_key, its):
-                config = _fitting(config, longest)
+        overrides = [word for word in own if _setting(word) in defaults[name]]
+        if overrides or name not in known:
+            [(config, _)] = compose([*words, f"algorithm={name}", *overrides])
         else:
             config = copy.deepcopy(base)
-            _choose(config, "algorithm", name, folders, options)
+            _choose(config, "algorithm", name, folders, {_key(word) for word in typed})
+        if overrides:
+            name += f" ({', '.join(word.removeprefix('algorithm.') for word in overrides)})"
+            if longest and "period" in config.algorithm and "algorithm.period" not in map(_key, overrides):
+                _mend_period(config, longest)
         try:
-            resolved = resolve(config)
+            yield name, resolve(config)
         except ConfigError as error:
-            problem = problem or error
+            errors.append(error)
             left_out(name, Config(config), error)
-            continue
-        found += 1
-        yield name, resolved
-    if problem is not None and not found:
-        raise problem
+    if len(errors) == len(chosen or known):
+        raise errors[0]
 
 
-def _fitting(config: Composed, longest: int) -> Composed:
-    """With that period, where its own does not suit the other settings."""
+def _default_settings(name: str, known: Sequence[str], words: Sequence[str], folders: Sequence[Path]) -> Node:
+    if ":" in name:  # module:Class
+        [(config, _)] = compose([*words, f"algorithm={name}"])
+        return config.algorithm
+    require(name in known, "--methods", name, "there is no such method", nearest(name, known))
+    return _read("algorithm", name, folders)[0]
+
+
+def _mend_period(config: Composed, period: int) -> None:
     try:
         resolve(copy.deepcopy(config))
     except ConfigError:
-        if "period" in config.algorithm:
-            config["algorithm"]["period"] = longest
-    return config
+        config.algorithm["period"] = period
 
 
-def _by_method(typed: Sequence[str], methods: Mapping[str, Mapping[str, Any]]) -> dict[str, list[str]]:
-    """Of what is typed, what each method has among its settings.
-
-    Raises:
-        ConfigError: none has it.
-    """
-    for word in typed:
-        name = _key(word).split(".")[1]
-        if not any(name in settings for settings in methods.values()):
-            known = {key for settings in methods.values() for key in settings} - {"_target_"}
-            raise ConfigError(f"{word}: {' or '.join(methods)} has no such setting; {nearest(name, known)}")
-    return {
-        method: [word for word in typed if _key(word).split(".")[1] in settings] for method, settings in methods.items()
-    }
+def _setting(word: str) -> str:
+    return _key(word).split(".")[1]
 
 
 def _key(word: str) -> str:
@@ -112,29 +98,28 @@ def _key(word: str) -> str:
 
 
 def _choose(config: Composed, group: str, option: str, folders: Sequence[Path], typed: Collection[str]) -> None:
-    """Put an option in its place, and those that it brings along where none is typed; but none where it takes none."""
-    settings, brought = _read(group, option, folders)
-    config[group] = settings
+    """Select an option, and its defaults for groups that the user has not set. A default of `none` always wins."""
+    config[group], selected = _read(group, option, folders)
     config["choices"][group] = option
-    for other, its in brought.items():
-        if other not in typed or its == "none":
-            _choose(config, other, its, folders, typed)
+    for other, choice in selected.items():
+        if other not in typed or choice == "none":
+            _choose(config, other, choice, folders, typed)
 
 
-def _read(group: str, option: str, folders: Sequence[Path]) -> tuple[dict[str, Any], dict[str, str]]:
-    """The settings of an option, on top of those of its bases; and the options of other groups that it brings along."""
+def _read(group: str, option: str, folders: Sequence[Path]) -> tuple[Node, dict[str, str]]:
+    """Return an option's settings, including inherited ones, and the options that it selects in other groups."""
     path = next((found for folder in folders if (found := folder / group / f"{option}.yaml").is_file()), None)
     if path is None:
-        raise ConfigError(f"{group}={option}: there is no such option; `run-experiment --help` lists them")
+        raise ConfigError(group, option, "there is no such option", "`run-experiment --help` lists them")
     content = dict(read_yaml(path)[0] or {})
-    settings: dict[str, Any] = {}
-    brought: dict[str, str] = {}
+    settings: Node = {}
+    selected: dict[str, str] = {}
     for base in content.pop("defaults", []):
         if isinstance(base, dict):
-            [(key, its)] = base.items()
-            if (other := BROUGHT_ALONG.match(key)) is not None:
-                brought[other[1]] = its
+            [(key, choice)] = base.items()
+            if (other := SELECTS_GROUP.match(key)) is not None:
+                selected[other[1]] = choice
         elif base != "_self_":
-            below, more = _read(group, base, folders)
-            settings, brought = settings | below, brought | more
-    return settings | content, brought
+            inherited, more = _read(group, base, folders)
+            settings, selected = settings | inherited, selected | more
+    return settings | content, selected

@@ -1,4 +1,4 @@
-"""The answers to "what do I gain from a method on my network?", as rows of a table and lines of a figure."""
+"""Compares the speed of methods on a cluster, in a table and a figure."""
 
 from __future__ import annotations
 
@@ -7,12 +7,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from distsgd.algorithms.blocks import Blocks
-from distsgd.algorithms.stepwise import LocalSteps
-from distsgd.algorithms.switch import Switch
+from distsgd.errors import ConfigError, as_typed
 from distsgd.runner.configuration.factories import make_algorithm
-from distsgd.runner.errors import ConfigError
-from distsgd.runner.planning.clock import GRID, Asked, can_meet_every, has_interval
+from distsgd.runner.planning.clock import GRID, Asked, has_interval
 from distsgd.runner.planning.methods import on_cluster
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.schema import Config
@@ -20,48 +17,29 @@ from distsgd.runner.schema import Config
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-SHARES = (0.5, 0.8, 0.9, 0.95, 0.99)
-"""Of the time, spent computing."""
+SHARES = (0.5, 0.8, 0.9, 0.95, 0.99)  # the table gives the bandwidth needed to compute for these shares of the time
+TARGET = 0.9  # the share that the figure and the advice on intervals aim for
 BIT = 1 / 8
-LINES = 8
-"""Of a figure, at most."""
-NEEDED = 0.9
-"""The share of computing by whose bandwidth they are chosen."""
-ENDS = (1e-3, 1e3)
-"""Of its axis, in bandwidths of the cluster."""
-ALIKE = 2e-3
-"""Steps that differ by such a part at most take the same time."""
-WELL_KNOWN = ("allreduce", "local_sgd", "diloco", "sgp", "dpsgd", "easgd", "async_sgd")
-"""Named first where several take the same time."""
+LINES = 8  # the most lines in the figure
+ALIKE = 2e-3  # methods share a row if their step times differ by at most this fraction
+BASELINE, PERIODIC_BASELINE = "allreduce", "local_sgd"
+WELL_KNOWN = (BASELINE, PERIODIC_BASELINE, "diloco", "sgp", "dpsgd", "easgd", "async_sgd")  # named first in a row
 
 
 @dataclass(frozen=True)
 class Budget:
-    """What a training run costs besides its time.
-
-    Args:
-        steps: of it, in all.
-        price: of a node, an hour.
-        watts: of a node.
-    """
-
-    steps: float | None = None
-    price: float | None = None
-    watts: float | None = None
+    steps: float | None = None  # in the whole training run
+    price: float | None = None  # per node and hour
+    watts: float | None = None  # per node
 
 
 @dataclass
 class Way:
-    """Methods that take the same time on this cluster.
-
-    Args:
-        interval: local steps between two meetings; None: the methods' own.
-        fixed: names of those that are asked about at their own interval alone.
-    """
+    """One row of the plan: methods that take the same time on this cluster."""
 
     names: list[str]
     asked: Asked
-    fixed: list[str] = field(default_factory=list)
+    fixed: list[str] = field(default_factory=list)  # the methods whose interval `--intervals` does not change
 
     @property
     def interval(self) -> int | None:
@@ -84,78 +62,70 @@ def ways(
     intervals: Sequence[int],
     left_out: dict[str, list[str]] | None = None,
 ) -> list[Way]:
-    """All ways of training together on a cluster, the fastest first.
+    """Time the `chosen` methods at each interval, and return the rows of the plan, fastest first.
 
-    Args:
-        typed: what `run-experiment` takes.
-        chosen: methods by name; None: all but those made of two others.
-        intervals: that methods are asked about whose workers train alone between two meetings.
-        left_out: gets the names of the methods that a setting does not suit, by this setting.
-
-    Raises:
-        ConfigError: what is typed cannot run, or a chosen method cannot, or none.
+    By default, all methods are timed except combinations of two others. `typed` holds overrides for `run-experiment`.
+    Methods that cannot run are added to `left_out`, under the setting that they refuse.
     """
     found: list[Way] = []
-    without: dict[str, list[str]] = {} if left_out is None else left_out
+    refusals = {} if left_out is None else left_out
 
-    def leave_out(name: str, config: Config, why: ConfigError) -> None:
-        if chosen or not _is_made_of_others(config):
-            without.setdefault(str(why).partition(":")[0], []).append(name)
+    def is_wanted(config: Config) -> bool:
+        return bool(chosen) or not getattr(_try_algorithm(config), "is_composite", False)
+
+    def leave_out(name: str, config: Config, error: ConfigError) -> None:
+        if is_wanted(config):
+            setting = error.key if error.value is ... else f"{error.key}={as_typed(error.value)}"
+            refusals.setdefault(setting or error.problem, []).append(name)
 
     for name, config in on_cluster(typed, chosen, leave_out, max(intervals, default=None)):
-        if chosen is None and _is_made_of_others(config):
+        if not (config.code or is_wanted(config)):
             continue
-        is_typed = "algorithm.period" in config.typed  # and what it is asked about, whatever the intervals
-        if isinstance(make_algorithm(config), Switch):
-            is_typed = "algorithm.then.period" in config.typed
-            name, config = f"{name} after its switch", _after_switch(config)
-        for interval in intervals if has_interval(config) and not is_typed else (None,):
-            if interval is not None and not can_meet_every(config, interval):
-                without.setdefault(f"--intervals {interval}", []).append(name)
+        period_key = "algorithm.period"
+        if part := getattr(make_algorithm(config), "final_part", None):  # this part takes most of the steps
+            name, period_key = f"{name} after its switch", f"algorithm.{part}.period"
+            config = config | {"algorithm": {"worker": config.algorithm.get("worker"), **config.algorithm[part]}}
+        for interval in intervals if has_interval(config) and period_key not in config.typed else (None,):
+            if interval is not None and _try_algorithm(config, period=interval) is None:
+                refusals.setdefault(f"--intervals {interval}", []).append(name)
                 continue
             asked = Asked(config, interval)
-            alike = next((way for way in found if _is_as_fast(way.asked, asked)), None)
+            alike = next((way for way in found if _share_a_row(way.asked, asked)), None)
             if alike is None:
                 found.append(alike := Way([], asked))
             alike.names.append(name)
             if interval is None and asked.steps_between:
                 alike.fixed.append(name)
     if not found:
-        raise ConfigError(f"{next(iter(without))}: {', '.join(chosen or ())} cannot meet so often; use more steps")
+        problem = f"{', '.join(chosen or ())} cannot synchronize this often"
+        raise ConfigError("--intervals", ",".join(map(str, intervals)), problem, "use a longer interval")
     for way in found:
         way.names.sort(key=lambda name: (WELL_KNOWN.index(name) if name in WELL_KNOWN else len(WELL_KNOWN), name))
     return sorted(found, key=lambda way: (way.asked.step_s(), way.interval or 0))
 
 
-def _is_as_fast(one: Asked, other: Asked) -> bool:
-    """Whether a step takes as long, on the cluster's links and on some ten times as fast."""
-    links = (None, 10 * one.config.cluster["inter"]["bandwidth"])
-    same = all(math.isclose(one.step_s(link), other.step_s(link), rel_tol=ALIKE) for link in links)
-    return same and one.steps_between == other.steps_between
-
-
-def _is_made_of_others(config: Config) -> bool:
-    try:
-        algorithm: Any = make_algorithm(config)
-    except ConfigError:  # which is why it is left out
+def _share_a_row(one: Asked, other: Asked) -> bool:
+    """Return whether two built-in methods are equally fast, both on the cluster's links and on 10 times faster ones."""
+    if one.config.code or other.config.code or one.steps_between != other.steps_between:
         return False
-    return isinstance(algorithm, Switch) or (isinstance(algorithm, Blocks) and type(algorithm.base) is not LocalSteps)
+    links = (None, 10 * one.config.cluster["inter"]["bandwidth"])
+    return all(math.isclose(one.step_s(link), other.step_s(link), rel_tol=ALIKE) for link in links)
 
 
-def _after_switch(config: Config) -> Config:
-    """With the method alone that takes the later steps, which are most."""
-    changed: Any = config | {"algorithm": {"worker": config.algorithm["worker"], **config.algorithm["then"]}}
-    return Config(changed)
+def _try_algorithm(config: Config, **changes: int) -> object | None:
+    try:
+        return make_algorithm(config | {"algorithm": config.algorithm | changes})
+    except ConfigError:
+        return None
 
 
 def smallest_interval(ways: Sequence[Way], computing: float) -> tuple[Way, int] | None:
-    """The fewest local steps between two meetings that leave that share for computing, where methods wait for these."""
-    waiting = [way for way in ways if way.interval is not None and "local_sgd" in way.names]
-    if not waiting:
-        return None
-    way = waiting[0]
-    own_s, meeting_s = way.asked.gradient_s, Asked(way.asked.config, 1).step_s() - way.asked.gradient_s
-    return way, max(1, math.ceil(meeting_s * computing / ((1 - computing) * own_s) - 1e-9))
+    """Return Local SGD's row, and the shortest interval at which it computes for this fraction of the time."""
+    for way in ways:
+        if way.interval is not None and PERIODIC_BASELINE in way.names:
+            sync_s = Asked(way.asked.config, 1).step_s() - way.asked.gradient_s
+            return way, max(1, math.ceil(sync_s * computing / ((1 - computing) * way.asked.gradient_s) - 1e-9))
+    return None
 
 
 def table(
@@ -163,7 +133,7 @@ def table(
 ) -> Table:
     columns = [
         Column("methods", "methods", wraps=True),
-        Column("interval", "every ... steps", "count"),
+        Column("interval", "interval", "count"),
         Column("step_s", "step (ms)", "milliseconds"),
         Column("computing", "computing (%)", "share"),
         Column("gain", "gain", "number"),
@@ -184,21 +154,23 @@ def table(
             row += [hours * nodes * budget.watts / 1000] if budget.watts else []
         rows.append([Cell(value) for value in row])
     notes = [
-        "Gain: gradients in a second, in times those of one machine alone.",
-        "50% to 99%: the links, in Gbit/s each way, on which that share of the time is spent computing; –: on none.",
-        "Every ... steps: how often workers meet that train alone in between. The rarer, the less a step learns.",
+        "The interval is the number of steps between synchronizations.",
+        "Computing is the share of the time that workers compute instead of waiting for the network.",
+        "Gain is throughput relative to one machine. It ignores accuracy: longer intervals often learn less per step.",
+        "Columns 50% to 99% give the bandwidth in Gbit/s needed to compute for that share of the time (–: impossible).",
     ]
     if fixed := [name for way in ways for name in way.fixed]:
-        notes.append(f"At their own intervals alone: {', '.join(sorted(fixed))}.")
-    if (found := smallest_interval(ways, 0.9)) is not None:
-        way, interval = found
-        notes.append(f"On these links {way.names[0]} and its like compute 90 % of the time from H = {interval} on.")
-    notes += [f"Left out ({setting}): {', '.join(names)}." for setting, names in (left_out or {}).items()]
+        notes.append(f"These methods use their configured interval, not --intervals: {', '.join(sorted(fixed))}.")
+    if (found := smallest_interval(ways, TARGET)) is not None:
+        notes.append(
+            f"To compute {TARGET:.0%} of the time, {PERIODIC_BASELINE} needs an interval of {found[1]} or more."
+        )
+    notes += [f"Cannot run with {setting}: {', '.join(names)}." for setting, names in (left_out or {}).items()]
     return Table(title, columns, rows, notes)
 
 
 def speed(bandwidth: float) -> str:
-    """Bytes a second as links are sold: 100 Mbit/s, 10 Gbit/s."""
+    """Format bytes per second as a link speed, such as 100 Mbit/s or 10 Gbit/s."""
     bits = bandwidth / BIT
     return f"{bits / 1e9:g} Gbit/s" if bits > 0.999e9 else f"{bits / 1e6:g} Mbit/s"
 
@@ -208,25 +180,23 @@ def _gbits(bandwidth: float) -> float | None:
 
 
 def figure(ways: Sequence[Way], title: str) -> Figure:
-    """The share of computing against the bandwidth, one line a way; its caption says how these were chosen."""
+    """Plot the share of the time spent computing against the bandwidth, with one line per row of the plan."""
     import matplotlib as mpl
     from matplotlib.figure import Figure
     from matplotlib.ticker import FuncFormatter
 
     from distsgd.runner.report.looks import STYLE, Labels, add_legend, let_all_show
 
-    usual = [way for way in ways if "allreduce" in way.names]
-    others = sorted((way for way in ways if way not in usual), key=lambda way: way.asked.needed(NEEDED))
-    shown = others[: LINES - len(usual)] + usual
+    baseline = [way for way in ways if BASELINE in way.names]
+    others = sorted((way for way in ways if way not in baseline), key=lambda way: way.asked.needed(TARGET))
+    shown = others[: LINES - len(baseline)] + baseline
     if len(shown) < len(ways):
-        title += (
-            f"\n{len(shown)} of {len(ways)} rows of the table: those that compute {NEEDED:.0%} of the time on the "
-            f"slowest links{', and allreduce' if usual else ''}. "
-            "--methods draws others, such as --methods sparta,choco."
-        )
+        kept = f"{BASELINE} and those" if baseline else "those"
+        title += f"\nShowing {len(shown)} of {len(ways)} rows: {kept} that need the least bandwidth"
+        title += f" to compute {TARGET:.0%} of the time. Choose others with --methods."
     labels = Labels(["method"], [(way.title,) for way in shown])
     own = shown[0].asked.config.cluster["inter"]["bandwidth"]
-    grid = [each for each in GRID if ENDS[0] * own <= each <= ENDS[1] * own]
+    grid = [each for each in GRID if 1e-3 * own <= each <= 1e3 * own]
     with mpl.rc_context(STYLE):
         drawn = Figure(figsize=(5.6, 4.0), layout="constrained")
         axis = drawn.subplots()
@@ -234,7 +204,7 @@ def figure(ways: Sequence[Way], title: str) -> Figure:
             shares = [100 * way.asked.gradient_s / way.asked.step_s(bandwidth) for bandwidth in grid]
             axis.plot(grid, shares, color=labels.colours[line], label=way.title)
         axis.axvline(own, color="0.6", linewidth=0.8, linestyle=":")
-        axis.set(xscale="log", xlabel="links between nodes", ylabel="computing (%)", ylim=(0, 102))
+        axis.set(xscale="log", xlabel="bandwidth between nodes", ylabel="time spent computing (%)", ylim=(0, 102))
         decades = [10**power * BIT for power in range(6, 15)]
         axis.set_xticks([each for each in decades if grid[0] <= each <= grid[-1]])
         axis.xaxis.set_major_formatter(FuncFormatter(lambda bandwidth, _: speed(bandwidth)))

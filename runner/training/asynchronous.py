@@ -60,7 +60,7 @@ class AsynchronousTraining:
         cut = post.cut = Cut(post, worker.clock, worker.hold_followers, self._save)
         dist.barrier()  # everyone must be listening before worker 0 asks for a pause
         if worker.rank == 0:
-            threading.Thread(target=_pause_on_signal, args=(post, cut), name="signals", daemon=True).start()
+            threading.Thread(target=_pause_on_signal, args=(post, cut), name="pause", daemon=True).start()
         for x in self.parts.iterates():
             self.x = as_it_is(x)
             self._record_step()

@@ -193,7 +193,7 @@ class Recorder:
             self.lost.pop(what, None)
 
     def totals(self) -> list[float]:
-        """Return this worker's row for the summary. An unknown time is NaN, and `diverged_at` is inf for a sound run."""
+        """Return this worker's row for the summary. It has NaN for an unknown time, and inf if it never diverged."""
         steady_s, draws = self._steady()
         if draws:
             iteration_s = steady_s / draws
