@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from distsgd.runner.build import build, misplaced
-from distsgd.runner.cluster.checks import PLAUSIBLE_BANDWIDTH, check_numbers, node_pairs, require_entry
+from distsgd.runner.cluster.checks import CORE_BANDWIDTH, check_numbers, node_pairs, require_entry
 from distsgd.runner.cluster.compute import Compute, digest, make_clock, read_trace
 from distsgd.runner.cluster.cost import Cost
 from distsgd.runner.cluster.failures import PLAN, Failures, each_of
@@ -59,7 +59,7 @@ def network(config: Config) -> Network:
     for key in sorted(set(node) - KEYS):
         raise ConfigError(f"cluster.{key}", ..., "a cluster has no such setting", misplaced(key, node, "cluster", KEYS))
     _require_keys(node, "cluster", *REQUIRED)
-    check_numbers("cluster", node, optional=True, core_bandwidth=PLAUSIBLE_BANDWIDTH)
+    check_numbers("cluster", node, optional=True, core_bandwidth=CORE_BANDWIDTH)
     core, reduction, protocol = node.get("core_bandwidth"), node["reduction"], node.get("protocol", "eager")
     require(reduction in ("ring", "tree"), "cluster.reduction", reduction, "must be one of ring, tree")
     require(protocol in ("eager", "rendezvous"), "cluster.protocol", protocol, "must be one of eager, rendezvous")

@@ -1,4 +1,4 @@
-"""How long gradients take: means, who is slow, and that a draw's time does not depend on who asked before."""
+"""Compute times have the configured distribution, and do not depend on the order of requests."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from refusals import refused
 
 from distsgd.runner.build import build
 from distsgd.runner.cluster.compute import BLOCK, Compute, make_clock, read_trace
-from distsgd.runner.errors import ConfigError
 
 MANY = 40 * BLOCK
 
@@ -141,49 +141,48 @@ def test_a_trace_that_an_editor_has_saved_is_the_same(tmp_path, encoding):
 def test_unreadable_traces(tmp_path, text, words):
     (tmp_path / "rank-00000.jsonl").write_text(text)
     for trace in (tmp_path, tmp_path / "rank-00000.jsonl"):
-        with pytest.raises(ConfigError, match=r"cluster\.compute\.trace=") as error:
+        with refused("cluster.compute.trace", trace, mentions=words):
             times(Compute(1.0, trace=str(trace)), 0, 1)
-        assert words in str(error.value)
 
 
 def test_a_trace_that_is_not_there(tmp_path):
     for trace in (tmp_path, tmp_path / "nowhere"):  # an empty folder, and none
-        with pytest.raises(ConfigError, match=r"name (the folder of a run|a run's folder)"):
+        with refused("cluster.compute.trace", trace, mentions="folder"):
             times(Compute(1.0, trace=str(trace)), 0, 1)
 
 
 @pytest.mark.parametrize(
     ("wrong", "words"),
     [
-        ({"seconds": None}, "seconds=null"),
-        ({"seconds": -1.0}, "seconds=-1.0"),
-        ({"seconds": float("nan")}, "seconds=nan"),
-        ({"distribution": "normal"}, "one of constant, lognormal"),
-        ({"sigma": -0.1}, "sigma=-0.1"),
-        ({"slow": 3}, "slow=3"),
+        ({"seconds": None}, "trace"),
+        ({"seconds": -1.0}, "0 or more"),
+        ({"seconds": float("nan")}, "0 or more"),
+        ({"distribution": "normal"}, "constant, lognormal"),
+        ({"sigma": -0.1}, "0 or more"),
+        ({"slow": 3}, "GPU ranks"),
         ({"slow": {-1: 2.0}}, "GPU ranks"),
         ({"slow": {1: 0}}, "positive factors"),
         ({"slow": {"one": 2.0}}, "GPU ranks"),
         ({"transient_probability": 1.5}, "between 0 and 1"),
         ({"transient_factor": 0.5}, "1 or more"),
-        ({"transient_factor": 5.0}, "transient_probability=0.0 transient_factor=5.0: have an effect together"),
-        ({"transient_probability": 0.1}, "transient_probability=0.1 transient_factor=1.0: have an effect together"),
-        ({"sleep_ranks": 3}, "sleep_ranks=3"),
+        ({"transient_probability": 0.0, "transient_factor": 5.0}, "transient_factor=5.0"),
+        ({"transient_probability": 0.1}, "transient_factor=1.0"),
+        ({"sleep_ranks": 3}, "["),
         ({"sleep_ranks": [True]}, "GPU ranks"),
-        ({"sleep_low_s": 0.5}, "low <= high"),
-        ({"secnds": 1.0}, "secnds"),
+        ({"sleep_low_s": 0.5}, "sleep_high_s=0.3"),
+        ({"secnds": 1.0}, "seconds"),
     ],
 )
 def test_what_cannot_be(wrong, words):
+    key, value = next(iter(wrong.items()))
     node = {"_target_": "runner.cluster.compute.Compute", "seconds": 1.0, **wrong}
-    with pytest.raises(ConfigError, match=r"cluster\.compute") as error:
+    with refused(f"cluster.compute.{key}", ... if key == "secnds" else value, mentions=words):
         build(node, "cluster.compute")
-    assert words in str(error.value)
 
 
 @pytest.mark.parametrize("named", [{"slow": {8: 2.0}}, {"sleep_ranks": [0, 8]}])
 def test_gpus_that_do_not_exist(named):
     compute = Compute(1.0, **named)
     compute.check_ranks(9)
-    with pytest.raises(ConfigError, match=r"no GPU 8; .* 0 to 7"):
+    with refused(f"cluster.compute.{next(iter(named))}", mentions=("GPU 8", "0 to 7")):
         compute.check_ranks(8)

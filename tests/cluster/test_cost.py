@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from refusals import refused
 
 from distsgd.runner.build import build
 from distsgd.runner.cluster.cost import Cost, reduced_at
-from distsgd.runner.errors import ConfigError
 
 sizes = st.integers(1, 10**8)
 shares = st.floats(0, 1)
@@ -112,17 +112,17 @@ def test_when_all_stand_still_all_is_so_much_later(workers, nbytes, backward, ga
 @pytest.mark.parametrize(
     ("wrong", "words"),
     [
-        ({"message_bytes": 0}, "message_bytes=0"),
+        ({"message_bytes": 0}, "positive"),
         ({"message_bytes": 1.5}, "whole number"),
-        ({"seconds_per_gradient": -1.0}, "seconds_per_gradient=-1.0"),
-        ({"bucket_bytes": 0}, "bucket_bytes=0"),
-        ({"first_bucket_bytes": -5}, "first_bucket_bytes=-5"),
+        ({"seconds_per_gradient": -1.0}, "positive"),
+        ({"bucket_bytes": 0}, "positive"),
+        ({"first_bucket_bytes": -5}, "positive"),
         ({"backward_share": 1.5}, "between 0 and 1"),
         ({"overlap_backward": 1}, "true or false"),
-        ({"of": 3}, "of=3"),
+        ({"of": 3}, "null"),
     ],
 )
 def test_what_cannot_be(wrong, words):
-    with pytest.raises(ConfigError, match=r"cost\.") as error:
+    [(key, value)] = wrong.items()
+    with refused(f"cost.{key}", value, mentions=words):
         build({"_target_": "runner.cluster.cost.Cost", **wrong}, "cost")
-    assert words in str(error.value)

@@ -1,4 +1,4 @@
-"""What crosses a link, when: the arithmetic of messages and of all-reduces."""
+"""The times of messages and all-reduces match their formulas."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from math import ceil, log2
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from refusals import refused
 
 from distsgd.runner.cluster.failures import Failures
 from distsgd.runner.cluster.links import Link, Network, make_link
-from distsgd.runner.errors import ConfigError
 
 INNER = Link(1e-6, 1e11)
 
@@ -230,36 +230,28 @@ def test_the_messages_of_a_ring_cross_the_core_together():
 
 
 @pytest.mark.parametrize(
-    ("node", "key"),
+    ("key", "value", "facts"),
     [
-        ({"latency_s": -1.0}, "latency_s=-1.0"),
-        ({"latency_s": float("inf")}, "latency_s=inf"),
-        ({"latency_s": "soon"}, "latency_s=soon"),
-        (
-            {"bandwidth": 0},
-            "bandwidth=0: must be a positive number, in bytes per second: 10 Gbit/s is 1.25e9, 100 Mbit/s",
-        ),
-        ({"bandwidth": True}, "bandwidth=True"),
-        ({"bandwidth": float("nan")}, "bandwidth=nan"),
-        (
-            {"bandwidth": 10},
-            "bandwidth=10: must be 1e5 or more, in bytes per second: 10 Gbit/s is 1.25e9, 100 Mbit/s is 1.25e7",
-        ),
-        ({"efficiency": 0}, "efficiency=0"),
-        ({"efficiency": 1.1}, "efficiency=1.1"),
-        ({"loss": 1.5}, "loss=1.5"),
-        ({"latncy_s": 1.0}, "latncy_s"),
-        (5, "=5"),
+        *(("latency_s", value, "0 or more") for value in (-1.0, math.inf, "soon")),
+        *(("bandwidth", value, ("positive", "bytes per second", "1.25e9")) for value in (0, True, math.nan)),
+        ("bandwidth", 10, ("1e5", "bytes per second", "1.25e9", "1.25e7")),
+        *(("efficiency", value, "at most 1") for value in (0, 1.1)),
+        ("loss", 1.5, "0 and 1"),
+        ("latncy_s", ..., "latency_s"),
     ],
 )
-def test_what_a_link_cannot_be(node, key):
-    with pytest.raises(ConfigError, match=r"cluster\.inter") as error:
-        make_link(node, "cluster.inter", base=Link(1e-3, 1e6))
-    assert key in str(error.value)
+def test_wrong_link_settings(key, value, facts):
+    with refused(f"cluster.inter.{key}", value, mentions=facts):
+        make_link({key: value}, "cluster.inter", base=Link(1e-3, 1e6))
+
+
+def test_a_link_is_not_a_number():
+    with refused("cluster.inter", 5):
+        make_link(5, "cluster.inter", base=Link(1e-3, 1e6))
 
 
 def test_a_link_of_its_own_needs_both_numbers():
-    with pytest.raises(ConfigError, match=r"cluster\.intra\.bandwidth: is missing"):
+    with refused("cluster.intra.bandwidth", mentions="missing"):
         make_link({"latency_s": 1e-3}, "cluster.intra")
 
 

@@ -6,10 +6,10 @@ import json
 
 import pytest
 from harness import SMALL, configure
+from refusals import refused
 
 from distsgd.runner.cluster import make
 from distsgd.runner.config import conf_dir
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import identity
 
 TIMING = ("launcher=simulated", "problem=none", "cost=resnet50_v100")
@@ -58,7 +58,7 @@ def test_links_that_differ():
 def test_a_cluster_of_ones_own_that_lacks_something(missing):
     config = configure(*TIMING)
     config["cluster"].pop(missing)
-    with pytest.raises(ConfigError, match=rf"cluster\.{missing}: is missing; .*10gbe"):
+    with refused(f"cluster.{missing}", mentions=("missing", "10gbe")):
         make.check(config)
 
 
@@ -67,17 +67,18 @@ def test_a_file_of_ones_own_that_begins_without_the_defaults(group, begin):
     config = configure(*TIMING)
     for node in ({}, {"_target_": config["cost"]["_target_"], "message_bytes": 100}):
         if group != "failures" or not node:  # it has a default for everything
-            with pytest.raises(ConfigError, match=rf"{group}.* begin your {group} file with `defaults: \[{begin}\]`"):
+            key = "compute" if group == "cluster" else "of" if node else "_target_"
+            with refused(f"{group}.{key}", mentions=f"defaults: [{begin}]"):
                 make.check(
                     {**config, group: {"inter": {}, "intra": {}, "reduction": "ring"} if group == "cluster" else node}
                 )
     config["cluster"]["compute"] = {"seconds": 0.1}
-    with pytest.raises(ConfigError, match=r"cluster\.compute\._target_: is missing; begin your cluster file"):
+    with refused("cluster.compute._target_", mentions="defaults: [10gbe]"):
         make.check(config)
 
 
 def test_one_node_has_no_links_to_others():
-    with pytest.raises(ConfigError, match=r"nodes=4: cluster=nvlink_node is one node .*; use nodes=1 .*cluster=10gbe"):
+    with refused("nodes", 4, mentions=("cluster=nvlink_node", "nodes=1", "cluster=10gbe")):
         configure(*TIMING, "cluster=nvlink_node")
     one = make.network(configure(*TIMING, "cluster=nvlink_node", "nodes=1", "algorithm.worker=gpu"))
     assert one.link(0, 7, 0.0) is one.intra
@@ -89,24 +90,24 @@ def test_whole_floats_are_whole_numbers():
     config = configure(*TIMING, "cost.message_bytes=100e6", "cost.bucket_bytes=1e6")
     assert make.vector_bytes(make.cost(config), None) == 100_000_000
     assert isinstance(make.cost(config).bucket_bytes, int)
-    with pytest.raises(ConfigError, match=r"cost\.message_bytes=0\.5: must be a whole number"):
+    with refused("cost.message_bytes", 0.5, mentions="whole number"):
         configure(*TIMING, "cost.message_bytes=0.5")
 
 
 @pytest.mark.parametrize(
-    ("typed", "words"),
+    ("typed", "key", "value", "facts"),
     [
-        ("cluster.compute.seconds=0.1", r"cluster\.compute\.seconds=0\.1: has no effect .* set cost\.seconds_per_grad"),
-        ("cluster.links=[{link: [0, 1]}]", r"cluster\.links\[0, 1\]: is as all links are"),
-        ("cluster.links=[{link: [0, 1], bandwidth: 1.25e9, loss: 0}]", r"cluster\.links\[0, 1\]: is as all links are"),
-        ("cluster.links=[{link: [0, 1], loss: 0.1, both_ways: 1}]", r"both_ways=1: must be true or false"),
-        ("cluster.links=[{link: [0, true], loss: 0.1}]", r"must name two nodes of 0 to 3"),
-        ("+cluster.bandwidth=1e8", r"did you mean cluster\.inter\.bandwidth or cluster\.intra\.bandwidth\?$"),
-        ("cluster.core_bandwidth=40", r"cluster\.core_bandwidth=40: must be 1e5 or more, in bytes per second"),
+        ("cluster.compute.seconds=0.1", "cluster.compute.seconds", 0.1, "cost.seconds_per_gradient"),
+        ("cluster.links=[{link: [0, 1]}]", "cluster.links[0, 1]", ..., "cluster.inter"),
+        ("cluster.links=[{link: [0, 1], bandwidth: 1.25e9, loss: 0}]", "cluster.links[0, 1]", ..., "cluster.inter"),
+        ("cluster.links=[{link: [0, 1], loss: 0.1, both_ways: 1}]", "cluster.links", ..., "true or false"),
+        ("cluster.links=[{link: [0, true], loss: 0.1}]", "cluster.links", ..., ("two nodes", "0 to 3")),
+        ("+cluster.bandwidth=1e8", "cluster.bandwidth", ..., ("cluster.inter.bandwidth", "cluster.intra.bandwidth")),
+        ("cluster.core_bandwidth=40", "cluster.core_bandwidth", 40, ("1e5", "bytes per second")),
     ],
 )
-def test_settings_without_effect_and_slips(typed, words):
-    with pytest.raises(ConfigError, match=words):
+def test_settings_without_effect_and_slips(typed, key, value, facts):
+    with refused(key, value, mentions=facts):
         configure(*TIMING, typed)
 
 
@@ -121,7 +122,7 @@ def test_an_epoch_without_a_data_set():
     config = configure(*TIMING, "nodes=2", "batch_size=4", "problem.train_samples=130")
     assert make.iterations_per_epoch(config) == 2
     config["problem"]["train_samples"] = 63
-    with pytest.raises(ConfigError, match=r"problem\.train_samples=63: one global batch of 64"):
+    with refused("problem.train_samples", 63, mentions="64"):
         make.iterations_per_epoch(config)
 
 
@@ -141,5 +142,5 @@ def test_a_trace_that_has_changed_since_is_refused(tmp_path):
     trace.write_text('{"worker": 0, "step": 1, "compute_s": 0.1}\n')
     config = configure("launcher=simulated", f"cluster.compute.trace={trace}")
     trace.write_text('{"worker": 0, "step": 1, "compute_s": 0.2}\n')
-    with pytest.raises(ConfigError, match="is not what it was"):
+    with refused("cluster.compute.trace", trace, mentions="changed"):
         make.seconds_of(config)

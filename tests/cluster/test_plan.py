@@ -1,12 +1,12 @@
-"""The plan of failures: what it says, and what it cannot say."""
+"""A failure plan becomes a sorted list of events, and wrong entries are refused."""
 
 from __future__ import annotations
 
 import pytest
+from refusals import refused
 
 from distsgd.runner.build import build
 from distsgd.runner.cluster.failures import Failures, Happening
-from distsgd.runner.errors import ConfigError
 
 
 def happenings(*plan, workers: int = 8, workers_per_node: int = 1) -> list[Happening]:
@@ -48,8 +48,8 @@ def test_one_thing_after_the_other_may_happen_to_a_worker():
     ("plan", "words"),
     [
         (3, "must be a list"),
-        ({"worker": 1, "dies_at_s": 1}, "plan={worker: 1, dies_at_s: 1}: must be a list, e.g. [{worker: 1, dies"),
-        ([3], "3 must name a worker, a node or a link"),
+        ({"worker": 1, "dies_at_s": 1}, "[{worker:1,dies_at_s:1}]"),
+        ([3], "3: must name a worker, a node or a link"),
         ([{"dies_at_s": 3}], "must name a worker"),
         ([{"worker": 1, "node": 1, "dies_at_s": 3}], "one of them"),
         ([{"worker": 8, "dies_at_s": 3}], "{worker: 8, dies_at_s: 3}: there is no worker 8; workers are 0 to 7"),
@@ -57,19 +57,19 @@ def test_one_thing_after_the_other_may_happen_to_a_worker():
         ([{"worker": True, "dies_at_s": 3}], "no worker True"),
         ([{"worker": "two", "dies_at_s": 3}], "no worker two"),
         ([{"node": 4, "dies_at_s": 3}], "there is no node 4; nodes are 0 to 3"),
-        ([{"worker": 1}], "something must happen to it"),
+        ([{"worker": 1}], "neither dies nor pauses"),
         ([{"worker": 1, "dies_at": 3}], "dies_at is unknown; did you mean dies_at_s? known: dies_at_s, pauses_at_s,"),
-        ([{"worker": 1, "returns_at_s": 3}], "say dies_at_s (and returns_at_s)"),
+        ([{"worker": 1, "returns_at_s": 3}], "dies_at_s (and returns_at_s)"),
         ([{"worker": 1, "dies_at_s": 3, "resumes_at_s": 5}], "resumes_at_s does not go with dies_at_s"),
         ([{"worker": 1, "dies_at_s": 3, "pauses_at_s": 5}], "pauses_at_s does not go with dies_at_s"),
         ([{"worker": 1, "dies_at_s": 3, "loss": 0.1}], "loss is unknown; known: dies_at_s"),
         ([{"worker": 1, "dies_at_s": 3, 5: 0.1}], "5 is unknown; known: dies_at_s"),
-        ([{"worker": 1, "dies_at_s": True}], "dies_at_s must be seconds of virtual time"),
-        ([{"worker": 1, "dies_at_s": 3, "returns_at_s": True}], "returns_at_s must be seconds of virtual time"),
+        ([{"worker": 1, "dies_at_s": True}], "dies_at_s must be seconds"),
+        ([{"worker": 1, "dies_at_s": 3, "returns_at_s": True}], "returns_at_s must be seconds"),
         ([{"worker": 1, "pauses_at_s": 3}], "resumes_at_s is missing"),
         ([{"worker": 1, "dies_at_s": -3}], "0 or more"),
-        ([{"worker": 1, "dies_at_s": "noon"}], "must be seconds of virtual time"),
-        ([{"worker": 1, "dies_at_s": None}], "must be seconds of virtual time"),
+        ([{"worker": 1, "dies_at_s": "noon"}], "must be seconds"),
+        ([{"worker": 1, "dies_at_s": None}], "must be seconds"),
         ([{"worker": 1, "dies_at_s": float("nan")}], "0 or more"),
         ([{"worker": 1, "dies_at_s": 3, "returns_at_s": 3}], "must be later than dies_at_s"),
         ([{"worker": 1, "dies_at_s": 3}, {"worker": 1, "dies_at_s": 4}], "worker 1 dies at 4 s, but it is dead"),
@@ -85,9 +85,8 @@ def test_one_thing_after_the_other_may_happen_to_a_worker():
     ],
 )
 def test_what_a_plan_cannot_say_of_workers(plan, words):
-    with pytest.raises(ConfigError, match=r"failures\.plan") as error:
+    with refused("failures.plan", mentions=words):
         build({"_target_": "runner.cluster.failures.Failures", "plan": plan}, "failures").happenings(8, 2)
-    assert words in str(error.value)
 
 
 @pytest.mark.parametrize(
@@ -104,25 +103,24 @@ def test_what_a_plan_cannot_say_of_workers(plan, words):
         ),
         ({"link": [0, 1], "dies_at_s": 3}, "dies_at_s is unknown"),
         ({"link": [0, 1], "loss": 1.1}, "loss must be between 0 and 1"),
-        ({"link": [0, 1], "loss": "some"}, "must be numbers"),
-        ({"link": [0, 1], "loss": True}, "must be numbers"),
-        ({"link": [0, 1], "loss": 0.1, "from_s": True}, "must be numbers"),
+        ({"link": [0, 1], "loss": "some"}, "loss must"),
+        ({"link": [0, 1], "loss": True}, "loss must"),
+        ({"link": [0, 1], "loss": 0.1, "from_s": True}, "from_s must"),
         ({"link": [0, 1], "loss": 0.1, "both_ways": "no"}, "both_ways must be true or false"),
-        ({"link": [0, 1], "until_s": 3}, "changes nothing; say loss, bandwidth_factor or latency_factor"),
+        ({"link": [0, 1], "until_s": 3}, "changes nothing; set loss, bandwidth_factor or latency_factor"),
         ({"link": [0, 1], "loss": 0.0, "bandwidth_factor": 1.0}, "changes nothing"),
-        ({"link": [0, 1], "bandwidth_factor": 0}, "bandwidth_factor positive"),
-        ({"link": [0, 1], "latency_factor": float("inf")}, "latency_factor 0 or more"),
+        ({"link": [0, 1], "bandwidth_factor": 0}, ("bandwidth_factor must", "positive")),
+        ({"link": [0, 1], "latency_factor": float("inf")}, ("latency_factor must", "0 or more")),
         ({"link": [0, 1], "from_s": 3, "until_s": 3}, "from_s < until_s"),
     ],
 )
 def test_what_a_plan_cannot_say_of_links(entry, words):
-    with pytest.raises(ConfigError, match=r"failures\.plan") as error:
+    with refused("failures.plan", mentions=words):
         Failures([entry]).link_changes(4)
-    assert words in str(error.value)
 
 
 @pytest.mark.parametrize("wrong", [{"timeout_s": -1}, {"detection_s": float("inf")}, {"return_state": "elsewhere"}])
 def test_other_settings(wrong):
     [key] = wrong
-    with pytest.raises(ConfigError, match=rf"failures\.{key}"):
+    with refused(f"failures.{key}"):
         build({"_target_": "runner.cluster.failures.Failures", **wrong}, "failures")

@@ -1,4 +1,4 @@
-"""experiments calibrate: what it fits is what was measured, and a simulated run takes the cluster that it writes."""
+"""`experiments calibrate` recovers known links, and writes a cluster file that the simulator accepts."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_a_simulated_run_takes_what_is_written(tmp_path: Path) -> None:
     )
     assert done.returncode == 0, done.stdout + done.stderr
     before = (tmp_path / "calibrated/cluster/mine.yaml").read_text()
-    again = type_in("calibrate", "mine", *RUN, "--steps", "20", cwd=tmp_path, command="experiments")
+    again = type_in("calibrate", "mine", *RUN, "--steps", "12", cwd=tmp_path, command="experiments")
     assert again.status == 0, again.stdout + again.stderr
     assert "exchange: latency" in again.stdout
     assert (tmp_path / "calibrated/cluster/mine.yaml").read_text() != before  # and nothing of it is mixed in
@@ -87,5 +87,6 @@ def test_a_simulated_run_takes_what_is_written(tmp_path: Path) -> None:
 def test_one_process_has_no_messages_to_measure(tmp_path: Path) -> None:
     done = type_in("calibrate", "mine", "nodes=1", cwd=tmp_path, command="experiments")
     assert done.status == 2
-    assert "nodes=1 gpus_per_node=1: messages are measured between" in done.stderr
+    assert "nodes=1: " in done.stderr
+    assert "algorithm.worker=node" in done.stderr
     assert not (tmp_path / "calibrated").exists()

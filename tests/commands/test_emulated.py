@@ -1,4 +1,4 @@
-"""launcher=emulated: the numbers of launcher=local, on hosts that are gone with the run, however that ends."""
+"""launcher=emulated computes the same numbers as launcher=local, and leaves no hosts behind."""
 
 from __future__ import annotations
 
@@ -11,21 +11,23 @@ import sys
 from pathlib import Path
 
 import pytest
-from commandline import Done, content, finish, rows, runs, session, start, the_run, type_in, until
+from commandline import content, finish, rows, runs, session, start, the_run, type_in, until
 from continued import numbers
+from harness import configure
+from refusals import refused
 
 from distsgd.runner.emulation.limits import able
 
 REASON, HAS_NETEM = able()
 pytestmark = [pytest.mark.multiproc, pytest.mark.skipif(REASON is not None, reason=str(REASON))]
 
-SMALL = ("nodes=4", "model.hidden=[16]", "epochs=2", "device=cpu", "checkpoint_every=5")
+SMALL = ("nodes=4", "model.hidden=[16]", "steps=12", "evaluation.every_steps=6", "device=cpu", "checkpoint_every=5")
 MODELLED = ("cost.message_bytes=1e6", "cost.seconds_per_gradient=0.01", "cluster.inter.bandwidth=1.25e8")
 LONG = ("algorithm=sgp", "nodes=3", "model.hidden=[16]", "epochs=100000", "evaluation.every=100000", "device=cpu")
 
 
 def surroundings() -> tuple[list[Path], int]:
-    """What hosts could leave on this machine beside processes: interfaces, and networks that a mount keeps alive."""
+    """Return what hosts could leave behind: network interfaces and mounted namespaces."""
     return sorted(Path("/sys/class/net").iterdir()), Path("/proc/self/mountinfo").read_text().count("nsfs")
 
 
@@ -120,33 +122,29 @@ def test_ctrl_c_ends_it(tmp_path: Path) -> None:
     os.killpg(process.pid, signal.SIGINT)
     done = finish(process)
     assert done.status == 130
-    assert "stopped by SIGINT" in done.lines[-1]
+    assert "SIGINT" in done.lines[-1]
     assert surroundings() == before
 
 
-def refused(*typed: str, cwd: Path) -> Done:
-    done = type_in("launcher=emulated", "device=cpu", *typed, cwd=cwd)
-    assert done.status == 2, done.stdout
-    assert not (cwd / "results").exists()
-    return done
-
-
 @pytest.mark.parametrize(
-    ("typed", "said"),
+    ("typed", "fact"),
     [
-        (("cluster.core_bandwidth=1e9",), "cluster.core_bandwidth=1000000000.0: the switch"),
-        (("cluster.reduction=tree",), "cluster.reduction=tree: gloo decides that"),
-        (("cluster=none",), "cluster=none: launcher=emulated needs one"),
-        (("cost.message_bytes=1000",), "cost.message_bytes=1000: model=mlp has"),
-        (("failures.plan=[{worker: 1, dies_at_s: 1}]",), "real processes wait for one that has died"),
-        (("failures.collective=continue", "gpus_per_node=2"), "workers of 2 processes cannot leave"),
-        (("problem=none",), "problem=none: asks for the time only"),
-        (("backend=nccl",), "backend=nccl: goes round the links"),
+        ("cluster.core_bandwidth=1000000000.0", "switch"),
+        ("cluster.reduction=tree", "gloo"),
+        ("cluster=none", "launcher=emulated"),
+        ("cost.message_bytes=1000", "model=mlp"),
+        ("failures.plan=[{worker:1,dies_at_s:1}]", "failures.collective=continue"),
+        ("failures.collective=continue gpus_per_node=2", "2 processes"),
+        ("problem=none", "launcher=simulated"),
+        ("backend=nccl", "links"),
     ],
-    ids=lambda value: value[0] if isinstance(value, tuple) else "",
 )
-def test_what_no_kernel_does_is_refused_by_name(typed: tuple[str, ...], said: str, tmp_path: Path) -> None:
-    assert said in refused(*typed, cwd=tmp_path).stderr
+def test_settings_that_cannot_be_emulated_are_refused(typed: str, fact: str, tmp_path: Path, here) -> None:
+    done = here("launcher=emulated", "device=cpu", *typed.split())
+    assert done.status == 2, done.stdout
+    assert f"{typed.split()[0].partition('=[')[0]}: " in done.stderr
+    assert fact in done.stderr
+    assert not (tmp_path / "results").exists()
 
 
 def test_a_pause_and_a_slow_node_are_kept(tmp_path: Path) -> None:
@@ -184,9 +182,9 @@ def test_the_others_go_on_without_a_worker_that_is_away(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(HAS_NETEM, reason="this kernel delays packets")
-def test_a_delay_is_refused_where_the_kernel_has_none(tmp_path: Path) -> None:
-    said = refused("cluster.inter.latency_s=0.01", cwd=tmp_path).stderr
-    assert "cluster.inter.latency_s=0.01: this kernel has no netem" in said
+def test_a_delay_is_refused_where_the_kernel_has_none() -> None:
+    with refused("cluster.inter.latency_s", 0.01, mentions="netem"):
+        configure("launcher=emulated", "device=cpu", "cluster.inter.latency_s=0.01")
 
 
 @pytest.mark.skipif(not HAS_NETEM, reason="this kernel has no netem")

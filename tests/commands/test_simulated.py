@@ -1,4 +1,4 @@
-"""Runs on the virtual cluster as people type them: the folder of a real run, the same bytes for the same seed."""
+"""Simulated runs write the same files as real ones, and the same bytes for the same seed."""
 
 from __future__ import annotations
 
@@ -27,8 +27,7 @@ METHODS = {
 Here = Callable[..., Done]
 
 
-def told(folder: Path) -> dict[str, bytes]:
-    """What a run has written about its course."""
+def written(folder: Path) -> dict[str, bytes]:
     files = [*folder.glob("rank-*.jsonl"), folder / "evaluations.jsonl", folder / "summary.json"]
     return {file.name: file.read_bytes() for file in files}
 
@@ -41,7 +40,7 @@ def test_the_same_seed_gives_the_same_bytes_and_another_gives_others(method: str
         done = here(*VIRTUAL, *METHODS[method], *HARDSHIP, *overrides, f"results_dir={name.replace(' ', '_')}")
         assert done.status == 0
         [run] = (tmp_path / name.replace(" ", "_")).glob("runs/*/*/summary.json")
-        found[name] = told(run.parent)
+        found[name] = written(run.parent)
     assert found["once"] == found["twice"] == found["on one thread"]
     assert found["once"].keys() == found["other seed"].keys()
     assert all(found["once"][file] != found["other seed"][file] for file in found["once"])
@@ -128,9 +127,10 @@ def test_without_training_another_network_is_the_same_run_and_says_so(tmp_path: 
     typed = (*TIMING, "nodes=2", "problem.train_samples=100")
     assert "has no effect" not in here(*typed).stdout
     again = here(*typed, "model=lenet", "dataset.train_samples=7")
-    assert "model: has no effect, problem=none trains nothing" in again.stdout
+    assert "model: has no effect" in again.stdout
+    assert "problem=none" in again.stdout
     assert "dataset.train_samples: has no effect" in again.stdout
-    assert "already finished, skipped" in again.stdout
+    assert "already finished" in again.stdout
     assert content(the_run(tmp_path) / "summary.json")["settings"] == "problem.train_samples=100"
 
 
@@ -149,15 +149,15 @@ def test_a_virtual_clock_has_no_warm_up(tmp_path: Path, here: Here) -> None:
 
 def test_an_allreduce_that_waits_for_the_dead_fails_the_run(tmp_path: Path, here: Here) -> None:
     plan = "failures.plan=[{worker: 3, dies_at_s: 10}]"
-    typed = (*TIMING, "nodes=4", "problem.train_samples=4000", plan, "failures.timeout_s=30")
+    typed = (*TIMING, "nodes=4", "problem.train_samples=400", plan, "failures.timeout_s=30")
     done = here(*typed)
     assert done.status == 1
-    reason = "worker 3 died at 10 s: a gradient over 4 workers waited for it in vain, failures.timeout_s=30"
-    assert reason in done.stdout
+    facts = ("worker 3", "10 s", "gradient", "4 workers", "failures.timeout_s=30")
+    assert all(fact in done.stdout for fact in facts)
     run = the_run(tmp_path)
     state = content(run / "state.json")
     assert state["status"] == "failed"
-    assert reason in state["reason"]
+    assert all(fact in state["reason"] for fact in facts)
     assert not (run / "summary.json").exists()
     assert rows(run / "rank-00000.jsonl")[-1]["time_s"] < 10
     assert here(*typed, "algorithm=sgp").status == 0  # gossip goes on

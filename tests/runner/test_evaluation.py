@@ -1,4 +1,4 @@
-"""What an evaluation says of several workers, recomputed by hand from their iterates, and what it leaves alone."""
+"""Evaluations match scores recomputed from the workers' parameters, and do not affect training."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import torch
 from harness import DOUBLE, HEAVY_BALL, SMALL, configure, relative, run_processes
-from torch import Tensor
+from torch import Tensor, nn
 
 from distsgd.runner.config import ranks
 from distsgd.runner.configuration.factories import make_model, make_sampler
@@ -22,10 +22,21 @@ pytestmark = [pytest.mark.multiproc, pytest.mark.usefixtures("one_thread")]
 CPU = torch.device("cpu")
 POLICIES = ("own", "average", "recalibrate")
 TINY_IMAGES = (
-    *("dataset=synthetic", "dataset.shape=[3,8,8]", "dataset.train_samples=60", "dataset.test_samples=50"),
-    *("model=resnet20", "batch_size=4", "device=cpu", "evaluation.batch_size=7", "evaluation.every=1000"),
+    *("dataset=synthetic", "dataset.shape=[3,8,8]", "dataset.train_samples=60", "dataset.test_samples=23"),
+    *("batch_size=4", "device=cpu", "evaluation.batch_size=7", "evaluation.every=1000"),
 )
+BATCH_NORM = (*TINY_IMAGES, "model=mlp", f"model._target_={__name__}.normalized_cnn", "model.hidden=[4,6]")
 Report = dict[str, Any]
+
+
+def normalized_cnn(shape, classes, hidden, **_):
+    """Build a tiny network with two BatchNorm layers."""
+    first, second = hidden
+    return nn.Sequential(
+        *(nn.Conv2d(shape[0], first, 3), nn.BatchNorm2d(first), nn.ReLU()),
+        *(nn.Conv2d(first, second, 3), nn.BatchNorm2d(second), nn.ReLU()),
+        *(nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(second, classes)),
+    )
 
 
 # In the processes ---------------------------------------------------------------------------------------------------
@@ -117,22 +128,22 @@ def perceptrons() -> tuple[Config, list[Report]]:
 
 
 @pytest.fixture(scope="module")
-def resnets() -> tuple[Config, list[Report]]:
-    config = configure("algorithm=sgp", "nodes=3", *TINY_IMAGES, *DOUBLE)
+def convnets() -> tuple[Config, list[Report]]:
+    config = configure("algorithm=sgp", "nodes=3", *BATCH_NORM, *DOUBLE)
     return config, run_processes(evaluate_apart, 3, config, 2)
 
 
-def test_every_process_learns_the_same(perceptrons, resnets):
-    for _, reports in (perceptrons, resnets):
+def test_every_process_learns_the_same(perceptrons, convnets):
+    for _, reports in (perceptrons, convnets):
         assert all(report["rows"] == reports[0]["rows"] for report in reports)
         assert all(report["same_again"] for report in reports)
 
 
-def test_nothing_that_training_needs_is_changed(perceptrons, resnets):
-    for _, reports in (perceptrons, resnets):
+def test_nothing_that_training_needs_is_changed(perceptrons, convnets):
+    for _, reports in (perceptrons, convnets):
         assert all(report["x_untouched"] for report in reports)
         assert all(report["buffers_untouched"] for report in reports)
-    own = [report["buffers"] for report in resnets[1]]
+    own = [report["buffers"] for report in convnets[1]]
     assert not any(torch.equal(own[0][name], own[1][name]) for name in own[0])  # they were really each worker's own
 
 
@@ -150,7 +161,7 @@ def test_the_mean_model_is_scored_on_the_whole_test_set(perceptrons):
     assert reports[0]["rows"]["own"]["loss_mean_model"] == pytest.approx(loss, rel=1e-6)
 
 
-@pytest.mark.parametrize("case", ["perceptrons", "resnets"])
+@pytest.mark.parametrize("case", ["perceptrons", "convnets"])
 def test_every_workers_own_model_is_scored_with_its_own_buffers(case, request):
     config, reports = request.getfixturevalue(case)
     scores = [ByHand(config).score(report["x"], report["buffers"]) for report in reports]
@@ -173,28 +184,28 @@ def test_the_consensus_distance_is_that_of_the_workers_to_their_mean(perceptrons
 
 
 class TestBatchNormOfTheMeanModel:
-    def check(self, resnets, policy: str, buffers) -> None:
-        config, reports = resnets
+    def check(self, convnets, policy: str, buffers) -> None:
+        config, reports = convnets
         mean = mean_in_rank_order([report["x"] for report in reports])
         hand = ByHand(config)
         top1, loss = hand.score(mean, buffers(hand, mean, [report["buffers"] for report in reports]))
         assert reports[0]["rows"][policy]["top1_mean_model"] == top1
         assert reports[0]["rows"][policy]["loss_mean_model"] == pytest.approx(loss, rel=1e-9)
 
-    def test_own_is_worker_0s(self, resnets):
-        self.check(resnets, "own", lambda hand, mean, own: own[0])
+    def test_own_is_worker_0s(self, convnets):
+        self.check(convnets, "own", lambda hand, mean, own: own[0])
 
-    def test_average_is_the_workers_mean(self, resnets):
-        self.check(resnets, "average", lambda hand, mean, own: mean_of(own))
+    def test_average_is_the_workers_mean(self, convnets):
+        self.check(convnets, "average", lambda hand, mean, own: mean_of(own))
 
-    def test_recalibrate_is_statistics_of_training_data_at_the_mean_model(self, resnets):
+    def test_recalibrate_is_statistics_of_training_data_at_the_mean_model(self, convnets):
         def of_all(hand: ByHand, mean: Tensor, own: Any) -> dict[str, Tensor]:
             return mean_of([hand.recalibrated(mean, rank) for rank in range(3)])
 
-        self.check(resnets, "recalibrate", of_all)
+        self.check(convnets, "recalibrate", of_all)
 
-    def test_the_policies_differ(self, resnets):
-        losses = {resnets[1][0]["rows"][policy]["loss_mean_model"] for policy in POLICIES}
+    def test_the_policies_differ(self, convnets):
+        losses = {convnets[1][0]["rows"][policy]["loss_mean_model"] for policy in POLICIES}
         assert len(losses) == 3
 
 
@@ -215,8 +226,8 @@ def test_the_processes_of_one_worker_share_the_work_and_find_the_same():
     "method",
     [
         ("algorithm=sgp", "algorithm.overlap=1", "algorithm.merge=exact", *SMALL),
-        ("algorithm=allreduce", *TINY_IMAGES),
-        ("algorithm=dpsgd", *TINY_IMAGES, "dataset.shape=[3,32,32]", "model=cifar_cnn"),
+        ("algorithm=allreduce", *BATCH_NORM),
+        ("algorithm=dpsgd", *TINY_IMAGES, "dataset.shape=[3,32,32]", "model=cifar_cnn", "dataset.test_samples=2"),
     ],
     ids=["osgp", "batch norm", "dropout"],
 )

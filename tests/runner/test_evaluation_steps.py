@@ -1,9 +1,11 @@
-"""Which evaluations there are, also closer than an epoch, and of what; and that they change nothing."""
+"""Evaluations happen at the configured steps, also within an epoch, and do not affect training."""
 
 from __future__ import annotations
 
 import json
+from functools import cache
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 import torch
@@ -36,36 +38,37 @@ def train_in(config: Config, folder: str) -> None:
     train(config, Path(folder), CPU)
 
 
-def evaluations(folder: Path, *overrides: str) -> list[Row]:
-    folder.mkdir()
+@cache
+def evaluations(*overrides: str) -> list[Row]:
     config = configure(*RUN, *overrides)
-    if config["launcher"]["kind"] == "simulated":
-        simulate(config, folder, CPU)
-    else:
-        run_processes(train_in, processes(config), config, str(folder))
-    return [json.loads(line) for line in (folder / "evaluations.jsonl").read_text().splitlines()]
+    with TemporaryDirectory() as folder:
+        if config.launcher.simulated:
+            simulate(config, Path(folder), CPU)
+        else:
+            run_processes(train_in, processes(config), config, folder)
+        return [json.loads(line) for line in Path(folder, "evaluations.jsonl").read_text().splitlines()]
 
 
 @pytest.mark.multiproc
 @pytest.mark.parametrize("launcher", ["local", "simulated"])
 @pytest.mark.parametrize("method", METHODS)
-def test_evaluations_twice_an_epoch(method: str, launcher: str, tmp_path: Path) -> None:
-    rows = evaluations(tmp_path / "twice", *METHODS[method], f"launcher={launcher}", "evaluation.every=0.5")
+def test_evaluations_twice_an_epoch(method: str, launcher: str) -> None:
+    rows = evaluations(*METHODS[method], f"launcher={launcher}", "evaluation.every=0.5")
     assert [row["step"] for row in rows] == [3, 6, 9, 12]
     assert [row["epoch"] for row in rows] == [0.5, 1, 1.5, 2]
     times = [row["time_s"] for row in rows]
     assert times == sorted(times)
     if method == "sgp" or launcher == "simulated":  # the others' order is the clock's
-        once = evaluations(tmp_path / "once", *METHODS[method], f"launcher={launcher}", "evaluation.every=1")
+        once = evaluations(*METHODS[method], f"launcher={launcher}", "evaluation.every=1")
         timed = () if launcher == "simulated" else ("time_s",)
         assert [without(row, *timed) for row in rows[1::2]] == [without(row, *timed) for row in once]
 
 
 @pytest.mark.multiproc
 @pytest.mark.parametrize("launcher", ["local", "simulated"])
-def test_own_models_may_be_scored_at_the_end_alone(launcher: str, tmp_path: Path) -> None:
-    common = (*METHODS["sgp"], f"launcher={launcher}")
-    always, end = (evaluations(tmp_path / own, *common, f"evaluation.own={own}") for own in ("always", "end"))
+def test_own_models_may_be_scored_at_the_end_alone(launcher: str) -> None:
+    common = (*METHODS["sgp"], f"launcher={launcher}", "evaluation.every=0.5")
+    always, end = evaluations(*common), evaluations(*common, "evaluation.own=end")
     scores = ("top1_workers_mean", "top1_workers_std", "loss_workers_mean")
     timed = () if launcher == "simulated" else ("time_s",)
     assert without(always[-1], *timed) == without(end[-1], *timed)
@@ -84,9 +87,9 @@ def without(row: Row, *keys: str) -> Row:
 
 
 @pytest.mark.multiproc
-def test_both_runtimes_find_the_same_between_the_ends_of_epochs(tmp_path: Path) -> None:
+def test_both_runtimes_find_the_same_between_the_ends_of_epochs() -> None:
     double = (*METHODS["sgp"], "problem.dtype=float64", "evaluation.every=0.5")
-    real, virtual = (evaluations(tmp_path / kind, *double, f"launcher={kind}") for kind in ("local", "simulated"))
+    real, virtual = (evaluations(*double, f"launcher={kind}") for kind in ("local", "simulated"))
     own = ("clock", "time_s")
     assert [without(row, *own) for row in real] == [without(row, *own) for row in virtual]
 

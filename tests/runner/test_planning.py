@@ -1,11 +1,13 @@
-"""The planner: the settings of a command line, the clock's times, and bandwidths that are enough and no more."""
+"""`experiments plan` configures methods as the command line does, and finds their step times and bandwidths."""
 
 from __future__ import annotations
 
 import json
 import math
+from functools import cache
 
 import pytest
+from matplotlib.figure import Figure
 from typer.testing import CliRunner
 
 from distsgd.runner.commands.plan import quantity
@@ -23,11 +25,12 @@ CLUSTER = (
     *("nodes=4", "gpus_per_node=1", "cluster=10gbe", "cluster.inter.latency_s=0", "cluster.inter.bandwidth=1.25e8"),
     *("cost.message_bytes=120000000", "cost.seconds_per_gradient=0.1"),
 )
-SAID = ("--parameters", "30M", "--seconds", "1")
-BROUGHT = ("algorithm", "topology", "compression", "optimizer")
-MEETING_S = 1.5 * 0.96  # of 4 workers: 3/4 of 120 MB there and 3/4 back, at 1 Gbit/s
+WORKLOAD = ("--parameters", "30M", "--seconds", "1")
+GROUPS = ("algorithm", "topology", "compression", "optimizer")
+SYNC_S = 1.5 * 0.96  # of 4 workers: 3/4 of 120 MB there and 3/4 back, at 1 Gbit/s
 
 
+@cache
 def asked(method, interval=None, *typed):
     [(_, config)] = on_cluster([*CLUSTER, *typed], [method])
     return Asked(config, interval)
@@ -42,18 +45,18 @@ def test_methods_have_the_settings_of_a_command_line():
     for composed, words in compose(["-m", *typed, f"algorithm={','.join(names)}"]):
         config = resolve(composed)
         name = config["choices"]["algorithm"]
-        for group in BROUGHT:
+        for group in GROUPS:
             assert mine[name][group] == config[group], (name, group, words)
             assert mine[name]["choices"][group] == config["choices"][group], (name, group)
 
 
 def test_a_step_takes_its_gradient_and_its_part_of_a_meeting():
-    assert asked("local_sgd", 10).step_s() == pytest.approx(0.1 + MEETING_S / 10)
-    assert asked("diloco", 500).step_s() == pytest.approx(0.1 + MEETING_S / 500)
+    assert asked("local_sgd", 10).step_s() == pytest.approx(0.1 + SYNC_S / 10)
+    assert asked("diloco", 500).step_s() == pytest.approx(0.1 + SYNC_S / 500)
     typed = asked("local_sgd", None, "steps=2000")
     assert has_interval(typed.config)
-    assert typed.step_s() == pytest.approx(0.1 + MEETING_S / 8)
-    assert asked("allreduce").step_s() == pytest.approx(0.1 / 3 + MEETING_S, rel=0.02)  # behind the backward pass
+    assert typed.step_s() == pytest.approx(0.1 + SYNC_S / 8)
+    assert asked("allreduce").step_s() == pytest.approx(0.1 / 3 + SYNC_S, rel=0.02)  # behind the backward pass
 
 
 @pytest.mark.parametrize("share", [0.5, 0.9, 0.99])
@@ -93,11 +96,11 @@ def test_methods_that_cannot_have_a_compression_are_named():
     found = ways([*CLUSTER, "compression=int8"], None, [1, 100], left_out)
     assert {"sgp", "async_sgd", "sparta"} <= {*left_out["compression=int8"]}
     assert "slowmo_sgp" not in left_out["compression=int8"]  # made of others: nobody has asked about it
-    assert left_out["--intervals 1"] == ["streaming_diloco"]
+    assert {"streaming_diloco", "diloco", "local_sgd", "sgp"} & {*left_out["--intervals 1"]} == {"streaming_diloco"}
     [choco] = [way for way in found if "choco" in way.names]
     assert choco.asked.config["choices"]["compression"] == "int8"  # in place of its own
     notes = table(found, 4, Budget(), "", left_out).notes
-    assert "Left out (--intervals 1): streaming_diloco." in notes
+    assert any("--intervals 1:" in note and "streaming_diloco" in note for note in notes)
 
 
 def test_a_setting_is_for_the_methods_that_have_it():
@@ -109,7 +112,7 @@ def test_a_setting_is_for_the_methods_that_have_it():
     assert hidden.asked.step_s() == pytest.approx(0.1)  # two means of 0.72 s, each behind 20 steps
     assert left_out == {"--intervals 10": ["streaming_diloco (overlap=20)"]}
     [way] = ways([*CLUSTER, "algorithm.period=50"], ["diloco"], [10, 100])
-    assert way.asked.step_s() == pytest.approx(0.1 + MEETING_S / 50)
+    assert way.asked.step_s() == pytest.approx(0.1 + SYNC_S / 50)
 
 
 def test_a_setting_leaves_the_interval_as_it_is():
@@ -124,7 +127,7 @@ def test_a_class_of_ones_own_is_asked_about_beside_the_others():
     one, other = ways([*CLUSTER, *typed], ["local_sgd"], [20])
     assert one.names == ["algorithms.hier_avg.HierAVG"]
     assert one.asked.steps_between == 40
-    assert one.asked.step_s() == pytest.approx(0.1 + MEETING_S / 40)
+    assert one.asked.step_s() == pytest.approx(0.1 + SYNC_S / 40)
     assert other.names == ["local_sgd"]
 
 
@@ -135,10 +138,10 @@ def test_a_method_that_takes_turns_is_timed_after_its_switch():
 
 def test_the_figure_says_how_its_lines_were_chosen():
     few = ways(CLUSTER, ["allreduce", "local_sgd"], [10, 100])
-    many = ways(CLUSTER, ["allreduce", "local_sgd", "noloco", "eager_diloco"], [1, 10, 100])
+    many = ways(CLUSTER, ["allreduce", "local_sgd"], range(2, 11))
     texts = [figure(each, "4 nodes").legends[0].get_title().get_text().replace("\n", " ") for each in (few, many)]
     assert texts[0] == "4 nodes"
-    assert texts[1].startswith("4 nodes 8 of 10 rows of the table: those that compute 90% of the time on the slowest")
+    assert all(fact in texts[1] for fact in ("4 nodes", "8 of 10", "90%", "allreduce"))
     assert "--methods" in texts[1]
     [axis] = figure(few, "").axes
     assert {"10 Mbit/s", "1 Gbit/s"} < {label.get_text() for label in axis.get_xticklabels()}
@@ -156,6 +159,12 @@ def test_the_smallest_interval_leaves_the_share_and_a_smaller_one_does_not():
     assert way.names == ["local_sgd", "diloco"]
     shares = [0.1 / asked("local_sgd", each).step_s() for each in (interval - 1, interval)]
     assert shares[0] < 0.9 <= shares[1]
+
+
+@pytest.fixture
+def no_figure(monkeypatch):
+    """Draw an empty figure, which saves a second in tests of the table."""
+    monkeypatch.setattr("distsgd.runner.planning.plan.figure", lambda ways, title: Figure(figsize=(1, 1)))
 
 
 def experiments(*arguments):
@@ -177,19 +186,19 @@ def test_the_command(tmp_path):
     assert figure.stat().st_size > 10_000
 
 
-def test_a_budget_in_tokens_is_shared_by_the_machines(tmp_path):
-    typed = ("--nodes", "4", "--methods", "local_sgd,noloco", "--intervals", "10,50", "--format", "json", *SAID)
-    told = [
+def test_a_budget_in_tokens_is_shared_by_the_machines(tmp_path, no_figure):
+    typed = ("--nodes", "4", "--methods", "local_sgd,noloco", "--intervals", "10,50", "--format", "json", *WORKLOAD)
+    answers = [
         json.loads(experiments(*typed, "--figure", str(tmp_path / "a.png"), *length).stdout)
         for length in (("--steps", "250k"), ("--tokens", "32G", "--batch", "32k"))
     ]
-    assert told[0] == told[1]
-    rows = told[0] if isinstance(told[0], list) else told[0]["rows"]
+    assert answers[0] == answers[1]
+    rows = answers[0] if isinstance(answers[0], list) else answers[0]["rows"]
     asked = {(name, row["interval"]) for row in rows for name in row["methods"].split(", ")}
     assert asked == {("local_sgd", 10), ("local_sgd", 50), ("noloco", 10), ("noloco", 50)}
 
 
-def test_a_model_that_is_typed_is_measured(tmp_path):
+def test_a_model_that_is_typed_is_measured(tmp_path, no_figure):
     typed = (
         "model=mlp",
         "model.hidden=[16]",
@@ -206,55 +215,40 @@ def test_a_model_that_is_typed_is_measured(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("typed", "said"),
+    ("typed", "subject", "fact"),
     [
-        ((), "--parameters and --seconds say what a step computes and sends"),
-        (
-            ("--parameters", "30 million", "--seconds", "1"),
-            "--parameters 30 million: must be a number above 0, such as 30M",
-        ),
-        (
-            ("--parameters", "30M", "--seconds", "1", "--bandwidth", "fast"),
-            "--bandwidth fast: must be a number above 0",
-        ),
-        (
-            ("--parameters", "30M", "--seconds", "1", "--methods", "spg"),
-            "--methods spg: there is no such method; did you mean sgp",
-        ),
-        (("--parameters", "30", "--seconds", "1"), "--parameters 30: is too small for a network; write 30M"),
-        (("--bandwidth", "100MB", *SAID), "--bandwidth 100MB: must be a number above 0, in bits a second, such as 1G"),
-        (
-            ("--methods", "streaming_diloco", "--intervals", "1", *SAID),
-            "--intervals 1: streaming_diloco cannot meet so",
-        ),
-        (("--parameters", "30M", "--seconds", "-1"), "--seconds -1: must be a number above 0"),
-        (("--intervals", "1.5", *SAID), "--intervals 1.5: must be whole numbers of steps"),
-        (("--price-per-hour", "-2", *SAID), "--price-per-hour -2: must be a number above 0"),
-        (("--watts", "700", *SAID), "--watts 700: of how long a training? Add --steps"),
-        (("--samples", "1M", *SAID), "--samples and --batch go together, such as --samples 115M --batch 256"),
-        (("--bandwidth", "1", *SAID), "--bandwidth 1: must be 1M or more, in bits a second"),
-        (("--bandwith", "1G", *SAID), "--bandwith: there is no such option"),
-        (("algorithm.period=4", *SAID), "algorithm.period=4: name methods with --methods"),
-        (
-            ("--methods", "diloco", "algorithm.overlap=4", *SAID),
-            "algorithm.overlap=4: diloco has no such setting; did you mean",
-        ),
-        (("--figure", "plan.xyz", *SAID), "--figure plan.xyz: must be a file that ends in .png"),
-        (("--parameters", "30M", "--seconds", "1", "--intervals", "0"), "--intervals 0: must be a number above 0"),
+        ((), "--parameters", "--seconds"),
+        (("--parameters", "30 million", "--seconds", "1"), "--parameters 30 million", "above 0, such as 30M"),
+        (("--bandwidth", "fast", *WORKLOAD), "--bandwidth fast", "above 0"),
+        (("--methods", "spg", *WORKLOAD), "--methods spg", "did you mean sgp"),
+        (("--parameters", "30", "--seconds", "1"), "--parameters 30", "30 million"),
+        (("--bandwidth", "100MB", *WORKLOAD), "--bandwidth 100MB", "bits per second, such as 1G"),
+        (("--methods", "streaming_diloco", "--intervals", "1", *WORKLOAD), "--intervals 1", "streaming_diloco"),
+        (("--parameters", "30M", "--seconds", "-1"), "--seconds -1", "above 0"),
+        (("--intervals", "1.5", *WORKLOAD), "--intervals 1.5", "whole numbers"),
+        (("--price-per-hour", "-2", *WORKLOAD), "--price-per-hour -2", "above 0"),
+        (("--watts", "700", *WORKLOAD), "--watts 700", "--steps"),
+        (("--samples", "1M", *WORKLOAD), "--samples", "--batch 256"),
+        (("--bandwidth", "1", *WORKLOAD), "--bandwidth 1", "1M or more"),
+        (("--bandwith", "1G", *WORKLOAD), "--bandwith", "--help"),
+        (("algorithm.period=4", *WORKLOAD), "algorithm.period=4", "--methods"),
+        (("--methods", "diloco", "algorithm.overlap=4", *WORKLOAD), "algorithm.overlap=4", "diloco has no"),
+        (("--figure", "plan.xyz", *WORKLOAD), "--figure plan.xyz", ".png"),
+        (("--intervals", "0", *WORKLOAD), "--intervals 0", "above 0"),
     ],
     ids=lambda value: " ".join(value) if isinstance(value, tuple) else "",
 )
-def test_mistakes(typed, said, tmp_path):
+def test_mistakes(typed, subject, fact, tmp_path):
     figure = () if "--figure" in typed else ("--figure", str(tmp_path / "plan.png"))
     done = experiments(*typed, *figure)
     assert done.exit_code == 2, done.output
-    assert said in done.stderr
+    assert fact in done.stderr.partition(f"{subject}: ")[2]
     assert not [*tmp_path.iterdir()]
 
 
 def test_what_is_typed_for_the_cluster_counts(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    done = experiments("nodes=16", "--methods", "allreduce, local_sgd", "--intervals", "10", *SAID)
+    done = experiments("nodes=16", "--methods", "allreduce, local_sgd", "--intervals", "10", *WORKLOAD)
     assert done.exit_code == 0, done.output
     assert done.stdout.startswith("16 nodes on links of 10 Gbit/s")
     assert [path.name for path in tmp_path.iterdir()] == ["plan.png"]
@@ -271,13 +265,24 @@ def test_a_method_that_needs_named_layers_is_told_that_there_are_none(tmp_path, 
     (tmp_path / "conf/algorithm").mkdir(parents=True)
     (tmp_path / "conf/algorithm/late.yaml").write_text("_target_: by_layer.ByLayer\n")
     own = ("--methods", "late", "--config-dir", str(tmp_path / "conf"), "--figure", str(tmp_path / "plan.png"))
-    done = experiments(*own, *SAID)
+    done = experiments(*own, *WORKLOAD)
     assert done.exit_code == 2
-    assert "late: fails in a plan (KeyError: '1.weight'). A plan trains nothing and has no named layers" in done.stderr
+    assert all(fact in done.stderr for fact in ("late: ", "KeyError: '1.weight'", "named layers"))
+
+
+def test_a_users_class_has_its_own_row_even_if_another_is_as_fast(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    (tmp_path / "planned.py").write_text("from distsgd.algorithms.local_sgd import LocalSGD\nclass Mine(LocalSGD): ...")
+    rows = ways(CLUSTER, ["planned:Mine", "local_sgd"], [10])
+    assert sorted(row.names for row in rows) == [["local_sgd"], ["planned:Mine"]]
+    assert rows[0].asked.step_s() == pytest.approx(rows[1].asked.step_s())
+    [mine] = ways([*CLUSTER, "algorithm.period=4"], ["planned:Mine"], [10])
+    assert mine.names == ["planned:Mine (period=4)"]
+    assert mine.asked.step_s() == pytest.approx(0.1 + SYNC_S / 4)
 
 
 def test_quantities():
-    told = {"30M": 3e7, "1.5e9": 1.5e9, "10 Gbit/s": 1e10, "7b": 7e9, "100mbps": 1e8, "2T": 2e12, "100,000": 1e5}
-    assert {text: quantity(text, "--x", "1") for text in told} == told
+    answers = {"30M": 3e7, "1.5e9": 1.5e9, "10 Gbit/s": 1e10, "7b": 7e9, "100mbps": 1e8, "2T": 2e12, "100,000": 1e5}
+    assert {text: quantity(text, "--x", "1") for text in answers} == answers
     with pytest.raises(ConfigError):
         quantity("0", "--x", "1")

@@ -9,10 +9,10 @@ import torch
 from harness import SMALL, configure, simulated
 from hypothesis import given
 from hypothesis import strategies as st
+from refusals import refused
 from virtual import CPU, play, timing
 
 from distsgd.algorithms.pace import Pace
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.training.simulated_run import simulate
 from distsgd.runner.training.simulation import Simulation
 
@@ -48,7 +48,7 @@ def test_a_share_is_spread_evenly(share, steps):
 
 
 def test_without_ends_of_blocks_it_is_refused():
-    with pytest.raises(ConfigError, match=r"algorithm.base.by_speed=true: here no block ends"):
+    with refused("algorithm.base.by_speed", True):
         configure(*SMALL, "algorithm=streaming_diloco", "algorithm.base.by_speed=true")
 
 

@@ -21,7 +21,7 @@ from distsgd.runner.machine.halting import default_store
 from distsgd.runner.runtimes.real import consistent_cut, group
 from distsgd.runner.runtimes.real.mesh import NO_TIMEOUT, Mesh, new_group
 from distsgd.runner.runtimes.real.messages import Post
-from distsgd.runner.training.process import _told
+from distsgd.runner.training.process import describe_error
 
 CPU = torch.device("cpu")
 
@@ -55,7 +55,7 @@ def reduce_without_rank_1() -> tuple[list[float], str]:
     if mesh.rank == 0:
         with pytest.raises(RuntimeError) as failure:
             dist.all_reduce(torch.ones(4), group=both)
-        message = _told(failure.value)
+        message = describe_error(failure.value)
     dist.barrier()
     return [timeout_s(mesh.inside), timeout_s(mesh.orders)], message
 

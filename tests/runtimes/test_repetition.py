@@ -1,10 +1,11 @@
-"""Runs for the time alone, told by shorter ones: as if each step had been simulated."""
+"""Extrapolated timing-only runs match runs in which every step is simulated."""
 
 from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass
 
+import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -37,7 +38,7 @@ METHODS = {
 
 
 def event_by_event(config):
-    """What each worker had done after each of its steps, and what was merged how late."""
+    """Return each worker's counters after each step, and the staleness histogram."""
     simulation = Simulation(config, CPU)
     found = [[] for _ in simulation.cluster.workers]
 
@@ -61,9 +62,9 @@ def compare(config):
         mine = [pace.at(rank, step) for step in range(1, pace.length + 1)]
         mine += [pace.after(rank)] if len(steps) > len(mine) else []
         end_s = steps[-1][0]
-        for its, theirs in zip(mine, steps, strict=True):
-            assert its[:2] == pytest.approx(theirs[:2], abs=2e-12 * end_s)
-            assert its[2] == theirs[2]
+        extrapolated, simulated = np.array(mine), np.array(steps)
+        np.testing.assert_allclose(extrapolated[:, :2], simulated[:, :2], rtol=0, atol=2e-12 * end_s)
+        np.testing.assert_array_equal(extrapolated[:, 2], simulated[:, 2])
 
 
 @pytest.mark.parametrize("method", METHODS)
@@ -125,7 +126,7 @@ def test_what_does_not_repeat_is_simulated_step_by_step(more):
 
 @dataclass
 class Rare(DPSGD):
-    """Neighbours meet now and then: what DPSGD says of its steps does not hold for these."""
+    """Gossips only every 300 steps, so the `cycle` that it inherits is wrong."""
 
     async def step(self, worker, s):
         if worker.progress % 300 == 299:
