@@ -36,7 +36,7 @@ class Compute:
 
     def __post_init__(self) -> None:
         if self.seconds is None and self.trace is None:
-            raise ConfigError(f"{KEY}.seconds", None, "the time per gradient is missing", "set it, a trace or a cost")
+            raise ConfigError(f"{KEY}.seconds", None, "is missing", "set a time, or use a trace or a cost group")
         check_numbers(KEY, vars(self), optional=True, seconds=SECONDS, sleep_low_s=SECONDS, sleep_high_s=SECONDS)
         check_numbers(KEY, vars(self), sigma=NON_NEGATIVE, transient_probability=FRACTION, transient_factor=ONE_OR_MORE)
         if (self.transient_probability > 0) != (self.transient_factor > 1):

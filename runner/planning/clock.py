@@ -7,6 +7,7 @@ from typing import Any
 import torch
 
 from distsgd.runner.cluster import make
+from distsgd.runner.cluster.checks import is_number
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.errors import ConfigError, DistsgdError
 from distsgd.runner.identity import chosen
@@ -36,13 +37,14 @@ class Asked:
 
     def __post_init__(self) -> None:
         self.config = Config.of(self.config)
+        self.algorithm = make_algorithm(self.config)
         self.gradient_s = float(make.compute(self.config).seconds or 0.0)
 
     @property
     def steps_between(self) -> int | None:
         """The number of steps between synchronizations, or None if the method has no such setting."""
-        settings = self.config.algorithm
-        return self.interval or next((int(settings[name]) for name in INTERVAL_KEYS if settings.get(name)), None)
+        values = (self.config.algorithm.get(key, getattr(self.algorithm, key, None)) for key in INTERVAL_KEYS)
+        return self.interval or next((int(value) for value in values if is_number(value) and value >= 1), None)
 
     def step_s(self, bandwidth: float | None = None) -> float:
         """Return the seconds per step at a bandwidth, by default the cluster's own."""
@@ -64,7 +66,7 @@ class Asked:
         cost["bucket_bytes"] = max(cost["bucket_bytes"], (cost["message_bytes"] or 0) // BUCKETS)
         if self.interval is None:
             return _steady_step_s(config | {"cost": cost}, self.steps_between or 1)
-        if busy_steps := getattr(make_algorithm(config), "busy_steps", None):  # skip the steps without traffic
+        if busy_steps := getattr(self.algorithm, "busy_steps", None):  # skip the steps without traffic
             period = min(self.interval, busy_steps)
             skipped_s = (self.interval - period) * self.gradient_s
         else:  # treat all local steps of an interval as one long step

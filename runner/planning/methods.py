@@ -5,12 +5,13 @@ are merged into copies of it. Only methods with overrides, and users' classes, a
 """
 
 import copy
+import inspect
 import re
 from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
 
 from distsgd.runner import identity
-from distsgd.runner.build import nearest
+from distsgd.runner.build import locate, nearest
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import resolve
@@ -44,25 +45,25 @@ def on_cluster(
     [(base, _)] = compose(words)
     folders = [*own_folders([*typed]), conf_dir()]
     known = sorted({path.stem for folder in folders for path in (folder / "algorithm").glob("*.yaml")})
-    defaults = {name: _default_settings(name, known, words, folders) for name in chosen or ()}
+    accepted = {name: _setting_names(name, known, words, folders) for name in chosen or ()}
     if any(_key(word) == "algorithm._target_" for word in own):
         [(config, _)] = compose([*words, *own])
         yield identity.chosen(config, "algorithm"), resolve(config)
         own = []
     for word in own:
-        if not any(_setting(word) in settings for settings in defaults.values()):
-            hint = nearest(_setting(word), {key for settings in defaults.values() for key in settings} - {"_target_"})
-            raise ConfigError(_key(word), word.partition("=")[2], f"{' or '.join(defaults)} has no such setting", hint)
+        if not any(_setting(word) in settings for settings in accepted.values()):
+            hint = nearest(_setting(word), {key for settings in accepted.values() for key in settings} - {"_target_"})
+            raise ConfigError(_key(word), word.partition("=")[2], f"{' or '.join(accepted)} has no such setting", hint)
     errors = []
     for name in chosen or known:
-        overrides = [word for word in own if _setting(word) in defaults[name]]
+        overrides = [word for word in own if _setting(word) in accepted[name]]
         if overrides or name not in known:
             [(config, _)] = compose([*words, f"algorithm={name}", *overrides])
         else:
             config = copy.deepcopy(base)
             _choose(config, "algorithm", name, folders, {_key(word) for word in typed})
         if overrides:
-            name += f" ({', '.join(word.removeprefix('algorithm.') for word in overrides)})"
+            name += f" ({', '.join(word.lstrip('+').removeprefix('algorithm.') for word in overrides)})"
             if longest and "period" in config.algorithm and "algorithm.period" not in map(_key, overrides):
                 _mend_period(config, longest)
         try:
@@ -74,12 +75,12 @@ def on_cluster(
         raise errors[0]
 
 
-def _default_settings(name: str, known: Sequence[str], words: Sequence[str], folders: Sequence[Path]) -> Node:
+def _setting_names(name: str, known: Sequence[str], words: Sequence[str], folders: Sequence[Path]) -> set[str]:
     if ":" in name:  # module:Class
         [(config, _)] = compose([*words, f"algorithm={name}"])
-        return config.algorithm
+        return {*config.algorithm, *inspect.signature(locate(config.algorithm["_target_"], "algorithm")).parameters}
     require(name in known, "--methods", name, "there is no such method", nearest(name, known))
-    return _read("algorithm", name, folders)[0]
+    return set(_read("algorithm", name, folders)[0])
 
 
 def _mend_period(config: Composed, period: int) -> None:

@@ -176,7 +176,11 @@ def test_a_trace_that_is_not_there(tmp_path):
 def test_what_cannot_be(wrong, words):
     key, value = next(iter(wrong.items()))
     node = {"_target_": "runner.cluster.compute.Compute", "seconds": 1.0, **wrong}
-    with refused(f"cluster.compute.{key}", ... if key == "secnds" else value, mentions=words):
+    with refused(
+        f"cluster.compute.{key}",
+        ... if key == "secnds" else repr(value) if isinstance(value, str) else value,
+        mentions=words,
+    ):
         build(node, "cluster.compute")
 
 

@@ -136,7 +136,7 @@ def test_ctrl_c_ends_it(tmp_path: Path) -> None:
         ("failures.plan=[{worker:1,dies_at_s:1}]", "failures.collective=continue"),
         ("failures.collective=continue gpus_per_node=2", "2 processes"),
         ("problem=none", "launcher=simulated"),
-        ("backend=nccl", "links"),
+        ("backend=nccl", "emulated"),
     ],
 )
 def test_settings_that_cannot_be_emulated_are_refused(typed: str, fact: str, tmp_path: Path, here) -> None:

@@ -276,6 +276,7 @@ def test_a_users_class_has_its_own_row_even_if_another_is_as_fast(tmp_path, monk
     rows = ways(CLUSTER, ["planned:Mine", "local_sgd"], [10])
     assert sorted(row.names for row in rows) == [["local_sgd"], ["planned:Mine"]]
     assert rows[0].asked.step_s() == pytest.approx(rows[1].asked.step_s())
+    assert asked("planned:Mine").steps_between == 8  # the default of its class
     [mine] = ways([*CLUSTER, "algorithm.period=4"], ["planned:Mine"], [10])
     assert mine.names == ["planned:Mine (period=4)"]
     assert mine.asked.step_s() == pytest.approx(0.1 + SYNC_S / 4)

@@ -16,8 +16,8 @@ from distsgd.runner.training.simulated_run import simulate
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 
-SAMPLES = ("dataset.train_samples=224", "dataset.test_samples=16")
-TASK = (*SMALL, "launcher=simulated", "launcher.threads=1", "nodes=4", "epochs=2", *SAMPLES)
+SIZE = ("dataset.train_samples=224", "dataset.test_samples=16", "gpus_per_node=1")
+TASK = (*SMALL, "launcher=simulated", "launcher.threads=1", "nodes=4", "epochs=2", *SIZE)
 SLOW = ("cluster.inter.bandwidth=1e6", "cluster.compute.distribution=lognormal")
 MORE = {
     "allreduce, int8": ("algorithm=allreduce", "compression=int8"),

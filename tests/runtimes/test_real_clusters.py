@@ -21,6 +21,7 @@ from distsgd.runner.machine.halting import default_store
 from distsgd.runner.runtimes.real import consistent_cut, group
 from distsgd.runner.runtimes.real.mesh import NO_TIMEOUT, Mesh, new_group
 from distsgd.runner.runtimes.real.messages import Post
+from distsgd.runner.schema import Config
 from distsgd.runner.training.process import describe_error
 
 CPU = torch.device("cpu")
@@ -32,7 +33,7 @@ def alone(monkeypatch: pytest.MonkeyPatch) -> Any:
     monkeypatch.setattr(group, "rendezvous", lambda *_, **__: iter([(dist.HashStore(), 0, 1)]))
     monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
     monkeypatch.setattr(sys, "excepthook", sys.excepthook)  # torch replaces it
-    return {"backend": "gloo", "device": "cpu", "launcher": {"kind": "local", "timeout_s": 77}}
+    return Config({"backend": "gloo", "device": "cpu", "launcher": {"kind": "local", "timeout_s": 77}})
 
 
 def timeout_s(processes: Any) -> float:
