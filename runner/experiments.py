@@ -1,48 +1,32 @@
-"""The command `experiments`: lists, tables and figures of the runs on disk.
-
-It starts fast: pandas, matplotlib and rich are imported where they are needed.
-"""
+"""The command `experiments`. It starts fast, because pandas, matplotlib and rich are imported only when needed."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated, Any
 
 import typer
 
-from distsgd.runner.commands import following
+from distsgd.runner.commands import following, options
 from distsgd.runner.commands.calibrate import calibrate
 from distsgd.runner.commands.claims import claims
-from distsgd.runner.commands.options import (
-    Experiment,
-    Format,
-    ResultsDir,
-    Where,
-    names_in,
-    read,
-    say,
-    text_of,
-    user_errors,
-)
+from distsgd.runner.commands.options import Experiment, Format, ResultsDir, Where, names_in, option, user_errors
 from distsgd.runner.commands.plan import plan
 from distsgd.runner.commands.plotting import plot
 from distsgd.runner.commands.report import report
+from distsgd.runner.config import conf_dir
+from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.machine import terminal, variables
-from distsgd.runner.runs.archives import ENDING, write
+from distsgd.runner.report import frames, tables
+from distsgd.runner.report.curves import csv_of
+from distsgd.runner.report.formats import FORMATS, SUFFIXES, Table
+from distsgd.runner.runs import archives
 from distsgd.runner.runs.metrics import TO_A_TARGET
 from distsgd.runner.runs.order import unknown_name
 from distsgd.runner.runs.run import STATUSES
 from distsgd.runner.version import full
 
-if TYPE_CHECKING:
-    from distsgd.runner.report.formats import Table
-
-
-TableFormat = Annotated[
-    Format | None,
-    typer.Option("--format", help="How to write it.", show_default="terminal, or by the ending of --output"),
-]
-Output = Annotated[
-    Path | None, typer.Option("--output", "-o", help="Write to this file instead of the terminal.", show_default=False)
-]
+TableFormat = Annotated[Format | None, option("The output format.", "--format", default="terminal, or from --output")]
+Output = Annotated[Path | None, options.output_option("standard output")]
+_VALUES = "top-1 or loss, epoch time, time split, bytes"
 
 app = typer.Typer(
     name="experiments",
@@ -55,10 +39,9 @@ app = typer.Typer(
 
 @app.callback()
 def experiments(
-    ctx: typer.Context,
-    version: Annotated[bool, typer.Option("--version", help="Show the version and its commit.")] = False,
+    ctx: typer.Context, version: Annotated[bool, option("Show the version and its commit.", "--version")] = False
 ) -> None:
-    """List, tabulate and plot the runs on disk; follow, stop and repeat them."""
+    """List, compare and plot your runs. Follow, stop and resubmit them."""
     if version:
         typer.echo(f"distsgd {full()}")
     elif ctx.invoked_subcommand is None:
@@ -66,202 +49,144 @@ def experiments(
 
 
 @app.command("list")
+@user_errors()
 def list_runs(
     experiment: Experiment = None,
     where: Where = None,
-    status: Annotated[
-        str | None, typer.Option(help=f"Only runs in this state: {', '.join(STATUSES)}.", show_default=False)
-    ] = None,
+    status: Annotated[str | None, option(f"Show only runs with this status: {', '.join(STATUSES)}.")] = None,
     table_format: TableFormat = None,
     output: Output = None,
     results_dir: ResultsDir = Path("results"),
 ) -> None:
-    """One row a run: status, setting, top-1 or loss, times.
-
-    A run that failed or was interrupted says why.
-    """
-    from distsgd.runner.report.tables import run_list
-
-    with user_errors():
-        if status is not None and status not in STATUSES:
-            raise unknown_name("--status", status, STATUSES)
-        runs = read(results_dir, experiment, where)
-        chosen = [run for run in runs if status in (None, run.status)]
-        if not any(run.readable for run in chosen):
-            there = sorted({run.status for run in runs if run.readable})
-            raise LookupError(
-                f"no run is {status}; these are {', '.join(there)}" if there else "none of these runs can be read"
-            )
-        _write(run_list(chosen), table_format, output)
+    """List each run with its status, settings and score."""
+    if status is not None and status not in STATUSES:
+        raise unknown_name("--status", status, STATUSES)
+    runs = [run for run in options.read(results_dir, experiment, where) if run.readable]
+    if not (chosen := [run for run in runs if status in (None, run.status)]):
+        statuses = ", ".join(sorted({run.status for run in runs}))
+        raise LookupError(f"no run is {status}; these are {statuses}" if runs else "none of these runs can be read")
+    _write_table(tables.run_list(chosen), table_format, output)
 
 
 @app.command()
+@user_errors()
 def table(
     experiment: Experiment = None,
     where: Where = None,
-    by: Annotated[
-        str | None,
-        typer.Option(metavar="KEY,...", help="What makes a row.", show_default="method, workers and what differs"),
-    ] = None,
-    rows: Annotated[
-        str | None,
-        typer.Option(metavar="KEY,...", help="With --columns: what goes down the side.", show_default=False),
-    ] = None,
-    columns: Annotated[
-        str | None, typer.Option(metavar="KEY", help="With --rows: a setting across the top.", show_default=False)
-    ] = None,
-    values: Annotated[
-        str | None,
-        typer.Option(metavar="METRIC,...", help="What to show.", show_default="top-1, epoch time, time split, bytes"),
-    ] = None,
-    target: Annotated[
-        float | None,
-        typer.Option(
-            help="Also the time and the bytes until this top-1 (a fraction), or of text this loss, was seen.",
-            show_default=False,
-        ),
-    ] = None,
-    sort: Annotated[
-        str | None,
-        typer.Option(
-            metavar="COLUMN,...", help="Rows in the order of these, the least or best first.", show_default=False
-        ),
-    ] = None,
-    mixed: Annotated[
-        bool, typer.Option("--mixed", help="Also runs of different clocks, or scales of a paper's, apart in rows.")
-    ] = False,
+    by: Annotated[str | None, option("The settings that define a row.", metavar="KEY,...", default=options.BY)] = None,
+    rows: Annotated[str | None, option("Make a grid with these settings down the side.", metavar="KEY,...")] = None,
+    columns: Annotated[str | None, option("The setting across the top of the grid.", metavar="KEY")] = None,
+    values: Annotated[str | None, option("The metrics to show.", metavar="METRIC,...", default=_VALUES)] = None,
+    target: Annotated[float | None, option("Show time and bytes to reach this top-1 (0 to 1) or text loss.")] = None,
+    sort: Annotated[str | None, option("Sort by these columns, lowest or best first.", metavar="COLUMN,...")] = None,
+    mixed: Annotated[bool, option("Allow simulated and real runs, or several scales of a study.", "--mixed")] = False,
     table_format: TableFormat = None,
     output: Output = None,
     results_dir: ResultsDir = Path("results"),
 ) -> None:
-    """One row a method: mean ± std over its seeds.
+    """Compare methods: mean ± std over their seeds.
 
     Example: experiments table --rows algorithm --columns nodes --values top1
     """
-    with user_errors():
-        if (rows is None) != (columns is None):
-            raise ValueError("--rows and --columns go together: name both, for example --rows method --columns nodes")
-        if rows is not None and by is not None:
-            raise ValueError("--by makes rows and --rows with --columns a grid: use one or the other")
-        runs = read(results_dir, experiment, where)
+    if (rows is None) != (columns is None):
+        missing = "--rows" if rows is None else "--columns"
+        raise ConfigError(missing, ..., "is missing", "a grid needs both, for example --rows method --columns nodes")
+    require(rows is None or by is None, "--by", by, "cannot be combined with --rows", "use one or the other")
+    runs = options.read(results_dir, experiment, where)
+    keys, shown, notes = [*names_in(by), *names_in(rows), *names_in(columns)], names_in(values), []
+    frame = frames.summaries(runs, keys)
+    if not mixed:
+        frames.refuse_mixtures(frame, keys)
+    if target is not None:
+        scores = frames.judged_by(frame.to_dict("records"))
+        if target <= 0 or (target > 1 and "top1" in scores):
+            raise ConfigError("--target", f"{target:g}", "must be a top-1 from 0 to 1, such as 0.8, or a loss for text")
+        frame, problems = frames.with_spent_to(frame, runs, target)
+        notes = [tables.target_note(target, scores), *problems]
+        shown = shown or [*scores, "time_to_target_s", "bytes_to_target", "training_time_s"]
+        if TO_A_TARGET.isdisjoint(shown):
+            shown.append("time_to_target_s")
+    elif need_target := TO_A_TARGET.intersection(shown):
+        raise ConfigError("--values", min(need_target), "needs a target score", "add one, such as --target 0.8")
+    if rows is not None and columns is not None:
+        result = tables.pivot(frame, rows, columns, shown)
+    else:
+        result = tables.comparison(frame, keys, shown)
+    result.notes.extend(filter(None, [*notes, tables.left_out(runs)]))
+    _write_table(result if sort is None else result.sorted_by(sort), table_format, output)
 
-        from distsgd.runner.report import frames, tables
 
-        asked = [*(names_in(by) or ()), *(names_in(rows) or ()), *filter(None, [columns])]
-        frame = frames.summaries(runs, asked)
-        if not mixed:
-            frames.refuse_mixtures(frame, asked)
-        shown = names_in(values)
-        notes: list[str] = []
-        if target is not None:
-            kinds = frames.judged_by(frame.to_dict("records"))
-            if target <= 0 or (target > 1 and "top1" in kinds):
-                raise ValueError(f"--target {target:g}: is a top-1 as a fraction, such as 0.8, or of text a loss")
-            frame, unread = frames.with_spent_to(frame, runs, target)
-            notes = [tables.target_note(target, kinds), *unread]
-            shown = shown or [*kinds, "time_to_target_s", "bytes_to_target", "training_time_s"]
-            if not TO_A_TARGET & {*shown}:
-                shown.append("time_to_target_s")
-        elif unaimed := TO_A_TARGET & {*(shown or ())}:
-            raise ValueError(f"--values {min(unaimed)}: to which score? Add --target, such as --target 0.8")
-        if rows is not None and columns is not None:
-            made = tables.pivot(frame, rows, columns, shown)
-        else:
-            made = tables.comparison(frame, names_in(by), shown)
-        if sort is not None:
-            made = made.sorted_by(sort)
-        made.notes.extend([*notes, *filter(None, [tables.left_out(runs)])])
-        _write(made, table_format, output)
+def _write_table(result: Table, table_format: Format | None, output: Path | None) -> None:
+    name = table_format or (SUFFIXES.get(output.suffix) if output else "terminal")
+    if name is None:
+        raise ConfigError("--output", output, f"must end in one of {', '.join(SUFFIXES)}, unless you add --format")
+    options.put(FORMATS[name](result) if output else options.text_of(result, Format(name)), output)
+    if name == "csv":  # the only format without a place for notes
+        options.say(*result.notes)
 
 
 app.command()(plot)
 
 
 @app.command()
+@user_errors()
 def curves(
-    experiment: Experiment = None,
-    where: Where = None,
-    output: Output = None,
-    results_dir: ResultsDir = Path("results"),
+    experiment: Experiment = None, where: Where = None, output: Output = None, results_dir: ResultsDir = Path("results")
 ) -> None:
-    """All evaluations as one CSV.
-
-    A row per finished run and evaluation.
-    """
-    with user_errors():
-        runs = read(results_dir, experiment, where)
-
-        from distsgd.runner.report import curves, tables
-
-        text, problems = curves.csv_of(runs)
-        for problem in (*problems, tables.left_out(runs)):
-            say(problem)
-        _put(text, output)
+    """Export all evaluations of the finished runs as CSV."""
+    runs = options.read(results_dir, experiment, where)
+    text, problems = csv_of(runs)
+    options.say(*problems, tables.left_out(runs))
+    options.put(text, output)
 
 
 @app.command()
+@user_errors()
 def archive(
     experiment: Experiment = None,
     where: Where = None,
-    output: Annotated[
-        Path | None,
-        typer.Option("--output", "-o", help="The file.", show_default=f"results/archives/<name>{ENDING}"),
-    ] = None,
+    output: Annotated[Path | None, options.output_option(f"results/archives/<name>{archives.ENDING}")] = None,
     results_dir: ResultsDir = Path("results"),
 ) -> None:
-    """Finished runs in one small file, such as a paper's supplement.
+    """Pack finished runs into one small file to share.
 
-    It has each run's configuration, summary and evaluations. Below a folder runs/ it is read like the folder that it
-    was made of.
+    The file holds each run's configuration, summary and evaluations. Put it in results/runs to read it like a folder.
     """
-    with user_errors():
-        path = output or results_dir / "archives" / f"{experiment or 'all'}{ENDING}"
-        if not path.name.endswith(ENDING):
-            raise ValueError(f"--output {path}: its name must end in {ENDING}")
-        runs = [run for run in read(results_dir, experiment, where) if run.summary is not None]
-        if not runs:
-            raise LookupError("none of these runs has finished; `experiments list` shows where they are")
-        write(path, results_dir / "runs" / (experiment or ""), [run.folder for run in runs])
-        typer.echo(f"{path}: {len(runs)} runs, {path.stat().st_size / 1e3:,.0f} kB")
+    path = output or results_dir / "archives" / f"{experiment or 'all'}{archives.ENDING}"
+    require(path.name.endswith(archives.ENDING), "--output", path, f"must end in {archives.ENDING}")
+    folders = [run.folder for run in options.read(results_dir, experiment, where) if run.summary is not None]
+    if not folders:
+        raise LookupError("none of these runs has finished; `experiments list` shows their status")
+    archives.write(path, results_dir / "runs" / (experiment or ""), folders)
+    typer.echo(f"{path}: {len(folders)} runs, {path.stat().st_size / 1e3:,.0f} kB")
 
 
-def _complete_topology(incomplete: str) -> list[str]:
-    return [name for name in _topologies() if name.startswith(incomplete)]
-
-
-def _topologies() -> list[str]:
-    from distsgd.runner.config import conf_dir
-
-    return sorted(path.stem for path in (conf_dir() / "topology").glob("*.yaml") if path.stem != "none")
+def _topologies(incomplete: str = "") -> list[str]:
+    names = {path.stem for path in (conf_dir() / "topology").glob("*.yaml")} - {"none"}
+    return sorted(name for name in names if name.startswith(incomplete))
 
 
 @app.command()
+@user_errors()
 def topology(
-    name: Annotated[str, typer.Argument(help="An option of conf/topology.", autocompletion=_complete_topology)],
-    workers: Annotated[int, typer.Option("--workers", "-n", help="How many workers.", min=1)] = 8,
-    option: Annotated[
-        list[str] | None, typer.Option(metavar="KEY=VALUE", help="A setting of it, e.g. peers=3.", show_default=False)
-    ] = None,
+    name: Annotated[str, typer.Argument(help="A topology from conf/topology.", autocompletion=_topologies)],
+    workers: Annotated[int, typer.Option("--workers", "-n", help="The number of workers.", min=1)] = 8,
+    option: Annotated[list[str] | None, option("Change a setting, such as peers=3.", metavar="KEY=VALUE")] = None,
 ) -> None:
-    """A topology's mixing matrices, spectral gap and period.
+    """Show a topology's mixing matrices and spectral gap.
 
-    experiments topology one_peer_exponential --workers 8
+    Example: experiments topology one_peer_exponential --workers 8
     """
-    with user_errors():
-        if name not in _topologies():
-            raise unknown_name("topology", name, _topologies())
-        from omegaconf import OmegaConf
+    if name not in _topologies():
+        raise unknown_name("topology", name, _topologies())
+    from omegaconf import OmegaConf
 
-        from distsgd.algorithms.topology import describe
-        from distsgd.runner.config import conf_dir
-        from distsgd.runner.configuration.graphs import make_schedule
+    from distsgd.algorithms.topology import describe
+    from distsgd.runner.configuration.graphs import make_schedule
 
-        node = OmegaConf.merge(
-            OmegaConf.load(conf_dir() / "topology" / f"{name}.yaml"), OmegaConf.from_dotlist(option or [])
-        )
-        container = OmegaConf.to_container(node)
-        assert isinstance(container, dict)
-        typer.echo(describe(make_schedule({str(k): v for k, v in container.items()}, workers, 1), "epoch"))
+    defaults = OmegaConf.load(conf_dir() / "topology" / f"{name}.yaml")
+    node: Any = OmegaConf.to_container(OmegaConf.merge(defaults, OmegaConf.from_dotlist(option or [])))
+    typer.echo(describe(make_schedule(node, workers, 1), "epoch"))
 
 
 app.command()(claims)
@@ -272,32 +197,9 @@ following.register(app)
 
 
 def main() -> None:
-    """Entry point of the command `experiments`."""
     terminal.show_everything()
     variables.settle()
     app()
-
-
-def _write(made: "Table", table_format: Format | None, output: Path | None) -> None:
-    """Write a table to the terminal or to a file, in the format asked for or the one that the file's ending means."""
-    from distsgd.runner.report.formats import FORMATS, SUFFIXES
-
-    if table_format is None and output is not None and output.suffix not in SUFFIXES:
-        raise ValueError(f"--output {output}: name the format with --format, or end the file in {', '.join(SUFFIXES)}")
-    name = Format(table_format or (SUFFIXES[output.suffix] if output is not None else Format.terminal))
-    _put(text_of(made, name) if output is None else FORMATS[name](made), output)
-    if name == Format.csv:  # the only format without a place for notes
-        for note in made.notes:
-            say(note)
-
-
-def _put(text: str, output: Path | None) -> None:
-    if output is None:
-        typer.echo(text, nl=False)
-        return
-    output.parent.mkdir(parents=True, exist_ok=True)
-    output.write_text(text, encoding="utf-8")
-    typer.echo(str(output))
 
 
 if __name__ == "__main__":

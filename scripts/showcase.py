@@ -1,12 +1,10 @@
-"""Keep what has been measured of a paper: an archive of its studies' finished runs, in results/showcase.
+"""Archive the finished runs of a paper's studies in results/showcase.
 
     python scripts/showcase.py sgp virtual
 
-and says in results/showcase/measured/<paper>-<scale>.json how long they took, and on what.
-Afterwards `experiments claims`, and `experiments table` and `plot` with `--results-dir results/showcase`, find them.
+results/showcase/measured/<paper>-<scale>.json records how long the runs took, and on which machine.
+`experiments claims` then finds the runs. So do `experiments table` and `plot` with `--results-dir results/showcase`.
 """
-
-from __future__ import annotations
 
 import argparse
 import json
@@ -23,7 +21,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("paper")
     parser.add_argument("scale", choices=catalogue.SCALES)
-    parser.add_argument("--only-time", action="store_true", help="keep no runs")
+    parser.add_argument("--only-time", action="store_true", help="record only the time, and archive no runs")
     parser.add_argument("--results-dir", type=Path, default=Path("results"))
     parser.add_argument("--showcase", type=Path, default=Path("results/showcase"))
     arguments = parser.parse_args()
@@ -41,23 +39,23 @@ def main() -> None:
             missing = f"run-experiment experiment={study.name} scale={arguments.scale}"
             raise SystemExit(f"{study.name} has not finished in {arguments.results_dir}, nothing is kept: {missing}")
         kept.setdefault(preset, {}).update({run.identity: run for run in runs})
-    told = measured([run for runs in kept.values() for run in runs.values()])
+    facts = measured([run for runs in kept.values() for run in runs.values()])
     for preset, these in kept.items() if not arguments.only_time else ():
         archive = archives.archive_of(arguments.showcase / "runs" / preset)
         archives.write(archive, arguments.results_dir / "runs" / preset, [run.folder for run in these.values()])
     record = arguments.showcase / "measured" / f"{arguments.paper}-{arguments.scale}.json"
     record.parent.mkdir(parents=True, exist_ok=True)
-    record.write_text(json.dumps(told, indent=2) + "\n")
+    record.write_text(json.dumps(facts, indent=2) + "\n")
 
 
 def measured(runs: Sequence[Run]) -> dict[str, str]:
-    """How long these runs took, and on what; a line each. Composing them and drawing them are not part of it."""
+    """Describe how long these runs took, and on which machine. Composing and plotting are not counted."""
     environments = [json.loads((run.folder / "environment.json").read_text()) for run in runs]
     times = sorted(
         [(run.folder / name).stat().st_mtime for name in ("environment.json", "summary.json")] for run in runs
     )
     at_once = max(sum(begun <= moment < ended for begun, ended in times) for moment, _ in times)
-    busy_s = until = 0.0  # while any of them ran
+    busy_s = until = 0.0  # the time during which at least one run was active
     for begun, ended in times:
         busy_s += max(0.0, ended - max(begun, until))
         until = max(until, ended)

@@ -1,28 +1,24 @@
 """`experiments report`: a paper's claims, tables and figures as one page."""
 
-from __future__ import annotations
-
-import json
-from collections.abc import Sequence
-from dataclasses import replace
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
-from distsgd.runner.commands.options import ResultsDir, is_folder, say, user_errors
+from distsgd.runner.commands.options import ResultsDir, is_folder, option, output_option, put, say, user_errors
+from distsgd.runner.errors import require
+from distsgd.runner.report.figures import save
+from distsgd.runner.report.formats import FORMATS, SUFFIXES, Table
 from distsgd.runner.runs.archives import kept_beside
+from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.finding import finished
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import unknown_name
 from distsgd.runner.studies import catalogue
 
-if TYPE_CHECKING:
-    from matplotlib.figure import Figure
-
-    from distsgd.runner.report.formats import Table
-    from distsgd.runner.report.page import Section
-
+Export = Callable[[str, Table, list[tuple[str, Any]]], None]  # takes a study's name, table and named figures
 TITLES = {
     "sgp": "Stochastic Gradient Push (Assran et al. 2019)",
     "gossip": "How to scale distributed deep learning? (Jin et al. 2016)",
@@ -33,106 +29,84 @@ TITLES = {
 }
 
 
+@user_errors()
 def report(
-    paper: Annotated[str, typer.Argument(help=f"Of {', '.join(TITLES)}.", show_default=False)],
-    scale: Annotated[str, typer.Option(help=f"Of the runs: {', '.join(catalogue.SCALES)}.")] = "virtual",
-    output: Annotated[
-        Path | None,
-        typer.Option("--output", "-o", help="The file.", show_default="results/reports/<paper>-<scale>.html"),
-    ] = None,
-    files: Annotated[
-        Path | None,
-        typer.Option(
-            help="Also write every table (md, tex, csv, json, txt) and figure (png, pdf, svg) into this folder."
-        ),
-    ] = None,
+    paper: Annotated[str, typer.Argument(help=f"One of {', '.join(TITLES)}.", show_default=False)],
+    scale: Annotated[str, typer.Option(help=f"Which runs to use: {', '.join(catalogue.SCALES)}.")] = "virtual",
+    output: Annotated[Path | None, output_option("results/reports/<paper>-<scale>.html")] = None,
+    files: Annotated[Path | None, option("Also write each table and figure to this folder, in every format.")] = None,
     results_dir: ResultsDir = Path("results"),
 ) -> None:
-    """One HTML page of a paper: claims, tables, figures, deviations, commands.
+    """Write an HTML page that tests a paper's claims.
 
-    Reads results/runs, and of what is not there results/showcase, or the runs that come with distsgd.
+    It uses your runs in results/runs. Missing runs come from results/showcase, or from those shipped with distsgd.
     """
-    with user_errors():
-        is_folder(results_dir)
-        if paper not in TITLES:
-            raise unknown_name("paper", paper, list(TITLES))
-        if scale not in catalogue.SCALES:
-            raise unknown_name("--scale", scale, catalogue.SCALES)
-
-        from rich.console import Console
-
-        from distsgd.runner.claims.published import beside_measured
-        from distsgd.runner.claims.register import judge
-        from distsgd.runner.report.page import Page
-        from distsgd.runner.studies.deviations import paper_setting
-
-        if output is not None and output.suffix not in (".html", ".htm"):
-            raise ValueError(f"--output {output}: is a web page; let its name end in .html, and print it for a PDF")
-        places = [results_dir, kept_beside(results_dir)]
-        every = catalogue.of_paper(paper)
-        mine = sorted((study for study in every if scale in study.lines), key=lambda study: not study.in_paper)
-        if not mine:
-            known = sorted({each for study in every for each in study.lines})
-            raise ValueError(f"--scale {scale}: {paper} has the scales {', '.join(known)}")
-        sections = []
-        with Console(stderr=True).status("") as status:  # on a terminal: a page takes seconds for each study
-            for number, study in enumerate(mine, 1):
-                status.update(f"{study.name}, {number} of {len(mine)}")
-                sections.append(section_of(study, scale, places, files))
-        for each in dict.fromkeys(each for section in sections for each in section.unread):
-            say(each)  # once, of whichever studies could have had it
-        page = Page(
-            title=TITLES[paper],
-            subtitle=f"Scale {scale}. Made by `experiments report {paper} --scale {scale}`.",
-            setting=paper_setting(paper),
-            claims=judge(places, scale, paper),
-            sections=sections,
-            published=beside_measured(paper, scale, places),
-            environment=environment(paper, scale, places),
-        )
-        path = output or results_dir / "reports" / f"{paper}-{scale}.html"
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(page.html(), encoding="utf-8")
-        typer.echo(str(path))
+    is_folder(results_dir)
+    for key, value, allowed in (("paper", paper, TITLES), ("--scale", scale, catalogue.SCALES)):
+        if value not in allowed:
+            raise unknown_name(key, value, allowed)
+    path = output or results_dir / "reports" / f"{paper}-{scale}.html"
+    require(path.suffix in (".html", ".htm"), "--output", path, "must end in .html", "print the page to get a PDF")
+    put(page_of(paper, scale, results_dir, partial(_export, files) if files else None), path)
 
 
-def section_of(study: catalogue.Study, scale: str, places: Sequence[Path], files: Path | None) -> Section:
-    """The study's table and figures, of its finished runs; also as files, where a folder is named."""
-    from distsgd.runner.report.page import Section, picture
+def page_of(paper: str, scale: str, results_dir: Path, export: Export | None) -> str:
+    """Return the paper's page as HTML. Pass each study's table and figures to `export`, if given."""
+    from rich.console import Console
+
+    from distsgd.runner.claims.published import beside_measured
+    from distsgd.runner.claims.register import judge
+    from distsgd.runner.report.page import html
+    from distsgd.runner.studies.deviations import paper_setting
+
+    studies = catalogue.of_paper(paper)
+    scales = sorted({each for study in studies for each in study.lines})
+    require(scale in scales, "--scale", scale, f"{paper} has the scales {', '.join(scales)}")
+    studies = sorted((study for study in studies if scale in study.lines), key=lambda study: not study.in_paper)
+    places, sections = [results_dir, kept_beside(results_dir)], []
+    with Console(stderr=True).status("") as status:  # each study takes seconds
+        for number, study in enumerate(studies, 1):
+            status.update(f"{study.name}, {number} of {len(studies)}")
+            sections.append(_section(study, scale, places, export))
+    say(*dict.fromkeys(problem for section in sections for problem in section["problems"]))
+    return html(
+        title=TITLES[paper],
+        paper=paper,
+        scale=scale,
+        setting=paper_setting(paper),
+        claims=judge(places, scale, paper),
+        sections=sections,
+        published=beside_measured(paper, scale, places),
+        environment=_environment(paper, scale, places),
+    )
+
+
+def _section(study: catalogue.Study, scale: str, places: Sequence[Path], export: Export | None) -> dict[str, Any]:
+    """Return what the page shows of one study."""
+    from distsgd.runner.report.page import picture
     from distsgd.runner.studies.deviations import deviations_of
     from distsgd.runner.studies.presentation import figures_of, table_of
     from distsgd.runner.studies.study_runs import cells_of, found
 
     cells = cells_of(study, scale)
-    runs, unread = found(cells, study.preset(scale), places)
-    unfinished = f"{len(cells) - len(runs)} of {len(cells)} runs have not finished." if len(runs) < len(cells) else ""
-    if unfinished:
-        say(f"{study.name}: {unfinished}")
-    section = Section(
-        anchor=study.stem,
-        title=study.title,
-        source=study.source,
-        command=f"run-experiment experiment={study.name} scale={scale}",
-        notes=study.notes_at(scale),
-        deviations=deviations_of(study, cells),
-        unfinished=unfinished,
-        unread=unread,
-    )
-    if not runs:
-        return section
-    figures, problems = figures_of(study, scale, runs)
-    table = table_of(study, runs)
-    if files is not None:
-        write(files, study.stem, table, figures)
-    pictures = [picture(figure) for _, figure in figures]
-    return replace(section, table=table, figures=pictures, unread=[*unread, *problems])
+    runs, problems = found(cells, study.preset(scale), places)
+    if len(runs) < len(cells):
+        problems = [f"{study.name}: {len(cells) - len(runs)} of {len(cells)} runs have not finished.", *problems]
+    figures, not_drawn = figures_of(study, scale, runs) if runs else ([], [])
+    table = table_of(study, runs) if runs else None
+    if export and table:
+        export(study.stem, table, figures)
+    return {
+        "study": study,
+        "notes": study.notes_at(scale),
+        "table": table,
+        "figures": [picture(figure) for _, figure in figures],
+        "deviations": deviations_of(study, cells),
+        "problems": [*problems, *not_drawn],
+    }
 
 
-def write(folder: Path, name: str, table: Table, figures: Sequence[tuple[str, Figure]]) -> None:
-    """A study's table and figures in every format."""
-    from distsgd.runner.report.figures import save
-    from distsgd.runner.report.formats import FORMATS, SUFFIXES
-
+def _export(folder: Path, name: str, table: Table, figures: list[tuple[str, Any]]) -> None:
     folder.mkdir(parents=True, exist_ok=True)
     for suffix, table_format in SUFFIXES.items():
         (folder / f"{name}{suffix}").write_text(FORMATS[table_format](table), encoding="utf-8")
@@ -141,23 +115,12 @@ def write(folder: Path, name: str, table: Table, figures: Sequence[tuple[str, Fi
             save(figure, folder / f"{stem}{suffix}")
 
 
-def environment(paper: str, scale: str, places: Sequence[Path]) -> list[str]:
-    """What the runs say of their machines, and the showcase of how long they took."""
-    lines: dict[str, None] = {}
-    for place in places:
-        told = _object(place / "measured" / f"{paper}-{scale}.json")
-        lines.update(dict.fromkeys(f"{key}: {value}" for key, value in told.items()))
+def _environment(paper: str, scale: str, places: Sequence[Path]) -> list[str]:
+    """Describe the machines and versions that made the runs, and how long the showcase's runs took."""
+    measured = [read_json(place / "measured" / f"{paper}-{scale}.json") or {} for place in places]
+    lines = [f"{key}: {value}" for facts in measured for key, value in facts.items()]
     for run in finished(f"{paper}/{scale}", places)[0].values():
-        if told := _object(RunFolder(run.folder).environment_file):
-            machine = f"{told.get('cpus')} cores, Python {told.get('python')}, torch {told.get('torch')}"
-            lines[f"{machine}, commit {str(told.get('commit'))[:12]}"] = None
-    return list(lines)
-
-
-def _object(path: Path) -> dict[str, Any]:
-    """What a JSON file holds; nothing where it is missing or broken."""
-    try:
-        told = json.loads(path.read_text(encoding="utf-8"))
-    except (OSError, ValueError):
-        return {}
-    return told if isinstance(told, dict) else {}
+        if facts := read_json(RunFolder(run.folder).environment_file):
+            machine = f"{facts.get('cpus')} cores, Python {facts.get('python')}, torch {facts.get('torch')}"
+            lines.append(f"{machine}, commit {str(facts.get('commit'))[:12]}")
+    return list(dict.fromkeys(lines))

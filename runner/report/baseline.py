@@ -1,60 +1,47 @@
 """The speed-up over one machine: how much sooner a run reaches the same score."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
-from functools import cache
 from itertools import pairwise
-from typing import Any
 
-from distsgd.runner.report.curves import Heights, rising_curve
+from distsgd.runner.report.curves import Heights, rising_curves
+from distsgd.runner.runs.order import Key
 from distsgd.runner.runs.run import Run
 
-_TASK = (
-    *("experiment", "dataset", "data_fingerprint", "model"),
-    *("launcher", "device", "gpus_per_node", "cost", "time_as_for"),
-)
+_TASK = ("experiment", "dataset", "data_fingerprint", "model")
+_MACHINE = ("launcher", "device", "gpus_per_node", "cost", "time_as_for")
 _TASK_SETTINGS = ("dataset.", "model.", "problem.", "cost.", "cluster.compute.seconds=", "threads_per_worker=")
 NOTE = (
-    "Speed-up over one machine: the time of the best run with nodes=1, divided by this run's, until both have the "
-    "best score that both reach. Times between evaluations are interpolated."
+    "Speed-up over one machine compares a run with the best run on one node: how many times sooner does it reach the "
+    "best score that both reach? Times between evaluations are interpolated."
 )
 UNKNOWN = (
     "A run has no speed-up if no run with nodes=1 has its data, model and length, or if the first evaluation came "
-    "too late to tell (set evaluation.every_steps)."
+    "too late (set evaluation.every_steps)."
 )
 
 
-def speedups(runs: Sequence[Run]) -> list[float | None] | None:
-    """The speed-up of each finished run; None unless one machine and several have trained on the same task.
-
-    A run is compared with the one-machine run that scores best, with the same seed if there is one.
-    """
-    alone: dict[tuple[Any, ...], list[int]] = defaultdict(list)
+def speedups(runs: Sequence[Run]) -> list[float | None]:
+    """Compare each run with the best one-machine run of its task, with the same seed if possible; [] if none can be."""
+    alone = defaultdict(list)
     for index, run in enumerate(runs):
         if run.values.get("nodes") == 1 and not run.timing_only:
             alone[_task(run)].append(index)
     if not alone or not any(run.values.get("nodes") != 1 and _task(run) in alone for run in runs):
-        return None
+        return []
+    curves = [_curve(run) if _task(run) in alone else [] for run in runs]
+    best = {index: _best(curve) for index, curve in enumerate(curves) if curve}
 
-    @cache
-    def curve(index: int) -> Heights:
-        return rising_curve(runs[index]) if runs[index].values["diverged_at"] is None else []
+    def baseline(run: Run) -> Heights:
+        candidates = [index for index in alone[_task(run)] if index in best]
+        same_seed = [index for index in candidates if runs[index].values.get("seed") == run.values.get("seed")]
+        return curves[max(same_seed or candidates, key=lambda index: best[index])] if candidates else []
 
-    @cache
-    def baseline(task: tuple[Any, ...], seed: int) -> Heights:
-        def merit(index: int) -> tuple[bool, float]:
-            return runs[index].values.get("seed") == seed, _best(curve(index))
-
-        candidates = [index for index in alone.get(task, []) if curve(index)]
-        return curve(max(candidates, key=merit)) if candidates else []
-
-    return [speedup(curve(index), baseline(_task(run), run.values.get("seed"))) for index, run in enumerate(runs)]
+    return [speedup(curve, baseline(run)) for run, curve in zip(runs, curves, strict=True)]
 
 
 def speedup(curve: Heights, alone: Heights) -> float | None:
-    """How many times sooner `curve` reaches the best score that both curves reach; None where that is not known.
+    """Return how many times sooner `curve` reaches the best score that both curves reach, or None if that is unknown.
 
     >>> speedup([(1, 0.5), (3, 0.9)], alone=[(2, 0.5), (8, 0.7)])
     4.0
@@ -66,20 +53,25 @@ def speedup(curve: Heights, alone: Heights) -> float | None:
     return seconds_alone / seconds if seconds and seconds_alone else None
 
 
+def _curve(run: Run) -> Heights:
+    [curve], _ = rising_curves(run, run.values.get("judged_by"), "time_s")
+    return curve if run.values["diverged_at"] is None else []
+
+
 def _best(curve: Heights) -> float:
     return max(score for _, score in curve)
 
 
 def _seconds_to(score: float, curve: Heights) -> float | None:
-    """None if the first evaluation is beyond the score already."""
+    """Interpolate the time to a score. Return None if the first evaluation already exceeds it."""
     if curve[0][1] >= score:
         return curve[0][0] if curve[0][1] == score else None
     (before_s, below), (after_s, above) = next(pair for pair in pairwise(curve) if pair[1][1] >= score)
     return before_s + (after_s - before_s) * (score - below) / (above - below)
 
 
-def _task(run: Run) -> tuple[Any, ...]:
-    """What two runs must share to be compared: data, model, length and the kind of machine."""
+def _task(run: Run) -> Key:
+    """Return what two runs must share to be compared: data, model, length and the kind of machine."""
     settings = str(run.values.get("settings") or "").split(", ")
     length = next((each for each in settings if each.startswith(("steps=", "tokens="))), run.values.get("epochs"))
-    return (*map(run.values.get, _TASK), length, *(each for each in settings if each.startswith(_TASK_SETTINGS)))
+    return *map(run.values.get, _TASK + _MACHINE), length, *(x for x in settings if x.startswith(_TASK_SETTINGS))

@@ -1,34 +1,46 @@
-"""Figures: top-1 or loss against epoch and time, what changes with the number of nodes, time split, and staleness."""
+"""The five kinds of figure: learning curves, final scores, scaling with nodes, the split of time, and staleness."""
 
 import io
+import math
 import textwrap
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
-from distsgd.runner.report import frames, staleness
-from distsgd.runner.report.captions import Kinds, caption_of_means, line_keys, lines_of, task_of, timed_of
+from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.report import captions, frames, staleness
 from distsgd.runner.report.curves import Curve, folded_curves
+from distsgd.runner.report.derived import Frame, records
 from distsgd.runner.report.looks import STYLE, Labels, add_legend, let_all_show, panels_of, show_spent
-from distsgd.runner.report.trade import SPENT, draw_ends
 from distsgd.runner.runs.metrics import EVALUATED
+from distsgd.runner.runs.order import grouped
 from distsgd.runner.runs.run import Run
 
 if TYPE_CHECKING:
-    import pandas as pd
+    from matplotlib.axes import Axes
     from matplotlib.figure import Figure
-    from numpy.typing import NDArray
 
 
 @dataclass(frozen=True)
 class Quantity:
-    """What the y axis shows: its key in evaluations and summaries, title, axis label and scale to its unit."""
+    """What a y axis shows."""
 
-    key: str
+    key: str  # in evaluations and summaries
     title: str
     label: str
-    scale: float = 1
+    scale: float = 1  # from the stored unit to the label's
+
+
+@dataclass(frozen=True)
+class Mark:
+    """A published value, drawn as a hollow marker."""
+
+    method: str
+    nodes: int
+    value: float  # in the unit of summaries
+    source: str
 
 
 QUANTITIES = {
@@ -45,43 +57,21 @@ QUANTITIES = {
     "speedup": Quantity("speedup", "Speed-up", "speed-up over the fewest nodes"),
     "time_split": Quantity("epoch_time_s", "Epoch time", "epoch time (s)"),
 }
-OF_OWN_MODEL = ("top1", "error", "loss", "perplexity", "bits_per_byte")
-OF_TIMES = {"iteration_time_s", "speedup", "epoch_time_s"}
-"""A run has one value of each, which depends on what its clock tells the time of."""
-
+_TIMINGS = ("time_per_iteration", "speedup", "time_split")  # one value per run, not a curve
+# The x axes that grow during training: the summary's key for the total, the label, and the unit.
 SO_FAR = {
-    "step": ("iterations", "step"),
-    "tokens": ("tokens", "tokens trained on"),
-    "bytes_sent": ("bytes_sent", "sent per worker"),
+    "epoch": ("epochs", "epoch", ""),
+    "step": ("iterations", "step", ""),
+    "tokens": ("tokens", "tokens trained on", ""),
+    "bytes_sent": ("bytes_sent", "sent per worker", "B"),
+    "time": ("training_time_s", "training time", "s"),
 }
-"""What is counted: where summaries have all of it, and the axis's label."""
-OF_EVALUATIONS = {"epoch": "epoch", "time": "time_s", "bytes_sent": "bytes_sent"}
-"""What curves have at each evaluation, by x axis."""
-
+X_AXES = (*SO_FAR, "nodes", "staleness")
 SPLIT = {"compute_share": "computing", "wait_share": "waiting for communication", "data_share": "waiting for data"}
-_SPLIT_LOOKS = (("#0072B2", ""), ("#E69F00", "///"), ("#999999", "..."))  # told apart without colour too
-_FAR_APART = 6  # ends of training, from which on times are drawn on a logarithmic axis
+_SPLIT_LOOKS = (("#0072B2", ""), ("#E69F00", "///"), ("#999999", "..."))  # hatched for printing without colour
+_LOG_RATIO = 6  # values that differ by more than this factor get a logarithmic axis
 _HEADROOM = 0.08  # above the highest line, as a share of the axis
-
-_UNDATED: dict[str, dict[str, str | None]] = {"svg": {"Date": None}, "pdf": {"CreationDate": None}}
-"""For savefig, by format: the same figure has the same bytes whenever it is drawn."""
-_CAPTION = {"png": "Description", "svg": "Description", "pdf": "Subject"}
-"""What formats call a text about the picture."""
-
-
-@dataclass(frozen=True)
-class Mark:
-    """A published value, drawn hollow.
-
-    Args:
-        value: in the unit of summaries.
-        source: for the legend.
-    """
-
-    method: str
-    nodes: int
-    value: float
-    source: str
+_MOST_NAMED = 12  # with more methods, a figure of final scores names only the best ones
 
 
 def draw(
@@ -93,292 +83,289 @@ def draw(
     marks: Sequence[Mark] = (),
     ends: bool = False,
 ) -> "tuple[Figure, str, list[str]]":
-    """Draw the finished runs; return the figure, a name for its file, and what could not be read.
+    """Draw the finished runs. Return the figure, a name for its file, and what could not be read.
 
-    `x` is epoch, time, nodes, staleness or None (epoch and time), `y` a key of QUANTITIES or None, `by` the keys that
-    make a line, `marks` published values, against nodes only. With `ends`, a run is one point:
-    see `runner.report.trade`.
-    Raises ValueError for a combination that does not exist and LookupError where there is nothing to draw.
+    The arguments are the options of `experiments plot`. Raise LookupError if there is nothing to draw.
     """
     import matplotlib as mpl
 
     check_axes(x, y)
-    if ends and x not in SPENT:
-        raise ValueError(f"--ends: shows what each run has spent, and what for; add --x {', '.join(SPENT)}")
-    if x == "staleness":
-        frame = frames.summaries(runs, by or ())
-        frames.check_keys("--by", by or (), frame)
-        with mpl.rc_context(STYLE):
-            return _histogram(frame, by or frames.row_keys(frame, ("method", "nodes"))), "staleness", []
-    of_times = y is not None and QUANTITIES[y].key in OF_TIMES
-    against_nodes = x == "nodes" or (x is None and of_times)
-    finished = [run.values for run in runs if run.summary is not None]
-    of_text = frames.judged_by(finished) == ["loss"]
-    y = y or ("time_per_iteration" if against_nodes else "loss" if of_text else "top1")
-    if not against_nodes and runs and all(run.timing_only for run in runs if run.summary is not None):
-        raise LookupError("these runs are for the time only and have no curves; draw `experiments plot --x nodes`")
-    frame = frames.summaries((run for run in runs if against_nodes or not run.timing_only), by or ())
-    frames.check_keys("--by", by or (), frame)
-    quantity = _of_a_model(y, frame) if y in OF_OWN_MODEL else QUANTITIES[y]
-    if y == "loss" and of_text:
-        quantity = replace(quantity, label="loss (nats a token)")
+    require(not ends or x in SO_FAR, "--ends", ..., "plots final scores against a cost", f"add --x {', '.join(SO_FAR)}")
+    x = x or ("nodes" if y in _TIMINGS else None)
+    finished = [run for run in runs if run.summary is not None]
+    usable = [run for run in finished if x in ("nodes", "staleness") or not run.timing_only]
+    if finished and not usable:
+        raise LookupError("these runs only simulate time and have no curves; use `experiments plot --x nodes`")
+    frame = frames.summaries(usable, by or ())
+    frames.check_keys("--by", by, frame)
+    y = y or ("time_per_iteration" if x == "nodes" else frames.judged_by(records(frame))[0])
+    quantity = _quantity(y, frame)
+    keys = by or frames.row_keys(frame, ("method", "nodes"))
     with mpl.rc_context(STYLE):
+        if x == "staleness":
+            return _staleness(frame, keys), "staleness", []
         if y == "time_split":
-            return _split(frame, quantity, by), f"{y}-nodes", []
-        if against_nodes:
-            return _against_nodes(frame, quantity, by, marks), f"{y}-nodes", []
-        keys = frames.timed_apart(frame, by or frames.row_keys(frame, ("method", "nodes")))
-        keys = frames.evaluated_apart(frame, keys, [quantity.key])
-        if ends and x is not None:
-            texts = quantity.title, quantity.label
-            return draw_ends(frame, keys, quantity.key, quantity.scale, texts, x), f"{y}-{x}-ends", []
-        lines, problems = folded_curves(runs, keys, quantity.key)
-        name = y if x is None else f"{y}-{x}"
-        return _learning_curves(frame, keys, lines, quantity, ["epoch", "time"] if x is None else [x]), name, problems
+            return _time_split(frame, quantity, by), f"{y}-nodes", []
+        if x == "nodes":
+            return _scaling(frame, quantity, by, marks, is_timing=y in _TIMINGS), f"{y}-nodes", []
+        keys = frames.evaluated_apart(frame, frames.timed_apart(frame, keys), [quantity.key])
+        if ends and x:
+            return _final_scores(frame, keys, quantity, x), f"{y}-{x}-ends", []
+        curves, problems = folded_curves(runs, keys, quantity.key)
+        figure = _learning_curves(frame, keys, curves, quantity, [x] if x else ["epoch", "time"])
+        return figure, f"{y}-{x}" if x else y, problems
 
 
 def check_axes(x: str | None, y: str | None) -> None:
-    """
-    Raises:
-        ValueError: that cannot be drawn against this.
-    """
-    if x == "staleness" and y is not None:
-        raise ValueError(f"--y {y} --x staleness: that draws the share of what was merged; leave --y out")
-    if x in ("epoch", "time", *SO_FAR) and y is not None and QUANTITIES[y].key in OF_TIMES:
-        raise ValueError(f"--y {y} --x {x}: a run has one {y.replace('_', ' ')}; draw it with --x nodes")
-
-
-def _of_a_model(y: str, frame: "pd.DataFrame") -> Quantity:
-    """The quantity, of the model that the runs were evaluated by; where these are several, the lines say which.
-
-    Early runs with a centre have no loss but the mean model's: where there is one of them, that is drawn of all.
-    """
-    quantity, rows = QUANTITIES[y], frame.to_dict("records")
-    if y == "loss" and any(row["loss"] is None and row.get("loss_mean_model") is not None for row in rows):
-        return replace(quantity, key="loss_mean_model", title="Loss of the mean model")
-    models = frames.evaluated(rows)
-    of = f" of the {EVALUATED[models[0]]}" if len(models) == 1 else ""
-    return replace(quantity, title=f"{quantity.title}{of}")
+    """Refuse a pair of axes that cannot be drawn."""
+    require(x != "staleness" or y is None, "--y", y, "--x staleness draws a histogram", "leave --y out")
+    if x in SO_FAR and y in _TIMINGS:
+        raise ConfigError("--y", y, f"has one value per run, so it has no curve for --x {x}", "draw it with --x nodes")
 
 
 def rendered(figure: "Figure", form: str, caption: str = "", **settings: Any) -> bytes:
-    """The figure in a format: png, pdf, svg; the caption goes into its metadata.
-
-    With more of matplotlib's settings, where there are some.
-    """
+    """Render the figure as png, pdf or svg, with the caption in its metadata. `settings` are matplotlib's rcParams."""
     import matplotlib as mpl
 
+    undated = {"svg": {"Date": None}, "pdf": {"CreationDate": None}}.get(form, {})  # same figure, same bytes
+    description = {"Subject" if form == "pdf" else "Description": caption} if caption else {}
     out = io.BytesIO()
     with mpl.rc_context(STYLE | settings):
-        about = {_CAPTION[form]: caption} if caption else {}
-        figure.savefig(out, format=form, metadata={**_UNDATED.get(form, {}), **about})
+        figure.savefig(out, format=form, metadata=undated | description)
     return out.getvalue()
 
 
 def save(figure: "Figure", path: Path, caption: str = "") -> None:
-    """Write the figure in the format that the path ends in, with a caption in its metadata; folders are made."""
+    """Write the figure in the format of the path's suffix."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_bytes(rendered(figure, path.suffix[1:], caption))
 
 
-def _learning_curves(
-    frame: "pd.DataFrame", keys: Sequence[str], lines: Sequence[Curve], quantity: Quantity, against: Sequence[str]
-) -> "Figure":
-    """One panel per x axis; times on different clocks, and times or bytes of different things, get a panel each."""
-    from matplotlib.ticker import MaxNLocator
+def _quantity(y: str, frame: Frame) -> Quantity:
+    """Look up a quantity. Its title names the evaluated model if all runs have the same one."""
+    quantity, runs = QUANTITIES[y], records(frame)
+    if y == "loss" and frames.judged_by(runs) == ["loss"]:
+        quantity = replace(quantity, label="loss (nats per token)")
+    if y == "loss" and any(run["loss"] is None and run.get("loss_mean_model") is not None for run in runs):
+        return replace(quantity, key="loss_mean_model", title="Loss of the mean model")  # older runs lack loss_centre
+    if y in frames.MODEL_SCORES and len(models := frames.evaluated(runs)) == 1:
+        return replace(quantity, title=f"{quantity.title} of the {EVALUATED[models[0]]}")
+    return quantity
 
-    kinds = {x: Kinds(frame, keys, x) for x in against if x in ("time", "bytes_sent")}
-    along = {x: _along(x, frame, keys, lines) for x in against}
-    panels = [(x, kind) for x in against for kind in (kinds[x].kinds if x in kinds else [None])]
-    labels = Labels(keys, [line.key for line in lines])
-    counts = sorted({line.runs for line in lines})
-    caption = caption_of_means(frame, keys, counts, "band", against[0])
-    nodes = sorted({n for n in frame["nodes"] if n is not None})
-    where = f", {nodes[0]} nodes" if len(nodes) == 1 and nodes[0] > 1 else ""
-    figure, axes = panels_of(len(panels), labels, f"{quantity.title}: {task_of(frame)}{where}", caption)
-    for axis, (x, kind) in zip(axes, panels, strict=True):
-        drawn = [line for line in lines if kind is None or kinds[x].of[line.key] == kind]
-        ends = [float(along[x][line.key][-1]) for line in drawn] or [0.0]
-        far_apart = x in kinds and max(ends) > _FAR_APART * min(ends) > 0  # the shortest would be too small to be seen
-        unit, seconds = ("h", 3600.0) if x == "time" and max(ends) > 2 * 3600 else ("s", 1.0)
-        for line in drawn:
-            look = labels.look(line.key, len(line.epoch))
-            horizontal = along[x][line.key] / seconds
-            diverged = f" ({line.diverged} of {line.runs} diverged)" if line.diverged else ""
-            axis.plot(horizontal, line.mean * quantity.scale, label=labels.text(line.key) + diverged, **look)
-            if line.runs > 1:
-                low, high = line.low * quantity.scale, line.high * quantity.scale
-                axis.fill_between(horizontal, low, high, color=look["color"], alpha=0.18, linewidth=0)
-        name = SO_FAR[x][1] if x in SO_FAR else {"time": f"training time ({unit})"}.get(x, x)
-        axis.set_xlabel(name if kind is None else f"{name}{kinds[x].text(kind)}")
-        if x in SO_FAR:
-            show_spent(axis, "B" if x == "bytes_sent" else "", far_apart)
-        elif far_apart:
-            show_spent(axis, None, logarithmic=True)
-        if not far_apart:
+
+def _learning_curves(
+    frame: Frame, keys: Sequence[str], curves: Sequence[Curve], quantity: Quantity, against: Sequence[str]
+) -> "Figure":
+    panels = [(x, *panel) for x in against for panel in captions.split_panels(frame, keys, x).items()]
+    labels = Labels(keys, [curve.key for curve in curves])
+    caption = captions.caption_of_means(frame, keys, [curve.runs for curve in curves], "bands", against[0])
+    nodes = frame["nodes"].dropna().unique()
+    size = f", {nodes[0]} nodes" if len(nodes) == 1 and nodes[0] > 1 else ""
+    figure, axes = panels_of(len(panels), labels, f"{quantity.title}: {captions.task_of(frame)}{size}", caption)
+    for axis, (x, suffix, lines) in zip(axes, panels, strict=True):
+        drawn = [curve for curve in curves if curve.key in lines]
+        positions = _x_values(x, frame, keys, drawn)
+        ends = [float(values[-1]) for values in positions] or [0.0]
+        time_unit, divisor = ("h", 3600) if x == "time" and max(ends) > 2 * 3600 else ("s", 1)
+        for curve, values in zip(drawn, positions, strict=True):
+            look = labels.look(curve.key, len(curve.epoch))
+            diverged = f" ({curve.diverged} of {curve.runs} diverged)" if curve.diverged else ""
+            axis.plot(values / divisor, curve.mean * quantity.scale, label=labels.text(curve.key) + diverged, **look)
+            if curve.runs > 1:
+                low, high = curve.low * quantity.scale, curve.high * quantity.scale
+                axis.fill_between(values / divisor, low, high, color=look["color"], alpha=0.18, linewidth=0)
+        _, label, unit = SO_FAR[x]
+        axis.set_xlabel(f"{label} ({time_unit}){suffix}" if x == "time" else label + suffix)
+        logarithmic = x in ("time", "bytes_sent") and max(ends) > _LOG_RATIO * min(ends) > 0
+        if x == "epoch":
+            _whole_ticks(axis)
+        elif x != "time" or logarithmic:
+            show_spent(axis, None if x == "time" else unit, logarithmic)
+        if not logarithmic:
             axis.set_xlim(left=0)
         axis.margins(y=_HEADROOM)
-        if x == "epoch":
-            axis.xaxis.set_major_locator(MaxNLocator(integer=True))
-    axes[0].set_ylabel(quantity.label)
-    if quantity.key.startswith("consensus") and all(line.low.min() > 0 for line in lines):
+    if quantity.key.startswith("consensus") and all(curve.low.min() > 0 for curve in curves):
         axes[0].set_yscale("log")
     if quantity.scale == 100 and axes[0].get_ylim()[1] > 102:
         axes[0].set_ylim(top=102)
-    for axis in axes:
-        let_all_show(axis)
-    add_legend(figure, axes, caption)
-    return figure
+    return _complete(figure, quantity.label, caption)
 
 
-def _along(x: str, frame: "pd.DataFrame", keys: Sequence[str], lines: Sequence[Curve]) -> "dict[Any, NDArray[Any]]":
-    """What each line has along the x axis, by its key: steps and tokens grow evenly with the epochs."""
-    if x in OF_EVALUATIONS:
-        return {line.key: getattr(line, OF_EVALUATIONS[x]) for line in lines}
-    value = SO_FAR[x][0]
-    frames.check_values("--x", [value], frame)
-    per_epoch: dict[tuple[Any, ...], list[float]] = {}
-    for row in frame.to_dict("records"):
-        per_epoch.setdefault(tuple(row[key] for key in keys), []).append((row[value] or 0) / row["epochs"])
-    return {line.key: line.epoch * (sum(per_epoch[line.key]) / len(per_epoch[line.key])) for line in lines}
+def _x_values(x: str, frame: Frame, keys: Sequence[str], curves: Sequence[Curve]) -> list[Any]:
+    """Return an array for each curve. Steps and tokens are proportional to epochs."""
+    if x not in ("step", "tokens"):
+        return [getattr(curve, "time_s" if x == "time" else x) for curve in curves]
+    total, groups = SO_FAR[x][0], grouped(records(frame), keys)
+    frames.check_values("--x", [total], frame)
+    return [curve.epoch * fmean((run[total] or 0) / run["epochs"] for run in groups[curve.key]) for curve in curves]
 
 
-def _against_nodes(
-    frame: "pd.DataFrame", quantity: Quantity, by: Sequence[str] | None, marks: Sequence[Mark]
-) -> "Figure":
-    """The mean over seeds against the number of nodes, on a binary logarithmic axis.
+def _final_scores(frame: Frame, keys: Sequence[str], quantity: Quantity, x: str) -> "Figure":
+    """Draw each run's final score against its total cost, and connect the Pareto front."""
+    (cost, label, unit), score = SO_FAR[x], quantity.key
+    frames.check_values("--y", [score], frame)
+    if cost not in frame:
+        frames.check_values("--x", [cost], frame)
+    if len(captions.split_panels(frame, keys, x)) > 1:
+        key = "clock" if x == "time" and frames.differs(frame, "clock") else "cost"
+        remedy = f"choose one with --where {key}={max(frame[key].dropna())}"
+        raise ConfigError("--ends", ..., f"these runs differ in {key}, so they cannot share the axis --x {x}", remedy)
+    groups, points = grouped(records(frame), keys), {}
+    for line, runs in groups.items():
+        scored = [run for run in runs if None not in (run[cost], run[score]) and math.isfinite(run[score])]
+        points[line] = [(run[cost], quantity.scale * run[score]) for run in scored]
+    front = pareto_front([point for line in points for point in points[line]], score.startswith("top1"))
+    if not front:
+        raise LookupError("none of these runs has a final score")
+    named = [line for line in points if len(points) <= _MOST_NAMED or {*points[line]} & {*front}]
+    labels = Labels(keys, named)
+    explanation = "Each point is one run. The grey line connects the runs that no cheaper run beats."
+    caption = captions.caption_of(frame, keys, explanation, x)
+    figure, [axis] = panels_of(1, labels, f"{quantity.title}: {captions.task_of(frame)}", caption)
 
-    Times on different clocks, or of different things, get a panel each, with an axis of its own.
+    def plot(points: list[tuple[float, float]], label: str, **look: Any) -> None:
+        axis.plot([cost for cost, _ in points], [score for _, score in points], label=label, **look)
+
+    for line in named:
+        missing = len(groups[line]) - len(points[line])
+        note = f" ({missing} of {len(groups[line])} without a score)" if missing else ""
+        plot(points.pop(line), labels.text(line) + note, **labels.look(line) | {"linestyle": "none"})
+    if points:
+        others = [point for line in points for point in points[line]]
+        plot(others, f"{len(points)} others", color="0.7", marker=".", linestyle="none", zorder=0)
+    plot(front, "best", color="0.5", linewidth=1, zorder=1.9)
+    show_spent(axis, unit, logarithmic=front[-1][0] > 0)
+    axis.set_xlabel(f"{label}s" if x in ("epoch", "step") else label)
+    return _complete(figure, quantity.label, caption)
+
+
+def pareto_front(points: Sequence[tuple[float, float]], higher_is_better: bool) -> list[tuple[float, float]]:
+    """Return the (cost, score) points that no point of equal or lower cost beats, cheapest first.
+
+    >>> pareto_front([(1, 9.0), (4, 5.0), (2, 7.0), (3, 8.0), (2, 7.5)], higher_is_better=False)
+    [(1, 9.0), (2, 7.0), (4, 5.0)]
     """
-    frames.check_values("--y", [quantity.key], frame)
-    whole = frame
-    frame = frame[[n is not None and v is not None for n, v in zip(frame["nodes"], frame[quantity.key], strict=True)]]
+    sign = -1 if higher_is_better else 1
+    front: list[tuple[float, float]] = []
+    for cost, score in sorted(points, key=lambda point: (point[0], sign * point[1])):
+        if not front or sign * score < sign * front[-1][1]:
+            front.append((cost, score))
+    return front
+
+
+def _keys_across_nodes(frame: Frame, by: Sequence[str] | None) -> list[str]:
+    """Return the keys that define a line against nodes. Batch sizes that follow from the nodes are left out."""
+    keys = by or frames.row_keys(frame, ("method", "nodes"))
+    for key in () if by else ("global_batch_size", "batch_size"):
+        others = [other for other in keys if other != key]
+        keys = keys if frames.differs(frame, key, within=others) else others
+    return frames.timed_apart(frame, [key for key in keys if key != "nodes"] or ["method"])
+
+
+def _scaling(
+    all_runs: Frame, quantity: Quantity, by: Sequence[str] | None, marks: Sequence[Mark], is_timing: bool
+) -> "Figure":
+    """Draw the mean over seeds against the number of nodes."""
+    value, scale = quantity.key, quantity.scale
+    frames.check_values("--y", [value], all_runs)
+    frame = all_runs[[None not in (run["nodes"], run[value]) for run in records(all_runs)]]
     if frame.empty:
-        raise LookupError(f"no finished run has both nodes and {quantity.key}")
-    keys = frames.timed_apart(frame, [key for key in by or line_keys(frame) if key != "nodes"] or ["method"])
-    keys = frames.evaluated_apart(frame, keys, [quantity.key])
-    a_time = quantity.key in OF_TIMES
-    times = Kinds(frame, keys)
-    panels = times.kinds if a_time else [None]
-    lines = lines_of(frame, keys)
-    labels = Labels(keys, lines, among=lines_of(whole, keys))
-    counts = sorted({len(group) for _, group in frame.groupby([*keys, "nodes"], dropna=False)})
-    caption = caption_of_means(frame, [*keys, "nodes"], counts, "bars")
-    title = f"{quantity.title} against nodes: {timed_of(frame) if a_time else task_of(frame)}"
-    figure, axes = panels_of(len(panels), labels, title, caption, sharey=not a_time)
-    points = frames.fold(frame, [*keys, "nodes"], [quantity.key]).to_dict("records")
-    for axis, kind in zip(axes, panels, strict=True):
+        raise LookupError(f"no finished run has both nodes and {value}")
+    keys = frames.evaluated_apart(frame, _keys_across_nodes(frame, by), [value])
+    means = frames.fold(frame, [*keys, "nodes"], [value])
+    points, ticks = grouped(records(means), keys), sorted(set(frame["nodes"]))
+    panels = captions.split_panels(frame, keys, "time" if is_timing else value)
+    labels = Labels(keys, list(points), among=list(grouped(records(all_runs), keys)))
+    caption = captions.caption_of_means(frame, [*keys, "nodes"], list(means["runs"]), "bars")
+    title = f"{quantity.title} against nodes: {captions.timed_task_of(frame) if is_timing else captions.task_of(frame)}"
+    figure, axes = panels_of(len(panels), labels, title, caption, sharey=not is_timing)
+    for axis, (suffix, lines) in zip(axes, panels.items(), strict=True):
         for line in lines:
-            if kind is not None and times.of[line] != kind:
-                continue
-            look = labels.look(line, 1)
-            mine = [point for point in points if tuple(point[key] for key in keys) == line]
-            nodes, mean, low, high = (
-                [point[name] * scale for point in mine]
-                for name, scale in (
-                    ("nodes", 1),
-                    *((f"{quantity.key}_{x}", quantity.scale) for x in ("mean", "low", "high")),
-                )
-            )
+            look, nodes = labels.look(line), [point["nodes"] for point in points[line]]
+            mean, low, high = ([scale * at[f"{value}_{x}"] for at in points[line]] for x in ("mean", "low", "high"))
             axis.plot(nodes, mean, label=labels.text(line), **look)
             axis.vlines(nodes, low, high, color=look["color"], linewidth=1, alpha=0.6)
-        nodes = sorted(set(frame["nodes"]))
-        for mark in (mark for mark in marks if mark.nodes in nodes):
-            near = next((labels.look(line, 1) for line in lines if line[0] == mark.method), None)
-            if near is not None:
-                hollow = {"color": near["color"], "markerfacecolor": "none", "markersize": 8, "linestyle": "none"}
-                label = f"{mark.method}, published ({mark.source})"
-                axis.plot([mark.nodes], [mark.value * quantity.scale], marker=near["marker"], label=label, **hollow)
-        if quantity.key == "speedup":
-            linear = [n / nodes[0] for n in nodes]
-            axis.plot(nodes, linear, color="0.6", linestyle=":", linewidth=1, label="linear")
+        for mark in marks:
+            if mark.nodes in ticks and (ours := [line for line in points if line[0] == mark.method]):
+                hollow = labels.look(ours[0]) | {"markerfacecolor": "none", "markersize": 8, "linestyle": "none"}
+                axis.plot(mark.nodes, mark.value * scale, label=f"{mark.method}, published ({mark.source})", **hollow)
+        lowest, highest = axis.dataLim.intervaly
+        if value == "speedup":
+            linear = [count / ticks[0] for count in ticks]
+            axis.plot(ticks, linear, color="0.6", linestyle=":", linewidth=1, label="linear")
             axis.set_yscale("log", base=2)
             axis.set_yticks(linear, [f"{factor:g}" for factor in linear])
+        elif is_timing and highest > _LOG_RATIO * lowest > 0:
+            axis.set_yscale("log")
+        elif is_timing:
+            axis.set_ylim(0, (1 + _HEADROOM) * highest if highest > 0 else None)
         axis.set_xscale("log", base=2)
-        axis.set_xticks(nodes, [str(n) for n in nodes])
+        axis.set_xticks(ticks, [str(count) for count in ticks])
         axis.set_xticks([], minor=True)
-        axis.set_xlim(nodes[0] / 1.25, nodes[-1] * 1.25)
-        told = times.text(kind).removeprefix(", ") if kind is not None and len(panels) > 1 else ""
-        axis.set_xlabel(f"nodes ({told})" if told else "nodes")
-        if a_time and quantity.key != "speedup":
-            lowest, highest = float(axis.dataLim.y0), float(axis.dataLim.y1)
-            if highest > _FAR_APART * lowest > 0:
-                axis.set_yscale("log")  # or lines far below the highest would lie upon one another
-            else:
-                axis.set_ylim(0, (1 + _HEADROOM) * highest if highest > 0 else None)
-    axes[0].set_ylabel(quantity.label)
-    for axis in axes:
-        let_all_show(axis)
-    add_legend(figure, axes, caption)
-    return figure
+        axis.set_xlim(ticks[0] / 1.25, ticks[-1] * 1.25)
+        axis.set_xlabel(f"nodes ({suffix.removeprefix(', ')})" if suffix and len(panels) > 1 else "nodes")
+    return _complete(figure, quantity.label, caption)
 
 
-def _split(frame: "pd.DataFrame", quantity: Quantity, by: Sequence[str] | None) -> "Figure":
-    """Stacked bars against the number of nodes, a panel for each method: what the time of an epoch goes into."""
+def _time_split(frame: Frame, quantity: Quantity, by: Sequence[str] | None) -> "Figure":
+    """Draw the parts of an epoch's time as stacked bars against nodes, with one panel per method."""
     frames.check_values("--y", [quantity.key, *SPLIT], frame)
-    keys = frames.timed_apart(frame, [key for key in by or line_keys(frame) if key != "nodes"] or ["method"])
-    times = Kinds(frame, keys)
-    folded = frames.fold(frame, [*keys, "nodes"], [quantity.key, *SPLIT]).to_dict("records")
-    lines = list(dict.fromkeys(tuple(point[key] for key in keys) for point in folded))
-    labels = Labels(keys, lines)
-    counts = sorted({point["runs"] for point in folded})
-    caption = caption_of_means(frame, [*keys, "nodes"], counts, "")
-    shown = [share for share in SPLIT if any(point[f"{share}_mean"] for point in folded)]
-    title = f"{quantity.title} and its split: {timed_of(frame)}"
-    figure, axes = panels_of(len(lines), labels, title, caption, sharey=len(times.kinds) == 1)
-    highest: dict[tuple[Any, Any], float] = {}
-    for axis, line in zip(axes, lines, strict=True):
-        mine = [point for point in folded if tuple(point[key] for key in keys) == line]
-        below = [0.0] * len(mine)
-        for share, (colour, hatch) in zip(shown, _SPLIT_LOOKS, strict=False):
-            parts = [point[f"{quantity.key}_mean"] * (point[f"{share}_mean"] or 0.0) for point in mine]
+    keys = _keys_across_nodes(frame, by)
+    means = frames.fold(frame, [*keys, "nodes"], [quantity.key, *SPLIT])
+    bars, comparable = grouped(records(means), keys), captions.split_panels(frame, keys, "time").values()
+    labels = Labels(keys, list(bars))
+    caption = captions.caption_of_means(frame, [*keys, "nodes"], list(means["runs"]), "")
+    shares = [share for share in SPLIT if any(means[f"{share}_mean"])]
+    title = f"{quantity.title} and its split: {captions.timed_task_of(frame)}"
+    figure, axes = panels_of(len(bars), labels, title, caption, sharey=len(comparable) == 1)
+    axis_of = dict(zip(bars, axes, strict=True))
+    for line, axis in axis_of.items():
+        nodes, bottoms = [str(bar["nodes"]) for bar in bars[line]], [0.0] * len(bars[line])
+        for share, (colour, hatch) in zip(shares, _SPLIT_LOOKS, strict=False):
+            heights = [bar[f"{quantity.key}_mean"] * (bar[f"{share}_mean"] or 0.0) for bar in bars[line]]
             look: dict[str, Any] = {"facecolor": colour, "hatch": hatch, "edgecolor": "white", "linewidth": 0.5}
-            axis.bar(
-                [str(point["nodes"]) for point in mine], parts, bottom=below, width=0.7, label=SPLIT[share], **look
-            )
-            below = [low + part for low, part in zip(below, parts, strict=True)]
-        highest[times.of[line]] = max(highest.get(times.of[line], 0.0), *below)
+            axis.bar(nodes, heights, bottom=bottoms, width=0.7, label=SPLIT[share], **look)
+            bottoms = [bottom + height for bottom, height in zip(bottoms, heights, strict=True)]
         axis.set_title(textwrap.fill(labels.text(line), 38), fontsize=9)
-        axis.set_xlabel("nodes")
-        axis.set_axisbelow(True)
+        axis.set(xlabel="nodes", axisbelow=True)
         axis.grid(visible=False, axis="x")
-    for axis, line in zip(axes, lines, strict=True):
-        axis.set_ylim(0, (1 + _HEADROOM) * highest[times.of[line]])
-    axes[0].set_ylabel(quantity.label)
-    add_legend(figure, axes, caption)
-    return figure
+    for lines in comparable:
+        for line in lines:
+            axis_of[line].set_ylim(0, (1 + _HEADROOM) * max(0, *(axis_of[other].dataLim.y1 for other in lines)))
+    return _complete(figure, quantity.label, caption)
 
 
-def _histogram(frame: "pd.DataFrame", keys: Sequence[str]) -> "Figure":
-    """The share of what was merged by its age, one step line a method."""
+def _staleness(frame: Frame, keys: Sequence[str]) -> "Figure":
+    """Draw a histogram of the age of updates for each method."""
+    if not (histograms := staleness.folded(frame, keys)):
+        raise LookupError("none of these runs has recorded a staleness; asynchronous and overlapped methods do")
+    drawn = {line: counts for line, counts in histograms.items() if max(counts) > 0} or histograms
+    labels = Labels(keys, list(drawn))
+    caption = "\n".join([captions.shared_settings(frame, keys), *frames.seeds_note(frame, keys)])
+    if fresh := dict.fromkeys(labels.text(line) for line in histograms if line not in drawn):
+        caption += f"\nNever stale: {'; '.join(fresh)}."
+    task = captions.task_of(frame[[tuple(map(run.get, keys)) in drawn for run in records(frame)]])
+    figure, [axis] = panels_of(1, labels, f"Staleness of applied updates: {task}", caption)
+    for line, counts in drawn.items():
+        look, label = labels.look(line), f"{labels.text(line)}: mean {staleness.mean(counts):.3g}"
+        shares = [100 * counts[age] / counts.total() for age in range(max(counts) + 1)]
+        edges = [age - 0.5 for age in range(len(shares) + 1)]
+        axis.stairs(shares, edges, fill=True, alpha=0.1, color=look["color"])
+        axis.stairs(shares, edges, label=label, color=look["color"], linestyle=look["linestyle"], linewidth=1.5)
+    axis.set(xlabel="staleness (steps or server updates)", axisbelow=True, ylim=(0, None))
+    _whole_ticks(axis)
+    return _complete(figure, "share of updates (%)", caption)
+
+
+def _whole_ticks(axis: "Axes") -> None:
     from matplotlib.ticker import MaxNLocator
 
-    if "staleness" not in frame or not any(frame["staleness"]):
-        raise LookupError("none of these runs has recorded a staleness; asynchronous and overlapped methods do")
-    every = staleness.folded(frame, keys)
-    late = {line: counts for line, counts in every.items() if max(counts) > 0}
-    labels = Labels(keys, list(late or every))
-    settings = frames.setting_sentence(
-        frame, {"dataset", "model", *(key for key in keys if frames.differs(frame, key))}
-    )
-    notes = [f"{settings[:1].upper()}{settings[1:]}.", *frames.seeds_note(frame, keys)]
-    if late and len(late) < len(every):
-        never = dict.fromkeys(labels.text(line) for line in every if line not in late)
-        notes.append(f"Never late: {'; '.join(never)}.")
-    caption = "\n".join(notes)
-    drawn = frame[[row in (late or every) for row in frame[list(keys)].itertuples(index=False, name=None)]]
-    figure, axes = panels_of(1, labels, f"Staleness of what was merged: {task_of(drawn)}", caption)
-    for line, counts in (late or every).items():
-        look = labels.look(line)
-        share = [100 * counts[age] / counts.total() for age in range(max(counts) + 1)]
-        edges = [age - 0.5 for age in range(len(share) + 1)]
-        label = f"{labels.text(line)}: mean {staleness.mean(counts):.3g}"
-        axes[0].stairs(share, edges, fill=True, alpha=0.1, color=look["color"])
-        axes[0].stairs(share, edges, label=label, color=look["color"], linestyle=look["linestyle"], linewidth=1.5)
-    axes[0].set_xlabel("staleness (steps, or updates of the centre)")
-    axes[0].set_ylabel("share of merges (%)")
-    axes[0].set_axisbelow(True)
-    axes[0].set_ylim(bottom=0)
-    axes[0].xaxis.set_major_locator(MaxNLocator(integer=True))
-    add_legend(figure, axes, caption)
+    axis.xaxis.set_major_locator(MaxNLocator(integer=True))
+
+
+def _complete(figure: "Figure", y_label: str, caption: str) -> "Figure":
+    figure.axes[0].set_ylabel(y_label)
+    for axis in figure.axes:
+        let_all_show(axis)
+    add_legend(figure, figure.axes, caption)
     return figure

@@ -1,274 +1,183 @@
-"""The tables: one row a run, one row a method with its seeds folded, or two settings against each other."""
+"""The three kinds of table: a list of runs, a comparison of methods, and a grid of two settings."""
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from distsgd.runner.errors import require
+from distsgd.runner.report import baseline, frames
+from distsgd.runner.report.derived import Frame, records, share_settings, with_provenance
 from distsgd.runner.report.formats import Cell, Column, Table
-from distsgd.runner.runs.metrics import DEFAULT_METRICS, EVALUATED, header_of, metric_of
-from distsgd.runner.runs.order import natural_order
+from distsgd.runner.runs.files import Row
+from distsgd.runner.runs.metrics import EVALUATED, header_of, metric_of, score_key
+from distsgd.runner.runs.order import grouped, is_number, natural_order, shorten
 from distsgd.runner.runs.run import Run
 
-if TYPE_CHECKING:
-    import pandas as pd
-
-    from distsgd.runner.report.frames import Target
-
-
-_TOP1 = {"top1": 3, "top1_mean_model": 3, "top1_workers_mean": 3, "top1_centre": 3, "evaluated_model": 3}
-_LOSS = {"loss": 3, "loss_mean_model": 3, "loss_workers_mean": 3, "loss_centre": 3}
-_SPARE = {"method": 2, "workers": 2, "seed": 3, **_TOP1, **_LOSS, "model": 5, "dataset": 6, "epoch_time_s": 6}
-"""Which columns a list of runs can do without on a narrow terminal: the highest first."""
-_TOLD_ANYWAY = ("identity", "variant", "evaluated_model")
-"""In columns that a list always has, or by other rules."""
+_DEFAULT_VALUES = ("speedup_over_one", "epoch_time_s", "compute_share", "wait_share", "data_share", "bytes_sent")
+_SPARE = {"method": 2, "workers": 2, "seed": 3, "evaluated_model": 3, "model": 5, "dataset": 6}  # see Column.spare
+_EXPLANATIONS = {
+    ("compute_share", "wait_share", "data_share"): (
+        "Compute, wait and data are the shares of a worker's time spent computing, waiting for the network or other "
+        "workers, and waiting for data."
+    ),
+    ("speedup", "scaling_efficiency"): (
+        "Speed-up and scaling efficiency compare throughput with the same method's run on the fewest workers."
+    ),
+    ("staleness_mean",): "Staleness is the mean age of an update when it is applied, in steps or server updates.",
+    ("speedup_over_one",): baseline.NOTE,
+}
 
 
 def run_list(runs: Sequence[Run]) -> Table:
-    """One row a run, finished or not, with the first line of the reason why one has stopped."""
-    from distsgd.runner.report import derived, frames
-
-    shown = sorted(
-        (run for run in runs if run.readable),
-        key=lambda run: [
-            natural_order(x) for x in (run.group, *map(run.values.get, ("method", "workers", "seed")), run.identity)
-        ],
-    )
-    finished = [run for run in shown if run.summary is not None]
-    rows = derived.with_provenance(run.values for run in shown)
-    told = iter(derived.share_settings(row for row in rows if row.get("settings") is not None))
-    values = [row if row.get("settings") is None else next(told) for row in rows]
-    settings = ["workers", "dataset", "model", "seed"]
-    if any(run.values["method"] not in (run.group, "?") for run in shown):
-        settings.insert(0, "method")
-    clocks = {run.values.get("clock") for run in finished}
-    if len(clocks) > 1:
-        settings.append("clock")
-    settings += [key for key in frames.OF_VIRTUAL_RUNS if len({run.values.get(key) for run in shown} - {None}) > 1]
-    settings += [key for key in ("settings", "provenance") if any(row.get(key) for row in values)]
-    for key in frames.SETTINGS:
-        if key not in (*settings, *_TOLD_ANYWAY) and _tells_apart(key, settings, values):
-            settings.append(key)
-    scores = frames.shown_scores(values)
-    if scores[0] in ("top1", "loss"):
-        settings.append("evaluated_model")
-    columns = [
-        Column("status", "status"),
-        Column("group", "experiment", spare=1),
-        Column("identity", "identity"),
-        *(
-            Column(key, header_of(key), _kind(row.get(key) for row in values), spare=_SPARE.get(key, 4))
-            for key in settings
-        ),
-        *(
-            Column(key, metric_of(key).header, metric_of(key).kind, spare=_SPARE[key])
-            for key in (*scores, "epoch_time_s")
-        ),
-        Column("updated", "when", spare=7),
-    ]
-    cells = [
-        [
-            *(Cell(row.get(column.key)) for column in columns[:-1]),
-            Cell(_when(run.state.get("updated"))),
-            Cell(_reason(run)),
-        ]
-        for run, row in zip(shown, values, strict=True)
-    ]
-    if any(row[-1].value for row in cells):
+    """Return one row per run, finished or not, with the reason why it stopped."""
+    order = ("group", "method", "workers", "seed", "identity")
+    rows = [run.values | {"updated": _local_time(run), "reason": _reason(run)} for run in runs if run.readable]
+    rows = with_provenance(sorted(rows, key=lambda row: [natural_order(row.get(key)) for key in order]))
+    shortened = iter(share_settings(row for row in rows if row.get("settings") is not None))
+    rows = [row if row.get("settings") is None else next(shortened) for row in rows]
+    clocks = {row.get("clock") for row in rows if row["status"] == "finished"}
+    columns = [Column("status", "status"), Column("group", "experiment", spare=1), Column("identity", "identity")]
+    columns += [_setting_column(key, rows, _SPARE.get(key, 4)) for key in _listed_settings(rows, len(clocks) > 1)]
+    columns += [_metric_column(key, spare=3) for key in _score_keys(rows)]
+    columns += [_metric_column("epoch_time_s", spare=6), Column("updated", "when", spare=7)]
+    if any(row["reason"] for row in rows):
         columns.append(Column("reason", "reason", wraps=True))
-    else:
-        cells = [row[:-1] for row in cells]
     notes = [f"Times on the {clock} clock." for clock in clocks if len(clocks) == 1 and clock]
-    return Table("", columns, cells, [*notes, *frames.time_notes(run.values for run in shown)])
+    cells = [[Cell(row.get(column.key)) for column in columns] for row in rows]
+    return Table("", columns, cells, notes + frames.time_notes(rows))
+
+
+def _listed_settings(rows: list[Row], several_clocks: bool) -> list[str]:
+    """Choose the usual settings for a list of runs, and any other that is needed to distinguish two rows."""
+    keys = ["method"] if any(row["method"] not in (row["group"], "?") for row in rows) else []
+    keys += ["workers", "dataset", "model", "seed", *(["clock"] if several_clocks else [])]
+    keys += [key for key in frames.OF_VIRTUAL_RUNS if len({row.get(key) for row in rows} - {None}) > 1]
+    keys += [key for key in ("settings", "provenance") if any(row.get(key) for row in rows)]
+    for key in frames.SETTINGS:
+        if key not in (*keys, "identity", "variant", "evaluated_model"):
+            distinct = {(row[key], row["group"], *map(row.get, keys)) for row in rows if row.get(key) is not None}
+            if len(distinct) > len({values[1:] for values in distinct}):
+                keys.append(key)
+    return [*keys, "evaluated_model"] if len(frames.evaluated(rows)) > 1 else keys
 
 
 def _reason(run: Run) -> str:
-    """Why it has stopped, in a line; or that it has diverged."""
     if run.values.get("diverged_at") is not None:
         return f"diverged at step {run.values['diverged_at']}"
     return (str(run.state.get("reason") or "").strip().splitlines() or [""])[0]
 
 
-def _tells_apart(key: str, keys: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> bool:
-    """Whether some of the rows that have it agree in the experiment and all of `keys`, and differ in `key`."""
-    found = {(tuple(map(row.get, ("group", *keys))), row[key]) for row in rows if row.get(key) is not None}
-    return len(found) > len({others for others, _ in found})
-
-
-def comparison(frame: "pd.DataFrame", by: Sequence[str] | None = None, values: Sequence[str] | None = None) -> Table:
-    """One row per method and differing setting, or per combination of `by`; the seeds folded into mean ± std.
-
-    Raises ValueError for a key or value that these runs do not have.
-    """
-    from distsgd.runner.report import frames
-
-    frames.check_keys("--by", by or (), frame)
-    frames.check_values("--values", values or (), frame)
-    values = list(values or _default_metrics(frame))
-    keys = frames.evaluated_apart(frame, frames.timed_apart(frame, by or frames.row_keys(frame)), values)
-    folded = frames.fold(frame, keys, values)
-    columns = [
-        *(Column(key, header_of(key), _kind(frame[key])) for key in keys),
-        Column("runs", "n", "count"),
-        *(Column(value, metric_of(value).header, metric_of(value).kind, measured=True) for value in values),
-    ]
-    records = folded.to_dict("records")
-    rows = [
-        [*(Cell(row[key]) for key in keys), Cell(row["runs"]), *(_measured(row, value) for value in values)]
-        for row in records
-    ]
-    notes = _notes(frame, keys, values, rows)
-    fewer = [metric_of(value).header for value in values if any(0 < row[f"{value}_n"] < row["runs"] for row in records)]
-    if fewer:
-        notes.append(f"Of fewer runs than n, because some have none: {', '.join(fewer)}.")
-    return Table(frames.setting_sentence(frame, keys), columns, rows, notes)
-
-
-def pivot(frame: "pd.DataFrame", rows: str, columns: str, values: Sequence[str] | None = None) -> Table:
-    """The settings `rows` (one, or several: "dataset,method") down, `columns` across, one column per setting and value.
-
-    Errors as `comparison`.
-    """
-    from distsgd.runner.report import frames
-
-    down_keys = [key.strip() for key in rows.split(",")]
-    frames.check_keys("--rows", down_keys, frame)
-    frames.check_keys("--columns", [columns], frame)
-    frames.check_values("--values", values or (), frame)
-    if columns in down_keys:
-        raise ValueError(f"--rows and --columns are both {columns}; name two different settings")
-    values = list(values or _default_metrics(frame)[:1])
-    asked = frames.evaluated_apart(frame, [*down_keys, columns], values)
-    models = _models_across(frame, columns) if "evaluated_model" in asked[len(down_keys) + 1 :] else {}
-    if models:  # each column has its own model, and says so
-        asked.remove("evaluated_model")
-    row_keys = [key for key in frames.timed_apart(frame, asked) if key != columns]
-    folded = frames.fold(frame, [*row_keys, columns], values).to_dict("records")
-    across = sorted({row[columns] for row in folded}, key=natural_order)
-    cells = {
-        (*(row[key] for key in row_keys), row[columns], value): _measured(row, value)
-        for row in folded
-        for value in values
-    }
-    down = list(dict.fromkeys(tuple(row[key] for key in row_keys) for row in folded))
-    only = f": {metric_of(values[0]).header}" if len(values) == 1 else ""
-    heads = [
-        *(Column(key, header_of(key), _kind(frame[key])) for key in row_keys),
-        *(
-            Column(
-                f"{value}[{columns}={there}]",
-                f"{header_of(columns)} {f'{there:g}' if isinstance(there, float) else there}{models.get(there, '')}"
-                + ("" if only else f": {metric_of(value).header}"),
-                metric_of(value).kind,
-                measured=True,
-            )
-            for there in across
-            for value in values
-        ),
-    ]
-    body = [
-        [*map(Cell, key), *(cells.get((*key, there, value), Cell(None, n=0)) for there in across for value in values)]
-        for key in down
-    ]
-    what = f"{', '.join(map(header_of, down_keys))} by {header_of(columns)}{only}"
-    title = f"{what}. {frames.setting_sentence(frame, [*row_keys, columns])}"
-    counts = sorted({row["runs"] for row in folded})
-    notes = [f"n = {counts[0]}{f' to {counts[-1]}' if len(counts) > 1 else ''} per cell."]
-    notes += frames.cells_note(frame, [*row_keys, columns])
-    return Table(title, heads, body, [*notes, *_notes(frame, [*row_keys, columns], values, body)])
-
-
-def left_out(runs: Sequence[Run]) -> str | None:
-    """How many runs a table or figure leaves out and why; None where it is none."""
-    counts = Counter(
-        "being prepared" if run.status == "unknown" else run.status
-        for run in runs
-        if run.summary is None and run.status != "foreign"
-    )
-    return (
-        f"Left out: {', '.join(f'{count} {status}' for status, count in sorted(counts.items()))}." if counts else None
-    )
-
-
-def target_note(target: "Target", judged_by: Sequence[str] = ("top1",)) -> str:
-    each = target if isinstance(target, Mapping) else dict.fromkeys(judged_by, target)
-    told = [
-        f"a loss of {each[kind]:g}" if kind == "loss" else f"a top-1 of {100 * each[kind]:g} %"
-        for kind in judged_by
-        if kind in each
-    ]
-    goal = " or ".join(told)
-    return f"Target: {goal}, as evaluations first show it; never: a run behind it did not get there."
-
-
-def _notes(frame: "pd.DataFrame", keys: Sequence[str], values: Sequence[str], rows: list[list[Cell]]) -> list[str]:
-    from distsgd.runner.report import baseline, frames
-
-    notes = [*frames.seeds_note(frame, keys), *frames.diverged_note(frame)]
-    if any(cell.std is not None for row in rows for cell in row):
-        notes.append("± is the sample standard deviation over n runs.")
-    if any(value.endswith("_share") for value in values):
-        notes.append(
-            "Compute, wait (for communication, at the end for the last worker) and data (waiting for it): percent of a "
-            "worker's training time."
-        )
-    if "speedup" in values or "scaling_efficiency" in values:
-        notes.append(
-            "Speed-up and scaling efficiency: in samples per second, over the same method's fewest workers here."
-        )
-    if "speedup_over_one" in values:
-        notes += [baseline.NOTE, *([baseline.UNKNOWN] if frame["speedup_over_one"].isna().any() else [])]
-    if "staleness_mean" in values:
-        notes.append("Staleness: by how many steps or updates what was merged lagged behind, in the mean.")
-    if "bytes_sent" in values:
-        inside = any((gpus or 1) > 1 for gpus in frame["gpus_per_node"])
-        notes.append(f"Sent: payload over the whole run{', inside nodes too' if inside else ''}.")
-    sent = any(metric_of(value).kind.startswith("bytes") for value in values)
-    whose = frames.time_notes(frame.to_dict("records"), ["time", "bytes"] if sent else ["time"])
-    return [*notes, *whose, *frames.optimizers_note(frame)]
-
-
-def _models_across(frame: "pd.DataFrame", columns: str) -> dict[Any, str]:
-    """The model behind the accuracies of each column; nothing where a column has several."""
-    from distsgd.runner.report import frames
-
-    models = {
-        there: frames.evaluated(frame[frame[columns] == there].to_dict("records"))
-        for there in frame[columns].dropna().unique()
-    }
-    if any(len(each) > 1 for each in models.values()):
-        return {}
-    return {there: f" ({EVALUATED[each[0]]})" for there, each in models.items() if each}
-
-
-def _default_metrics(frame: "pd.DataFrame") -> list[str]:
-    """What to show when nothing is asked for: timing has no accuracy, and most methods no staleness."""
-    from distsgd.runner.report import frames
-
-    scores = frames.shown_scores(frame.to_dict("records"))
-    shown = [*scores, "speedup_over_one", *DEFAULT_METRICS]
-    if "staleness_mean" in frame and (frame["staleness_mean"].dropna() > 0).any():
-        shown.append("staleness_mean")
-    diverged = {*scores} if "diverged_at" in frame and frame["diverged_at"].notna().any() else set()
-    return [value for value in shown if value in frame and (value in diverged or frame[value].notna().any())]
-
-
-def _measured(row: dict[Any, Any], value: str) -> Cell:
-    return Cell(row[f"{value}_mean"], row[f"{value}_std"], row[f"{value}_n"])
-
-
-def _kind(values: Any) -> Any:
-    return (
-        "count" if any(isinstance(value, int | float) and not isinstance(value, bool) for value in values) else "text"
-    )
-
-
-def _when(updated: Any) -> str | None:
-    """`2026-01-31 12:05` in local time, from an ISO time or seconds since 1970."""
+def _local_time(run: Run) -> str | None:
+    updated = run.state.get("updated", "")
     try:
-        moment = (
-            datetime.fromtimestamp(updated) if isinstance(updated, int | float) else datetime.fromisoformat(updated)
-        )
+        moment = datetime.fromtimestamp(updated) if is_number(updated) else datetime.fromisoformat(updated)
         return moment.astimezone().strftime("%Y-%m-%d %H:%M")
     except (TypeError, ValueError, OverflowError, OSError):
         return None
+
+
+def comparison(frame: Frame, by: Sequence[str] | None = None, values: Sequence[str] | None = None) -> Table:
+    """Return mean ± std over seeds, with one row per method and differing setting, or per combination of `by`."""
+    frames.check_keys("--by", by, frame)
+    frames.check_values("--values", values, frame)
+    values = values or _default_values(frame)
+    keys = frames.evaluated_apart(frame, frames.timed_apart(frame, by or frames.row_keys(frame)), values)
+    means = records(frames.fold(frame, keys, values))
+    columns = [*(_setting_column(key, means) for key in keys), Column("runs", "n", "count")]
+    rows = [[Cell(row[column.key]) for column in columns] + [_mean(row, value) for value in values] for row in means]
+    columns += [_metric_column(value, measured=True) for value in values]
+    notes = _notes(frame, keys, values, rows)
+    if fewer := [metric_of(key).header for key in values if any(0 < row[f"{key}_n"] < row["runs"] for row in means)]:
+        notes.append(f"Some runs lack these values, so their means are over fewer than n runs: {', '.join(fewer)}.")
+    return Table(frames.setting_sentence(frame, keys), columns, rows, notes)
+
+
+def pivot(frame: Frame, rows: str, columns: str, values: Sequence[str] | None = None) -> Table:
+    """Return a grid with the comma-separated settings `rows` down the side and the setting `columns` across the top."""
+    asked = [key.strip() for key in rows.split(",")]
+    frames.check_keys("--rows", asked, frame)
+    frames.check_keys("--columns", [columns], frame)
+    frames.check_values("--values", values, frame)
+    require(columns not in asked, "--columns", columns, "is also in --rows", "name two different settings")
+    values = values or _default_values(frame)[:1]
+    models = {top: frames.evaluated(group) for (top,), group in grouped(records(frame), [columns]).items()}
+    keys = frames.evaluated_apart(frame, [*asked, columns], values)
+    model_in_header = keys[-1] != columns and all(len(each) <= 1 for each in models.values())
+    down = [key for key in frames.timed_apart(frame, keys[:-1] if model_in_header else keys) if key != columns]
+    keys = [*down, columns]
+    means = records(frames.fold(frame, keys, values))
+    heads, body = [_setting_column(key, means) for key in down], []
+    for top, model in models.items():
+        label = f"{header_of(columns)} {f'{top:g}' if isinstance(top, float) else top}"
+        label += f" ({EVALUATED[model[0]]})" if model_in_header and model else ""
+        for value in values:
+            header = label if len(values) == 1 else f"{label}: {metric_of(value).header}"
+            heads.append(Column(f"{value}[{columns}={top}]", header, metric_of(value).kind, measured=True))
+    for key, group in grouped(means, down).items():
+        across = {row[columns]: row for row in group}
+        body.append([*map(Cell, key), *(_mean(across.get(top, {}), value) for top in models for value in values)])
+    title = f"{', '.join(map(header_of, asked))} by {header_of(columns)}"
+    title += f": {metric_of(values[0]).header}" if len(values) == 1 else ""
+    counts = sorted({row["runs"] for row in means})
+    notes = [f"n = {counts[0]}{f' to {counts[-1]}' if len(counts) > 1 else ''} per cell."]
+    if mixed := [key for key in frames.SHOWN if key not in keys and frames.differs(frame, key)]:
+        notes.append(f"Caution: the cells differ in {shorten(mixed)} too; narrow them down with --where.")
+    notes += _notes(frame, keys, values, body)
+    return Table(f"{title}. {frames.setting_sentence(frame, keys)}", heads, body, notes)
+
+
+def left_out(runs: Sequence[Run]) -> str | None:
+    """Return a note that counts the unfinished runs by status, or None if all have finished."""
+    statuses = [run.status for run in runs if run.summary is None and run.status != "foreign"]
+    counts = sorted(Counter("being prepared" if status == "unknown" else status for status in statuses).items())
+    return f"Left out: {', '.join(f'{count} {status}' for status, count in counts)}." if counts else None
+
+
+def target_note(target: frames.Target, judged_by: Sequence[str] = ("top1",)) -> str:
+    scores = target if isinstance(target, Mapping) else dict.fromkeys(judged_by, target)
+    goals = {kind: f"a loss of {x:g}" if kind == "loss" else f"a top-1 of {100 * x:g} %" for kind, x in scores.items()}
+    goal = " or ".join(goals[kind] for kind in judged_by if kind in goals)
+    return f"Target: {goal}, at the first evaluation that reaches it. A cell says never if one of its runs missed it."
+
+
+def _notes(frame: Frame, keys: Sequence[str], values: Sequence[str], cells: list[list[Cell]]) -> list[str]:
+    runs, notes = records(frame), frames.seeds_note(frame, keys)
+    if diverged := [run for run in runs if run.get("diverged_at") is not None]:
+        names = shorten([f"{run['method']} seed {run['seed']} at step {run['diverged_at']:g}" for run in diverged], 4)
+        notes.append(f"Diverged: {len(diverged)} of {len(runs)} runs ({names}); --where diverged_at=null hides them.")
+    if any(cell.std is not None for row in cells for cell in row):
+        notes.append("± is the sample standard deviation over n runs.")
+    notes += [note for explained, note in _EXPLANATIONS.items() if any(value in explained for value in values)]
+    if "speedup_over_one" in values and frame["speedup_over_one"].isna().any():
+        notes.append(baseline.UNKNOWN)
+    if "bytes_sent" in values:
+        inside = ", including traffic inside nodes" if any((run["gpus_per_node"] or 1) > 1 for run in runs) else ""
+        notes.append(f"Sent is the payload of the whole run{inside}.")
+    shown = ["time", "bytes"] if any(metric_of(value).kind.startswith("bytes") for value in values) else ["time"]
+    return [*notes, *frames.time_notes(runs, shown), *frames.optimizers_note(frame)]
+
+
+def _score_keys(runs: list[Row]) -> list[str]:
+    """Return the keys of the main scores. They name the evaluated model if all runs have the same one."""
+    models = frames.evaluated(runs) or ["mean"]
+    return [kind if len(models) > 1 else score_key(kind, models[0]) for kind in frames.judged_by(runs)]
+
+
+def _default_values(frame: Frame) -> list[str]:
+    """Choose the usual values, except those that no run has."""
+    runs = records(frame)
+    values = [key for key in (*_score_keys(runs), *_DEFAULT_VALUES) if any(run.get(key) is not None for run in runs)]
+    return [*values, "staleness_mean"] if any((run.get("staleness_mean") or 0) > 0 for run in runs) else values
+
+
+def _setting_column(key: str, rows: list[Row], spare: int = 0) -> Column:
+    return Column(key, header_of(key), "count" if any(is_number(row.get(key)) for row in rows) else "text", spare=spare)
+
+
+def _metric_column(key: str, **options: Any) -> Column:
+    return Column(key, metric_of(key).header, metric_of(key).kind, **options)
+
+
+def _mean(row: Row, value: str) -> Cell:
+    return Cell(row.get(f"{value}_mean"), row.get(f"{value}_std"), row.get(f"{value}_n", 0))

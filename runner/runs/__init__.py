@@ -1,1 +1,1 @@
-"""A run's folder: what stands in it, how it is written, and how it is read back by whoever reports."""
+"""The files of runs: writing them, finding them and reading them back."""

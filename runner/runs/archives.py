@@ -1,6 +1,4 @@
-"""Finished runs in one compressed file, read like the folder that it stands for: runs/sgp/virtual.tar.xz."""
-
-from __future__ import annotations
+"""Archives of finished runs. Reports read runs/sgp/virtual.tar.xz as if it were the folder runs/sgp/virtual."""
 
 import errno
 import io
@@ -8,21 +6,20 @@ import lzma
 import os
 import tarfile
 from collections.abc import Iterable
-from functools import lru_cache
 from pathlib import Path, PosixPath
 
 import distsgd
+from distsgd.runner.errors import ConfigError
+from distsgd.runner.runs.files import replacing
 
 ENDING = ".tar.xz"
-FILES = ("config.yaml", "state.json", "summary.json", "evaluations.jsonl")
-"""What a report reads of a run."""
-COME_ALONG = Path(distsgd.__file__).parent / "showcase"
-"""The runs behind the verdicts on the papers' claims."""
+FILES = ("config.yaml", "state.json", "summary.json", "evaluations.jsonl")  # all that reports read
+COME_ALONG = Path(distsgd.__file__).parent / "showcase"  # the runs that test the papers' claims
 _OPENED: dict[Path, dict[str, bytes]] = {}
 
 
 class KeptPath(PosixPath):
-    """Where a file of an archive would lie, were that unpacked."""
+    """The path that a file would have if its archive were unpacked."""
 
     def read_bytes(self) -> bytes:
         for folder in self.parents:
@@ -32,27 +29,23 @@ class KeptPath(PosixPath):
 
 
 def kept_beside(results_dir: Path) -> Path:
-    """Where runs of the papers' studies are kept: in this folder of results, or else those that come along."""
+    """Return the showcase folder of these results, or else the one that comes with distsgd."""
     return results_dir / "showcase" if (results_dir / "showcase").is_dir() else COME_ALONG
 
 
 def archive_of(folder: Path) -> Path:
-    """The file that stands for a folder of runs, if it is there."""
     return folder.with_name(f"{folder.name}{ENDING}")
 
 
 def opened(archive: Path) -> dict[KeptPath, list[str]]:
-    """The folders of the runs in it, with the names of their files.
-
-    Raises:
-        ValueError: it is damaged, or no archive.
-    """
+    """Load an archive, and return the folders of its runs with the names of their files."""
     place = archive.with_name(archive.name.removesuffix(ENDING))
     try:
-        status = archive.stat()
-        _OPENED[place] = _contents(archive, status.st_mtime_ns, status.st_size)
+        with tarfile.open(fileobj=io.BytesIO(lzma.decompress(archive.read_bytes()))) as files:
+            members = filter(tarfile.TarInfo.isfile, files)
+            _OPENED[place] = {member.name: file.read() for member in members if (file := files.extractfile(member))}
     except (OSError, EOFError, lzma.LZMAError, tarfile.TarError) as error:
-        raise ValueError(f"{archive}: cannot be read as an archive of runs ({error}); copy it again") from error
+        raise ConfigError(archive, ..., f"cannot be read as an archive of runs ({error})", "copy it again") from error
     found: dict[KeptPath, list[str]] = {}
     for name in _OPENED[place]:
         folder, _, file = name.rpartition("/")
@@ -60,15 +53,9 @@ def opened(archive: Path) -> dict[KeptPath, list[str]]:
     return found
 
 
-@lru_cache(maxsize=32)
-def _contents(archive: Path, *_: int) -> dict[str, bytes]:
-    with tarfile.open(fileobj=io.BytesIO(lzma.decompress(archive.read_bytes()))) as files:
-        return {member.name: files.extractfile(member).read() for member in files if member.isfile()}  # type: ignore[union-attr]
-
-
 def write(archive: Path, place: Path, folders: Iterable[Path]) -> None:
-    """Keep the runs in these folders, all below `place`; the same runs make the same bytes."""
-    paths = [folder / name for name in FILES for folder in sorted(folders)]  # what is alike side by side
+    """Archive the runs in these folders, which all lie below `place`. The same runs give the same bytes."""
+    paths = [folder / name for name in FILES for folder in sorted(folders)]  # similar files in a row compress best
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w") as files:
         for path in paths:
@@ -78,6 +65,5 @@ def write(archive: Path, place: Path, folders: Iterable[Path]) -> None:
                 member.size = len(content)
                 files.addfile(member, io.BytesIO(content))
     archive.parent.mkdir(parents=True, exist_ok=True)
-    beside = archive.with_name(f".{archive.name}.{os.getpid()}")
-    beside.write_bytes(lzma.compress(packed.getvalue()))
-    beside.replace(archive)
+    with replacing(archive) as temporary:
+        temporary.write_bytes(lzma.compress(packed.getvalue()))

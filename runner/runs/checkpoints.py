@@ -1,12 +1,8 @@
-"""Checkpoints of a run on disk: all that its processes were at a step, complete or not there at all.
+"""Checkpoints on disk. A checkpoint counts only when all processes have saved their state.
 
-    checkpoints/step-00000120/rank-00000.pt ...   one file for each process
-                              complete.json       last, when all of them are there
-
-Every file appears by rename. What a file holds is made of tensors and plain containers, and read as nothing else.
+checkpoints/step-00000120/rank-00000.pt ...   one file per process, with only tensors and plain containers
+complete.json       written last
 """
-
-from __future__ import annotations
 
 import os
 import shutil
@@ -19,18 +15,17 @@ from distsgd.runner.runs.files import Row, read_json, replacing, write_json
 if TYPE_CHECKING:
     import torch
 
-KEPT = 2
-"""Complete ones. The newest may be on a disk that has not got it yet when a machine goes down."""
+KEPT = 2  # the newest checkpoint may not have reached the disk when a machine goes down
 
 
 def begin(folder: Path, step: int) -> None:
-    """Begin a checkpoint, in one process, before any writes its part: what is there of that step counts no more."""
+    """Invalidate an earlier checkpoint of this step. One process calls this before any process saves."""
     (_place(folder, step) / "complete.json").unlink(missing_ok=True)
 
 
 def save(folder: Path, step: int, rank: int, content: dict[str, Any]) -> None:
     """Write one process's part of the checkpoint of a step."""
-    import torch  # here: whoever only asks what there is needs none of it
+    import torch  # listing checkpoints must not load torch
 
     path = _place(folder, step) / f"rank-{rank:05d}.pt"
     with replacing(path) as temporary:
@@ -38,39 +33,39 @@ def save(folder: Path, step: int, rank: int, content: dict[str, Any]) -> None:
         with temporary.open("wb") as file:
             try:
                 torch.save(content, file)
-            except RuntimeError as error:  # about an archive of the wrong length, where the disk is full
+            except RuntimeError as error:  # on a full disk, torch's own error hides the cause
                 raise error.__context__ or error  # noqa: B904
             file.flush()
             os.fsync(file.fileno())
 
 
 def complete(folder: Path, step: int, **about: Any) -> None:
-    """End a checkpoint, by one of the processes, once all have written their parts; older ones go."""
+    """Mark the checkpoint as complete and delete old ones. One process calls this after all have saved."""
     write_json(_place(folder, step) / "complete.json", {"step": step, **about})
     kept = _complete(folder)[-KEPT:]
-    for there in (folder / "checkpoints").glob("step-*"):
-        if there not in kept and there < kept[-1]:  # also what was never completed
-            (there / "complete.json").unlink(missing_ok=True)
-            shutil.rmtree(there, ignore_errors=True)
+    for place in (folder / "checkpoints").glob("step-*"):
+        if place not in kept and place < kept[-1]:  # including incomplete checkpoints
+            (place / "complete.json").unlink(missing_ok=True)
+            shutil.rmtree(place, ignore_errors=True)
 
 
 def newest(folder: Path) -> Row | None:
-    """What `complete` said of the newest complete checkpoint of a run's folder; None where there is none."""
-    found = (read_json(there / "complete.json") for there in reversed(_complete(folder)))
+    """Return the content of the newest complete.json, or None if the run has no checkpoint."""
+    found = (read_json(place / "complete.json") for place in reversed(_complete(folder)))
     return next((about for about in found if about is not None), None)  # a file may be empty after a power failure
 
 
-def load(folder: Path, step: int, rank: int, device: torch.device) -> dict[str, Any]:
-    """One process's part, on its device."""
+def load(folder: Path, step: int, rank: int, device: "torch.device") -> dict[str, Any]:
+    """Load one process's part of the checkpoint onto its device."""
     import torch
 
     path = _place(folder, step) / f"rank-{rank:05d}.pt"
     try:
         content: dict[str, Any] = torch.load(path, map_location=device, weights_only=True)
-    except (OSError, RuntimeError, KeyError, EOFError) as error:  # what torch makes of a damaged file
+    except (OSError, RuntimeError, KeyError, EOFError) as error:  # torch raises these for a damaged file
         raise RunFailedError(
-            f"{path} cannot be read ({type(error).__name__}: {error}); remove {path.parent} to go on from the "
-            "checkpoint before, or begin again with rerun=true"
+            f"{path} cannot be read ({type(error).__name__}: {error}); remove {path.parent} to resume from the "
+            "previous checkpoint, or start again with rerun=true"
         ) from error
     return content
 

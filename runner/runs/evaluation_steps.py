@@ -1,45 +1,38 @@
-"""After which iterations a run is evaluated."""
-
-from __future__ import annotations
+"""The steps after which a run is evaluated."""
 
 import math
 from dataclasses import dataclass
+from typing import Self
 
 
 @dataclass(frozen=True)
 class EvaluationSteps:
-    """The iterations nearest to the multiples of so many epochs; an iteration is one draw of each worker.
+    """The steps nearest to the multiples of `interval`. In one step, each worker takes one mini-batch."""
 
-    Args:
-        interval: iterations between evaluations, at least 1, not always whole.
-        last: the last iteration, which is always evaluated.
-    """
-
-    interval: float
-    last: int
+    interval: float  # at least 1
+    last: int  # the last step is always evaluated
 
     @classmethod
-    def of(cls, every: float, iterations_per_epoch: int, epochs: float) -> EvaluationSteps:
-        """The steps of a run of so many epochs that is evaluated `every` so many, or after each part of one."""
+    def of(cls, every: float, iterations_per_epoch: int, epochs: float) -> Self:
+        """Evaluate at intervals of `every` epochs, which may be a fraction."""
         return cls(max(1.0, every * iterations_per_epoch), round(epochs * iterations_per_epoch))
 
     def at(self, number: int) -> int:
-        """The `number`-th evaluation, from 1 on."""
+        """Return the step of an evaluation. The first evaluation has number 1."""
         return math.floor(number * self.interval + 0.5)
 
     def until(self, step: int) -> int:
-        """How many are due up to and at that iteration."""
+        """Count the evaluations up to and including this step."""
         number = math.floor((step + 0.5) / self.interval)
         return number if self.at(number) <= step else number - 1
 
     def before(self, step: int) -> int:
-        """The iteration of the evaluation before that iteration; 0 where there is none."""
+        """Return the step of the previous evaluation, or 0 if there is none."""
         return self.at(self.until(step - 1))
 
     def after(self, step: int) -> int:
-        """The iteration of the next evaluation after that one."""
+        """Return the step of the next evaluation."""
         return min(self.at(self.until(step) + 1), self.last)
 
     def is_due(self, step: int) -> bool:
-        """Whether one is due right after that iteration."""
         return self.after(step - 1) == step

@@ -1,6 +1,4 @@
-"""How files of runs are written, so that no reader sees half of one, and how they are read."""
-
-from __future__ import annotations
+"""Read and write the files of runs, so that no reader sees a half-written file."""
 
 import contextlib
 import json
@@ -16,12 +14,11 @@ from distsgd.runner.errors import UnwritableError
 from distsgd.runner.text import read_text
 
 Row = dict[str, Any]
-BLOCK = 4096
-"""Bytes in which file systems hand out room."""
+BLOCK = 4096  # file systems allocate this many bytes at a time
 
 
 def unwritable(folder: Path) -> UnwritableError | None:
-    """Why nothing new can be written into a folder; None where something can."""
+    """Try to write a file into the folder. Return the error, or None if it works."""
     probe = folder / f".probe-{os.getpid()}-{threading.get_ident()}"
     try:
         with writing(folder):
@@ -36,10 +33,7 @@ def unwritable(folder: Path) -> UnwritableError | None:
 
 @contextlib.contextmanager
 def writing(path: Path) -> Iterator[None]:
-    """
-    Raises:
-        UnwritableError: what is done in the block, to this file, cannot be done.
-    """
+    """Turn an OSError in the block into an UnwritableError that names the path."""
     try:
         yield
     except OSError as error:
@@ -48,11 +42,7 @@ def writing(path: Path) -> Iterator[None]:
 
 @contextlib.contextmanager
 def replacing(path: Path) -> Iterator[Path]:
-    """A temporary file that takes the place of `path` at the end: readers see the old content or the new, never half.
-
-    Raises:
-        UnwritableError: the old content stays.
-    """
+    """Yield a temporary file, then rename it to `path`. Readers see either the old content or the new."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}")
     with writing(path):
         try:
@@ -60,12 +50,12 @@ def replacing(path: Path) -> Iterator[Path]:
             temporary.replace(path)
         except BaseException:
             with contextlib.suppress(OSError):
-                temporary.unlink(missing_ok=True)  # on a full disk it is in the way of all others
+                temporary.unlink(missing_ok=True)  # free the space, in case the disk is full
             raise
 
 
 def write_text(path: Path, text: str) -> None:
-    """Write it whole; what the file system has for names that are no text is written as such."""
+    """Replace the file atomically. File names that are not valid UTF-8 keep their bytes."""
     with replacing(path) as temporary:
         temporary.write_text(text, encoding="utf-8", errors="surrogateescape")
 
@@ -75,36 +65,39 @@ def write_json(path: Path, content: Row) -> None:
 
 
 def finite(value: float) -> float | None:
-    """JSON has no NaN: a diverged run's loss is null."""
+    """Return None for NaN and infinity, which JSON cannot store."""
     return value if math.isfinite(value) else None
 
 
-def read_json(path: Path) -> Row | None:
-    """The object in a JSON file; None where it is missing or unreadable."""
+def json_or_problem(path: Path) -> tuple[Row, str | None]:
+    """Return the object in a JSON file and None, or {} and the reason why it cannot be read."""
     try:
-        content = json.loads(path.read_bytes())  # in whatever Unicode an editor has left it
-    except (OSError, ValueError):
-        return None
-    return content if isinstance(content, dict) else None
+        content = json.loads(path.read_bytes())  # detects UTF-8, UTF-16 and UTF-32
+    except OSError as error:
+        return {}, f"{path}: {error.strerror}"
+    except (ValueError, RecursionError) as error:
+        return {}, f"{path}: no valid JSON ({error})"
+    return (content, None) if isinstance(content, dict) else ({}, f"{path}: not a JSON object")
+
+
+def read_json(path: Path) -> Row | None:
+    """Return the object in a JSON file, or None if the file is missing or unreadable."""
+    content, problem = json_or_problem(path)
+    return None if problem else content
 
 
 def read_rows(path: Path) -> Iterator[Row]:
-    """The rows of a .jsonl file, also of one that an editor has saved; a last one still being written is left out."""
+    """Yield the rows of a .jsonl file. Skip the last row if it is still being written."""
     *whole, last = read_text(path).split("\n")
     yield from (json.loads(line) for line in whole if line.strip())
-    try:
-        row = json.loads(last)
-    except ValueError:
-        return
-    yield row
+    with contextlib.suppress(ValueError):
+        yield json.loads(last)
 
 
 class RowWriter:
-    """Appends rows to a .jsonl file; they reach the disk every `flush_s` seconds, so that others can follow.
+    """Appends rows to a .jsonl file, and flushes every `flush_s` seconds so that others can follow the run.
 
-    Args:
-        kept: bytes that stay of what is there already; None: all of them. What an earlier attempt wrote after its last
-            checkpoint goes.
+    A resumed run passes `kept`, the file's size in bytes at the checkpoint. Everything after that is cut off.
     """
 
     def __init__(self, path: Path, flush_s: float = 0.25, kept: int | None = None) -> None:
@@ -114,9 +107,9 @@ class RowWriter:
         if kept is not None:
             self.file.truncate(min(kept, self.file.tell()))
             self.file.seek(0, os.SEEK_END)
-        self.rows: list[Row] = []  # turned to text many at a time, off the path of most steps
+        self.rows: list[Row] = []  # encoded in batches, so that most steps pay nothing
         self.flush_s = flush_s
-        self.flushed = -flush_s  # the first row goes at once
+        self.flushed = -flush_s  # flush the first row at once
 
     def write(self, row: Row) -> None:
         self.rows.append(row)
@@ -124,7 +117,6 @@ class RowWriter:
             self.flush()
 
     def flush(self) -> None:
-        """Bring what has been written to the disk."""
         with writing(self.path):
             self.file.writelines(json.dumps(row) + "\n" for row in self.rows)
             self.rows.clear()
@@ -132,7 +124,7 @@ class RowWriter:
         self.flushed = time.monotonic()
 
     def size(self) -> int:
-        """Bytes of all that was written."""
+        """Flush, and return the file's size in bytes."""
         self.flush()
         return self.file.tell()
 

@@ -1,70 +1,55 @@
-"""Find the runs below a results folder and read them.
-
-A report must come out whatever lies there: what cannot be read becomes a `Run` with a `problem`, never an exception.
-"""
+"""Find and filter the runs in a results folder. An unreadable run gets a `problem` and never stops a report."""
 
 import contextlib
 import os
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
+from distsgd.errors import as_typed, require
 from distsgd.runner import config as configs
-from distsgd.runner.identity import GROUPS, as_before, as_typed, flat
+from distsgd.runner.identity import GROUPS, as_before, flat
 from distsgd.runner.runs import archives, configured
-from distsgd.runner.runs.copies import without_copies
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import natural_order, shorten, unknown_name
-from distsgd.runner.runs.run import Run, is_scalar, read
+from distsgd.runner.runs.run import Run, is_scalar, load_run
 
+Notify = Callable[[str], None]
 _RUN_FILES = {"config.yaml", "state.json", "summary.json"}
-_OF_SYSTEMS = {"desktop.ini", "Thumbs.db", "Icon\r", "__MACOSX", "lost+found"}
-_STRAY = "not part of a run"
-_DEEPEST = 8  # levels below runs/
-
-
-def _makes_one(experiment: str | None) -> str:
-    """What would put a run there."""
-    return f"experiment={experiment}" if experiment else "algorithm=sgp nodes=4"
+_SYSTEM_FILES = {"desktop.ini", "Thumbs.db", "Icon\r", "__MACOSX", "lost+found"}
+_MAX_DEPTH = 8
 
 
 def find_runs(
-    results_dir: Path | str,
-    experiment: str | None = None,
-    where: Iterable[str] = (),
-    tell: Callable[[str], None] = lambda note: None,
+    results_dir: Path | str, experiment: str | None = None, where: Iterable[str] = (), tell: Notify = lambda note: None
 ) -> list[Run]:
-    """Return the runs below `results_dir`/runs, in the order of their paths.
+    """Return the runs below `results_dir`/runs/`experiment`, sorted by path, or raise LookupError if there are none.
 
-    `experiment` keeps the runs of an experiment or algorithm and of everything below it (`sgp` keeps `sgp/table1`).
-    Each entry of `where` is `key=value` or `key=value,value`; all must hold. Keys are of summaries or, where these have
-    none of that name, of the configuration (algorithm.overlap). Runs that could not be read are kept, for the reader
-    to be told. Raises LookupError where there is nothing to report, ValueError for an unknown experiment or key.
+    Subfolders count: `sgp` includes `sgp/table1`. `filter_runs` explains `where`.
     """
     root = Path(results_dir) / "runs"
-    if experiment is not None and not (_is_below(experiment) and _is_there(root / experiment, root)):
-        every = sorted(_walk(root, root, 0), key=lambda run: run.folder)
+    start = root / (experiment or "")
+    outside = experiment is not None and os.path.normpath(experiment).split("/")[0] in ("", ".", "..")
+    if experiment is not None and (outside or not (start.is_dir() or _runs_below(start, root))):
+        every = _runs_below(root, root)
         if found := in_place_of(experiment, every, tell):
             return filter_runs(found, where)
-        known = sorted({run.group for run in every} - {"."})
-        if known:
+        if known := {run.group for run in every} - {"."}:
             raise unknown_name("experiment", experiment, known)
-    start = root / experiment if experiment is not None else root
-    runs = without_copies(sorted(_below(start, root), key=lambda run: run.folder))
-    if not any(run.status != "foreign" for run in runs):
-        if problems := [run.problem for run in runs if run.problem and not run.problem.endswith(_STRAY)]:
-            raise LookupError("\n".join([f"nothing in {start} can be read:", *problems]))
-        raise LookupError(
-            f"no runs in {start}. Make one with `run-experiment {_makes_one(experiment)}`, "
-            "or say where they are with --results-dir."
-        )
-    return filter_runs(runs, where)
+    runs = _without_copies(_runs_below(start, root))
+    if any(run.status != "foreign" for run in runs):
+        return filter_runs(runs, where)
+    if problems := [run.problem for run in runs if run.problem and not run.stray]:
+        raise LookupError("\n".join([f"nothing in {start} can be read:", *problems]))
+    command = f"run-experiment experiment={experiment}" if experiment else "run-experiment algorithm=sgp nodes=4"
+    raise LookupError(f"no runs in {start}. Make one with `{command}`, or say where they are with --results-dir.")
 
 
-def in_place_of(option: str, runs: Iterable[Run], tell: Callable[[str], None]) -> list[Run]:
-    """The runs whose `algorithm._target_` replaced this option. Scripts for released versions call them by its name."""
+def in_place_of(option: str, runs: Iterable[Run], notify: Notify) -> list[Run]:
+    """Return the runs in which `algorithm._target_` replaced this option. Older scripts find them by its name."""
     found = []
     for run in runs:
         if "." in run.group and run.readable and run.group == run.values.get("algorithm"):
@@ -72,191 +57,170 @@ def in_place_of(option: str, runs: Iterable[Run], tell: Callable[[str], None]) -
                 choices = configured.part(RunFolder(run.folder).config_file, "choices")
                 if configs.select(choices, "choices.algorithm") == option:
                     found.append(run)
-    if found:
-        classes = shorten(sorted({run.group for run in found}))
-        tell(f"{option} has no runs; using those of {classes}, which replaced it through algorithm._target_")
+    if classes := shorten(sorted({run.group for run in found})):
+        notify(f"{option} has no runs; using those of {classes}, which replaced it through algorithm._target_")
     return found
 
 
-def _is_below(name: str) -> bool:
-    """Whether a path leads to something inside a folder; a link there may lead anywhere."""
-    parts = Path(os.path.normpath(name)).parts
-    return bool(parts) and parts[0] not in ("..", "/")
-
-
 def finished(preset: str, results_dirs: Iterable[Path]) -> tuple[dict[str, Run], list[str]]:
-    """The finished runs below each results_dir/runs/<preset> by identity, the first place first; and what is wrong."""
+    """Return a preset's finished runs by identity, and what could not be read. The first folder with a run wins."""
+    found = [run for place in results_dirs for run in _runs_below(place / "runs" / preset, place / "runs")]
     runs: dict[str, Run] = {}
-    problems = []
-    for place in results_dirs:
-        for run in sorted(_below(place / "runs" / preset, place / "runs"), key=lambda run: run.folder):
-            if run.problem:
-                problems.append(f"skipped {run.problem}")
-            elif run.summary is not None:
-                runs.setdefault(run.identity, run)
-    return runs, problems
+    for run in found:
+        if run.summary is not None and not run.problem:
+            runs.setdefault(run.identity, run)
+    return runs, [f"skipped {run.problem}" for run in found if run.problem]
 
 
 def read_run(run: Run) -> Run:
-    """The run as it stands now."""
+    """Read the run's folder again."""
     try:
-        inside = [path.name for path in run.folder.iterdir()]
+        file_names = [path.name for path in run.folder.iterdir()]
     except OSError as error:
-        return _unreadable(run.folder, run.group, error)
-    return read(run.folder, run.group, inside)
+        return Run(run.folder, run.group, "foreign", problem=f"{run.folder}: {error.strerror}")
+    return load_run(run.folder, run.group, file_names)
 
 
-def _unreadable(path: Path, group: str, error: OSError) -> Run:
-    return Run(path, group, "foreign", problem=f"{path}: {error.strerror}")
+def filter_runs(runs: list[Run], where: Iterable[str], tell: Notify = lambda note: None) -> list[Run]:
+    """Keep the runs that meet every condition `key=value[,value]`, or raise LookupError if none does.
 
-
-def filter_runs(runs: list[Run], where: Iterable[str], tell: Callable[[str], None] = lambda problem: None) -> list[Run]:
-    """Keep the runs of which each `key=value[,value]` holds and those that could not be read; raises as `find_runs`.
-
-    Args:
-        tell: called for each value of several that no run has.
+    A key is looked up in the summary, then in the configuration. Unreadable runs stay, so that they can be reported.
     """
     for condition in where:
         key, equals, wanted = condition.partition("=")
-        if not equals or not key:
-            raise ValueError(f"--where {condition}: write key=value or key=value,value, for example --where nodes=4")
-        readable = [run for run in runs if run.readable]
-        known = {name for run in readable for name in run.values}
-        if key in known or not readable:
-            its = {run.folder: run.values.get(key) for run in readable}
-        else:
-            runs, its = configured_values(runs, key, known)
-        runs = [run for run in runs if not run.readable or (run.folder in its and _matches(its[run.folder], wanted))]
-        if not any(run.readable for run in runs):
-            there = [_plain(value) for value in sorted({*its.values()}, key=natural_order)]
-            raise LookupError(f"no run with {condition}; {key} is {shorten(there) if there else 'in no run'}")
-        if not any(_equals(value, wanted) for value in its.values()):
-            for one in wanted.split(","):
-                if not any(_equals(value, one) for value in its.values()):
-                    tell(f"--where {condition}: there is no run with {key}={one}")
+        require(key and equals, "--where", condition, "write key=value or key=value,value, for example --where nodes=4")
+        known = {name for run in runs if run.readable for name in run.values}
+        values = {run.folder: run.values.get(key) for run in runs if run.readable}
+        if known and key not in known:
+            runs, values = configured_values(runs, key, known)
+        options = [wanted, *wanted.split(",")]  # a single value may contain commas too
+        matches = {option: {path for path, value in values.items() if _equals(value, option)} for option in options}
+        if not (matching := set().union(*matches.values())):
+            present = ["null" if value is None else value for value in sorted({*values.values()}, key=natural_order)]
+            raise LookupError(f"no run with {condition}; {key} is {shorten(present) if present else 'in no run'}")
+        for option in options[1:]:
+            if not matches[option] and not matches[wanted]:
+                tell(f"--where {condition}: there is no run with {key}={option}")
+        runs = [run for run in runs if not run.readable or run.folder in matching]
     return runs
 
 
-def configured_values(
-    runs: list[Run], key: str, known: Iterable[str] = (), option: str = "--where"
-) -> tuple[list[Run], dict[Path, Any]]:
-    """The runs, corrupt where their configuration cannot be read, and what those that have the key there say of it.
-
-    Raises:
-        ValueError: none has it; with what else the option takes, `known`.
-    """
-    found: list[Run] = []
-    its: dict[Path, Any] = {}
-    others: set[str] = set()
-    asked, key = key, f"choices.{key}" if key in GROUPS else key
-    for run in runs:
-        path = RunFolder(run.folder).config_file
-        try:
-            config = configured.part(path, key) if run.readable else {}
-        except ValueError as error:
-            problem = f"{path}: cannot be read ({str(error).splitlines()[0]}); {key} stands in it"
-            run, config = replace(run, status="corrupt", summary=None, problem=problem), {}
-        found.append(run)
-        before: dict[str, Any] = {}
-        if run.readable and not configs.has(config, key):
-            choices = configured.part(path, "choices").get("choices", {})
-            before = {key: "none"} if asked != key and choices else as_before(key, choices)
-        if before or configs.has(config, key):
-            value = before[key] if before else configs.select(config, key)
-            its[run.folder] = value if is_scalar(value) else as_typed(value)
-        elif "." in key and not its:
-            others |= {name for name, _ in flat(config)}
-    if not its:
-        raise unknown_name(option, asked, sorted({*known, *others}))
-    return found, its
-
-
-def _is_there(folder: Path, root: Path) -> bool:
-    return folder.is_dir() or next(_below(folder, root), None) is not None
-
-
-def _below(folder: Path, root: Path) -> Iterator[Run]:
-    """The runs in a folder, and in archives that stand for it or for what it lies in."""
-    yield from _walk(folder, root, 0)
-    for above in (folder, *folder.parents):
-        if above != root and above.is_relative_to(root) and (archive := archives.archive_of(above)).is_file():
-            yield from (
-                run
-                for run in _archived(archive, root)
-                if run.folder == archive or folder in (above, *run.folder.parents)
-            )
-
-
-def _archived(archive: Path, root: Path) -> Iterator[Run]:
-    try:
-        with archive.open("rb"):
-            status = archive.stat()
-    except OSError as error:
-        yield _unreadable(archive, _group(archive, root), error)
-        return
-    for run in _packed(archive, root, status.st_mtime_ns, status.st_size):
-        if run.folder == archive or not Path(run.folder).exists():  # or else it has been unpacked, and may be newer
-            yield run
-
-
-@lru_cache(maxsize=64)
-def _packed(archive: Path, root: Path, changed_ns: int, size: int) -> list[Run]:
-    """The runs in an archive as it stands: a report asks for those of a preset once for each study."""
-    try:
-        kept = archives.opened(archive)
-    except ValueError as error:
-        return [Run(archive, _group(archive, root), "foreign", problem=str(error))]
-    return [read(folder, _group(folder, root), names) for folder, names in kept.items()]
-
-
-def _walk(folder: Path, root: Path, depth: int) -> Iterator[Run]:
-    """Yield the runs in `folder` and below it; a folder that holds a run's files is a run, not searched further."""
-    try:
-        with os.scandir(folder) as entries:
-            inside = {entry.name: entry.is_dir() for entry in entries if not _is_passed_over(entry)}
-    except FileNotFoundError:
-        return
-    except OSError as error:
-        yield _unreadable(folder, _group(folder, root), error)
-        return
-    if folder != root and not _RUN_FILES.isdisjoint(inside):
-        yield read(folder, _group(folder, root), inside)
-        return
-    for name, is_folder in inside.items():
-        if name.endswith(archives.ENDING) and not is_folder:
-            yield from _archived(folder / name, root)
-        elif not is_folder:
-            problem = f"{folder / name}: {_STRAY}"
-            yield Run(folder / name, _group(folder / name, root), "foreign", problem=problem)
-        elif depth < _DEEPEST:
-            yield from _walk(folder / name, root, depth + 1)
-
-
-def _is_passed_over(entry: os.DirEntry[str]) -> bool:
-    """What systems leave in folders, and links that lead back to a folder in which they are."""
-    if entry.name.startswith(".") or entry.name in _OF_SYSTEMS:
-        return True
-    return entry.is_symlink() and Path(entry.path).parent.resolve().is_relative_to(Path(entry.path).resolve())
-
-
-def _group(folder: Path, root: Path) -> str:
-    return folder.parent.relative_to(root).as_posix() if folder != root else "."
-
-
-def _matches(value: Any, wanted: str) -> bool:
-    return _equals(value, wanted) or ("," in wanted and any(_equals(value, one) for one in wanted.split(",")))
-
-
-def _equals(value: Any, wanted: str) -> bool:
+def _equals(value: Any, typed: str) -> bool:
     if value is None or isinstance(value, bool):
-        return wanted.lower() in (("null", "none", "") if value is None else (str(value).lower(),))
+        return typed.lower() in (("null", "none", "") if value is None else (str(value).lower(),))
     if isinstance(value, str):
-        return value == wanted or (value[:1] in ("{", "[") and value == wanted.replace(" ", ""))
+        return value == typed or (value[:1] in ("{", "[") and value == typed.replace(" ", ""))
     try:
-        return bool(float(wanted) == value)
+        return bool(float(typed) == value)
     except ValueError:
         return False
 
 
-def _plain(value: Any) -> str:
-    return "null" if value is None else str(value)
+def configured_values(
+    runs: list[Run], asked: str, known: Iterable[str], option: str = "--where"
+) -> tuple[list[Run], dict[Path, Any]]:
+    """Look up a key in each config.yaml. Return the runs, marked corrupt if that fails, and the values by folder."""
+    runs, suggestions, values = list(runs), set(known), dict[Path, Any]()
+    key = f"choices.{asked}" if asked in GROUPS else asked
+    for index, run in enumerate(runs):
+        if not run.readable:
+            continue
+        path = RunFolder(run.folder).config_file
+        try:
+            config = configured.part(path, key)
+        except ValueError as error:
+            problem = f"{path}: cannot be read ({str(error).splitlines()[0]}); it is needed for {key}"
+            runs[index] = replace(run, status="corrupt", summary=None, problem=problem)
+            continue
+        if configs.has(config, key):
+            values[run.folder] = configs.select(config, key)
+            continue
+        choices = configured.part(path, "choices").get("choices", {})  # the run may be older than the key
+        if default := {key: "none"} if asked in GROUPS and choices else as_before(key, choices):
+            values[run.folder] = default[key]
+        elif "." in key and not values:
+            suggestions |= {name for name, _ in flat(config)}
+    if not values:
+        raise unknown_name(option, asked, suggestions)
+    return runs, {folder: value if is_scalar(value) else as_typed(value) for folder, value in values.items()}
+
+
+def _without_copies(runs: list[Run]) -> list[Run]:
+    """Count each run once despite backups and links, and add a notice for each folder of copies.
+
+    The original lies below its own experiment or algorithm. If there is no original, the most advanced copy counts.
+    """
+    by_identity, copies = defaultdict(list), defaultdict(list)
+    for run in runs:
+        if run.readable:
+            by_identity[run.identity].append(run)
+    for same in (each for each in by_identity.values() if len(each) > 1):
+        originals = [run for run in same if run.group == (run.values.get("experiment") or run.values.get("algorithm"))]
+        originals = originals or [max(same, key=lambda run: (run.summary is not None, str(run.state.get("updated"))))]
+        for run in same:
+            if run not in originals:
+                copies[run.folder.parent, run.group, originals[0].folder.parent].append(run.folder)
+    skipped = {folder for folders in copies.values() for folder in folders}
+    runs = [run for run in runs if run.folder not in skipped]
+    for (place, group, home), folders in sorted(copies.items()):
+        several = f"{place}: {len(folders)} runs in it are copies of those in {home}"
+        problem = several if len(folders) > 1 else f"{folders[0]}: is a copy of the run in {home}"
+        runs.append(Run(place, group, "foreign", problem=problem))
+    return runs
+
+
+def _runs_below(folder: Path, root: Path) -> list[Run]:
+    """Return the runs below a folder, including those in an archive of it or of one of its parents."""
+    runs = list(_walk(folder, root))
+    for above in (folder, *folder.parents):
+        if above != root and above.is_relative_to(root) and (archive := archives.archive_of(above)).is_file():
+            packed = _archived(archive, root)
+            runs += (run for run in packed if folder == above or run.folder == archive or folder in run.folder.parents)
+    return sorted(runs, key=lambda run: run.folder)
+
+
+def _archived(archive: Path, root: Path) -> list[Run]:
+    """Return the runs in an archive, except those that were unpacked: their folders may be newer."""
+    try:
+        with archive.open("rb"):  # the cache must not hide a missing permission
+            status = archive.stat()
+        runs = _load_archive(archive, root, status.st_mtime_ns, status.st_size)
+    except (OSError, ValueError) as error:
+        problem = f"{archive}: {error.strerror}" if isinstance(error, OSError) else str(error)
+        return [Run(archive, _group(archive, root), "foreign", problem=problem)]
+    return [run for run in runs if not run.folder.exists()]
+
+
+@lru_cache(maxsize=64)  # a report asks for the same archive once for each study
+def _load_archive(archive: Path, root: Path, changed_ns: int, size: int) -> list[Run]:
+    return [load_run(folder, _group(folder, root), names) for folder, names in archives.opened(archive).items()]
+
+
+def _walk(folder: Path, root: Path, depth: int = 0) -> Iterator[Run]:
+    try:
+        with os.scandir(folder) as entries:
+            is_folder = {entry.name: entry.is_dir() for entry in entries if not _is_ignored(entry)}
+    except OSError as error:
+        if not isinstance(error, FileNotFoundError):
+            yield Run(folder, _group(folder, root), "foreign", problem=f"{folder}: {error.strerror}")
+        return
+    if folder != root and not _RUN_FILES.isdisjoint(is_folder):
+        yield load_run(folder, _group(folder, root), is_folder)
+        return
+    for path in (folder / name for name in is_folder):
+        if is_folder[path.name]:
+            yield from _walk(path, root, depth + 1) if depth < _MAX_DEPTH else ()
+        elif path.name.endswith(archives.ENDING):
+            yield from _archived(path, root)
+        else:
+            yield Run(path, _group(path, root), "foreign", problem=f"{path}: not part of a run", stray=True)
+
+
+def _is_ignored(entry: os.DirEntry[str]) -> bool:
+    """Ignore hidden files, files of the operating system, and links to a parent folder."""
+    loops = entry.is_symlink() and Path(entry.path).parent.resolve().is_relative_to(Path(entry.path).resolve())
+    return loops or entry.name.startswith(".") or entry.name in _SYSTEM_FILES
+
+
+def _group(folder: Path, root: Path) -> str:
+    return folder.parent.relative_to(root).as_posix() if folder != root else "."

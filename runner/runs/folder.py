@@ -1,19 +1,16 @@
-"""A run's folder: what stands in it, how it is written, how it is read back.
+"""The layout of a run's folder.
 
-    results/runs/<experiment or algorithm>/<identity>/
-      config.yaml  overrides.txt  environment.json
-      rank-00000.jsonl ...   evaluations.jsonl     appended row by row, one writer per file
-      log/                   each rank's output; traceback of a failure
-      state.json             {"status": queued | running | finished | failed | interrupted, "reason", "updated"}
-      summary.json           appears by rename when, and only when, the run is finished
-
-Nothing here imports torch.
+results/runs/<experiment or algorithm>/<identity>/
+config.yaml  overrides.txt  environment.json
+rank-00000.jsonl ...   evaluations.jsonl     appended row by row, one writer per file
+log/                   each rank's output; traceback of a failure
+state.json             {"status": queued | running | finished | failed | interrupted, "reason", "updated"}
+summary.json           appears by rename when, and only when, the run is finished
 """
-
-from __future__ import annotations
 
 import json
 from datetime import UTC, datetime
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +18,7 @@ from omegaconf import OmegaConf
 
 from distsgd.runner import names
 from distsgd.runner.build import renamed
-from distsgd.runner.errors import ConfigError, UnwritableError
+from distsgd.runner.errors import ConfigError, UnwritableError, require
 from distsgd.runner.identity import chosen, identity
 from distsgd.runner.runs.files import BLOCK, Row, read_json, unwritable, write_json, writing
 from distsgd.runner.runs.permissions import exists, refusal
@@ -34,12 +31,12 @@ class _Inside:
     def __init__(self, name: str) -> None:
         self.name = name
 
-    def __get__(self, run: RunFolder, _: object) -> Path:
+    def __get__(self, run: "RunFolder", _: object) -> Path:
         return run.path / self.name
 
 
 class RunFolder:
-    """Knows where everything of a run lies, and what its files say."""
+    """The paths of a run's files, with methods that read and write them."""
 
     config_file = _Inside("config.yaml")
     overrides_file = _Inside("overrides.txt")
@@ -56,45 +53,34 @@ class RunFolder:
         self.path = path
 
     def rows_file(self, rank: int) -> Path:
-        """What a process has recorded."""
         return self.path / f"rank-{rank:05d}.jsonl"
 
     def log_file(self, rank: int) -> Path:
-        """What a process has printed."""
         return self.log_folder / f"rank-{rank:05d}.log"
 
     def error_file(self, rank: int) -> Path:
-        """Why a process has failed."""
         return self.log_folder / f"rank-{rank:05d}.error.json"
 
     def state(self) -> Row:
-        """What state.json says: the status, the reason and when; nothing where there is none."""
         return read_json(self.state_file) or {}
 
     def summary(self) -> Row | None:
-        """What came out; None unless it has finished."""
         return read_json(self.summary_file)
 
     def job(self) -> Row | None:
-        """The run's job of SLURM; None where it has none."""
         return read_json(self.job_file)
 
     def config(self) -> Config:
-        """Its frozen configuration."""
         container = OmegaConf.to_container(OmegaConf.load(self.config_file))
         assert isinstance(container, dict)
         return Config({str(key): renamed(value, names.full) for key, value in container.items()})
 
     def overrides(self) -> list[str]:
-        """What was typed for it; what the file system has for names that are no text is read as such.
-
-        Raises:
-            OSError: there is no such file.
-        """
+        """Return the words of the run's command line. Raise OSError if the file is missing."""
         return self.overrides_file.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
 
     def status(self) -> str | None:
-        """None where there is no run."""
+        """Return the run's status, or None if the folder holds no run."""
         if exists(self.summary_file):
             return "finished"
         state = read_json(self.state_file)
@@ -108,31 +94,29 @@ class RunFolder:
         except UnwritableError:
             if not path.exists():
                 raise
-            # A full disk has no room for another file, but this one has a block of its own.
+            # A full disk has no room for another file, so overwrite the block that this one already has.
             text = json.dumps(state | {"reason": reason and reason.partition("\n")[0][: BLOCK // 16]})
             with writing(path), path.open("r+", encoding="utf-8") as file:
                 file.write(text + "\n")
                 file.truncate()
 
     def rewrite_state(self, state: Row, status: str, reason: str | None, **new: Any) -> None:
-        """Another status and reason in place of those of `state`; what else that says (job, nodes, restarts) stays."""
-        about_it = ("status", "reason", "updated", "halted", "rank")
-        self.write_state(status, reason, **{key: value for key, value in state.items() if key not in about_it}, **new)
+        """Change the status and the reason, and keep the rest of `state` (job, nodes, restarts)."""
+        outdated = ("status", "reason", "updated", "halted", "rank")
+        self.write_state(status, reason, **{key: value for key, value in state.items() if key not in outdated}, **new)
 
     def set_aside(self) -> None:
-        """Move an earlier attempt out of the way, losing nothing: to .earlier/<identity>-<k> beside it."""
+        """Move an earlier attempt to ../.earlier/<identity>-<number>."""
         attic = self.path.parent / ".earlier"
         if why := refusal([attic]):
-            raise ConfigError(f"the earlier attempt in {self.path} cannot be set aside: {why}")
+            raise ConfigError(self.path, ..., f"this earlier attempt cannot be set aside: {why}")
         attic.mkdir(exist_ok=True)
-        k = 1
-        while (attic / f"{self.path.name}-{k}").exists():
-            k += 1
-        self.path.rename(attic / f"{self.path.name}-{k}")
+        places = (attic / f"{self.path.name}-{number}" for number in count(1))
+        self.path.rename(next(place for place in places if not place.exists()))
 
 
 def run_folder(config: Settings) -> Path:
-    """Where the run of this resolved configuration lives."""
+    """Return the folder of the run with this resolved configuration."""
     config = Settings.of(config)
     name = identity(config)
     folders = [group / name for group in group_folders(config)]
@@ -140,34 +124,25 @@ def run_folder(config: Settings) -> Path:
 
 
 def group_folders(config: Settings) -> list[Path]:
-    """The folders that may hold a run; a new run goes into the first.
+    """Return the folders that may hold a run. A new run goes into the first.
 
     Released versions filed a run of `algorithm._target_=...` under the option that the class replaced.
     """
-    choices, runs = config["choices"], Path(config["results_dir"]).expanduser() / "runs"
-    groups = (
-        [choices["experiment"]] if choices.get("experiment") else [chosen(config, "algorithm"), choices["algorithm"]]
-    )
-    return [runs / str(group) for group in dict.fromkeys(groups)]
+    experiment = config.choices.get("experiment")
+    groups = [experiment] if experiment else [chosen(config, "algorithm"), config.choices["algorithm"]]
+    return [Path(config.results_dir).expanduser() / "runs" / str(group) for group in dict.fromkeys(groups)]
 
 
 def check_writable(results_dir: str) -> None:
-    """Make `results_dir` and write to it.
-
-    Raises:
-        ConfigError: it is empty, no text, or cannot be written.
-    """
-    if not results_dir:
-        raise ConfigError("results_dir=: is empty; name a folder, or . for this one")
+    """Create `results_dir`, and refuse it if it cannot be written."""
+    require(results_dir, "results_dir", "", "is empty", "name a folder, or . for this one")
     if any("\ud800" <= character <= "\udfff" for character in results_dir):  # bytes that could not be decoded
-        raise ConfigError(
-            f"results_dir={results_dir}: has characters that are none in this terminal's encoding; rename the folder, "
-            "or choose another"
-        )
+        raise ConfigError("results_dir", results_dir, "is not valid in this terminal's encoding", "rename the folder")
     folder = Path(results_dir).expanduser() / "runs"
     try:
         folder.mkdir(parents=True, exist_ok=True)
+        if failure := unwritable(folder):
+            raise failure
     except OSError as error:
-        raise ConfigError(f"results_dir={results_dir}: cannot be written ({error.strerror}); choose another") from error
-    if (full := unwritable(folder)) is not None:
-        raise ConfigError(f"results_dir={results_dir}: cannot be written ({full.strerror}); choose another") from full
+        problem = f"cannot be written ({error.strerror})"
+        raise ConfigError("results_dir", results_dir, problem, "choose another") from error

@@ -1,4 +1,4 @@
-"""What can be reported of a run: settings, measured values, and how each is written."""
+"""The values that runs measure, with their headers, units and number formats."""
 
 import math
 from collections.abc import Mapping
@@ -10,19 +10,17 @@ Kind = Literal["text", "count", "accuracy", "share", "seconds", "milliseconds", 
 
 @dataclass(frozen=True)
 class Metric:
-    """A measured value: its header, with the unit it is shown in, and its kind."""
-
-    header: str
+    header: str  # includes the unit
     kind: Kind
 
 
 METRICS = {
-    "top1": Metric("top-1 (%)", "accuracy"),  # of whichever model is the run's own to be evaluated
+    "top1": Metric("top-1 (%)", "accuracy"),  # of the run's evaluated model
     "top1_mean_model": Metric("top-1, mean model (%)", "accuracy"),
     "top1_workers_mean": Metric("top-1, workers' mean (%)", "accuracy"),
     "top1_workers_std": Metric("top-1, std over workers (%)", "accuracy"),
     "top1_centre": Metric("top-1, centre (%)", "accuracy"),
-    "loss": Metric("loss (nats)", "number"),  # likewise
+    "loss": Metric("loss (nats)", "number"),  # of the run's evaluated model
     "perplexity": Metric("perplexity", "number"),
     "bits_per_byte": Metric("bits per byte", "number"),
     "loss_mean_model": Metric("loss, mean model", "number"),
@@ -36,8 +34,8 @@ METRICS = {
     "time_to_target_s": Metric("time to target (s)", "seconds"),  # see --target
     "bytes_to_target": Metric("sent to target", "bytes to"),
     "samples_per_s": Metric("samples per second", "number"),
-    "speedup": Metric("speed-up", "number"),  # in samples per second, over the fewest workers of the same method
-    "speedup_over_one": Metric("speed-up over one machine", "number"),  # in time to the same score
+    "speedup": Metric("speed-up", "number"),  # throughput relative to the same method's smallest run
+    "speedup_over_one": Metric("speed-up over one machine", "number"),  # compares the times to the same score
     "scaling_efficiency": Metric("scaling efficiency (%)", "share"),
     "tokens": Metric("tokens trained on", "count"),
     "iterations": Metric("iterations", "count"),
@@ -53,47 +51,39 @@ METRICS = {
     "suspended_s": Metric("suspended (s)", "seconds"),
     "diverged_at": Metric("diverged at step", "count"),
 }
-TO_A_TARGET = {"time_to_target_s", "bytes_to_target"}
-"""Values that need a score to aim at."""
+TO_A_TARGET = {"time_to_target_s", "bytes_to_target"}  # these need --target
 SCORES = (
     *("top1_mean_model", "top1_workers_mean", "top1_workers_std", "top1_centre", "loss_mean_model"),
     *("consensus_distance", "consensus_distance_max", "loss_workers_mean"),
 )
-"""What an evaluation measures; where there is a centre, also `loss_centre`."""
-DEFAULT_METRICS = ("epoch_time_s", "compute_share", "wait_share", "data_share", "bytes_sent")
-"""Beside the accuracy, and the staleness where any run has some."""
-
-LATE = 0.05
-"""Part of their time by which gradients may be late, before that is told."""
-EVALUATED = {"mean": "mean model", "workers": "workers' mean", "centre": "centre"}
-"""The models whose accuracy a run may be known by (`evaluated_model` of its summary), for people."""
-
+"""Every evaluation records these. Methods with a central model also record `loss_centre`."""
+LATE = 0.05  # emulated gradients may exceed their time by this fraction without a warning
+EVALUATED = {"mean": "mean model", "workers": "workers' mean", "centre": "centre"}  # labels for `evaluated_model`
 HEADERS = {
     "gpus_per_node": "processes per node",
     "batch_size": "batch per process",
     "global_batch_size": "global batch",
-    "evaluated_model": "top-1 of",
+    "time_as_for": "time modelled for",
 }
 
 
 def top1_key(evaluated_model: str | None) -> str:
-    """Where summaries and evaluations hold a run's own top-1."""
     return score_key("top1", evaluated_model)
 
 
 def score_key(judged_by: str | None, evaluated_model: str | None) -> str:
-    """Where summaries and evaluations hold what a run is judged by: its own model's `top1`, or `loss`."""
+    """Return the key under which summaries and evaluations store the top-1 or the loss of the evaluated model."""
     of = {"centre": "centre", "workers": "workers_mean"}.get(evaluated_model or "", "mean_model")
     return f"{judged_by or 'top1'}_{of}"
 
 
 def whose_score(judged_by: object, model: object, dataset: object) -> str:
-    """Whose score it is, of which kind: "accuracy of mlp on digits", "loss of gpt on shakespeare"."""
+    """Describe a score, for example "accuracy of mlp on digits" or "loss of gpt on shakespeare"."""
     return f"{'loss' if judged_by == 'loss' else 'accuracy'} of {model} on {dataset}"
 
 
 def score_written(judged_by: str | None, value: float, places: int = 2) -> str:
-    """What a run is judged by, for people.
+    """Format a top-1 or a loss with its name.
 
     >>> score_written("top1", 0.93214), score_written("loss", 1.70312), score_written("top1", math.nan)
     ('top-1 93.21 %', 'loss 1.703', 'diverged')
@@ -104,17 +94,16 @@ def score_written(judged_by: str | None, value: float, places: int = 2) -> str:
 
 
 def metric_of(key: str) -> Metric:
-    """The metric called `key`; a value that only some algorithm writes into its summary is a plain number."""
+    """Look up a metric. A value that an algorithm adds to its summary is shown as a plain number."""
     return METRICS.get(key) or Metric(key.replace("_", " "), "number")
 
 
 def header_of(setting: str) -> str:
-    """The header of a setting's column."""
     return HEADERS.get(setting, setting.replace("_", " "))
 
 
 def late_share(summary: Mapping[str, Any]) -> float:
-    """By how much the gradients of emulated hosts took longer than they were to take; 0 where nobody would notice.
+    """Return the fraction by which emulated gradients exceeded their configured time, or 0 if it is negligible.
 
     >>> late_share({"late_s": 1.0, "compute_s": 5.0}), late_share({"late_s": 0.1, "compute_s": 5.0}), late_share({})
     (0.25, 0.0, 0.0)
@@ -125,11 +114,11 @@ def late_share(summary: Mapping[str, Any]) -> float:
 
 
 def written(value: float | str | None, std: float | None, kind: Kind) -> str:
-    """`mean ± std` in the unit of `kind`; without `± std` where that is missing or says little (shares, bytes, counts).
+    """Format `mean ± std` in the unit of `kind`. Shares, bytes and counts are shown without the deviation.
 
     >>> written(0.97224, 0.0028, "accuracy"), written(0.75, None, "share"), written(12_500_000, None, "bytes")
     ('97.22 ± 0.28', '75.0', '12.5 MB')
-    >>> written(4.2e9, 3.1e8, "bytes to"), written(math.inf, None, "bytes to")  # until a target: they differ by seed
+    >>> written(4.2e9, 3.1e8, "bytes to"), written(math.inf, None, "bytes to")
     ('4.2 GB ± 310 MB', 'never')
     """
     if value is None:
@@ -152,7 +141,7 @@ def written(value: float | str | None, std: float | None, kind: Kind) -> str:
 
 
 def bytes_written(count: float) -> str:
-    """A number of bytes with three digits and a decimal unit: 512 B, 4.1 kB, 3.28 GB."""
+    """Format bytes with three digits and a decimal unit: 512 B, 4.1 kB, 3.28 GB."""
     units = ["B", "kB", "MB", "GB", "TB", "PB"]
     while abs(count) >= 999.5 and len(units) > 1:
         count, units = count / 1000, units[1:]
@@ -160,7 +149,7 @@ def bytes_written(count: float) -> str:
 
 
 def duration(seconds: float) -> str:
-    """A time as people read it, in the unit that suits it.
+    """Format a time in seconds, minutes or hours.
 
     >>> duration(0.0123), duration(43.45), duration(5000), duration(36000)
     ('0.0123 s', '43.5 s', '83.3 min', '10.0 h')
@@ -171,5 +160,5 @@ def duration(seconds: float) -> str:
 
 
 def _places(value: float) -> int:
-    """Decimal places that leave three significant digits."""
+    """Return the number of decimal places that gives three significant digits."""
     return max(0, 2 - math.floor(math.log10(abs(value)))) if value and math.isfinite(value) else 2

@@ -1,6 +1,4 @@
-"""What a user may not write in a results folder that is shared with others."""
-
-from __future__ import annotations
+"""Check write permissions in a results folder that several users share."""
 
 import os
 from collections.abc import Iterable
@@ -8,12 +6,12 @@ from pathlib import Path
 
 
 def exists(path: Path) -> bool:
-    """Like `Path.exists`, but False inside a folder that this user may not enter."""
+    """Return whether the path exists. Unlike `Path.exists`, do not fail in a folder that this user may not enter."""
     return os.access(path, os.F_OK)
 
 
 def refusal(paths: Iterable[Path]) -> str | None:
-    """Why this user cannot write or create one of these paths, and what to do; None if all are allowed."""
+    """Explain why this user cannot write or create one of these paths. Return None if all are writable."""
     for path in paths:
         nearest = next(filter(exists, (path, *path.parents)), None)
         if nearest is not None and not os.access(nearest, os.R_OK | os.W_OK) and (owner := _owner(nearest)):

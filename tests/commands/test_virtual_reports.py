@@ -14,7 +14,7 @@ pytestmark = pytest.mark.multiproc
 MAKEFILE = (Path(__file__).parents[2] / "Makefile").read_text()
 LINES = re.findall(r"@\$\(BIN\)/(run-experiment|experiments) (.*demo_virtual.*)", MAKEFILE)
 SMALLER = ("nodes=4", "gpus_per_node=2", "epochs=2", "model.hidden=[16]", "batch_size=8")
-NOTE = "Time and bytes as for ResNet-50 on V100 on cluster 10gbe, accuracy of mlp on digits."
+NOTE = "Times and bytes are modelled for ResNet-50 on V100 (cluster 10gbe); the score is the accuracy of mlp on digits."
 
 
 def test_the_race_of_the_demo(tmp_path: Path, here: Callable[..., Done]) -> None:
@@ -48,13 +48,13 @@ def test_runs_for_the_time_only(tmp_path: Path, here: Callable[..., Done]) -> No
     timing = ("problem=none", "cost=resnet50_v100", "launcher=simulated", "epochs=1", "problem.train_samples=100000")
     done = here("-m", "algorithm=allreduce,sgp", "nodes=8,64", *timing)
     assert done.status == 0
-    assert "virtual clock, cluster=10gbe: time as for ResNet-50 on V100, no accuracy" in done.stdout
+    assert re.search(r"cluster=10gbe.*ResNet-50 on V100.*(no accuracy|nothing)", done.stdout)
     table = type_in("table", cwd=tmp_path, command="experiments")
-    assert "Time and bytes as for ResNet-50 on V100 on cluster 10gbe, no accuracy." in table.stdout
+    assert "Times and bytes are modelled for ResNet-50 on V100 (cluster 10gbe); nothing was trained." in table.stdout
     assert "top-1" not in table.stdout
     assert type_in("plot", "--x", "nodes", cwd=tmp_path, command="experiments").status == 0
     refused = type_in("plot", cwd=tmp_path, command="experiments")
     assert refused.status == 1
     assert "experiments plot --x nodes" in refused.stderr
     as_csv = type_in("table", "--format", "csv", cwd=tmp_path, command="experiments")
-    assert "no accuracy" in as_csv.stderr
+    assert "nothing was trained" in as_csv.stderr

@@ -6,6 +6,7 @@ import pytest
 from fake_runs import write_run
 from hypothesis import given
 from hypothesis import strategies as st
+from refusals import refused
 
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.one_machine import alone, baselines
@@ -53,7 +54,7 @@ def test_runs_are_compared_with_the_best_single_machine_of_their_task_and_seed(t
 def test_without_a_single_machine_there_is_no_column_and_asking_for_it_says_what_to_type(tmp_path):
     text_run(tmp_path, "four", {10: 3.0, 30: 2.0})
     assert "speedup_over_one" not in [column.key for column in tables.comparison(frame_of(tmp_path)).columns]
-    with pytest.raises(ValueError, match="--baseline"):
+    with refused("--values", "speedup_over_one", mentions="--baseline"):
         tables.comparison(frame_of(tmp_path), values=["speedup_over_one"])
 
 
@@ -75,7 +76,7 @@ def test_the_flag_adds_a_row_and_a_column(tmp_path):
 
 
 def test_a_study_refuses_the_flag():
-    with pytest.raises(ConfigError, match="--baseline: a study"):
+    with pytest.raises(ConfigError, match=r"^--baseline: .*study"):
         _main(["experiment=sgp/scaling", "--baseline"])
 
 
@@ -98,5 +99,5 @@ def test_the_baseline_of_a_preset_has_nothing_of_its_method(tmp_path):
 
 @pytest.mark.parametrize("word", ["--basline", "baseline=true"])
 def test_a_mistyped_flag_is_corrected(word):
-    with pytest.raises(ConfigError, match="write --baseline"):
+    with pytest.raises(ConfigError, match=r": .*--baseline"):
         _main([word])

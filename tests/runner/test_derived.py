@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 from pathlib import Path
 from typing import Any
 
@@ -106,10 +107,10 @@ def test_time_to_a_target_is_a_column(tmp_path: Path) -> None:
     assert "never" in CliRunner().invoke(app, [*command, "0.85"]).stdout
     refused = CliRunner().invoke(app, [*command, "80"])
     assert refused.exit_code == 2
-    assert "--target 80: is a top-1 as a fraction, such as 0.8" in refused.output
+    assert re.search(r"--target 80: .*0\.8", refused.output)
     assert "time to target" in CliRunner().invoke(app, [*command, "0.8", "--values", "top1"]).stdout
     refused = CliRunner().invoke(app, [*command[:-1], "--values", "time_to_target_s"])
-    assert "time_to_target_s: to which score? Add --target" in refused.output
+    assert re.search("--values time_to_target_s: .*--target", refused.output)
 
 
 def test_bytes_to_a_target_are_those_of_that_evaluation(tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ import pytest
 from fake_runs import write_run
 from matplotlib.figure import Figure
 from PIL import Image
+from refusals import refused
 from typer.testing import CliRunner
 
 from distsgd.runner.experiments import app
@@ -57,9 +58,9 @@ def test_all_of_it(results: Path) -> None:
 
 def test_a_size_without_room_for_the_lines_is_refused_with_one_that_has_it(results: Path) -> None:
     long = [f"{line}={40 * 'long '}" for line in ("sgp", "slowmo", "allreduce")]
-    with pytest.raises(ValueError, match=r"--size 3x2: leaves no room .* 3 lines; use --size 3x[\d.]+,") as caught:
+    with refused("--size", "3x2", mentions=["3 lines", "--size 3x"]) as caught:
         finish(made(results), Finish((3, 2), "", long, has_caption=False))
-    height = float(str(caught.value).split("--size 3x")[2].partition(",")[0])
+    height = float(caught.value.remedy.split("--size 3x")[1].partition(",")[0])
     finish(made(results), Finish((3, height), "", long, has_caption=False))
 
 
@@ -70,7 +71,7 @@ def test_two_lines_may_have_one_name(results: Path) -> None:
 
 
 def test_a_line_that_there_is_not_is_refused_with_those_that_there_are(results: Path) -> None:
-    with pytest.raises(ValueError, match=r"--line: there is no 'spg=SGP'; .*known: allreduce, sgp, slowmo"):
+    with refused("--line", mentions=["spg=SGP", "allreduce, sgp, slowmo"]):
         finish(made(results), Finish(lines=["spg=SGP"]))
 
 

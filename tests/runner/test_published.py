@@ -8,6 +8,7 @@ import re
 from pathlib import Path
 
 import pytest
+from refusals import refused
 from typer.testing import CliRunner
 
 from distsgd.runner.experiments import app
@@ -57,23 +58,23 @@ def test_it_reads_the_same_however_it_was_saved(text: str, encoding: str, folder
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "told"),
+    ("old", "new", "line", "facts"),
     [
-        ("0.002", "02. Jan", "slowmo.csv:2: train_loss is '02. Jan', not a number or nothing"),
-        (",text,", ",Text,", "slowmo.csv:2: mark is 'Text', not one of text, code, second, recalled"),
-        ("val_unit", "unit", "slowmo.csv: its first line must name the columns; it lacks val_unit"),
-        ("dataset,", "SlowMo\ndataset,", "slowmo.csv: its first line must name the columns; it lacks dataset, nodes"),
+        ("0.002", "02. Jan", ":2", ["train_loss", "'02. Jan'", "number"]),
+        (",text,", ",Text,", ":2", ["mark", "'Text'", "text, code, second, recalled"]),
+        ("val_unit", "unit", "", ["first line", "val_unit"]),
+        ("dataset,", "SlowMo\ndataset,", "", ["first line", "dataset"]),
     ],
 )
-def test_what_cannot_be_meant_is_named(old: str, new: str, told: str, folder: Path) -> None:
+def test_what_cannot_be_meant_is_named(old: str, new: str, line: str, facts: list[str], folder: Path) -> None:
     (folder / "slowmo.csv").write_text(TEXT.replace(old, new, 1), encoding="utf-8")
-    with pytest.raises(ValueError, match=re.escape(told.split(", nodes")[0])):
+    with refused(folder / f"slowmo.csv{line}", mentions=facts):
         published.rows("slowmo")
 
 
 def test_a_point_that_may_stand_for_thousands_is_asked_after(folder: Path) -> None:
     (folder / "slowmo.csv").write_text(again(TEXT, ";", ",").replace("1225", "1.225"), encoding="utf-8")
-    with pytest.raises(ValueError, match=r"ms_per_iteration is '1\.225'; write 1225 or 1,225, whichever is meant"):
+    with refused(folder / "slowmo.csv:3", mentions=["ms_per_iteration", "1.225", "1225 or 1,225"]):
         published.rows("slowmo")
 
 
@@ -82,4 +83,9 @@ def test_a_claim_of_ones_own_says_that_nothing_checks_it(folder: Path) -> None:
     (folder / "claims.csv").write_text(text, encoding="utf-8-sig")
     done = CliRunner().invoke(app, ["claims", "mine", "--results-dir", str(folder)])
     assert (done.exit_code, done.stdout.splitlines()[0]) == (0, "mine: NOT RUN")
-    assert "nothing checks it yet" in done.stdout
+    assert "CHECKS" in done.stdout
+
+
+@pytest.mark.parametrize("name", published.COLUMNS)
+def test_every_shipped_file_can_be_read(name: str) -> None:
+    assert published.rows(name)

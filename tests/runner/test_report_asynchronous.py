@@ -12,6 +12,7 @@ import pytest
 from fake_runs import make_summary, write_run
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from refusals import refused
 
 from distsgd.runner.launchers.launch import outcome
 from distsgd.runner.launchers.progress import View
@@ -48,7 +49,7 @@ def test_where_some_have_a_centre_every_row_names_its_model() -> None:
         assert cells(table, "method" if table.title else "group", "evaluated_model", "top1")[:1] != []
         assert sorted(cells(table, "evaluated_model", "top1")) == [["centre", 0.9], ["mean", 0.8]]
         assert "top-1 (%)" in markdown(table)
-        assert "top-1 of" in markdown(table)
+        assert "evaluated model" in markdown(table)
 
 
 def test_a_grid_names_the_model_by_row_or_in_the_heading() -> None:
@@ -138,7 +139,7 @@ def test_there_is_a_column_of_staleness_where_any_run_has_some(means: list[float
     runs = [finished(staleness_mean=mean, algorithm=f"a{i}") for i, mean in enumerate(means)]
     table = tables.comparison(frames.summaries(runs))
     assert ("staleness_mean" in [column.key for column in table.columns]) is shown
-    assert ("Staleness: " in " ".join(table.notes)) is shown
+    assert ("Staleness" in " ".join(table.notes)) is shown
     if shown:
         assert [value for [value] in cells(table, "staleness_mean")] == means
 
@@ -168,7 +169,7 @@ def test_the_histogram_shows_shares_by_method(tmp_path: Path) -> None:
     np.testing.assert_allclose(steps["async_sgd: mean 1.62"].values, [12.5, 50, 0, 37.5])
     np.testing.assert_allclose(steps["async_sgd: mean 1.62"].edges, [-0.5, 0.5, 1.5, 2.5, 3.5])
     np.testing.assert_allclose(steps["osgp: mean 1"].values, [0, 100])
-    assert "Never late: sgp." in figure.legends[0].get_title().get_text().replace("\n", " ")
+    assert "Never stale: sgp." in figure.legends[0].get_title().get_text().replace("\n", " ")
     for form, start in (("png", b"\x89PNG"), ("pdf", b"%PDF"), ("svg", b"<?xml")):
         figures.save(figure, tmp_path / f"staleness.{form}")
         assert (tmp_path / f"staleness.{form}").read_bytes().startswith(start)
@@ -178,7 +179,7 @@ def test_what_cannot_be_drawn_is_refused(tmp_path: Path) -> None:
     write_run(tmp_path, identity="a", algorithm="allreduce")
     with pytest.raises(LookupError, match="none of these runs has recorded a staleness"):
         figures.draw(find_runs(tmp_path), x="staleness", y=None, by=None)
-    with pytest.raises(ValueError, match=r"--y loss --x staleness: .* leave --y out"):
+    with refused("--y", "loss", mentions="--x staleness"):
         figures.draw(find_runs(tmp_path), x="staleness", y="loss", by=None)
     write_run(tmp_path, identity="b", staleness="0:1,x")
     [run] = [run for run in find_runs(tmp_path) if run.identity == "b"]

@@ -107,8 +107,8 @@ def test_curves(results: Path) -> None:
     [
         (["table", "--values", "top1_mean"], 2, "did you mean top1_mean_model"),
         (["table", "--by", "node"], 2, "did you mean nodes"),
-        (["table", "--rows", "nodes"], 2, "--rows and --columns go together"),
-        (["table", "--by", "nodes", "--rows", "seed", "--columns", "nodes"], 2, "one or the other"),
+        (["table", "--rows", "nodes"], 2, "--columns: "),
+        (["table", "--by", "nodes", "--rows", "seed", "--columns", "nodes"], 2, "--by nodes: "),
         (["table", "--where", "nodes=5"], 1, "nodes is 4"),
         (["table", "spg"], 2, "did you mean sgp"),
         (["list", "--status", "fail"], 2, "did you mean failed"),

@@ -87,7 +87,7 @@ def test_the_last_line_of_a_run_and_of_a_wait():
 
 def test_a_time_that_is_not_known_is_shown_as_such(tmp_path):
     unknown = {"epoch_time_s": None, "iteration_time_s": None}
-    assert "time per epoch not known, all 110 iterations are warm-up" in outcome(make_summary(**unknown))
+    assert all(fact in outcome(make_summary(**unknown)) for fact in ("per epoch", "110", "warm-up"))
     for seed in range(2):
         folder = write_run(tmp_path, identity=f"sgp{seed}", seed=seed)
         path = folder / "summary.json"

@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 from fake_runs import SPEED, write_run
 from matplotlib.figure import Figure
+from refusals import refused
 
 from distsgd.runner.report import figures, frames
 from distsgd.runner.report.curves import csv_of, folded_curves, top1_curve
@@ -39,7 +40,7 @@ def test_no_two_lines_look_the_same() -> None:
     looks = [(look["color"], str(look["linestyle"])) for look in map(labels.look, lines)]
     assert len({*looks}) == len(lines)
     many = [(f"sgp (overlap={k})",) for k in range(DISTINCT + 1)]
-    with pytest.raises(ValueError, match=f"{DISTINCT + 1} lines: more than can be told apart"):
+    with pytest.raises(ValueError, match=f"{DISTINCT + 1} lines"):
         Labels(["method"], many)
 
 
@@ -177,7 +178,7 @@ def test_a_file_that_was_cut_at_a_lines_end_is_named_and_left_out(results: Path)
     (path,) = results.glob("runs/*/sgp-4-1/evaluations.jsonl")
     path.write_text("".join(path.read_text().splitlines(keepends=True)[:2]))
     curves, problems = folded_curves(find_runs(results), ["method", "nodes"], "loss_mean_model")
-    assert problems == [f"skipped {path}: it ends at epoch 2 of 3; rerun=true makes it again"]
+    assert problems == [f"skipped {path}: it ends at epoch 2 of 3; rerun=true repeats the run"]
     assert {curve.key: (curve.runs, curve.epoch.tolist()) for curve in curves}["sgp", 4] == (1, [1, 2, 3])
     (run,) = (run for run in find_runs(results) if run.identity == "sgp-4-1")
     assert top1_curve(run) == ([], problems[0])  # what claims are told
@@ -192,7 +193,7 @@ def test_a_row_that_holds_something_else_than_numbers_is_skipped(key: str, value
     first, *others = path.read_text().splitlines()
     row = json.loads(first) | {key: "HERE"}
     path.write_text("\n".join([json.dumps(row).replace('"HERE"', value), *others]))
-    _, _, problems = figures.draw(find_runs(results), x=None, y="error", by=None)
+    _, _, problems = figures.draw(find_runs(results, "sgp", ["nodes=4"]), x="time", y="error", by=None)
     assert problems == [f"{path}: skipped line 1, not an evaluation"]
 
 
@@ -208,18 +209,18 @@ def test_unreadable_curves_are_named_and_left_out(results: Path) -> None:
 
 
 def test_a_combination_that_does_not_exist_is_refused(results: Path) -> None:
-    with pytest.raises(ValueError, match="--x nodes"):
+    with refused("--y", "time_per_iteration", mentions="--x nodes"):
         figures.draw(find_runs(results), x="epoch", y="time_per_iteration", by=None)
-    with pytest.raises(ValueError, match="--by: there is no 'algoritm'"):
+    with refused("--by", mentions="'algoritm'"):
         figures.draw(find_runs(results), x=None, y=None, by=["algoritm"])
 
 
 @pytest.mark.parametrize("form", ["png", "pdf", "svg"])
 def test_files(results: Path, form: str) -> None:
     path = results / "figures" / f"a.{form}"
-    figures.save(figures.draw(find_runs(results), x=None, y=None, by=None)[0], path)
+    figures.save(figures.draw(find_runs(results, "sgp"), x="time", y=None, by=None)[0], path)
     content = path.read_bytes()
-    figures.save(figures.draw(find_runs(results), x=None, y=None, by=None)[0], path)
+    figures.save(figures.draw(find_runs(results, "sgp"), x="time", y=None, by=None)[0], path)
     assert path.read_bytes() == content, "the same runs make the same file"
     assert content.startswith({"png": b"\x89PNG", "pdf": b"%PDF", "svg": b"<?xml"}[form])
     if form == "pdf":
@@ -274,7 +275,7 @@ def test_speed_up_against_nodes(results: Path) -> None:
     lines = drawn(figure, 0)
     np.testing.assert_allclose(lines["osgp"], [[2, 4, 8], [1, 2, 2.5]])
     np.testing.assert_allclose(lines["linear"], [[2, 4, 8], [1, 2, 4]])
-    with pytest.raises(ValueError, match="a run has one speedup"):
+    with refused("--y", "speedup", mentions="--x epoch"):
         figures.draw(runs, x="epoch", y="speedup", by=None)
 
 
@@ -308,7 +309,7 @@ def test_ends_say_what_has_none(results: Path) -> None:
         if run.values["algorithm"] == "sgp" and run.values["seed"] == 1:
             run.values["top1"] = None
     figure, _, _ = figures.draw(runs, x="bytes_sent", y=None, by=["method"], ends=True)
-    assert "sgp (2 of 4 ended without a number)" in drawn(figure, 0)
+    assert "sgp (2 of 4 without a score)" in drawn(figure, 0)
 
 
 def test_of_many_methods_those_on_the_best_line_are_named(tmp_path: Path) -> None:
@@ -324,5 +325,5 @@ def test_of_many_methods_those_on_the_best_line_are_named(tmp_path: Path) -> Non
 
 
 def test_ends_need_something_that_is_spent(results: Path) -> None:
-    with pytest.raises(ValueError, match="--ends: shows what each run has spent, and what for; add --x epoch, step,"):
+    with refused("--ends", mentions="--x epoch, step,"):
         figures.draw(find_runs(results), x=None, y=None, by=None, ends=True)

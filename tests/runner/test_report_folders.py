@@ -92,7 +92,7 @@ def test_files_that_an_editor_has_saved_anew_are_read(results, encoding):
 def test_a_run_whose_configuration_is_missing_is_named_by_a_filter_that_needs_it(results):
     path = results / "runs/sgp/000/config.yaml"
     path.unlink()
-    told = f"skipped {path}: cannot be read (No such file or directory); algorithm.worker stands in it"
+    told = f"skipped {path}: cannot be read (No such file or directory); it is needed for algorithm.worker"
     assert counted(results, "--where", "algorithm.worker=node") == (1, [told])
     assert counted(results, "--where", "nodes=4") == (2, [])
     status = CliRunner().invoke(app, ["status", "--where", "algorithm.worker=node", "--results-dir", str(results)])

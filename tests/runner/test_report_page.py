@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import html
+import json
 import re
 import shutil
 import subprocess
@@ -18,29 +19,38 @@ from typer.testing import CliRunner
 
 from distsgd.runner import identity
 from distsgd.runner.claims.published import beside_measured
+from distsgd.runner.commands import report
 from distsgd.runner.config import freeze, known_lr
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.experiments import app
+from distsgd.runner.report.figures import save
 from distsgd.runner.report.published import rows
 from distsgd.runner.schema import Config
 from distsgd.runner.studies import catalogue
+from distsgd.runner.studies.deviations import paper_setting
 from distsgd.runner.studies.presentation import figures_of, table_of
 from distsgd.runner.studies.study_runs import cells_of, found
 
 RESULTS = Path(__file__).parents[2] / "results"
 CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
+PAPERS = sorted(path.stem for path in (RESULTS / "showcase/reports").glob("*.html"))
+WIDTHS = [1280, 400]
 MEASURE = """<script>onload = () => {
-  const inner = document.querySelector("iframe").contentDocument.documentElement;
-  document.body.dataset.widths = inner.scrollWidth + "/" + inner.clientWidth;
-  const cut = [...inner.querySelectorAll(".scroll")].filter((box) => box.scrollWidth > box.clientWidth);
-  document.body.dataset.cut = cut.length;
-}</script>"""
+  const found = {};
+  for (const frame of document.querySelectorAll("iframe")) for (const width of WIDTHS) {
+    frame.width = width;
+    const page = frame.contentDocument.documentElement;
+    const cut = [...page.querySelectorAll(".scroll")].filter((box) => box.scrollWidth > box.clientWidth);
+    found[frame.id + width] = [page.scrollWidth, page.clientWidth, cut.length];
+  }
+  document.body.innerHTML = "<pre>" + JSON.stringify(found) + "</pre>";
+}</script>""".replace("WIDTHS", str(WIDTHS))
 
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with the page of the SGP paper, from the showcase, and all of its tables and figures."""
+    """A folder with the page of the SGP paper, from the showcase, its tables and one figure."""
     folder = tmp_path_factory.mktemp("page")
     arguments = [
         "--output",
@@ -50,7 +60,9 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
         "--results-dir",
         str(RESULTS / "showcase"),
     ]
-    done = CliRunner().invoke(app, ["report", "sgp", *arguments])
+    with pytest.MonkeyPatch.context() as patch:  # the page renders every figure; one is enough to test the files
+        patch.setattr(report, "save", lambda figure, path: path.name.startswith("sgp-scaling") and save(figure, path))
+        done = CliRunner().invoke(app, ["report", "sgp", *arguments])
     assert done.exit_code == 0, done.output
     assert done.stdout.strip() == str(folder / "sgp.html")
     return folder
@@ -146,7 +158,8 @@ def test_it_says_what_is_claimed_and_how_it_was_measured(page: str) -> None:
         assert (f"· {row['id']}" in page) == (row["paper"] == "sgp")
     assert "run-experiment experiment=sgp/scaling scale=virtual" in page
     assert "epochs 12 (scale=paper: 90)" in page
-    assert "That the GPUs were V100" in page
+    assert "V100" in paper_setting("sgp")
+    assert paper_setting("sgp") in html.unescape(page)
     assert "not finished" not in page
 
 
@@ -257,7 +270,8 @@ def test_the_runs_of_the_showcase_can_be_listed() -> None:
     assert "top-1, workers' mean (%)" in CliRunner().invoke(app, [*narrowed, "--format", "markdown"]).stdout
 
 
-def test_what_has_not_run_is_said(tmp_path: Path) -> None:
+def test_what_has_not_run_is_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(catalogue, "of_paper", lambda paper: [catalogue.load("sasgd/accuracy")])
     (tmp_path / "showcase").mkdir()  # and so it is not asked which runs come with distsgd
     path = tmp_path / "page.html"
     arguments = ["report", "sasgd", "--output", str(path), "--results-dir", str(tmp_path)]
@@ -278,13 +292,14 @@ def test_wrong_names(arguments: list[str], said: str) -> None:
     assert said in done.output
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="needs Chromium")
-@pytest.mark.parametrize("width", [1280, 400])
-@pytest.mark.parametrize("paper", sorted(path.stem for path in (RESULTS / "showcase/reports").glob("*.html")))
-def test_a_browser_cuts_nothing_and_complains_of_nothing(paper: str, width: int, tmp_path: Path) -> None:
+@pytest.fixture(scope="module")
+def layouts(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[int]]:
+    """Measure every page at every width in one browser, which must log no complaint."""
+    tmp_path = tmp_path_factory.mktemp("browser")
     outer = tmp_path / "outer.html"
-    page = html.escape((RESULTS / f"showcase/reports/{paper}.html").read_text())
-    outer.write_text(f'<body>{MEASURE}<iframe width="{width}" height="900" srcdoc="{page}"></iframe></body>')
+    pages = {paper: html.escape((RESULTS / f"showcase/reports/{paper}.html").read_text()) for paper in PAPERS}
+    frames = [f'<iframe id="{paper}" height="900" srcdoc="{page}"></iframe>' for paper, page in pages.items()]
+    outer.write_text(f"<body>{MEASURE}{''.join(frames)}</body>")
     command = [str(CHROMIUM), "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"]
     options = ["--enable-logging=stderr", "--virtual-time-budget=5000", "--window-size=1400,1000", "--dump-dom"]
     profile = f"--user-data-dir={tmp_path / 'profile'}"
@@ -297,7 +312,14 @@ def test_a_browser_cuts_nothing_and_complains_of_nothing(paper: str, width: int,
     if "<html" not in done.stdout:
         pytest.skip(f"Chromium does not run here: {done.stderr[-300:]}")
     assert "CONSOLE" not in done.stderr
-    [(scroll, client)] = re.findall(r'data-widths="(\d+)/(\d+)"', done.stdout)
-    assert int(scroll) <= int(client)
+    return json.loads(re.findall("<pre>(.*)</pre>", done.stdout)[0])
+
+
+@pytest.mark.skipif(CHROMIUM is None, reason="needs Chromium")
+@pytest.mark.parametrize("width", WIDTHS)
+@pytest.mark.parametrize("paper", PAPERS)
+def test_a_browser_cuts_nothing_and_complains_of_nothing(paper: str, width: int, layouts: dict[str, list[int]]) -> None:
+    content_width, window_width, scrolling_tables = layouts[f"{paper}{width}"]
+    assert width - 20 <= content_width <= window_width <= width
     if width == 1280:  # on narrower screens a wide table is scrolled
-        assert 'data-cut="0"' in done.stdout
+        assert scrolling_tables == 0

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from fake_runs import write_run
+from refusals import refused
 
 from distsgd.runner.report.frames import summaries
 from distsgd.runner.runs.finding import filter_runs, find_runs
@@ -109,7 +110,7 @@ def test_a_key_with_dots_is_one_of_the_configuration(tmp_path: Path) -> None:
     runs = [run for run in runs if run.identity < "dd"]
     assert identities(filter_runs(runs, ["algorithm.overlap=0,1"])) == ["aa", "bb"]
     assert identities(filter_runs(runs, ["model.hidden=[16, 8]"])) == ["bb"]
-    with pytest.raises(ValueError, match=r"--where: there is no 'algorithm.overlp'; did you mean algorithm.overlap"):
+    with refused("--where", mentions=["algorithm.overlp", "mean algorithm.overlap"]):
         filter_runs(runs, ["algorithm.overlp=1"])
     with pytest.raises(LookupError, match=r"no run with algorithm.overlap=2; algorithm.overlap is 0, 1"):
         filter_runs(runs, ["algorithm.overlap=2"])
@@ -126,17 +127,15 @@ def test_a_run_from_before_a_key_was_there_has_its_default(results: Path) -> Non
 
 def test_wrong_filters_are_named_with_what_is_allowed(results: Path) -> None:
     runs = find_runs(results)
-    with pytest.raises(ValueError, match=r"--where: there is no 'node'; did you mean nodes\?"):
+    with refused("--where", mentions=["'node'", "mean nodes?"]):
         filter_runs(runs, ["node=4"])
-    with pytest.raises(ValueError, match="write key=value"):
+    with refused("--where", "nodes", mentions="key=value"):
         filter_runs(runs, ["nodes"])
     with pytest.raises(LookupError, match="no run with nodes=5; nodes is 4, 8"):
         filter_runs(runs, ["nodes=5"])
-    with pytest.raises(
-        ValueError, match=r"experiment: there is no 'spg'; did you mean sgp.*known: allreduce, sgp, sgp/table1"
-    ):
+    with refused("experiment", mentions=["spg", "mean sgp", "allreduce, sgp, sgp/table1"]):
         find_runs(results, "spg")
-    with pytest.raises(ValueError, match="experiment"):
+    with refused("experiment", mentions="../.."):
         find_runs(results, "../..")
 
 

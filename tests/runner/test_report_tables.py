@@ -13,6 +13,7 @@ import pytest
 from fake_runs import make_summary, write_run
 from hypothesis import given
 from hypothesis import strategies as st
+from refusals import refused
 
 from distsgd.runner.report import figures, frames, tables
 from distsgd.runner.report.formats import FORMATS, Cell, Column, Table, csv_text, json_text, latex, markdown, terminal
@@ -51,7 +52,7 @@ def test_methods_with_different_optimisers_are_told(tmp_path: Path) -> None:
     for algorithm, optimizer in chosen.items():
         write_run(tmp_path, identity=algorithm, algorithm=algorithm, optimizer=optimizer, epochs=2)
     runs = find_runs(tmp_path)
-    note = "Optimisers differ by method (AdamW, SGD); optimizer=sgd gives all the same."
+    note = "The methods use different optimizers (AdamW, SGD); set optimizer=sgd to use one for all."
     for by in (None, ["method"]):
         assert note in tables.comparison(frames.summaries(runs), by).notes
     for x, ends in (("epoch", False), ("time", True)):
@@ -75,7 +76,7 @@ def test_markdown(small: Table) -> None:
 | allreduce       |       4 |   1 |                 96.00 |           12.5 |           15 MB |
 | sgp (overlap=1) |       4 |   2 |          97.50 ± 0.71 |    1.38 ± 0.18 |           15 MB |
 
-± is the sample standard deviation over n runs. Sent: payload over the whole run.
+± is the sample standard deviation over n runs. Sent is the payload of the whole run.
 """
     )
 
@@ -96,7 +97,7 @@ def test_latex(small: Table) -> None:
     sgp (overlap=1) & 4 & 2 & 97.50 $\pm$ 0.71 & 1.38 $\pm$ 0.18 & 15 MB \\
     \bottomrule
   \end{tabular}
-  \par\footnotesize $\pm$ is the sample standard deviation over n runs. Sent: payload over the whole run.
+  \par\footnotesize $\pm$ is the sample standard deviation over n runs. Sent is the payload of the whole run.
 \end{table}
 """
     )
@@ -251,7 +252,7 @@ def test_rows_come_in_the_order_asked_for() -> None:
     right = [finished(algorithm=a, top1_mean_model=top1) for a, top1 in (("sgp", 0.5), ("osgp", 0.9))]
     best_first = tables.comparison(frames.summaries(right), ["method"], ["top1"]).sorted_by("top1")
     assert [row[0].value for row in best_first.rows] == ["osgp", "sgp"]
-    with pytest.raises(ValueError, match="--sort loss: is not in this table; it has dataset, method"):
+    with refused("--sort", "loss", mentions="dataset, method"):
         table.sorted_by("loss")
 
 
@@ -265,11 +266,11 @@ def test_rows_that_hide_more_than_seeds_say_so() -> None:
 
 def test_unknown_names_are_refused_with_the_nearest() -> None:
     frame = frames.summaries([finished()])
-    with pytest.raises(ValueError, match=r"--values: there is no 'top1_mean'; did you mean top1_mean_model"):
+    with refused("--values", mentions=["'top1_mean'", "mean top1_mean_model"]):
         tables.comparison(frame, values=["top1_mean"])
-    with pytest.raises(ValueError, match=r"--by: there is no 'node'; did you mean nodes"):
+    with refused("--by", mentions=["'node'", "mean nodes"]):
         tables.comparison(frame, by=["node"])
-    with pytest.raises(ValueError, match="--rows and --columns are both nodes"):
+    with refused("--columns", "nodes", mentions="--rows"):
         tables.pivot(frame, "nodes", "nodes")
 
 
@@ -334,17 +335,16 @@ def test_what_was_chosen_by_hand_is_never_folded_nor_hidden(key: str, values: li
 
 
 @pytest.mark.parametrize(
-    ("one", "other", "said"),
+    ("one", "other", "key", "facts"),
     [
-        ({"clock": "wall"}, {"clock": "virtual"}, "a clock of virtual and wall.*--where clock=virtual.*--mixed"),
-        ({"experiment": "sgp/laptop"}, {"experiment": "sgp/tuning_virtual"}, "a scale of laptop and virtual"),
+        ({"clock": "wall"}, {"clock": "virtual"}, "clock", ["virtual and wall", "--where clock=virtual"]),
+        ({"experiment": "sgp/laptop"}, {"experiment": "sgp/tuning_virtual"}, "scale", ["laptop and virtual"]),
     ],
 )
-def test_mixtures_are_refused_unless_they_are_asked_for(one: dict[str, str], other: dict[str, str], said: str) -> None:
+def test_mixtures_are_refused_unless_they_are_asked_for(one, other, key, facts) -> None:
     frame = frames.summaries([finished(**one), finished(**other)])
-    with pytest.raises(ValueError, match=said):
+    with refused(key, mentions=[*facts, "--mixed"]):
         frames.refuse_mixtures(frame)
-    [key] = {"clock", "scale"} & {*said.split()}
     frames.refuse_mixtures(frame, ["nodes", key])
     assert key in [column.key for column in tables.comparison(frame).columns]  # with --mixed: apart, and shown
     frames.refuse_mixtures(frames.summaries([finished(experiment="demo"), finished(experiment="sgp/laptop")]))
@@ -366,3 +366,24 @@ def test_a_list_shows_whatever_else_tells_two_rows_apart(tmp_path: Path) -> None
     keys = [column.key for column in tables.run_list(find_runs(tmp_path)).columns]
     assert "topology" in keys
     assert "lr" not in keys  # the number of workers tells them apart
+
+
+@pytest.mark.parametrize("width", [50, 70, 90])
+def test_a_narrow_terminal_never_breaks_a_number(small: Table, width: int) -> None:
+    grid = terminal(small, width, colour=False).split("\n\n")[1]
+    assert max(map(len, grid.splitlines())) <= width
+    assert "97.50 ± 0.71" in grid
+
+
+def test_each_method_of_a_user_has_its_own_row_and_line(tmp_path: Path) -> None:
+    methods = ["allreduce", "mine.First", "mine.Second"]
+    for method in methods:
+        write_run(tmp_path, identity=method, algorithm=method, experiment="trial", epochs=2)
+    runs = find_runs(tmp_path)
+    frame = frames.summaries(runs)
+    for table in (tables.run_list(runs), tables.comparison(frame), tables.pivot(frame, "method", "nodes")):
+        assert [row["method"] for row in json.loads(json_text(table))["rows"]] == methods
+    for x, ends in (("epoch", False), ("nodes", False), ("time", True)):
+        lines = figures.draw(runs, x=x, y=None, by=None, ends=ends)[0].axes[0].lines[:3]
+        assert [line.get_label() for line in lines] == methods
+        assert len({line.get_color() for line in lines}) == 3

@@ -71,7 +71,7 @@ def test_curves_of_the_loss_against_tokens_steps_and_bytes(results: Path) -> Non
     for x, whole in {"tokens": 90_000, "step": 33, "bytes_sent": 4_500_000}.items():
         figure, name, problems = figures.draw(find_runs(results), x=x, y=None, by=None)
         assert (name, problems) == (f"loss-{x}", [])
-        assert figure.axes[0].get_ylabel() == "loss (nats a token)"
+        assert figure.axes[0].get_ylabel() == "loss (nats per token)"
         line = figure.axes[0].lines[0]
         np.testing.assert_allclose(line.get_xdata(), np.array([1, 2, 3]) / 3 * whole)
         assert line.get_ydata()[-1] == 2.0
@@ -80,3 +80,12 @@ def test_curves_of_the_loss_against_tokens_steps_and_bytes(results: Path) -> Non
 def test_a_state_tells_the_loss(results: Path) -> None:
     rows = json.loads(said(results, "status", "--format", "json"))["rows"]
     assert [(row["top1"], row["loss"]) for row in rows] == [(None, 2.0), (None, 2.5)]
+
+
+@pytest.mark.parametrize("command", ["list", "table"])
+def test_a_table_of_losses_never_mentions_top1(results: Path, command: str) -> None:
+    centre = {"evaluated_model": "centre", "top1_centre": 0.3, "loss_centre": 2.2}
+    write_run(results, identity="centre", algorithm="diloco", **centre, **TEXT)
+    text = said(results, command, "--format", "markdown")
+    assert "evaluated model" in text
+    assert "top-1" not in text

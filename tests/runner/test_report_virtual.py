@@ -10,6 +10,7 @@ import pytest
 from fake_runs import make_summary, write_run
 from hypothesis import given
 from hypothesis import strategies as st
+from refusals import refused
 
 from distsgd.runner.report import figures, frames, tables
 from distsgd.runner.report.curves import csv_of
@@ -29,9 +30,9 @@ VIRTUAL = {
 TIMING_ONLY = VIRTUAL | dict.fromkeys(
     ("dataset", "model", "top1_mean_model", "top1_workers_mean", "loss_mean_model", "consensus_distance")
 )
-BORROWED = "Time as for ResNet-50 on V100 on cluster 10gbe, accuracy of mlp on digits."
-NO_ACCURACY = "Time as for ResNet-50 on V100 on cluster 10gbe, no accuracy."
-TIME_AND_BYTES = "Time and bytes"
+BORROWED = "Times are modelled for ResNet-50 on V100 (cluster 10gbe); the score is the accuracy of mlp on digits."
+NO_ACCURACY = "Times are modelled for ResNet-50 on V100 (cluster 10gbe); nothing was trained."
+TIME_AND_BYTES = "Times and bytes"
 """Of which tables tell that show both."""
 
 
@@ -46,7 +47,7 @@ def columns(*runs: Run) -> list[str]:
 def test_every_table_says_whose_time_it_is() -> None:
     frame = frames.summaries([finished(**VIRTUAL, nodes=nodes) for nodes in (4, 8)])
     for table, note in (
-        (tables.comparison(frame), BORROWED.replace("Time", TIME_AND_BYTES)),
+        (tables.comparison(frame), BORROWED.replace("Times", TIME_AND_BYTES)),
         (tables.pivot(frame, "method", "nodes"), BORROWED),
         (tables.run_list([finished(**VIRTUAL)]), BORROWED),
     ):
@@ -54,7 +55,7 @@ def test_every_table_says_whose_time_it_is() -> None:
         for text in (terminal(table), markdown(table), json_text(table)):
             assert note in text
         assert note in latex(table)
-    assert "Time as" not in csv_text(tables.comparison(frame))  # which has no place for notes: the command says them
+    assert "modelled" not in csv_text(tables.comparison(frame))  # which has no place for notes: the command says them
 
 
 def test_a_title_names_the_cluster_the_cost_and_what_is_off_its_default() -> None:
@@ -80,7 +81,10 @@ def test_a_wall_clock_needs_no_cluster_to_be_told_from_a_virtual_one() -> None:
     assert "clock" in keys
     assert not {"cluster", "cost", "failures"} & set(keys)
     notes = tables.comparison(frames.summaries([finished(**VIRTUAL), finished()])).notes
-    assert notes[-2:] == [BORROWED.replace("Time", TIME_AND_BYTES), "Other times and bytes are of what was trained."]
+    assert notes[-2:] == [
+        BORROWED.replace("Times", TIME_AND_BYTES),
+        "The other times and bytes are those of the trained model.",
+    ]
 
 
 def test_a_virtual_run_whose_time_is_its_own_needs_no_note() -> None:
@@ -107,8 +111,8 @@ def test_notes_name_every_combination_in_one_order(runs: list[tuple[str | None, 
     assert notes == frames.time_notes(rows[::-1])
     for of, cluster, dataset in runs:
         if of or not dataset:
-            accuracy = f"accuracy of mlp on {dataset}." if dataset else "no accuracy."
-            [note] = [n for n in notes if f"as for {of or 'the cost given'} on" in n and n.endswith(accuracy)]
+            accuracy = f"accuracy of mlp on {dataset}." if dataset else "nothing was trained."
+            [note] = [n for n in notes if f"for {of or 'the given cost'} (" in n and n.endswith(accuracy)]
             assert cluster in note
 
 
@@ -117,7 +121,7 @@ def test_runs_for_the_time_only_have_no_accuracy() -> None:
     frame = frames.summaries(runs)
     table = tables.comparison(frame)
     assert "top1_mean_model" not in [column.key for column in table.columns]
-    assert table.notes[-1] == NO_ACCURACY.replace("Time", TIME_AND_BYTES)
+    assert table.notes[-1] == NO_ACCURACY.replace("Times", TIME_AND_BYTES)
     assert tables.pivot(frame, "method", "nodes").columns[1].key == "epoch_time_s[nodes=32]"
     listed = tables.run_list(runs)
     shown = dict(zip([column.key for column in listed.columns], listed.texts()[0], strict=True))
@@ -128,7 +132,7 @@ def test_runs_for_the_time_only_have_no_accuracy() -> None:
 def test_beside_others_they_are_told_apart() -> None:
     table = tables.comparison(frames.summaries([finished(**VIRTUAL), finished(**TIMING_ONLY)]))
     assert len(table.rows) == 2
-    assert {note.replace("Time", TIME_AND_BYTES) for note in (BORROWED, NO_ACCURACY)} <= set(table.notes)
+    assert {note.replace("Times", TIME_AND_BYTES) for note in (BORROWED, NO_ACCURACY)} <= set(table.notes)
 
 
 def test_times_of_milliseconds_and_of_hours_are_readable() -> None:
@@ -177,12 +181,12 @@ def test_bytes_of_different_networks_have_an_axis_each(results: Path) -> None:
     write_run(results, identity="own", epochs=3, **VIRTUAL | {"cost": "none", "time_as_for": None})
     figure, _, _ = figures.draw(find_runs(results), x="bytes_sent", y=None, by=["method", "clock"])
     assert [axis.get_xlabel() for axis in figure.axes] == [
-        "sent per worker,\nof what was trained",
-        "sent per worker,\nas for ResNet-50 on V100",
+        "sent per worker,\nfor the trained model",
+        "sent per worker,\nmodelled for ResNet-50 on V100",
     ]
     assert [len(axis.lines) for axis in figure.axes] == [2, 2]
-    assert f"{BORROWED.replace('Time', 'Bytes')} Other bytes are of what was trained." in caption(figure)
-    with pytest.raises(ValueError, match="of different networks; choose one with --where cost=resnet50_v100"):
+    assert f"{BORROWED.replace('Times', 'Bytes')} The other bytes are those of the trained model." in caption(figure)
+    with refused("--ends", mentions=["--x bytes_sent", "--where cost=resnet50_v100"]):
         figures.draw(find_runs(results), x="bytes_sent", y=None, by=None, ends=True)
 
 
@@ -196,11 +200,11 @@ def test_a_cost_of_time_alone_leaves_the_bytes_as_they_are() -> None:
     assert frames.bytes_as_for(make_summary()) is None
 
 
-@pytest.mark.parametrize(("x", "what"), [("time", "Time"), ("bytes_sent", "Bytes")])
+@pytest.mark.parametrize(("x", "what"), [("time", "Times"), ("bytes_sent", "Bytes")])
 def test_ends_say_what_is_best_and_whose_time_or_bytes_it_is(results: Path, x: str, what: str) -> None:
     figure, _, _ = figures.draw(find_runs(results), x=x, y=None, by=None, ends=True)
-    assert BORROWED.replace("Time", what) in caption(figure)
-    assert "Best: those that no other run beats with as little or less." in caption(figure)
+    assert BORROWED.replace("Times", what) in caption(figure)
+    assert "no cheaper run beats" in caption(figure)
 
 
 def test_each_cost_has_a_time_axis_of_its_own(results: Path) -> None:
@@ -210,14 +214,14 @@ def test_each_cost_has_a_time_axis_of_its_own(results: Path) -> None:
     figure, _, _ = figures.draw(find_runs(results), x=None, y=None, by=["method", "nodes"])
     assert [axis.get_xlabel() for axis in figure.axes] == [
         "epoch",
-        "training time (s), virtual clock,\nof what was trained",
-        "training time (s), virtual clock,\nas for ResNet-50 on V100",
+        "training time (s), virtual clock,\nfor the trained model",
+        "training time (s), virtual clock,\nmodelled for ResNet-50 on V100",
     ]
     assert [len(axis.lines) for axis in figure.axes] == [6, 2, 4]
     figure, _, _ = figures.draw(find_runs(results), x="nodes", y=None, by=["nodes", "method"])
     trained, borrowed = figure.axes
-    assert trained.get_xlabel() == "nodes (virtual clock,\nof what was trained)"
-    assert borrowed.get_xlabel() == "nodes (virtual clock,\nas for ResNet-50 on V100)"
+    assert trained.get_xlabel() == "nodes (virtual clock,\nfor the trained model)"
+    assert borrowed.get_xlabel() == "nodes (virtual clock,\nmodelled for ResNet-50 on V100)"
     assert trained.get_ylim()[1] < 2  # ms, of its own
     title = figure._suptitle.get_text()  # type: ignore[union-attr]
     assert title == "Time per iteration against nodes: ResNet-50 on V100; digits, mlp"
@@ -276,7 +280,7 @@ def test_curves_leave_runs_for_the_time_only_out(results: Path) -> None:
     assert problems == []
     assert NO_ACCURACY not in caption(figure)
     assert len(csv_of(find_runs(results))[0].splitlines()) == 1 + 4 * 3
-    with pytest.raises(LookupError, match="for the time only"):
+    with pytest.raises(LookupError, match="only simulate time"):
         figures.draw(find_runs(results, "timing"), x=None, y=None, by=None)
     with pytest.raises(LookupError, match="no finished run has an evaluation"):
         csv_of(find_runs(results, "timing"))

@@ -11,8 +11,8 @@ import pytest
 from harness import configure
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from refusals import refused
 
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import identity
 from distsgd.runner.runs.files import RowWriter, read_json, read_rows, write_json
 from distsgd.runner.runs.folder import RunFolder, check_writable, run_folder
@@ -104,10 +104,10 @@ def test_set_aside_loses_nothing(tmp_path):
 
 def test_results_dir_that_cannot_be_written_is_refused(tmp_path):
     (tmp_path / "file").touch()
-    with pytest.raises(ConfigError, match=r"results_dir=.*file: cannot be written \(.+\); choose another"):
+    with refused("results_dir", tmp_path / "file", mentions="Not a directory"):
         check_writable(str(tmp_path / "file"))
     check_writable(str(tmp_path / "new" / "folder"))
-    with pytest.raises(ConfigError, match="has characters that are none in this terminal's encoding; rename"):
+    with refused("results_dir", mentions="encoding"):
         check_writable(str(tmp_path / b"m\xfcller".decode(errors="surrogateescape")))
     assert list((tmp_path / "new" / "folder" / "runs").iterdir()) == []
 
