@@ -1,20 +1,18 @@
-"""The learning rate of each method, from a paper's tuning study; written to conf/experiment/<paper>/tuned.yaml.
+"""Choose each method's learning rate from a tuning study, and write it to conf/experiment/<paper>/tuned.yaml.
 
     run-experiment experiment=sgp/tuning scale=virtual
     python scripts/choose_rates.py sgp virtual
 
-Each method (and what else the study's `by` names) has had the same grid and the same budget. The rate with the best
-top-1, or loss of text, is taken, the smaller of two alike. A rate at the edge of the grid is pointed out.
+Each method, and each value of the study's other `by` keys, gets the same grid and budget. The rate with the best top-1
+(for text, the best loss) wins, and the smaller rate wins a tie. The output flags a rate at the edge of the grid.
 
-The best of several is also a lucky one. Where scores differ much by seed, `--finalists SEEDS` writes a study that tries
-the best three with other seeds; once it has been run, these alone decide, by their mean:
+The winner may just be lucky. If scores vary much between seeds, `--finalists SEEDS` writes a study that repeats the
+best three rates with other seeds. Once you have run it, only the mean over those seeds decides:
 
     python scripts/choose_rates.py communication virtual --finalists 101 --of dataset=shakespeare
     run-experiment experiment=communication/finalists scale=virtual
     python scripts/choose_rates.py communication virtual
 """
-
-from __future__ import annotations
 
 import argparse
 import math
@@ -31,22 +29,22 @@ from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.runs.run import Run
 from distsgd.runner.studies import catalogue
 
-HEAD = "# Learning rates{}, by scale and method, as scripts/choose_rates.py has found them; do not edit.\n"
+HEAD = "# Learning rates{}, by scale and method. Written by scripts/choose_rates.py; do not edit.\n"
 HEAD_OF_FINALISTS = "# Written by scripts/choose_rates.py --finalists; do not edit.\n"
 
 Scores = dict[str, dict[float, list[float]]]
-"""A score for each seed, by the words of the lines that have a rate each ("algorithm=sgp"), by rate."""
+"""Method ("algorithm=sgp") -> learning rate -> one score per seed."""
 
 
 def key_of(study: catalogue.Study, scale: str) -> str:
-    """Which of the two kinds of learning rate it tries."""
+    """Return the learning-rate key that the study sweeps."""
     return next(key for key in catalogue.RATES if f"{key}=" in " ".join(study.whole_lines(scale)[0]))
 
 
 def tried(
     study: catalogue.Study, scale: str, results_dir: Path, whole: catalogue.Study
 ) -> tuple[Scores, dict[str, list[str]]]:
-    """What each rate has come to, and the line that each of the words is of: those that not all of `whole` share."""
+    """Return the scores and the command line of each method. Words that all lines of `whole` share are left out."""
     kind = key_of(study, scale).partition(".")[2]
     commands, every = study.commands(scale), whole.commands(scale)
     lines = compose_all([[*command, f"results_dir={results_dir}"] for command in commands])
@@ -57,7 +55,7 @@ def tried(
         line_of[words] = command
         for composed, _ in cells:
             config = resolve(composed)
-            rate, folder = float(config["optimizer"][kind]), run_folder(config)
+            rate, folder = float(config.optimizer[kind]), run_folder(config)
             run = read_run(Run(folder, study.preset(scale), "unknown")) if folder.is_dir() else None
             if run is None or run.summary is None:
                 raise SystemExit(
@@ -68,19 +66,19 @@ def tried(
 
 
 def ranked(scores: dict[float, list[float]]) -> list[float]:
-    """The rates, the best first."""
+    """Sort the rates, the best first."""
     return sorted(scores, key=lambda rate: (-mean(scores[rate]), rate))
 
 
 def score_of(run: Run) -> float:
-    """Top-1 in percent, or the loss of text with a minus: more is better."""
+    """Return the top-1 in percent, or for text the negative loss, so that higher is better."""
     if run.values["diverged_at"] is not None:
         return -math.inf
     return float(-run.values["loss"] if run.values.get("judged_by") == "loss" else 100 * run.values["top1"])
 
 
 def shared(word: str, commands: list[list[str]]) -> bool:
-    """Whether all lines of several have that word: it tells none of them apart."""
+    """Return whether there are several lines and all of them have this word."""
     return len(commands) > 1 and all(word in command for command in commands)
 
 
@@ -112,7 +110,7 @@ def main() -> None:
     parser.add_argument("paper")
     parser.add_argument("scale", choices=catalogue.SCALES)
     parser.add_argument("--finalists", metavar="SEEDS")
-    parser.add_argument("--of", metavar="WORD", default="", help="with --finalists: only lines with this")
+    parser.add_argument("--of", metavar="WORD", default="", help="with --finalists: only lines with this word")
     parser.add_argument("--results-dir", type=Path, default=Path("results"))
     arguments = parser.parse_args()
     study, scale = catalogue.load(f"{arguments.paper}/tuning"), arguments.scale
@@ -127,8 +125,8 @@ def main() -> None:
     rates, key = {words: ranked(scores)[0] for words, scores in sorted(decisive.items())}, key_of(study, scale)
     for words, best in rates.items():
         grid = sorted(found[words])
-        told = ", ".join(f"{rate:g}: {abs(mean(scores)):.4g}" for rate, scores in sorted(decisive[words].items()))
-        print(f"{words}: {best:g}{' (edge of the grid)' if best in (grid[0], grid[-1]) else ''}, of {told}")
+        summary = ", ".join(f"{rate:g}: {abs(mean(scores)):.4g}" for rate, scores in sorted(decisive[words].items()))
+        print(f"{words}: {best:g}{' (edge of the grid)' if best in (grid[0], grid[-1]) else ''}, of {summary}")
     path = conf_dir() / "experiment" / arguments.paper / "tuned.yaml"
     chosen = catalogue.tuned(arguments.paper) | {scale: rates}
     if key != catalogue.RATES[0]:

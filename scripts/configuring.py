@@ -1,7 +1,5 @@
 """Configurations for scripts that run parts of the project themselves."""
 
-from __future__ import annotations
-
 import tempfile
 
 from distsgd.runner.configuration.compose import compose
@@ -10,11 +8,7 @@ from distsgd.runner.schema import Config
 
 
 def configure(*arguments: str) -> Config:
-    """A resolved configuration, as `run-experiment` would make it of these arguments.
-
-    Raises:
-        ConfigError: it cannot be.
-    """
+    """Return the resolved configuration that `run-experiment` would make from these arguments."""
     with tempfile.TemporaryDirectory() as folder:
         [(config, _)] = compose([*arguments, f"results_dir={folder}"])
         return resolve(config)

@@ -1,1 +1,1 @@
-"""What the papers claim (results/published/claims.csv), held against runs: one small expression for each claim."""
+"""Check the claims of the papers (results/published/claims.csv) against runs, with one function per claim."""

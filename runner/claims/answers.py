@@ -1,7 +1,5 @@
 """Verdicts, and the statistics behind them."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -12,42 +10,32 @@ from distsgd.runner.claims.evidence import Values
 
 Verdict = Literal["holds", "does not hold", "undecided", "not run"]
 CONFIDENCE = 0.95
-ACROSS = "its interval lies on both sides of the limit"
-BETWEEN = "its interval, or when a top-1 was reached, between two evaluations, lies on both sides"
+ACROSS = "the confidence interval includes the threshold"
+BETWEEN = "the times are too close, given the spread of seeds and the gaps between evaluations"
 
 
 @dataclass(frozen=True)
 class Answer:
-    """What the runs say about one part of a claim, under one assumption about what the clock stands for.
-
-    Args:
-        numbers: what came out.
-        n: seeds of the side that has fewer.
-        part: which part; "" where there is but one.
-        assumption: which; "" where the answer rests on none.
-        why: it is undecided, if it is.
-        beside: it is no part of the verdict: nothing speaks for that assumption.
-    """
+    """The result for one part of a claim, under one assumption about the cluster."""
 
     verdict: Verdict
     numbers: str
-    n: int
+    n: int  # the number of seeds, on the side that has fewer
     part: str = ""
     assumption: str = ""
-    why: str = ACROSS
-    beside: bool = False
+    why: str = ACROSS  # the reason if it is undecided
+    beside: bool = False  # shown for information, and not counted in the verdict
 
     def as_json(self) -> dict[str, Any]:
         return vars(self) | {"why": self.why if self.verdict == "undecided" else ""}
 
     @property
     def about(self) -> str:
-        """Part and assumption, in words."""
-        return "; ".join(filter(None, ["beside the verdict" if self.beside else "", self.part, self.assumption]))
+        return "; ".join(filter(None, ["not counted" if self.beside else "", self.part, self.assumption]))
 
 
 def positive(margins: Iterable[float]) -> Verdict:
-    """Whether a margin, one by seed, is above 0 in the mean: by its confidence interval, Student's t."""
+    """Test whether the mean margin over seeds is above 0, with Student's t interval."""
     found = [*margins]
     mean, error = statistics.fmean(found), statistics.stdev(found) / math.sqrt(len(found))
     half = _quantile(len(found) - 1) * error if error > 1e-12 * abs(mean) else 0.0
@@ -55,28 +43,27 @@ def positive(margins: Iterable[float]) -> Verdict:
 
 
 def every(verdicts: Iterable[Verdict]) -> Verdict:
-    """The verdict on several conditions that must all hold."""
+    """Combine conditions that must all hold."""
     found = {*verdicts}
     return next((each for each in ("does not hold", "undecided") if each in found), "holds")
 
 
 def either(verdicts: Iterable[Verdict]) -> Verdict:
-    """The verdict on several conditions of which one is enough."""
+    """Combine conditions of which one is enough."""
     found = {*verdicts}
     return next((each for each in ("holds", "undecided") if each in found), "does not hold")
 
 
 def _quantile(freedom: float) -> float:
-    """The quantile of Student's t for a two-sided interval."""
-    from scipy import stats
+    from scipy.special import stdtrit  # Student's t; scipy.stats takes much longer to import
 
-    return float(stats.t.ppf((1 + CONFIDENCE) / 2, freedom))
+    return float(stdtrit(freedom, (1 + CONFIDENCE) / 2))
 
 
 def difference(a: Values, b: Values) -> tuple[float, float, float]:
-    """mean(a) - mean(b), and its confidence interval by Welch's t.
+    """Return mean(a) - mean(b) and the ends of its confidence interval, by Welch's t.
 
-    One side may have no spread (virtual times often have none): scipy's own test then complains of lost precision.
+    Simulated times often have no variance, which makes scipy's own test warn about lost precision.
     """
     gap = a.mean - b.mean
     errors = [statistics.variance(side.of.values()) / len(side.of) for side in (a, b)]
@@ -88,17 +75,16 @@ def difference(a: Values, b: Values) -> tuple[float, float, float]:
 
 
 def at_most(low: float, high: float, limit: float) -> Verdict:
-    """Whether a value with that confidence interval is at most `limit`."""
+    """Test whether a value with this confidence interval is at most `limit`."""
     if high <= limit:
         return "holds"
     return "does not hold" if low > limit else "undecided"
 
 
 def smaller(a: Values, b: Values) -> Verdict:
-    """Whether the mean of a is below that of b; of times between two evaluations, in any case (`Values.after`).
+    """Test whether mean(a) < mean(b), wherever between two evaluations each time lies.
 
-    Where some run never got there in its epochs there is no mean: then all seeds of one side must have got there before
-    any of the other did.
+    If a run never reached the target, there is no mean. Then every seed of one side must beat every seed of the other.
     """
     if not (a.finite and b.finite):
         if max(a.of.values()) < min(b.earliest.of.values()):
@@ -110,28 +96,22 @@ def smaller(a: Values, b: Values) -> Verdict:
 
 
 def listed(values: Mapping[str, Values], form: str, scale: float = 1.0, unit: str = "") -> str:
-    """Values by name, in words: see `Values.told`."""
-    return ", ".join(f"{name} {each.told(form, scale, unit)}" for name, each in values.items())
+    return ", ".join(f"{name} {each.text(form, scale, unit)}" for name, each in values.items())
 
 
 def longer(factors: Mapping[str, Values]) -> str:
-    """Factors by which something takes longer, in words."""
     return listed(factors, ".2f", unit="times as long")
 
 
 def faster(before: Values, after: Values) -> str:
-    """How many times as fast it has become, in words; "never" where some run never got there."""
     return f"{before.mean / after.mean:.1f} times as fast" if before.finite and after.finite else "never"
 
 
 def overall(answers: Sequence[Answer], combine: Callable[[Iterable[Verdict]], Verdict] = every) -> tuple[Verdict, str]:
-    """One verdict for all answers, and the reason where there is none, or beside what it would be another.
+    """Return the verdict on a whole claim, and a reason if it is undecided or has a caveat.
 
-    The parts are combined under each assumption by itself, with those that rest on none; then all assumptions must
-    agree. One under which only some parts were checked cannot make a claim hold.
-
-    Args:
-        combine: `every`: all parts must hold; `either`: one is enough.
+    The parts are combined separately under each assumption, and then all assumptions must agree. An assumption under
+    which only some parts were checked cannot make the claim hold.
     """
     beside = [answer.assumption for answer in answers if answer.beside and answer.verdict == "holds"]
     answers = [answer for answer in answers if not answer.beside]
@@ -145,13 +125,13 @@ def overall(answers: Sequence[Answer], combine: Callable[[Iterable[Verdict]], Ve
     }
     found = {*by_assumption.values()}
     if len(found) == 1 and "undecided" not in found:
-        would = f"it would hold with {', '.join(map(repr, beside))}, for which nothing speaks"
-        return (verdict := found.pop()), would if beside and verdict != "holds" else ""
-    said = [
+        caveat = f"it caveat hold with {', '.join(map(repr, beside))}, but nothing supports that assumption"
+        return (verdict := found.pop()), caveat if beside and verdict != "holds" else ""
+    cases = [
         f"{verdict} with {', '.join(repr(each) for each in by_assumption if by_assumption[each] == verdict)}"
         for verdict in sorted(found)
     ]
     if len(found - {"undecided"}) > 1:
-        return "undecided", f"it depends: {'; '.join(said)}"
+        return "undecided", f"it depends: {'; '.join(cases)}"
     why = dict.fromkeys(answer.why for answer in answers if answer.verdict == "undecided")
-    return "undecided", "; ".join([*why, *(said if len(found) > 1 else ())])
+    return "undecided", "; ".join([*why, *(cases if len(found) > 1 else ())])

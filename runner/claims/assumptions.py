@@ -1,35 +1,25 @@
-"""What the clock may stand for: the assumptions under which claims about time are answered."""
-
-from __future__ import annotations
+"""Assumptions about the cluster. A claim about time is checked under each of them."""
 
 from typing import Any
 
-IDEAL_CLUSTER: dict[str, Any] = {
+Conditions = dict[str, Any]  # settings that select runs; __ stands for the dot in a key
+Named = dict[str, Conditions]
+
+IDEAL_CLUSTER: Conditions = {
     "cluster": "10gbe",
     "cluster__inter__efficiency": 1.0,
     "cluster__compute__distribution": "constant",
     "cluster__compute__sleep_ranks": [],
 }
-IDEAL: dict[str, Any] = IDEAL_CLUSTER | {"cost__overlap_backward": False}
-IDEAL_LINKS: dict[str, dict[str, Any]] = {"ideal links": {}}
-LINKS: dict[str, dict[str, Any]] = {
-    "links at gloo's 0.94, all-reduce at 0.89 of the wire": {
-        "cluster": "10gbe_gloo",
-        "cluster__inter__efficiency": 0.94,
-    }
+IDEAL = IDEAL_CLUSTER | {"cost__overlap_backward": False}
+# Each assumption lists how it differs from IDEAL.
+NO_OVERLAP: Named = {"ideal links, gradients reduced after the backward pass": {}}
+OVERLAP: Named = {"ideal links, gradients reduced during the backward pass": {"cost__overlap_backward": True}}
+LINKS: Named = {  # the lowest medians in results/link_efficiency.txt
+    "gloo's link efficiency: 0.94, all-reduce 0.89": {"cluster": "10gbe_gloo", "cluster__inter__efficiency": 0.94}
 }
-"""The least medians of results/link_efficiency.txt."""
-STRAGGLER: dict[str, dict[str, Any]] = {
-    "one GPU sleeps 0 to 0.3 s after each gradient": {"cluster__compute__sleep_ranks": [3]}
-}
-"""The option of the code of Jin et al. 2016."""
-NOISE: dict[str, dict[str, Any]] = {
-    "gradient times lognormal, sigma 0.1": {"cluster__compute__distribution": "lognormal"}
-}
-"""Ours: how gradient times vary in the papers is not known."""
-AFTER: dict[str, dict[str, Any]] = {"ideal links, gradients reduced after the backward pass": {}}
-BEHIND: dict[str, dict[str, Any]] = {
-    "ideal links, gradients reduced behind the backward pass": {"cost__overlap_backward": True}
-}
-CLUSTERS: dict[str, dict[str, Any]] = {**AFTER, **BEHIND, **LINKS, **STRAGGLER, **NOISE}
-"""How each differs from IDEAL."""
+SLEEPING: Conditions = {"cluster__compute__sleep_ranks": [3]}  # an option in the code of Jin et al. 2016
+STRAGGLER: Named = {"one GPU sleeps 0 to 0.3 s after each gradient": SLEEPING}
+# Our choice: the papers do not say how gradient times vary.
+NOISE: Named = {"gradient times lognormal, sigma 0.1": {"cluster__compute__distribution": "lognormal"}}
+CLUSTERS = NO_OVERLAP | OVERLAP | LINKS | STRAGGLER | NOISE

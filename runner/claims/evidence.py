@@ -1,4 +1,4 @@
-"""The runs that a claim is held against, found by their resolved configurations."""
+"""Find the runs that a claim needs by their configurations, and read values from them."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ import statistics
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import Any
 
+from distsgd.runner.build import dotted
 from distsgd.runner.errors import MissingRunsError
 from distsgd.runner.identity import as_typed, content, is_outside
 from distsgd.runner.report.curves import Heights, mean_height, not_before, time_to, top1_curve
@@ -21,13 +22,16 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import Run
 
+SEEDS = 3  # a verdict needs at least this many
+Measure = Callable[[Run], float | None]
+
 
 @dataclass(frozen=True)
 class Values:
-    """A measured value of alike runs, by seed.
+    """One measured value per seed.
 
-    Args:
-        after: of times that lie between two evaluations, the first; `of` is the second, infinite where there is none.
+    The time to reach a target lies between two evaluations: `after` is the earlier one and `of` the later one. `of` is
+    infinite if the run never reached the target.
     """
 
     of: dict[int, float]
@@ -39,7 +43,7 @@ class Values:
 
     @property
     def earliest(self) -> Values:
-        """The first of the two evaluations; infinite of a run that never got there in its epochs."""
+        """The earliest possible times."""
         return Values(
             {seed: min(at, self.after.get(seed, at)) if math.isfinite(at) else at for seed, at in self.of.items()}
         )
@@ -52,18 +56,13 @@ class Values:
         return statistics.fmean(self.of.values())
 
     def __truediv__(self, other: Values) -> Values:
-        """Seed by seed."""
-        return Values({seed: mine / its for seed, (mine, its) in by_seed(self, other).items()})
+        return Values({seed: a / b for seed, (a, b) in by_seed(self, other).items()})
 
     def __sub__(self, other: Values) -> Values:
-        """Seed by seed."""
-        return Values({seed: mine - its for seed, (mine, its) in by_seed(self, other).items()})
+        return Values({seed: a - b for seed, (a, b) in by_seed(self, other).items()})
 
-    def told(self, form: str, scale: float = 1.0, unit: str = "") -> str:
-        """Mean ± standard deviation, where seeds differ, and unit; a time that some runs never reached is "never".
-
-        Of one that lies between two evaluations, both: "3.1 to 4.6 ± 0.0 s", "never by 12.0 s".
-        """
+    def text(self, form: str, scale: float = 1.0, unit: str = "") -> str:
+        """Format the mean and standard deviation: "4.6 ± 0.1 s", "3.1 to 4.6 ± 0.1 s" or "never by 12.0 s"."""
         values = [scale * value for value in self.of.values()]
         lost = sum(math.isinf(value) for value in values)
         earliest = f"{scale * statistics.fmean(self.after.values()):{form}}" if self.after else ""
@@ -74,55 +73,31 @@ class Values:
         spread = f" ± {statistics.stdev(values):{form}}" if len(set(values)) > 1 else ""
         return f"{earliest}{earliest and ' to '}{scale * self.mean:{form}}{spread}{unit and ' '}{unit}"
 
-
-SEEDS = 3
-"""Without so many there is no verdict."""
+    told = text  # the released name
 
 
 def by_seed(*sides: Values) -> dict[int, tuple[float, ...]]:
-    """The values of all sides, of each seed that all have.
-
-    Raises:
-        MissingRunsError: they have too few seeds in common for a verdict.
-    """
+    """Return the values of all sides for each seed that they share."""
     seeds = sorted(set.intersection(*({*side.of} for side in sides)))
     if len(seeds) < SEEDS:
         raise MissingRunsError(f"{len(seeds)} of {SEEDS} seeds that all sides of a comparison have")
     return {seed: tuple(side.of[seed] for side in sides) for seed in seeds}
 
 
-def of_common_seeds(*sides: Values) -> list[Values]:
-    """The sides, of the seeds that all have; errors as `by_seed`."""
-    return [Values({seed: values[place] for seed, values in by_seed(*sides).items()}) for place in range(len(sides))]
-
-
-Measure = Callable[[Run], float | None]
-"""What a value is found by in a run; None where it has none."""
-
-
 @dataclass
 class Evidence:
-    """Finished runs of a paper at a scale.
-
-    Args:
-        runs: of one preset; where the same run is there twice, the first counts.
-        used: those that have been asked for something.
-        problems: what could not be read.
-        own: finds the finished runs of the studies themselves, in seconds; asked where others lie among them.
-        curves: what has been read, by folder.
-        spare: by identity, what else there is of runs that are there twice.
-    """
+    """The finished runs of one preset."""
 
     runs: Sequence[Run]
-    used: list[Run] = field(default_factory=list)
-    problems: list[str] = field(default_factory=list)
-    own: Callable[[], Sequence[Run]] | None = None
+    used: list[Run] = field(default_factory=list)  # the runs that values were read from
+    problems: list[str] = field(default_factory=list)  # messages about unreadable files
+    own: Callable[[], Sequence[Run]] | None = None  # finds the studies' runs; slow, so only called if in doubt
     curves: dict[Path, Heights] = field(default_factory=dict)
-    spare: dict[str, Run] = field(default_factory=dict)
+    spare: dict[str, Run] = field(default_factory=dict)  # second copies by identity, for runs that are unreadable
 
     @classmethod
     def of(cls, preset: str, results_dirs: Sequence[Path], own: Callable[[], Sequence[Run]] | None = None) -> Evidence:
-        """The finished runs below results_dirs/runs/<preset>."""
+        """Read the runs below each results_dir/runs/<preset>. Earlier folders win."""
         found: dict[str, Run] = {}
         spare: dict[str, Run] = {}
         problems: list[str] = []
@@ -135,60 +110,54 @@ class Evidence:
 
     @cached_property
     def _settings(self) -> list[tuple[Run, dict[str, Any]]]:
-        known = [(run, _settings(run)) for run in self.runs]
-        unreadable = [run for run, settings in known if settings is None]
-        again = "cannot be read; rerun=true makes it again"
-        self.problems += [f"skipped {run.folder / 'config.yaml'}: {again}" for run in unreadable]
+        unreadable = [run for run in self.runs if _settings(run) is None]
+        for run in unreadable:
+            self.problems.append(f"skipped {run.folder / 'config.yaml'}: cannot be read; rerun=true runs it again")
         spare = [self.spare[run.identity] for run in unreadable if run.identity in self.spare]
-        known += [(run, _settings(run)) for run in spare]
-        return [(run, settings) for run, settings in known if settings is not None]
+        return [(run, settings) for run in (*self.runs, *spare) if (settings := _settings(run))]
+
+    def trained(self, metric: str, **conditions: Any) -> Values:
+        return self.measured(metric, problem="supervised", **conditions)
 
     def reached(self, top1: float, **conditions: Any) -> Values:
-        """When the runs reached a top-1, in seconds of training; errors as `measured`."""
+        """Return the seconds of training until the runs reached a top-1 accuracy."""
         late = self.measured(lambda run: time_to(self._curve(run), top1), **conditions)
         early = self.measured(lambda run: not_before(self._curve(run), top1), **conditions)
         return Values(late.of, early.of)
 
     def height(self, part: float = 1.0, **conditions: Any) -> Values:
-        """Top-1 in the mean over the first `part` of training; errors as `measured`."""
+        """Return the mean top-1 accuracy over the first `part` of training."""
         return self.measured(lambda run: mean_height(self._curve(run), part), **conditions)
 
     def _curve(self, run: Run) -> Heights:
-        """A run's learning curve; its file is read once, however often it is asked for."""
         if run.folder not in self.curves:
             self.curves[run.folder], problem = top1_curve(run)
             self.problems += [problem] if problem else []
         return self.curves[run.folder]
 
     def measured(self, metric: str | Measure, *, seeds: int = SEEDS, **conditions: Any) -> Values:
-        """A metric of the runs of which all conditions hold, e.g. algorithm="sgp", cluster__inter__efficiency=0.95.
+        """Return a metric of the runs that match, such as algorithm="sgp", cluster__inter__efficiency=0.95.
 
-        Args:
-            metric: its key in summaries, or what finds it in a run.
-            seeds: that there must be.
-
-        Raises:
-            MissingRunsError: of fewer seeds than that.
-            ValueError: the conditions leave something open in which these runs differ, or one of them diverged.
+        Raise MissingRunsError for too few seeds, and ValueError if the runs differ in other settings or one diverged.
         """
         wanted = {key.replace("__", "."): value for key, value in conditions.items()}
         asked = " ".join(f"{key}={as_typed(value)}" for key, value in wanted.items())
-        alike = [each for each in self._settings if all(each[1].get(k) == v for k, v in wanted.items())]
-        found = [run for run, _ in alike]
-        differing = sorted({key for _, settings in alike for key in _differing(settings, alike[0][1])})
-        if differing and _ambiguous(found):
+        matching = self._settings
+        for key, value in wanted.items():
+            matching = [(run, settings) for run, settings in matching if settings.get(key) == value]
+        found = [run for run, _ in matching]
+        if (differing := _differing([settings for _, settings in matching])) and _ambiguous(found):
             found = found if self.own is None else self._of_the_studies(found)
             if _ambiguous(found):
                 raise ValueError(f"runs of {asked} differ in {shorten(differing)} too")
-        told = [(run, metric(run) if callable(metric) else run.values.get(metric)) for run in found]
-        if lost := [
-            run.identity for run, value in told if not callable(metric) and (value is None or math.isnan(value))
-        ]:
-            raise ValueError(f"runs of {asked} have no {metric}, as where training diverged: {shorten(lost)}")
-        measured = [(int(run.values.get("seed") or 0), float(value)) for run, value in told if value is not None]
+        results = [(run, metric(run) if callable(metric) else run.values.get(metric)) for run in found]
+        lacking = [run.identity for run, value in results if value is None or math.isnan(value)]
+        if lacking and not callable(metric):
+            raise ValueError(f"runs of {asked} have no {metric}, probably because they diverged: {shorten(lacking)}")
+        measured = [(int(run.values.get("seed") or 0), float(value)) for run, value in results if value is not None]
         values = dict(measured)
         if len(values) < len(measured):
-            raise ValueError(f"several runs of one seed answer to {asked}: {', '.join(run.identity for run in found)}")
+            raise ValueError(f"several runs of one seed match {asked}: {', '.join(run.identity for run in found)}")
         if len(values) < seeds or not values:
             raise MissingRunsError(f"{len(values)} of {seeds} seeds of {asked}")
         self.used += found
@@ -196,11 +165,10 @@ class Evidence:
 
     @cached_property
     def _kinds(self) -> dict[str, str]:
-        """What kind of run each of the studies has, by identity."""
         return {} if self.own is None else {run.identity: _content(run) for run in self.own()}
 
     def _of_the_studies(self, runs: Sequence[Run]) -> list[Run]:
-        """Those that differ from a run of the studies in the seed at most; of several of a seed, the studies' own."""
+        """Keep the runs that match a study's run except for the seed. If a seed occurs twice, keep the study's run."""
         kinds = {*self._kinds.values()}
         alike = [run for run in runs if _content(run) in kinds]
         counts = Counter(run.values.get("seed") for run in alike)
@@ -208,47 +176,33 @@ class Evidence:
 
 
 def _ambiguous(runs: Sequence[Run]) -> bool:
-    """Whether they are of several kinds, or several of one seed."""
+    """Return whether the runs differ in more than the seed, or share a seed."""
     return len({_content(run) for run in runs}) > 1 or len({run.values.get("seed") for run in runs}) < len(runs)
 
 
 def _settings(run: Run) -> dict[str, Any] | None:
-    """A run's configuration with dotted keys, mappings whole too; a group's name stands for the option chosen.
-
-    None where it cannot be read: such a run is evidence of nothing.
-    """
+    """Return a run's configuration by dotted keys, or None if it is unreadable. A group's value is its option."""
     try:
-        config = configured.whole(RunFolder(run.folder).config_file)
-        return _nodes(config, "") | config.choices | {"problem": config.problem.kind}
-    except (ValueError, LookupError, TypeError, AttributeError):
+        return _parsed(path := RunFolder(run.folder).config_file, path.read_bytes())
+    except (OSError, ValueError, LookupError, TypeError, AttributeError):
         return None
 
 
-def _differing(one: dict[str, Any], other: dict[str, Any]) -> set[str]:
-    """The keys beside the seed, of what determines results, that differ; single values, not whole mappings."""
-    return {
-        key
-        for key in {*one, *other}
-        if one.get(key) != other.get(key)
-        and key != "seed"
-        and not is_outside(key)
-        and not isinstance(one.get(key), dict)
-        and not isinstance(other.get(key), dict)
-    }
+@lru_cache(maxsize=4096)  # every claim of a paper reads the same runs; `text` keeps the cache up to date
+def _parsed(path: Path, text: bytes) -> dict[str, Any]:
+    config = configured.whole(path)
+    return dotted(config) | config.choices | {"problem": config.problem.kind}
+
+
+def _differing(runs: Sequence[dict[str, Any]]) -> list[str]:
+    """Return the keys, except the seed, that affect results and differ between the runs."""
+    keys = {key for run in runs[1:] for key in run | runs[0] if run.get(key) != runs[0].get(key)} - {"seed"}
+    return sorted(key for key in keys if not (is_outside(key) or any(isinstance(run.get(key), dict) for run in runs)))
 
 
 def _content(run: Run) -> str:
-    """What makes its identity, but for the seed: keys that have no effect, or came later, do not count."""
+    """Return what a run's identity is made of, without the seed."""
     try:
         return json.dumps(content(configured.whole(RunFolder(run.folder).config_file)) | {"seed": None}, sort_keys=True)
-    except (ValueError, LookupError, TypeError, AttributeError):  # not as the runner writes it
+    except (ValueError, LookupError, TypeError, AttributeError):  # the file is incomplete
         return run.identity
-
-
-def _nodes(node: dict[str, Any], prefix: str) -> dict[str, Any]:
-    found: dict[str, Any] = {}
-    for key, value in node.items():
-        found[f"{prefix}{key}"] = value
-        if isinstance(value, dict):
-            found |= _nodes(value, f"{prefix}{key}.")
-    return found

@@ -1,40 +1,44 @@
 """The claims of Jin et al. 2016 (arXiv 1611.04581) at the virtual scale."""
 
-from __future__ import annotations
-
+from collections.abc import Iterator
 from typing import Any
 
 from distsgd.runner.claims.answers import BETWEEN, Answer, every, faster, listed, longer, positive, smaller
-from distsgd.runner.claims.assumptions import AFTER, BEHIND, CLUSTERS, IDEAL, LINKS, STRAGGLER
+from distsgd.runner.claims.assumptions import (
+    CLUSTERS,
+    IDEAL,
+    LINKS,
+    NO_OVERLAP,
+    NOISE,
+    OVERLAP,
+    SLEEPING,
+    STRAGGLER,
+    Conditions,
+    Named,
+)
 from distsgd.runner.claims.evidence import Evidence, Values, by_seed
 
 FEW, SEVERAL, MANY = 8, 32, 128
-TARGETS = (0.7, 0.75, 0.77, 0.8)
-"""Top-1 to be reached: a verdict that depends on which is none."""
+TARGETS = (0.7, 0.75, 0.77, 0.8)  # top-1; a verdict must be the same for all
 AWAY = "1 worker of 16 away for 30 s"
 ASYNCHRONOUS = ("easgd", "gossip_pull", "gossip_push")
-TRAINED_ON = {**AFTER, **BEHIND, **LINKS, **STRAGGLER}
-"""Where runs that train are: each is a run of its own, for asynchronous methods take other steps on another cluster."""
+TRAINED_ON = NO_OVERLAP | OVERLAP | LINKS | STRAGGLER  # asynchronous methods learn differently on each cluster
 
 
-def _method(name: str, cluster: dict[str, Any]) -> dict[str, Any]:
-    """A method on a cluster; those that send models have no gradients to reduce behind the backward pass."""
+def _method(name: str, cluster: Conditions) -> Conditions:
+    """Select a method on a cluster. Only allreduce can overlap communication with the backward pass."""
     wanted = IDEAL | {"algorithm": name} | cluster
     if name != "allreduce":
         del wanted["cost__overlap_backward"]
     return wanted
 
 
-def _timed(
-    evidence: Evidence, name: str, cluster: dict[str, Any], metric: str = "iteration_time_s", **conditions: Any
-) -> Values:
-    """Seconds, of runs for the time only."""
-    return evidence.measured(metric, problem="none", **_method(name, cluster) | conditions)
+def _timed(evidence: Evidence, name: str, cluster: Conditions, metric: str = "iteration_time_s", **more: Any) -> Values:
+    return evidence.measured(metric, problem="none", **_method(name, cluster) | more)
 
 
-def server(evidence: Evidence) -> list[Answer]:
-    """From 8 to 128 nodes an iteration becomes longer by a larger factor with a server than without one."""
-    answers = []
+def server(evidence: Evidence) -> Iterator[Answer]:
+    """From 8 to 128 nodes, the time per iteration grows by a larger factor with a server than without one."""
     for assumption, cluster in CLUSTERS.items():
         factors = {
             name: _timed(evidence, name, cluster, nodes=MANY) / _timed(evidence, name, cluster, nodes=FEW)
@@ -42,84 +46,73 @@ def server(evidence: Evidence) -> list[Answer]:
         }
         seen = by_seed(*factors.values()).values()
         more = [min(easgd, async_sgd) - max(gossip, allreduce) for easgd, async_sgd, gossip, allreduce in seen]
-        answers.append(Answer(positive(more), longer(factors), len(more), assumption=assumption))
-    return answers
+        yield Answer(positive(more), longer(factors), len(more), assumption=assumption)
 
 
-def failures(evidence: Evidence) -> list[Answer]:
-    """An iteration, in the mean over workers, becomes longer by a larger factor for allreduce than for both gossips.
+def failures(evidence: Evidence) -> Iterator[Answer]:
+    """A slow or absent worker slows the mean iteration of allreduce by a larger factor than both gossip methods.
 
-    Where each worker has its own mini-batches, so does training until the last worker has taken all its steps. A worker
-    that was away is left out there: it skips the mini-batches of that time, so that what is lost holds nothing up.
+    If each worker has its own mini-batches, the same must hold for the time until the last worker finishes. The absent
+    worker is not checked in that case: it skips the mini-batches that it missed, so it delays nobody.
     """
-    well: dict[str, Any] = {"cluster__compute__slow": None, "cluster__compute__sleep_ranks": [], "failures__plan": []}
-    ill: dict[str, dict[str, Any]] = {
+    healthy: Conditions = {"cluster__compute__slow": None, "cluster__compute__sleep_ranks": [], "failures__plan": []}
+    faults: Named = {
         "1 worker of 16 always 4 times slower": {"cluster__compute__slow": {3: 4.0}},
-        "1 worker of 16 sleeps 0 to 0.3 s after each gradient": {"cluster__compute__sleep_ranks": [3]},
+        "1 worker of 16 sleeps 0 to 0.3 s after each gradient": SLEEPING,
         AWAY: {"failures__plan": [{"worker": 3, "dies_at_s": 10, "returns_at_s": 40}]},
     }
-    [ideal] = AFTER
+    [ideal] = NO_OVERLAP
     iteration, training, own = "iteration_time_s", "training_time_s", "shard_with_replacement"
-    cases: list[tuple[str, dict[str, Any], str, str]] = [
-        (f"each worker its own mini-batches, in the mean over workers, {ideal}", {}, own, iteration),
-        (f"each worker its own mini-batches, until the last has taken all its steps, {ideal}", {}, own, training),
-        *(
-            (f"shared mini-batches, {assumption}", cluster, "global_batches", iteration)
-            for assumption, cluster in CLUSTERS.items()
-            if assumption not in STRAGGLER  # which is one of the ills
-        ),
+    cases: list[tuple[str, Conditions, str, str]] = [
+        (f"own mini-batches, mean over workers, {ideal}", {}, own, iteration),
+        (f"own mini-batches, until the last worker finishes, {ideal}", {}, own, training),
     ]
-    answers = []
-    for what, differs in ill.items():
+    for assumption, cluster in (NO_OVERLAP | OVERLAP | LINKS | NOISE).items():  # the straggler is one of the faults
+        cases.append((f"shared mini-batches, {assumption}", cluster, "global_batches", iteration))
+    for what, changes in faults.items():
         for where, cluster, sampling, metric in cases:
             if what == AWAY and sampling == own:
                 continue
-            common: dict[str, Any] = {"nodes": 16, "sampling": sampling}
+            common: Conditions = {"nodes": 16, "sampling": sampling}
             factors = {
-                name: _timed(evidence, name, cluster, metric, **common, **well | differs)
-                / _timed(evidence, name, cluster, metric, **common, **well)
+                name: _timed(evidence, name, cluster, metric, **common, **healthy | changes)
+                / _timed(evidence, name, cluster, metric, **common, **healthy)
                 for name in ("allreduce", "gossip_pull", "gossip_push")
             }
             more = [allreduce - max(gossip) for allreduce, *gossip in by_seed(*factors.values()).values()]
-            answers.append(Answer(positive(more), longer(factors), len(more), what, where))
-    return answers
+            yield Answer(positive(more), longer(factors), len(more), what, where)
 
 
-def _times(evidence: Evidence, nodes: int, target: float, cluster: dict[str, Any]) -> dict[str, Values]:
+def _times(evidence: Evidence, nodes: int, target: float, cluster: Conditions) -> dict[str, Values]:
     return {
         name: evidence.reached(target, nodes=nodes, problem="supervised", **_method(name, cluster))
         for name in ("allreduce", *ASYNCHRONOUS)
     }
 
 
-def small(evidence: Evidence) -> list[Answer]:
+def small(evidence: Evidence) -> Iterator[Answer]:
     """At 8, 16 and 32 nodes each asynchronous method reaches 70, 75, 77 and 80 % top-1 in less time than allreduce.
 
-    Each has the rate with which it ends best; that the paper speaks of a large step size is left open. A time lies
-    between two evaluations; a run that does not get there in its epochs is later than any that does.
+    Each method uses its best learning rate; the paper's condition of a large step size is not checked. Times are known
+    only between two evaluations. A run that never reaches the target counts as slower than any run that does.
     """
-    answers = []
     for assumption, cluster in TRAINED_ON.items():
         for target in TARGETS:
             by_nodes = {nodes: _times(evidence, nodes, target, cluster) for nodes in (FEW, 16, SEVERAL)}
             for name in ASYNCHRONOUS:
-                pairs = {
-                    nodes: {each: times[each] for each in (name, "allreduce")} for nodes, times in by_nodes.items()
-                }
+                pairs = {n: {name: times[name], "allreduce": times["allreduce"]} for n, times in by_nodes.items()}
                 verdict = every(smaller(*pair.values()) for pair in pairs.values())
                 numbers = "; ".join(f"{nodes} nodes: {listed(pair, '.1f', unit='s')}" for nodes, pair in pairs.items())
                 n = min(_seeds(pair) for pair in pairs.values())
-                answers.append(Answer(verdict, numbers, n, name, f"{100 * target:g} %, {assumption}", BETWEEN))
-    return answers
+                yield Answer(verdict, numbers, n, name, f"{100 * target:g} %, {assumption}", BETWEEN)
 
 
-def large(evidence: Evidence) -> list[Answer]:
+def large(evidence: Evidence) -> Iterator[Answer]:
     """At 128 nodes allreduce reaches 70, 75, 77 and 80 % top-1 in less time than each asynchronous method.
 
-    What each gains from 8 nodes to 128 is said beside. A time lies between two evaluations; a run that does not get
-    there in its epochs is later than any that does.
+    Each method's speed-up from 8 to 128 nodes is shown too. Times are known only between two evaluations. A run that
+    never reaches the target counts as slower than any run that does.
     """
-    answers = []
     for assumption, cluster in TRAINED_ON.items():
         for target in TARGETS:
             times = _times(evidence, MANY, target, cluster)
@@ -127,8 +120,7 @@ def large(evidence: Evidence) -> list[Answer]:
             few = _times(evidence, FEW, target, cluster)
             gained = ", ".join(f"{name} {faster(few[name], each)}" for name, each in times.items())
             numbers = f"{listed(times, '.1f', unit='s')}; from {FEW} nodes: {gained}"
-            answers.append(Answer(verdict, numbers, _seeds(times), "", f"{100 * target:g} %, {assumption}", BETWEEN))
-    return answers
+            yield Answer(verdict, numbers, _seeds(times), "", f"{100 * target:g} %, {assumption}", BETWEEN)
 
 
 def _seeds(times: dict[str, Values]) -> int:

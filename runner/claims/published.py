@@ -1,176 +1,168 @@
-"""Published values beside measured ones."""
+"""The table that compares a paper's published values with measured ones."""
 
-from __future__ import annotations
-
-from collections.abc import Callable, Sequence
+import math
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from distsgd.runner.claims import published_diloco, sgp
-from distsgd.runner.claims.evidence import SEEDS, Evidence, Values
+from distsgd.runner.claims import diloco, sgp
+from distsgd.runner.claims.evidence import Evidence, Values
 from distsgd.runner.errors import MissingRunsError
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.report.published import SHOWN, rows
 from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.study_runs import runs_of
 
+Row = dict[str, str]  # of a file in results/published
+Result = tuple[str, str]  # the measured value, and its difference from the published one
+NONE = "–"
+COLUMNS = ("what", "published", "measured", "difference", "source")
 DATASETS = {"CIFAR-10": "cifar10", "ImageNet": "imagenet"}
-"""What papers call them, and we."""
 WITH_SLOWMO = {"local_sgd": "slowmo", "sgp": "slowmo_sgp", "osgp": "slowmo_osgp"}
-ON_ETHERNET = (
-    "Measured times: 10 Gbit/s Ethernet, ideal links, no overlap with the backward pass, as for ResNet-50 on V100."
+DILOCO_BASELINE = "8 times the batch"
+SIMULATED = [
+    "Measured times simulate ResNet-50 on V100, ideal 10 Gbit/s Ethernet, and no overlap with the backward pass.",
+    "Measured accuracies come from another task and model, so no difference is shown.",
+]
+SGP_SOURCES = [
+    "† from secondary notes.",
+    "The published sources disagree: 90 epochs in 5 hours mean 1.28 s per iteration on 32 nodes, but the SlowMo paper "
+    "reports 0.42 s.",
+]
+RELATIVE_LOSS = (
+    "x is the loss in nats divided by the loss of synchronous training on 8 workers. Perplexities cannot be compared "
+    "directly, because the tokenizers differ."
 )
-DISAGREE = (
-    "The published values are of several sources, which do not agree: 90 epochs in 5 hours are 1.28 s an iteration on "
-    "32 nodes, where the sister paper has 0.42 s."
-)
-OF_ANOTHER_TASK = "Measured accuracies are of another task and network, so that no difference is taken."
-
-
-Timing = Callable[..., Values]
-"""Times of the runs of (algorithm, nodes, metric="iteration_time_s", **conditions)."""
 
 
 def beside_measured(paper: str, scale: str, places: Sequence[Path]) -> Table | None:
-    """The paper's numbers, and what its runs at that scale say; None where no number of it is known, or none fits."""
+    """Return the table, or None if the paper has no published values that fit this scale."""
     if paper not in ("sgp", "slowmo", "diloco") or scale == "laptop":
         return None
-    preset, same_task = f"{paper}/{scale}", scale == "paper"
-    mine = [study for study in catalogue.of_paper(paper) if scale in study.lines and study.preset(scale) == preset]
-    evidence = Evidence.of(preset, places, partial(runs_of, mine, scale, places))
-    timing = partial(sgp.timing if (paper, scale) == ("sgp", "virtual") else _timing, evidence)
-    if scale == "virtual" and paper != "sgp":
-        timing = partial(timing, problem="none")
-    if same_task:
-        timing = partial(timing, dataset="imagenet")
-    if paper == "sgp":
-        body = [_of_sgp(row, evidence, timing, same_task) for row in rows("sgp")]
+    preset = f"{paper}/{scale}"
+    studies = [study for study in catalogue.of_paper(paper) if scale in study.lines and study.preset(scale) == preset]
+    runs = Comparison(Evidence.of(preset, places, partial(runs_of, studies, scale, places)), paper, scale == "paper")
+    simulated = [] if runs.same_task else SIMULATED
+    lines, notes = {
+        "sgp": (runs.sgp_lines, [*simulated, *SGP_SOURCES]),
+        "slowmo": (runs.slowmo_lines, [*simulated]),
+        "diloco": (runs.diloco_lines, [RELATIVE_LOSS]),
+    }[paper]
+    columns = [Column(name, name, wraps=name in ("what", "source")) for name in COLUMNS]
+    return Table("", columns, [[Cell(text) for text in line] for line in lines()], notes)
+
+
+def _line(row: Row, what: str, published: str, measure: Callable[[], Result] | None = None) -> list[str]:
+    try:
+        result = measure() if measure else (NONE, NONE)
+    except (MissingRunsError, ValueError):
+        result = "not run", NONE
+    return [what, published + SHOWN[row["mark"]], *result, row["source"]]
+
+
+@dataclass
+class Comparison:
+    """Builds the lines of the table. With `same_task`, the runs used the paper's own dataset and model."""
+
+    evidence: Evidence
+    paper: str
+    same_task: bool
+
+    def sgp_lines(self) -> Iterator[list[str]]:
+        for row in rows("sgp"):
+            methods = " - ".join(reversed(row["algorithm"].split(" - ")))  # the claims put the baseline first
+            what = f"{row['metric'].replace('_', ' ').replace('top1', 'top-1')}, {methods}"
+            what += f", {row['nodes']} nodes" if row["nodes"] else ""
+            unit = {"hour": "h", "percent": "%", "percentage point": "points", "ratio": "times"}[row["unit"]]
+            published = f"{row['relation']} {row['value']} {unit}".removeprefix("equal ")
+            *cells, difference, source = _line(row, what, published, partial(self._sgp_result, row))
+            is_bound = row["relation"] in ("over", "at most", "up to")
+            yield [*cells, NONE if is_bound else difference, f"{row['version']}: {source}"]
         for row in rows("slowmo"):
-            if row["dataset"] == "ImageNet" and row["algorithm"] != "local_sgd":  # no study of this paper has it
-                overlap: dict[str, Any] = {"algorithm__overlap": 1} if row["algorithm"] == "osgp" else {}
-                name = "sgp" if overlap else row["algorithm"]
-                body.append(_time(row, False, partial(timing, name, int(row["nodes"]), **overlap), same_task))
-    elif paper == "diloco":
-        body = published_diloco.lines(evidence, scale)
-    else:
-        body = [
-            line
-            for row in rows("slowmo")
-            for with_it in (False, True)
-            for line in _of_slowmo(row, with_it, evidence, timing, same_task)
-        ]
-    columns = [
-        Column("what", "what", wraps=True),
-        Column("published", "published"),
-        Column("measured", "measured"),
-        Column("difference", "difference"),
-        Column("source", "source", wraps=True),
-    ]
-    notes = [*((ON_ETHERNET, OF_ANOTHER_TASK) if scale == "virtual" and paper != "diloco" else ())]
-    notes += [published_diloco.OTHER_TOKENS] if paper == "diloco" else []
-    notes += ["† from secondary notes.", DISAGREE] if paper == "sgp" else []
-    return Table("", columns, [[Cell(text) for text in line] for line in body], notes)
+            if row["dataset"] == "ImageNet" and row["algorithm"] != "local_sgd":  # SGP's studies do not run local_sgd
+                yield self._time_line(row, row["algorithm"], row["algorithm"], float(row["ms_per_iteration"]))
 
+    def _sgp_result(self, row: Row) -> Result:
+        value = float(row["value"])
+        match row["metric"], row["algorithm"]:
+            case "training_time", ("sgp" | "allreduce") as method:
+                hours = float(row["epochs"]) * self._time(method, int(row["nodes"]), "epoch_time_s").mean / 3600
+                return f"{hours:.2f} h", f"{100 * (hours / value - 1):+.0f} %"
+            case "speedup", _:
+                ratio = (self._time("allreduce", 32) / self._time("sgp", 32)).mean
+                return f"{ratio:.2f} times", f"{100 * (ratio / value - 1):+.0f} %"
+            case "scaling_efficiency", _:
+                percent = 100 * (self._time("sgp", 4) / self._time("sgp", 32)).mean
+                return f"{percent:.1f} %", f"{percent - value:+.1f} points"
+            case "top1_gap", _:
+                gaps = [(n, sgp.gap(self.evidence, int(n))) for n in row["nodes"].split(" to ")]
+                texts = (f"{gap.points:.2f} points ({gap.low:.2f} to {gap.high:.2f}) on {n} nodes" for n, gap in gaps)
+                return "; ".join(texts), NONE
+            case "top1", "allreduce":
+                return self._accuracy(row | {"dataset": "ImageNet"}, "allreduce", value)
+        return NONE, NONE
 
-def _timing(evidence: Evidence, name: str, nodes: int, metric: str = "iteration_time_s", **conditions: Any) -> Values:
-    overlap = {"algorithm__overlap": 0} if name == "sgp" else {}
-    return evidence.measured(metric, seeds=1, algorithm=name, nodes=nodes, **overlap | conditions)
+    def slowmo_lines(self) -> Iterator[list[str]]:
+        for row in rows("slowmo"):
+            base, dataset, unit = row["algorithm"], row["dataset"], row["val_unit"].replace("percent top-1", "%")
+            variants = [("", base, base), ("_slowmo", WITH_SLOWMO.get(base, ""), f"{base} with SlowMo")]
+            for suffix, method, label in variants:
+                if loss := row[f"train_loss{suffix}"]:
+                    yield _line(row, f"training loss, {dataset}, {label}", loss)
+                if score := row[f"val{suffix}"]:
+                    measure = partial(self._accuracy, row, method, float(score))
+                    yield _line(row, f"accuracy, {dataset}, {label}", f"{score} {unit}", measure)
+                if milliseconds := row[f"ms_per_iteration{suffix}"]:
+                    yield self._time_line(row, method, label, float(milliseconds))
 
+    def _accuracy(self, row: Row, method: str, published: float) -> Result:
+        measure = partial(self.evidence.trained, "top1", algorithm=method, nodes=int(row["nodes"]))
+        if self.same_task and row["dataset"] in DATASETS:
+            top1 = measure(seeds=1, dataset=DATASETS[row["dataset"]])
+            return top1.text(".2f", 100, "%"), f"{100 * top1.mean - published:+.2f} points"
+        # The small task stands in for CIFAR-10.
+        return measure().text(".2f", 100, "%") if row["dataset"] == "CIFAR-10" else NONE, NONE
 
-def _of_sgp(row: dict[str, str], evidence: Evidence, timing: Timing, same_task: bool) -> list[str]:
-    measured, difference = _measured(row, evidence, timing, same_task)
-    if row["relation"] in ("over", "at most", "up to"):  # a bound, and nothing to differ from
-        difference = "–"
-    relation = "" if row["relation"] == "equal" else f"{row['relation']} "
-    unit = {"hour": "h", "percent": "%", "percentage point": "points", "ratio": "times"}[row["unit"]]
-    nodes = f", {row['nodes']} nodes" if row["nodes"] else ""
-    sides = " - ".join(reversed(row["algorithm"].split(" - ")))  # how much higher the baseline is, as claims say it
-    what = f"{row['metric'].replace('_', ' ').replace('top1', 'top-1')}, {sides}{nodes}"
-    published = f"{relation}{row['value']} {unit}{SHOWN[row['mark']]}"
-    return [what, published, measured, difference, f"{row['version']}: {row['source']}"]
+    def _time_line(self, row: Row, method: str, label: str, published_ms: float) -> list[str]:
+        def measure() -> Result:
+            ms = 1000 * self._time(method, int(row["nodes"])).mean
+            if method == "osgp" and not self.same_task:  # cost=resnet50_v100 takes its gradient time from this value
+                return f"{ms:.0f} ms", "the clock is calibrated on it"
+            return f"{ms:.0f} ms", f"{100 * (ms / published_ms - 1):+.0f} %"
 
+        what = f"time per iteration, {row['dataset']}, {label}, {row['nodes']} nodes"
+        return _line(row, what, f"{published_ms:.0f} ms", measure if row["dataset"] == "ImageNet" else None)
 
-def _measured(row: dict[str, str], evidence: Evidence, timing: Timing, same_task: bool) -> tuple[str, str]:
-    """What the runs say of a row of sgp.csv, and by how much that differs."""
-    value = float(row["value"])
-    try:
-        if row["metric"] == "training_time" and row["algorithm"] in ("sgp", "allreduce"):
-            epoch_s = timing(row["algorithm"], int(row["nodes"]), "epoch_time_s").mean
-            hours = float(row["epochs"]) * epoch_s / 3600
-            return f"{hours:.2f} h", f"{100 * (hours / value - 1):+.0f} %"
-        if row["metric"] == "speedup":
-            ratio = (timing("allreduce", 32) / timing("sgp", 32)).mean
-            return f"{ratio:.2f} times", f"{100 * (ratio / value - 1):+.0f} %"
-        if row["metric"] == "scaling_efficiency":
-            kept = 100 * (timing("sgp", 4) / timing("sgp", 32)).mean
-            return f"{kept:.1f} %", f"{kept - value:+.1f} points"
-        if row["metric"] == "top1_gap":
-            told = []
-            for nodes in row["nodes"].split(" to "):
-                gap = sgp.gap(evidence, int(nodes))
-                told.append(f"{gap.points:.2f} points ({gap.low:.2f} to {gap.high:.2f}) on {nodes} nodes")
-            return "; ".join(told), "–"
-        if row["metric"] == "top1" and row["algorithm"] == "allreduce" and same_task:
-            return _accuracy(evidence, value, "imagenet", algorithm="allreduce", nodes=int(row["nodes"]))
-    except (MissingRunsError, ValueError):
-        return "not run", "–"
-    return "–", "–"
+    def _time(self, method: str, nodes: int, metric: str = "iteration_time_s") -> Values:
+        conditions: dict[str, Any] = {"dataset": "imagenet"} if self.same_task else {"problem": "none"}
+        if method == "sgp" or (method, self.paper) == ("osgp", "sgp"):  # SGP's studies run osgp as sgp with overlap=1
+            method, conditions["algorithm__overlap"] = "sgp", int(method == "osgp")
+        if self.paper == "sgp" and not self.same_task:
+            return sgp.timing(self.evidence, method, nodes, metric, **conditions)
+        return self.evidence.measured(metric, seeds=1, algorithm=method, nodes=nodes, **conditions)
 
+    def diloco_lines(self) -> Iterator[list[str]]:
+        published = [row for row in rows("diloco") if row["metric"] == "perplexity"]
+        [baseline] = [float(row["value"]) for row in published if row["setting"] == DILOCO_BASELINE]
+        unique = {(row["method"], row["setting"], row["data"], row["workers"]): row for row in published}
+        for (*names, workers), row in unique.items():
+            what = f"{', '.join(filter(None, names))}, {workers} worker{'' if workers == '1' else 's'}"
+            if row["unit"]:  # "2.9 percent more" compares two settings of DiLoCo
+                yield _line(row, what, f"{row['value']} {row['unit']}")
+            else:
+                relative = math.log(float(row["value"])) / math.log(baseline)
+                measure = None if self.same_task else partial(self._relative_loss, row, relative)
+                yield _line(row, what, f"{row['value']} (x {relative:.3f})", measure)
 
-def _of_slowmo(
-    row: dict[str, str], with_it: bool, evidence: Evidence, timing: Timing, same_task: bool
-) -> list[list[str]]:
-    """What a row of slowmo.csv says of a method with or without SlowMo: its accuracy, its time."""
-    column, lines = "_slowmo" if with_it else "", []
-    name, nodes = WITH_SLOWMO.get(row["algorithm"], "") if with_it else row["algorithm"], int(row["nodes"])
-    if row[f"train_loss{column}"]:
-        loss = f"{row[f'train_loss{column}']}{SHOWN[row['mark']]}"
-        lines.append([f"training loss, {row['dataset']}, {_named(row, with_it)}", loss, "–", "–", row["source"]])
-    if row[f"val{column}"]:
-        top1, difference, value = "–", "–", float(row[f"val{column}"])
-        if same_task and row["dataset"] in DATASETS:
-            top1, difference = _accuracy(evidence, value, DATASETS[row["dataset"]], algorithm=name, nodes=nodes)
-        elif row["dataset"] == "CIFAR-10":  # whose place the small task takes
-            top1, _ = _accuracy(evidence, value, algorithm=name, nodes=nodes)
-        unit = row["val_unit"].replace("percent top-1", "%")
-        published = f"{row[f'val{column}']} {unit}{SHOWN[row['mark']]}"
-        lines.append(
-            [f"accuracy, {row['dataset']}, {_named(row, with_it)}", published, top1, difference, row["source"]]
-        )
-    if row[f"ms_per_iteration{column}"]:
-        lines.append(_time(row, with_it, partial(timing, name, nodes), same_task))
-    return lines
-
-
-def _named(row: dict[str, str], with_it: bool) -> str:
-    return f"{row['algorithm']} with SlowMo" if with_it else row["algorithm"]
-
-
-def _accuracy(evidence: Evidence, published: float, dataset: str | None = None, **conditions: Any) -> tuple[str, str]:
-    """What the runs say, and by how much that differs where they are of the paper's data set."""
-    task = {} if dataset is None else {"dataset": dataset}
-    try:
-        top1 = evidence.measured(
-            "top1", seeds=SEEDS if dataset is None else 1, problem="supervised", **conditions, **task
-        )
-    except (MissingRunsError, ValueError):
-        return "not run", "–"
-    return top1.told(".2f", 100, "%"), "–" if dataset is None else f"{100 * top1.mean - published:+.2f} points"
-
-
-def _time(row: dict[str, str], with_it: bool, timing: Callable[[], Values], same_task: bool) -> list[str]:
-    """A time per iteration of slowmo.csv beside a measured one; the clock knows but one of its tasks."""
-    published = float(row["ms_per_iteration_slowmo" if with_it else "ms_per_iteration"])
-    what = f"time per iteration, {row['dataset']}, {_named(row, with_it)}, {row['nodes']} nodes"
-    measured, difference = "–", "–"
-    if row["dataset"] == "ImageNet":
-        try:
-            milliseconds = 1000 * timing().mean
-            measured, difference = f"{milliseconds:.0f} ms", f"{100 * (milliseconds / published - 1):+.0f} %"
-            calibrated = row["algorithm"] == "osgp" and not with_it  # cost=resnet50_v100 has a gradient's time from it
-            if calibrated and not same_task:
-                difference = "the clock is calibrated on it"
-        except (MissingRunsError, ValueError):
-            measured = "not run"
-    return [what, f"{published:.0f} ms{SHOWN[row['mark']]}", measured, difference, row["source"]]
+    def _relative_loss(self, row: Row, published: float) -> Result:
+        if row["method"] == "diloco":
+            settings = diloco.DILOCO | {"sampling": "global_batches" if row["data"] == "iid" else "by_label"}
+        else:
+            settings = diloco.SYNCHRONOUS | {"steps": 5120 if row["setting"] == "8 times the updates" else 640}
+        loss = self.evidence.trained("loss", seeds=1, **settings | {"nodes": int(row["workers"])})
+        baseline = self.evidence.trained("loss", **diloco.SYNCHRONOUS).of
+        relative = Values({seed: each / baseline[seed] for seed, each in loss.of.items() if seed in baseline})
+        difference = NONE if row["setting"] == DILOCO_BASELINE else f"{100 * (relative.mean / published - 1):+.1f} %"
+        return f"x {relative.text('.3f')}", difference

@@ -1,7 +1,6 @@
-"""All claims: what the paper says, what is checked, and with which study's runs."""
+"""The list of claims, each with its check and the studies whose runs it needs."""
 
-from __future__ import annotations
-
+import contextlib
 import shlex
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
@@ -24,24 +23,18 @@ from distsgd.runner.studies.study_runs import runs_of
 
 @dataclass(frozen=True)
 class Check:
-    """How a claim is held against runs.
+    """How to check a claim."""
 
-    Args:
-        studies: whose runs answer it, of one preset.
-        answers: its docstring is the expression.
-        combine: its parts: `every` must hold, or `either` is enough.
-        measured: what runs on emulated hosts show beside the verdict: see `runner.claims.ethernet`.
-    """
+    studies: str  # names, separated by spaces; they share a preset
+    function: Callable[[Evidence], Iterable[Answer]]  # users see its docstring as the criterion
+    combine: Callable[[Iterable[Verdict]], Verdict] = every  # whether every part must hold, or either
+    measured: Callable[[Evidence, Evidence], Iterable[Answer]] | None = None  # the same on emulated hosts
 
-    studies: str
-    answers: Callable[[Evidence], list[Answer]]
-    combine: Callable[[Iterable[Verdict]], Verdict] = every
-    measured: Callable[[Evidence, Evidence], list[Answer]] | None = None
+    def answers(self, evidence: Evidence) -> list[Answer]:
+        return list(self.function(evidence))
 
 
-SCALE = "virtual"
-"""At which claims are checked so far."""
-MEASURE = f"run-experiment experiment={ethernet.STUDY} scale=laptop"
+SCALE = "virtual"  # the only scale at which claims are checked
 CHECKS = {
     "sgp-speed": Check("sgp/scaling sgp/assumptions sgp/slow_nodes", sgp.speed, measured=ethernet.speed),
     "sgp-scaling": Check("sgp/scaling sgp/assumptions", sgp.scaling, measured=ethernet.scaling),
@@ -67,14 +60,7 @@ CHECKS = {
 
 @dataclass(frozen=True)
 class Judged:
-    """A claim with its verdict, the reason where that is none, and the command that makes the runs behind it.
-
-    Args:
-        n: seeds of the answer that has the fewest.
-        task: what was trained, and whose time the clock tells.
-        runs: how many were held against it, and where they are.
-        problems: runs that could not be read, and were left out.
-    """
+    """A claim with its verdict."""
 
     id: str
     claim: str
@@ -84,11 +70,11 @@ class Judged:
     verdict: Verdict = "not run"
     reason: str = ""
     answers: list[Answer] = field(default_factory=list)
-    n: int = 0
+    n: int = 0  # the fewest seeds behind any answer
     clock: str = ""
     task: str = ""
     runs: str = ""
-    command: str = ""
+    command: str = ""  # makes the runs that the claim needs
     problems: list[str] = field(default_factory=list)
 
     def as_json(self) -> dict[str, Any]:
@@ -96,17 +82,12 @@ class Judged:
 
 
 def published() -> list[dict[str, str]]:
-    """The rows of claims.csv: id, paper, claim, mark, source."""
+    """Return the rows of claims.csv: id, paper, claim, mark, source."""
     return rows("claims")
 
 
-def papers() -> list[str]:
-    """The papers that have claims."""
-    return list(dict.fromkeys(row["paper"] for row in published()))
-
-
 def judge(results_dirs: Sequence[Path], scale: str, of: str | None = None) -> list[Judged]:
-    """Every published claim, or those of a paper, or the one of an id, with what the finished runs say of it."""
+    """Judge all claims, or those of the paper or id `of`."""
     return [_judge(row, results_dirs, scale) for row in published() if of in (None, row["paper"], row["id"])]
 
 
@@ -114,16 +95,14 @@ def _judge(row: dict[str, str], results_dirs: Sequence[Path], scale: str) -> Jud
     judged = Judged(row["id"], row["claim"], f"{row['source']} ({row['mark']})", expression="", scale=scale)
     if (check := CHECKS.get(row["id"])) is None:
         return replace(judged, reason="nothing checks it yet; add it to CHECKS in runner/claims/register.py")
-    judged = replace(judged, expression=" ".join((check.answers.__doc__ or "").split()))
-    mine = [catalogue.load(name) for name in check.studies.split()]
+    judged = replace(judged, expression=" ".join((check.function.__doc__ or "").split()))
+    studies = [catalogue.load(name) for name in check.studies.split()]
     place = results_dirs[0]
     elsewhere = "" if place == Path("results") else f" results_dir={shlex.quote(str(place))}"
-    command = " && ".join(f"run-experiment experiment={study.name} scale={SCALE}{elsewhere}" for study in mine)
+    command = " && ".join(f"run-experiment experiment={study.name} scale={SCALE}{elsewhere}" for study in studies)
     if scale != SCALE:
-        return replace(judged, reason=f"is checked at scale={SCALE} only", command=command)
-    evidence = Evidence.of(mine[0].preset(scale), results_dirs, partial(runs_of, mine, scale, results_dirs))
-    verdict: Verdict
-    answers: list[Answer]
+        return replace(judged, reason=f"the claim is checked at scale={SCALE} only", command=command)
+    evidence = Evidence.of(studies[0].preset(scale), results_dirs, partial(runs_of, studies, scale, results_dirs))
     try:
         answers = check.answers(evidence)
         verdict, reason = overall(answers, check.combine)
@@ -132,8 +111,12 @@ def _judge(row: dict[str, str], results_dirs: Sequence[Path], scale: str) -> Jud
     except ValueError as error:
         answers, verdict, reason = [], "undecided", str(error)
     if answers and check.measured is not None:
-        beside, command = _measured(check.measured, evidence, results_dirs), f"{command} && {MEASURE}{elsewhere}"
-        answers += beside
+        command += f" && run-experiment experiment={ethernet.STUDY} scale=laptop{elsewhere}"
+        emulated = Evidence.of(catalogue.load(ethernet.STUDY).preset("laptop"), results_dirs)
+        with contextlib.suppress(MissingRunsError):  # these runs are optional
+            answers += list(check.measured(emulated, evidence))
+            evidence.problems += emulated.problems
+            evidence.used += emulated.used
     return replace(
         judged,
         verdict=verdict,
@@ -148,22 +131,8 @@ def _judge(row: dict[str, str], results_dirs: Sequence[Path], scale: str) -> Jud
     )
 
 
-def _measured(
-    answers: Callable[[Evidence, Evidence], list[Answer]], evidence: Evidence, results_dirs: Sequence[Path]
-) -> list[Answer]:
-    """What has been measured beside a verdict, if it has."""
-    seen = Evidence.of(catalogue.load(ethernet.STUDY).preset("laptop"), results_dirs)
-    try:
-        found = answers(seen, evidence)
-    except MissingRunsError:
-        return []
-    evidence.problems += seen.problems
-    evidence.used += seen.used
-    return found
-
-
 def _task(used: Sequence[Run]) -> str:
-    """What was trained, and whose time the clock tells: "accuracy of mlp on digits; time as for ResNet-50 on V100"."""
+    """Describe the runs: "accuracy of mlp on digits; time as for ResNet-50 on V100"."""
     trained = dict.fromkeys(_trained(run) for run in used if not run.timing_only)
     clocks = dict.fromkeys(f"time as for {run.values.get('time_as_for')}" for run in used)
     return "; ".join([*(trained or ["nothing trained"]), *clocks]) if used else ""
@@ -176,8 +145,8 @@ def _trained(run: Run) -> str:
 
 
 def _where(used: Sequence[Run], results_dirs: Sequence[Path]) -> str:
-    """62 runs of results/showcase."""
+    """Count the runs in each folder: "62 runs from results/showcase"."""
     folders = {run.folder for run in used}
     counts = {place: sum(place / "runs" in folder.parents for folder in folders) for place in results_dirs}
-    told = {place: "those that come with distsgd" if place == COME_ALONG else str(place) for place in results_dirs}
-    return ", ".join(f"{count} runs of {told[place]}" for place, count in counts.items() if count)
+    names = {place: "the distsgd package" if place == COME_ALONG else str(place) for place in results_dirs}
+    return ", ".join(f"{count} runs from {names[place]}" for place, count in counts.items() if count)

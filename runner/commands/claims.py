@@ -1,4 +1,4 @@
-"""`experiments claims`: what the papers claim, and what came out here."""
+"""`experiments claims`: check the claims of the papers against runs."""
 
 from __future__ import annotations
 
@@ -27,47 +27,47 @@ BRIEF = ("id", "claim", "verdict", "n")
 
 def claims(
     of: Annotated[
-        str | None, typer.Argument(metavar="PAPER|ID", help="Only this paper's, or this one.", show_default="all")
+        str | None, typer.Argument(metavar="PAPER|ID", help="A paper or a claim.", show_default="all")
     ] = None,
-    scale: Annotated[str, typer.Option(help=f"Of the runs: {', '.join(SCALES)}.")] = "virtual",
-    brief: Annotated[bool, typer.Option("--brief", help="One row a claim: its verdict alone.")] = False,
-    table_format: Annotated[Format, typer.Option("--format", help="How to write it.")] = Format.terminal,
+    scale: Annotated[str, typer.Option(help=f"The scale of the runs: {', '.join(SCALES)}.")] = "virtual",
+    brief: Annotated[bool, typer.Option("--brief", help="Print only the verdicts.")] = False,
+    table_format: Annotated[Format, typer.Option("--format", help="The output format.")] = Format.terminal,
     results_dir: ResultsDir = Path("results"),
 ) -> None:
-    """A verdict on each claim of the papers, and the command that makes the runs it lacks.
+    """Print a verdict on each claim of the papers, and the command that makes its runs.
 
-    Reads results/runs, and of what is not there results/showcase, or the runs that come with distsgd.
+    Runs that are not in results/runs are taken from results/showcase, or from those that come with distsgd.
     """
-    from distsgd.runner.claims.register import judge, papers, published
+    from distsgd.runner.claims.register import SCALE, judge, published
 
     with user_errors():
         is_folder(results_dir)
         if scale not in SCALES:
             raise unknown_name("--scale", scale, SCALES)
-        known = [*papers(), *(row["id"] for row in published())]
+        known = sorted({row[key] for row in published() for key in ("paper", "id")})
         if of in TITLES and of not in known:
-            raise LookupError(f"{of}: no claim of it is known; `experiments report {of}` has its tables")
+            raise LookupError(f"{of}: this paper has no claims to check; `experiments report {of}` has its tables")
         if of is not None and of not in known:
             raise unknown_name("paper or claim", of, known)
-        kept = kept_beside(results_dir)
-        judged = judge([results_dir, kept], scale, of)
+        judged = judge([results_dir, kept_beside(results_dir)], scale, of)
+        title = f"Claims of the papers, scale {scale}"
+        title += "" if scale == SCALE else f"; they are checked at scale {SCALE} only"
         for problem in dict.fromkeys(problem for each in judged for problem in each.problems):
             say(problem)
         if table_format == Format.json:
-            told_of = [{key: each.as_json()[key] for key in BRIEF} if brief else each.as_json() for each in judged]
-            typer.echo(json.dumps(told_of, indent=2))
+            records = [{key: each.as_json()[key] for key in BRIEF} if brief else each.as_json() for each in judged]
+            typer.echo(json.dumps(records, indent=2))
         elif brief:
-            typer.echo(text_of(verdicts(judged, scale), table_format), nl=False)
+            typer.echo(text_of(verdicts(judged, title), table_format), nl=False)
         elif table_format == Format.terminal:
             width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 120
             for each in judged:
-                typer.echo(told(each, width))
+                typer.echo(paragraph(each, width))
         else:
-            typer.echo(FORMATS[table_format](table(judged, scale)), nl=False)
+            typer.echo(FORMATS[table_format](table(judged, title)), nl=False)
 
 
-def told(judged: Judged, width: int) -> str:
-    """A claim as a paragraph."""
+def paragraph(judged: Judged, width: int) -> str:
     lines = [f"{judged.id}: {judged.verdict.upper()}", f"{judged.claim}. {judged.source}"]
     if judged.expression:
         lines.append(f"checked: {judged.expression}")
@@ -78,24 +78,23 @@ def told(judged: Judged, width: int) -> str:
         lines.append(f"n = {judged.n}, {judged.clock} clock, scale {judged.scale}; {judged.task}; {judged.runs}")
     first, *rest = lines
     wrapped = [textwrap.fill(line, width, initial_indent="  ", subsequent_indent="    ") for line in rest]
-    commands = [f"  {judged.command}"] if judged.command else []  # in one line, to be typed again
+    commands = [f"  {judged.command}"] if judged.command else []  # not wrapped, so that it can be copied
     return "\n".join([first, *wrapped, *commands, ""])
 
 
 def reason(judged: Judged) -> str:
-    """Why there is no verdict; of a verdict, what speaks against it."""
+    """Return why the claim is undecided, or the caveat to its verdict."""
     return f"{'but' if judged.verdict in ('holds', 'does not hold') else 'why'}: {judged.reason}"
 
 
-def verdicts(judged: list[Judged], scale: str) -> Table:
-    """One row for each claim."""
+def verdicts(judged: list[Judged], title: str) -> Table:
     columns = [Column(key, key, "count" if key == "n" else "text", wraps=key == "claim") for key in BRIEF]
     rows = [[Cell(getattr(each, key)) for key in BRIEF] for each in judged]
-    return Table(_title(scale), columns, rows)
+    return Table(title, columns, rows)
 
 
-def table(judged: list[Judged], scale: str) -> Table:
-    """One row for each claim as a whole, with why it is undecided; below it one for each of its answers."""
+def table(judged: list[Judged], title: str) -> Table:
+    """Return one row for each claim, followed by one row for each of its answers."""
     columns = [
         Column("id", "claim"),
         Column("assumption", "with", wraps=True),
@@ -114,10 +113,4 @@ def table(judged: list[Judged], scale: str) -> Table:
         answers = [("all together", each.verdict, " ".join(words), each.n)]
         answers += [(answer.about, answer.verdict, answer.numbers, answer.n) for answer in each.answers]
         rows += [[Cell(value) for value in (each.id, *answer, each.clock, each.command)] for answer in answers]
-    return Table(_title(scale), columns, rows)
-
-
-def _title(scale: str) -> str:
-    from distsgd.runner.claims.register import SCALE
-
-    return f"Claims of the papers, scale {scale}{'' if scale == SCALE else f'; they are checked at scale {SCALE} only'}"
+    return Table(title, columns, rows)

@@ -1,1 +1,1 @@
-"""The studies of papers: which runs each has, how these differ from the paper's, and what they show."""
+"""The studies of papers: their runs, their differences from the paper, their tables and figures."""

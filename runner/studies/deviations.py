@@ -1,6 +1,4 @@
-"""How the runs of a study differ from the paper's own at scale=paper, or from what the preset of that scale sets."""
-
-from __future__ import annotations
+"""List how the runs of a study differ from the paper's own setting, scale=paper."""
 
 import itertools
 from collections.abc import Callable, Sequence
@@ -8,131 +6,91 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
-from distsgd.runner.config import follows_rule, known_lr, simulated, timing_only
+from distsgd.errors import as_typed
+from distsgd.runner import identity
+from distsgd.runner.config import follows_rule, known_lr
 from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.configuration.typed import own_folders
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.identity import (
-    GROUPS,
-    VIRTUAL_GROUPS,
-    as_typed,
-    flat,
-    following_from_steps,
-    is_outside,
-    method_name,
-    settings_told,
-)
+from distsgd.runner.identity import GROUPS, VIRTUAL_GROUPS, flat, is_outside, method_name
 from distsgd.runner.schema import Settings
 from distsgd.runner.studies import catalogue
 
-MATTER = {*GROUPS, *VIRTUAL_GROUPS, "launcher"}
-"""Groups of which another option makes another experiment."""
-DERIVED = {"device", "backend", "optimizer.lr"}
-"""Filled in where they are left open."""
-
 
 def deviations_of(study: catalogue.Study, cells: Sequence[Settings]) -> list[str]:
-    """In which settings any of its cells differs from its counterpart among the study's runs at scale=paper.
+    """List the settings in which the cells differ from their counterparts at scale=paper.
 
-    Where both have equally many runs of a method, they are counterparts in their order; else a cell's is the one that
-    is most like it. Of a method that the study does not run at that scale, it is in one of the paper's other studies;
-    where none of them runs it, cells differ from what the preset of that scale sets. What does not hold of all cells is
-    said with the methods, or the numbers of nodes, that it holds of.
+    If both scales have equally many runs of a method, they are paired in order. Otherwise the counterpart is the most
+    similar run of the method: in this study, or else in the paper's other studies, or else in the paper's preset.
     """
     if not has_paper_setting(study.paper):
         return []
-    told: dict[str, list[Settings]] = {}
-    held: list[Settings] = []
-    for name in dict.fromkeys(cell["choices"]["algorithm"] for cell in cells):
-        mine = _of_one_seed([cell for cell in cells if cell["choices"]["algorithm"] == name])
-        held += mine
-        own = _at_scale_paper([study], str(name))
-        theirs, known = own or _at_scale_paper(_others(study), str(name)), None
-        if not theirs:
-            theirs, known = (
-                _composed([[f"experiment={study.paper}/paper", f"algorithm={name}"]]),
-                paper_keys(study.paper),
-            )
-        for number, cell in enumerate(mine):
-            counterparts = [own[number]] if len(own) == len(mine) else theirs
-            against = [
-                (differences(cell, paper | {"seed": cell["seed"]}, known), paper["nodes"] != cell["nodes"])
-                for paper in counterparts
-            ]
-            if against:  # on as many nodes where several are as like it
-                fewest, _ = min(against, key=lambda each: (len(each[0]), each[1]))
-                for each in fewest:
-                    told.setdefault(each, []).append(cell)
-    return [each + _whose(having, held) for each, having in told.items()]
+    cells = [Settings.of(cell) for cell in cells]
+    affected: dict[str, list[Settings]] = {}
+    compared: list[Settings] = []
+    for method in dict.fromkeys(str(cell.choices["algorithm"]) for cell in cells):
+        runs = _of_one_seed([cell for cell in cells if cell.choices["algorithm"] == method])
+        compared += runs
+        own = _at_scale_paper([study], method)
+        candidates, keys = own or _at_scale_paper(catalogue.of_paper(study.paper), method), None
+        if not candidates:
+            line = (f"experiment={study.paper}/paper", f"algorithm={method}")
+            candidates, keys = _composed((line,), *own_folders([])), paper_keys(study.paper)
+        for number, run in enumerate(runs):
+            same_size_first = sorted(candidates, key=lambda paper: paper.nodes != run.nodes)
+            counterparts = [own[number]] if len(own) == len(runs) else same_size_first
+            lists = (differences(run, paper | {"seed": run.seed}, keys) for paper in counterparts)
+            for difference in min(lists, key=len, default=[]):
+                affected.setdefault(difference, []).append(run)
+    return [
+        text if len(runs) == len(compared) else f"{text}: {_name(runs, compared)}" for text, runs in affected.items()
+    ]
 
 
 def differences(here: Settings, paper: Settings, known: set[str] | None = None) -> list[str]:
-    """In which settings a composed configuration differs from one of scale=paper: "epochs 12 (scale=paper: 90)", ...
-
-    Of a group of which another option is chosen, only that is said; of a simulated cluster, what its options have not.
-
-    Args:
-        known: the keys that count, where the other configuration has others by default only.
-    """
-
-    def counts(key: str) -> bool:
-        return known is None or key in known
-
-    def differs(key: str, ours: object, theirs: object) -> str:
-        return f"{key} {ours} (scale=paper: {theirs})"
-
-    idle = {"dataset", "model", "schedule", "optimizer", "evaluation"} if timing_only(here) else set()
-    ours, theirs = here["choices"], paper["choices"]
-    own = settings_told(here)
+    """List differences such as "epochs 12 (scale=paper: 90)". If `known` is given, compare only those keys."""
+    here, paper = Settings.of(here), Settings.of(paper)
+    ignored = {"dataset", "model", "schedule", "optimizer", "evaluation"} if here.timing_only else set()
+    ours, theirs, changed = here.choices, paper.choices, identity.settings_told(here)
     found = []
-    if simulated(here) and not simulated(paper):
-        idle = idle | {*VIRTUAL_GROUPS, "launcher"}
-        found.append(differs("machines", f"simulated: {ours['cluster']}, time as for cost {ours['cost']}", "real ones"))
-        found += [f"{each} of the simulated cluster" for each in own if each.partition(".")[0] in VIRTUAL_GROUPS]
-    found += [
-        differs(
-            group, " ".join([str(option), *(each for each in own if each.startswith(f"{group}."))]), theirs.get(group)
-        )
-        for group, option in sorted(ours.items())
-        if group in MATTER - idle and counts(group) and option != theirs.get(group)
-    ]
-    values = dict(_settings(paper))
-    fixed = set() if follows_rule(here) and follows_rule(paper) else {"optimizer.reference_lr"}
-    rate, theirs_rate = known_lr(here), known_lr(paper)
-    if fixed and "optimizer" not in idle and None not in (rate, theirs_rate) and rate != theirs_rate:
-        found.append(differs("learning rate", f"{rate:g}", f"{theirs_rate:g}"))
-    for key, value in _settings(here):
-        group = key.partition(".")[0]
-        if (
-            key not in fixed
-            and group not in idle
-            and counts(key)
-            and ours.get(group) == theirs.get(group)
-            and values.get(key) != value
-        ):
-            found.append(differs(key, as_typed(value), as_typed(values.get(key))))
+    if here.launcher.simulated and not paper.launcher.simulated:
+        ignored |= {*VIRTUAL_GROUPS, "launcher"}
+        found.append(f"simulated cluster={ours['cluster']} with cost={ours['cost']} (scale=paper: real machines)")
+        found += [f"{each} of the simulated cluster" for each in changed if each.partition(".")[0] in VIRTUAL_GROUPS]
+    other_options = {group for group in ours if ours[group] != theirs.get(group)}
+    for group in sorted((other_options - ignored) & {*GROUPS, *VIRTUAL_GROUPS, "launcher"}):
+        if known is None or group in known:
+            settings = "".join(f" {each}" for each in changed if each.startswith(f"{group}."))
+            found.append(f"{group} {ours[group]}{settings} (scale=paper: {theirs.get(group)})")
+    if "optimizer" not in ignored and not (follows_rule(here) and follows_rule(paper)):
+        ignored.add("optimizer.reference_lr")  # compare the resulting rates instead
+        rate, paper_rate = known_lr(here), known_lr(paper)
+        if None not in (rate, paper_rate) and rate != paper_rate:
+            found.append(f"learning rate {rate:g} (scale=paper: {paper_rate:g})")
+    ignored |= other_options | {"device", "backend", "optimizer.lr"}  # `resolve` fills in these three
+    values = _settings(paper)
+    for key, value in _settings(here).items():
+        differs = values.get(key) != value and not is_outside(key)
+        if differs and ignored.isdisjoint([key, key.partition(".")[0]]) and (known is None or key in known):
+            found.append(f"{key} {as_typed(value)} (scale=paper: {as_typed(values.get(key))})")
     return found
 
 
-def _whose(having: Sequence[Settings], cells: Sequence[Settings]) -> str:
-    """Which of the cells it is, in words, ": sgp (overlap=1) on 4, 8 nodes"; "" where it is all of them."""
+def _name(some: Sequence[Settings], runs: Sequence[Settings]) -> str:
+    """Name some of the runs by their methods, their sizes or both: "sgp (overlap=1) on 4, 8 nodes"."""
 
-    def is_told_by(key: Callable[[Settings], object]) -> bool:
-        wanted = {key(cell) for cell in having}
-        return sum(key(cell) in wanted for cell in cells) == len(having)
+    def identifies(key: Callable[[Settings], object]) -> bool:
+        wanted = {*map(key, some)}
+        return sum(key(run) in wanted for run in runs) == len(some)
 
-    if len(having) == len(cells):
-        return ""
-    if is_told_by(method_name):
-        return f": {', '.join(dict.fromkeys(map(method_name, having)))}"
-    if is_told_by(lambda cell: cell["nodes"]):
-        return f": {_nodes(having)}"
-    if not is_told_by(lambda cell: (method_name(cell), cell["nodes"])):
-        return ": some runs"
-    methods: dict[str, list[Settings]] = {}
-    for cell in having:
-        methods.setdefault(method_name(cell), []).append(cell)
-    return f": {', '.join(f'{name} on {_nodes(mine)}' for name, mine in methods.items())}"
+    methods = dict.fromkeys(map(method_name, some))
+    if identifies(method_name):
+        return ", ".join(methods)
+    if identifies(lambda run: run.nodes):
+        return _nodes(some)
+    if identifies(lambda run: (method_name(run), run.nodes)):
+        return ", ".join(f"{name} on {_nodes([run for run in some if method_name(run) == name])}" for name in methods)
+    return "some runs"
 
 
 def _nodes(configs: Sequence[Settings]) -> str:
@@ -141,7 +99,7 @@ def _nodes(configs: Sequence[Settings]) -> str:
 
 
 def paper_setting(paper: str) -> str:
-    """What scale=paper stands for, and what of it is unverified: the words at the head of its preset."""
+    """Return the comment at the top of the paper's preset, which describes its setting and what is unverified."""
     if not has_paper_setting(paper):
         return ""
     lines = catalogue.path_of(f"{paper}/paper").read_text(encoding="utf-8").splitlines()[1:]
@@ -149,46 +107,35 @@ def paper_setting(paper: str) -> str:
 
 
 def has_paper_setting(paper: str) -> bool:
-    """Whether there is a preset of scale=paper: a study of one's own may have none."""
+    """Return whether there is a preset for scale=paper. A user's study may have none."""
     return catalogue.path_of(f"{paper}/paper").is_file()
 
 
 def paper_keys(paper: str) -> set[str]:
-    """The groups and dotted keys that the preset of scale=paper sets."""
+    """Return the groups and dotted keys that the preset for scale=paper sets."""
     content = catalogue.read(f"{paper}/paper")
     groups = {key.rpartition("/")[2] for each in content.pop("defaults", []) for key in each}
     return groups | {key for key, _ in flat(content)}
 
 
-def _at_scale_paper(of: Sequence[catalogue.Study], algorithm: str) -> list[Settings]:
-    """The runs of these studies with that method, of one seed."""
-    lines = [tuple(line) for study in of if "paper" in study.lines for line in study.commands("paper")]
-    return _once(tuple(line for line in lines if f"algorithm={algorithm}" in line), tuple(own_folders([])))
+def _at_scale_paper(studies: Sequence[catalogue.Study], algorithm: str) -> list[Settings]:
+    """Return the runs of a method in these studies at scale=paper, for one seed."""
+    lines = [tuple(line) for study in studies if "paper" in study.lines for line in study.commands("paper")]
+    return _composed(tuple(line for line in lines if f"algorithm={algorithm}" in line), *own_folders([]))
 
 
-@lru_cache(maxsize=64)
-def _once(lines: tuple[tuple[str, ...], ...], folders: tuple[Path, ...]) -> list[Settings]:
-    """`_composed`, which the studies of a report ask for again and again; options of one's own are in `folders`."""
-    return _composed([[*line] for line in lines])
-
-
-def _others(study: catalogue.Study) -> list[catalogue.Study]:
-    """The other studies of the same paper."""
-    return [other for other in catalogue.of_paper(study.paper) if other.name != study.name]
-
-
-def _composed(lines: list[list[str]]) -> list[Settings]:
+@lru_cache(maxsize=64)  # a report asks for the same lines many times; the result depends on the user's `folders`
+def _composed(lines: tuple[tuple[str, ...], ...], *folders: Path) -> list[Settings]:
     try:
-        return _of_one_seed([config for line in compose_all(lines) for config, _ in line])
-    except ConfigError:  # an option of the user's own has nothing to be held against
+        return _of_one_seed([config for line in compose_all([[*line] for line in lines]) for config, _ in line])
+    except ConfigError:  # a user's own option has no counterpart
         return []
 
 
 def _of_one_seed(configs: Sequence[Settings]) -> list[Settings]:
-    return [config for config in configs if config.seed == configs[0]["seed"]]
+    return [config for config in configs if config.seed == configs[0].seed]
 
 
-def _settings(config: Settings) -> list[tuple[str, Any]]:
-    """What determines results and is typed, with dotted keys."""
-    derived = DERIVED | following_from_steps(config)
-    return [(key, value) for key, value in flat(config) if key not in derived and not is_outside(key)]
+def _settings(config: Settings) -> dict[str, Any]:
+    derived = identity.following_from_steps(config)
+    return {key: value for key, value in flat(config) if key not in derived}

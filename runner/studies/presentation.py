@@ -1,30 +1,23 @@
-"""What a study shows: its table and its figures, of its own runs and no others."""
+"""The table and the figures of a study."""
 
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.build import nearest
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.report import figures, formats, frames, tables
 from distsgd.runner.report.formats import Table
 from distsgd.runner.report.published import times_by_nodes
 from distsgd.runner.runs.finding import filter_runs, read_run
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.runs.metrics import METRICS, TO_A_TARGET, metric_of
-from distsgd.runner.runs.order import unknown_name
 from distsgd.runner.runs.run import Run
 from distsgd.runner.schema import Config
 from distsgd.runner.studies.catalogue import Study
+from distsgd.runner.studies.file_format import file_error
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
-
-
-FIGURE = ("x", "y", "by", "where", "published", "ends")
-"""What a study may say of a figure: options of `experiments plot`, and whose published values it has beside."""
-PAPERS = ("slowmo",)
-"""Of which times per iteration are published."""
 
 
 def show(study: Study, scale: str, configs: Sequence[Config], suffix: str) -> str:
@@ -41,14 +34,9 @@ def show(study: Study, scale: str, configs: Sequence[Config], suffix: str) -> st
 
 
 def table_of(study: Study, runs: Sequence[Run]) -> Table:
-    """The study's table. A value that its runs have none of has no column.
-
-    Raises:
-        LookupError: none of the runs has finished.
-        ConfigError: the study's file asks for a key or value that there is not.
-    """
-    _check_table(study)
-    frame = frames.summaries(runs, _settings_in(study.table))
+    """Return the study's table, without values that no run has. Raise LookupError if no run has finished."""
+    check(study)
+    frame = frames.summaries(runs, [name for key in ("by", "rows", "columns") for name in _names_in(study.table, key)])
     asked = dict(study.table)
     notes: list[str] = []
     if study.target is not None:
@@ -60,99 +48,64 @@ def table_of(study: Study, runs: Sequence[Run]) -> Table:
         measured = [value for value in values if value in frame and frame[value].notna().any()]
         if missing := [metric_of(value).header for value in values if value not in measured]:
             notes.append(f"None of these runs has: {', '.join(missing)}.")
-        made = make(frame, **asked, values=measured or None)
+        table = make(frame, **asked, values=measured or None)
         if sort is not None:
-            made = made.sorted_by(sort)
+            table = table.sorted_by(sort)
     except ValueError as error:
-        raise ConfigError(f"conf/experiment/{study.name}.yaml: table: {error}") from error
-    made.notes.extend(notes)
-    return made
+        raise file_error(study.name, f"table: {error}") from error
+    table.notes.extend(notes)
+    return table
 
 
 def check(study: Study) -> None:
-    """Check what the study's file asks to be shown, before its runs are made.
+    """Refuse unknown settings and metrics in the study's table and figures, before any run starts."""
 
-    Raises:
-        ConfigError: the study's file asks for a setting, a value or a figure that there is not.
-    """
-    _check_table(study)
-    _check_figures(study)
+    def check_names(where: str, names: Sequence[str], known: Collection[str]) -> None:
+        for name in names:
+            if name not in known and ("." not in name or where == "figures: by"):  # dotted keys are looked up in runs
+                raise file_error(study.name, f"{where}: {name}: is unknown", nearest(name, known))
 
-
-def _check_table(study: Study) -> None:
-    what = f"conf/experiment/{study.name}.yaml: table"
     for key in study.table:
-        its = [name for name in _names_in(study.table, key) if "." not in str(name)]  # others are looked for in runs
         known = {"values": [*METRICS], "sort": [*METRICS, *frames.SETTINGS]}.get(key, [*frames.SETTINGS])
-        _check_names(f"{what}: {key}", its, known)
-    if study.target is None and (unaimed := TO_A_TARGET & {*study.table.get("values", [])}):
-        raise ConfigError(f"{what}: values: {min(unaimed)}: to which? Add a target, such as target: 0.8")
+        check_names(f"table: {key}", _names_in(study.table, key), known)
+    if study.target is None and (need_one := TO_A_TARGET & {*study.table.get("values", [])}):
+        raise file_error(study.name, f"table: values: {min(need_one)}: needs a target", "add one, such as target: 0.8")
+    axes = ["epoch", "time", *figures.SO_FAR, "nodes", "staleness"]
+    allowed = {"x": axes, "y": [*figures.QUANTITIES], "by": [*frames.SETTINGS], "published": ["slowmo"]}
+    for figure in study.figures:
+        for key, known in allowed.items():
+            check_names(f"figures: {key}", _names_in(figure, key), known)
+        for condition in figure.get("where", []):
+            if "=" not in condition:
+                raise file_error(study.name, f"figures: where: {condition}: must be key=value, such as nodes=4")
+            check_names("figures: where", [condition.partition("=")[0]], frames.SETTINGS)
+        try:
+            figures.check_axes(figure.get("x"), figure.get("y"))
+        except ValueError as error:
+            raise file_error(study.name, f"figures: {error}") from error
 
 
-def _settings_in(table: Mapping[str, Any]) -> list[str]:
-    """The settings that a table's rows and columns are of."""
-    return [str(name) for key in ("by", "rows", "columns") for name in _names_in(table, key)]
-
-
-def _names_in(table: Mapping[str, Any], key: str) -> list[Any]:
-    value = table.get(key, [])
+def _names_in(options: Mapping[str, Any], key: str) -> list[str]:
+    value = options.get(key, [])
     return value if isinstance(value, list) else str(value).split(",")
 
 
-def _check_figures(study: Study) -> None:
-    what = f"conf/experiment/{study.name}.yaml: figures"
-    allowed = {
-        "x": ("epoch", "time", *figures.SO_FAR, "nodes", "staleness"),
-        "y": tuple(figures.QUANTITIES),
-        "published": PAPERS,
-    }
-    for asked in study.figures:
-        for key, value in asked.items():
-            if key not in FIGURE:
-                raise ConfigError(f"{what}: {key}: there is no such key; {nearest(key, FIGURE)}")
-            if key in allowed and value not in allowed[key]:
-                raise ConfigError(f"{what}: {key}: {value}: cannot be drawn; {nearest(str(value), allowed[key])}")
-            if key == "ends" and not isinstance(value, bool):
-                raise ConfigError(f"{what}: ends: {value}: must be true or false")
-            if key in ("by", "where") and not isinstance(value, list):
-                raise ConfigError(f"{what}: {key}: {value}: must be a list")
-        _check_names(f"{what}: by", asked.get("by", []), frames.SETTINGS)
-        for condition in asked.get("where", []):
-            key, equals, _ = str(condition).partition("=")
-            if not equals:
-                raise ConfigError(f"{what}: where: {condition}: write key=value, for example nodes=4")
-            if "." not in key:
-                _check_names(f"{what}: where", [key], frames.SETTINGS)
-        try:
-            figures.check_axes(asked.get("x"), asked.get("y"))
-        except ValueError as error:
-            raise ConfigError(f"{what}: {error}") from error
-
-
-def _check_names(what: str, names: Sequence[Any], known: Collection[str]) -> None:
-    for name in names:
-        if name not in known:
-            raise ConfigError(str(unknown_name(what, str(name), [*known])))
-
-
 def figures_of(study: Study, scale: str, runs: Sequence[Run]) -> tuple[list[tuple[str, "Figure"]], list[str]]:
-    """Each figure with a name for its file; and what could not be read or drawn.
+    """Return each figure with a name for its file, and messages about what could not be read or drawn.
 
-    One that shows a part of what another does is left out, as where another scale has learners that this one has not.
+    A figure is left out if another one shows the same for more runs.
     """
-    _check_figures(study)
-    drawn: list[tuple[str, Figure]] = []
-    problems: list[str] = []
-    wanted: list[tuple[dict[str, Any], dict[str, Any], dict[Path, Run]]] = []
+    check(study)
+    drawn, problems, wanted = [], [], []
     for asked in study.figures:
         try:
             chosen = {run.folder: run for run in filter_runs(list(runs), asked.get("where", []))}
-        except LookupError:  # of runs that are not there, at this scale or yet
+        except LookupError:  # this scale has no such runs, or they have not finished
             continue
         except ValueError as error:
             problems.append(f"{study.name}: figures: {error}")
             continue
-        options = {key: asked.get(key) for key in ("x", "y", "by")} | {"ends": bool(asked.get("ends"))}
+        options: Any = {key: asked.get(key) for key in ("x", "y", "by")} | {"ends": bool(asked.get("ends"))}
         wanted.append((asked, options, chosen))
     for asked, options, chosen in wanted:
         if any(options == other and chosen.keys() < others.keys() for _, other, others in wanted):
@@ -160,7 +113,7 @@ def figures_of(study: Study, scale: str, runs: Sequence[Run]) -> tuple[list[tupl
         try:
             marks = times_by_nodes(asked["published"]) if "published" in asked and scale != "laptop" else []
             figure, name, unread = figures.draw([*chosen.values()], **options, marks=marks)
-        except KeyError:  # a LookupError too, but ours to mend
+        except KeyError:  # a bug, unlike other LookupErrors
             raise
         except (LookupError, ValueError) as error:
             problems.append(f"{study.name}: {error}")

@@ -1,4 +1,4 @@
-"""The runs of a study: composed, and found on the disk by their identities."""
+"""Compose the runs of a study and find them on disk."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -15,27 +15,21 @@ from distsgd.runner.runs.run import Run
 from distsgd.runner.schema import Composed, Settings
 from distsgd.runner.studies import catalogue
 
-OF_THE_MACHINE = {"launcher", "device", "backend", "threads_per_worker"}
-"""Settings that a machine gives to a run where nobody has chosen."""
+MACHINE_KEYS = {"launcher", "device", "backend", "threads_per_worker"}
 FILLED_IN = {"gpus_per_node", "batch_size", "optimizer.lr", "code", "data_fingerprint"}
-"""Settings that follow from others where they are left open, and what is known only where there are code and data."""
+"""Keys that `resolve` fills in. A composed configuration may have no value for them."""
 
 
 def cells_of(study: catalogue.Study, scale: str) -> list[Composed]:
-    """The composed configurations of all its lines, each once.
-
-    Raises:
-        ConfigError: as for `run-experiment`.
-    """
+    """Return the composed configuration of each run of a study."""
     composed = [config for line in compose_all(study.commands(scale)) for config, _ in line]
     return [*{identity.identity(config): config for config in composed}.values()]
 
 
 def found(cells: Sequence[Composed], preset: str, places: Sequence[Path]) -> tuple[list[Run], list[str]]:
-    """The cells that have finished, each once, the first place first; and what could not be read.
+    """Return the finished runs of the cells, and messages about unreadable runs. Earlier `places` win.
 
-    A cell that cannot run here, for want of its data or of a cluster, or has not, may have been run elsewhere: its runs
-    are those that have all its settings, whatever the machine.
+    Runs are found by identity. A run from another machine has another identity, so it is matched by its settings.
     """
     from distsgd.runner.configuration.resolve import Resolver
 
@@ -50,30 +44,29 @@ def found(cells: Sequence[Composed], preset: str, places: Sequence[Path]) -> tup
         if name in runs:
             here.add(name)
         else:
-            elsewhere.append(_fixed(config) | {"optimizer.lr": known_lr(config)})
+            elsewhere.append(_portable_settings(config) | {"optimizer.lr": known_lr(config)})
     return [run for name, run in runs.items() if name in here or (elsewhere and _is_one_of(run, elsewhere))], problems
 
 
-def runs_of(those: Sequence[catalogue.Study], scale: str, places: Sequence[Path]) -> list[Run]:
-    """The finished runs of studies that share a preset; errors as `cells_of`."""
-    cells = [cell for study in those for cell in cells_of(study, scale)]
-    return found(cells, those[0].preset(scale), places)[0]
+def runs_of(studies: Sequence[catalogue.Study], scale: str, places: Sequence[Path]) -> list[Run]:
+    """Return the finished runs of studies that share a preset."""
+    cells = [cell for study in studies for cell in cells_of(study, scale)]
+    return found(cells, studies[0].preset(scale), places)[0]
 
 
-def _fixed(config: Settings) -> dict[str, Any]:
-    """What determines results, whatever the machine; a virtual one is no machine."""
-    settings = {key: value for key, value in identity.flat(identity.content(config)) if key not in OF_THE_MACHINE}
+def _portable_settings(config: Settings) -> dict[str, Any]:
+    """Return the settings that determine a run's results on any machine."""
+    settings = {key: value for key, value in identity.flat(identity.content(config)) if key not in MACHINE_KEYS}
     return settings | {"simulated": config.launcher.simulated}
 
 
 def _is_one_of(run: Run, cells: Sequence[dict[str, Any]]) -> bool:
     try:
-        its = _fixed(configured.whole(RunFolder(run.folder).config_file))
+        stored = _portable_settings(configured.whole(RunFolder(run.folder).config_file))
     except (ValueError, LookupError, TypeError, AttributeError):
         return False
 
-    def differing(cell: dict[str, Any]) -> set[str]:
-        keys = {key for key in cell.keys() | its.keys() if cell.get(key) != its.get(key)}
-        return {key for key in keys if key not in FILLED_IN or None not in (cell.get(key), its.get(key))}
+    def agrees(key: str, value: object) -> bool:
+        return value == stored.get(key) or (key in FILLED_IN and None in (value, stored.get(key)))
 
-    return any(not differing(cell) for cell in cells)
+    return any(all(agrees(key, cell.get(key)) for key in cell | stored) for cell in cells)
