@@ -1,4 +1,4 @@
 # @package _global_
-# The race of `make demo`: digits, a small network, 4 workers.
+# The first half of `make demo`: 4 workers train a small model on the digits.
 nodes: 4
 epochs: 20

@@ -1,7 +1,6 @@
 # @package _global_
-# The second half of `make demo`: a small network learns the digits on 32 virtual nodes of 8 GPUs, against the clock of
-# the SGP paper's cluster (10 Gbit/s Ethernet) with ResNet-50. One sample per GPU: 256 GPUs see all of them in 5
-# iterations.
+# The second half of `make demo`: 32 virtual nodes of 8 GPUs train a small model on the digits. Time is modelled for
+# ResNet-50 on the SGP paper's cluster (10 Gbit/s Ethernet). With one sample per GPU, an epoch has 5 iterations.
 defaults:
   - override /launcher: simulated
   - override /cluster: 10gbe
@@ -11,8 +10,8 @@ nodes: 32
 batch_size: 1
 epochs: 16
 cost:
-  overlap_backward: false  # a system of 2018, where the all-reduce began after the backward pass; see the README
+  overlap_backward: false  # in 2018, the all-reduce began after the backward pass
 problem:
-  batched: true            # faster on so small a network
+  batched: true            # faster for such a small model
 evaluation:
   every: 2

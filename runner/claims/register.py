@@ -132,9 +132,9 @@ def _judge(row: dict[str, str], results_dirs: Sequence[Path], scale: str) -> Jud
 
 
 def _task(used: Sequence[Run]) -> str:
-    """Describe the runs: "accuracy of mlp on digits; time as for ResNet-50 on V100"."""
+    """Describe the runs: "accuracy of mlp on digits; time modelled for ResNet-50 on V100"."""
     trained = dict.fromkeys(_trained(run) for run in used if not run.timing_only)
-    clocks = dict.fromkeys(f"time as for {run.values.get('time_as_for')}" for run in used)
+    clocks = dict.fromkeys(f"time modelled for {run.values.get('time_as_for')}" for run in used)
     return "; ".join([*(trained or ["nothing trained"]), *clocks]) if used else ""
 
 

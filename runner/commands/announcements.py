@@ -64,7 +64,7 @@ def _time_and_accuracy(config: Config) -> str:
     """Name the model that is timed and the model that is trained. In the simulator they can differ."""
     score = whose_score(config.judged_by, chosen(config, "model"), chosen(config, "dataset"))
     if timed := time_as_for(config):
-        return f"time as for {timed}, {'no accuracy' if config.timing_only else score}"
+        return f"time modelled for {timed}, {'no accuracy' if config.timing_only else score}"
     return f"time and {score}"
 
 

@@ -17,7 +17,7 @@ from distsgd.runner.config import checked, conf_dir
 from distsgd.runner.configuration.typed import FLAGS_WITH_VALUE, own_folders, without_folders
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.machine.slurm import why_no_slurm
-from distsgd.runner.schema import ComposedCell, Schema
+from distsgd.runner.schema import ComposedCell
 
 SWEEP = {"-m", "--multirun"}
 _TEMPLATES: dict[str, Any] = {}
@@ -119,13 +119,10 @@ def _compose_as_hydra(arguments: list[str]) -> list[ComposedCell]:
 @contextlib.contextmanager
 def _hydra_set_up(arguments: list[str]) -> Iterator[list[Path]]:
     """Give Hydra the schema, the meaning of launcher=auto and the user's option folders. Yield these folders."""
-    from hydra.core.config_store import ConfigStore
-
     from distsgd.runner.configuration import hydra_errors, option_files
 
     folders = own_folders(arguments)
     option_files.register(folders)
-    ConfigStore.instance().store(name="schema", node=Schema)
     launcher = os.environ.get("DISTSGD_LAUNCHER") or ("local" if why_no_slurm() else "slurm")
     allowed = "must be slurm, local, or a launcher of your own"
     require(launcher not in ("auto", "simulated"), "DISTSGD_LAUNCHER", launcher, allowed, "unset it")

@@ -6,6 +6,7 @@ from typing import Any, ClassVar
 
 from hydra._internal.sources_registry import SourcesRegistry  # no public call can replace the reader of file://
 from hydra.core.config_search_path import ConfigSearchPath
+from hydra.core.config_store import ConfigStore
 from hydra.core.object_type import ObjectType
 from hydra.core.plugins import Plugins
 from hydra.plugins.config_source import ConfigResult, ConfigSource
@@ -17,10 +18,11 @@ from distsgd.runner import names
 from distsgd.runner.config import conf_dir, has
 from distsgd.runner.configuration.typed import built_in_options
 from distsgd.runner.data.files import notes
-from distsgd.runner.schema import Node
+from distsgd.runner.schema import Node, Schema
 from distsgd.runner.yaml_files import find_yaml, read_yaml
 
 USER = "user"  # the provider of a user's folder in Hydra's search path
+ConfigStore.instance().store(name="schema", node=Schema)
 
 
 def register(folders: Sequence[Path]) -> None:

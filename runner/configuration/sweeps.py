@@ -93,7 +93,7 @@ class Composer:
         return [adapted for word in words if (adapted := own_code.applicable(word, built_in, defaults))]
 
     def _cell(self, words: Sequence[str]) -> ComposedCell:
-        options = tuple(word for word in words if not self._is_plain(_parse(word)))
+        options = tuple(sorted(word for word in words if not self._is_plain(_parse(word))))
         if options not in self.alike:
             if len(self.alike) >= MAX_TEMPLATES:
                 self.alike.clear()

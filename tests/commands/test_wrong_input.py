@@ -111,7 +111,7 @@ VIRTUAL = {
     "launcher=simulated cluster.core_bandwidth=0": ["cluster.core_bandwidth=0", "positive", "null for no limit"],
     "launcher=simulated cluster.reduction=star": ["cluster.reduction=star", "ring, tree"],
     "launcher=simulated cluster.gpus_per_node=0": ["cluster.gpus_per_node=0", "1 or more"],
-    "launcher=simulated 'cluster.links=[{link: [0, 4], bandwidth: 1}]'": ["cluster.links", "two nodes of 0 to 3"],
+    "launcher=simulated 'cluster.links=[{link: [0, 4], bandwidth: 1}]'": ["cluster.links", "no node 4", "0 to 3"],
     "launcher=simulated 'cluster.links=[{link: [0, 1], speed: 1}]'": ["cluster.links[0, 1].speed", "bandwidth"],
     "launcher=simulated cluster.compute=fast": ["cluster.compute=fast", "settings"],
     "launcher=simulated cluster.compute.seconds=-1": ["cluster.compute.seconds=-1", "0 or more"],

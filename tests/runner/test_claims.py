@@ -1,7 +1,5 @@
 """Verdicts: their statistics, and that they come out of runs alone."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json
@@ -107,7 +105,9 @@ def test_a_run_whose_configuration_cannot_be_read_is_no_evidence(text: str | Non
         (broken.folder / "config.yaml").write_text(text)
     evidence = Evidence([broken, whole])
     assert evidence.measured("top1", seeds=1, nodes=4).of == {1: 0.6}
-    assert evidence.problems == [f"skipped {broken.folder / 'config.yaml'}: cannot be read; rerun=true makes it again"]
+    [problem] = evidence.problems
+    assert str(broken.folder / "config.yaml") in problem
+    assert "rerun=true" in problem
     again = run(tmp_path / "kept", 0, 0.5)
     evidence = Evidence([broken, whole], spare={broken.identity: again})
     assert evidence.measured("top1", seeds=2, nodes=4).of == {0: 0.5, 1: 0.6}
@@ -144,7 +144,7 @@ def test_what_is_beside_the_verdict_is_no_part_of_it() -> None:
     refuted = Answer("does not hold", "", 3, "", "ideal")
     verdict, why = overall([refuted, Answer("holds", "", 3, "", "slow links", beside=True)])
     assert verdict == "does not hold"
-    assert why == "it would hold with 'slow links', for which nothing speaks"
+    assert "hold with 'slow links'" in why
     assert overall([refuted, Answer("does not hold", "", 3, "", "slow links", beside=True)]) == ("does not hold", "")
 
 
@@ -261,7 +261,7 @@ def test_a_claim_has_a_row_of_its_own_before_those_of_its_answers() -> None:
 
 def test_a_claim_that_a_run_which_diverged_left_open_is_not_called_not_run(tmp_path: Path) -> None:
     place = tmp_path / "showcase/runs/sgp/virtual"
-    with tarfile.open(SHOWCASE / "runs/sgp/virtual.tar.xz") as kept:
+    with tarfile.open(SHOWCASE / "runs/sgp/virtual.tar.xz", "r|xz") as kept:
         kept.extractall(place, filter="data")
     for path in place.glob("*/summary.json"):
         summary = json.loads(path.read_text())
@@ -288,7 +288,7 @@ def test_where_there_are_no_kept_runs_those_that_come_along_answer(tmp_path: Pat
         for place in (tmp_path, SHOWCASE)
     )
     assert [row["verdict"] for row in here] == [row["verdict"] for row in there]
-    assert all("runs of those that come with distsgd" in row["runs"] for row in here)
+    assert all("distsgd package" in row["runs"] for row in here)
 
 
 def test_the_command_for_programs() -> None:
@@ -302,9 +302,9 @@ def test_the_command_for_programs() -> None:
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (["nobody"], "there is no 'nobody'"),
+        (["nobody"], "nobody"),
         (["sgp-smal"], "did you mean sgp-small"),
-        (["--scale", "big"], "'big'"),
+        (["--scale", "big"], "big"),
     ],
 )
 def test_wrong_names(arguments: list[str], said: str) -> None:
@@ -349,7 +349,7 @@ def test_a_run_that_diverged_is_not_left_out_in_silence(loss: float | None, tmp_
         assert each.summary is not None
         each.summary["loss_mean_model"] = 0.5
     assert Evidence(whole).measured("loss_mean_model", nodes=4).mean == 0.5
-    with pytest.raises(ValueError, match="have no loss_mean_model, as where training diverged: 000000000003"):
+    with pytest.raises(ValueError, match=r"loss_mean_model.*diverged.* 000000000003"):
         Evidence([*whole, lost]).measured("loss_mean_model", nodes=4)
 
 

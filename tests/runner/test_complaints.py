@@ -102,7 +102,7 @@ def test_learning_rates_are_positive_numbers(key, value):
 
 MISTAKES = {  # command line -> the key or key=value that is refused, then facts
     "model=mynet.MyNet": ["model=mynet.MyNet", "model=mynet:MyNet"],
-    "results_dir=out/${algorithm}": ["results_dir", "method"],
+    "results_dir=out/${algorithm}": ["results_dir", "subfolder"],
     "algorithm=spg": ["algorithm=spg", "sgp or osgp or lsgd?", "adpsgd, allreduce"],
     "algorithm=conf/algorithm/late.yaml": ["algorithm=conf/algorithm/late.yaml", "algorithm=late --config-dir conf"],
     "model=my/net": ["model=my/net", "model=net --config-dir DIR", "DIR/model/net.yaml"],

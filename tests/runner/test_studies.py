@@ -1,15 +1,14 @@
 """Studies: every line of every preset composes, and what is typed beside one reaches all of its lines."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from pathlib import Path
 
 import pytest
+from refusals import refused
 
 from distsgd.runner.configuration.compose import compose_all
-from distsgd.runner.configuration.resolve import resolve
+from distsgd.runner.configuration.resolve import Resolver, resolve
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import identity
 from distsgd.runner.report.frames import SETTINGS
@@ -21,11 +20,12 @@ from distsgd.runner.studies.presentation import check
 from distsgd.runner.studies.study_runs import cells_of
 
 RESULTS = Path(__file__).parents[2] / "results/showcase"
+FILE = "conf/experiment/mine/one.yaml"
 CASES = [(name, scale) for name in catalogue.names() for scale in catalogue.load(name).lines]
 
 
 SIMULATED_TOO = {("gossip/failures", "laptop"), ("sgp/slow_nodes", "laptop")}
-"""Whose trouble only the simulator can make."""
+"""These need the simulator to slow down or kill a node."""
 
 
 @pytest.mark.parametrize(("name", "scale"), CASES)
@@ -36,7 +36,7 @@ def test_every_line_composes(name: str, scale: str) -> None:
         assert config["choices"]["experiment"] == study.preset(scale)
         assert (config["launcher"]["kind"] == "simulated") == (scale == "virtual" or (name, scale) in SIMULATED_TOO)
     if scale == "virtual":  # others need data, or processes, that may not be here
-        assert len({identity(resolve(config)) for config in cells}) == len(cells)
+        assert len({identity(config) for config in map(Resolver(), cells)}) == len(cells)
 
 
 def lines_of(*typed: str) -> list[list[str]]:
@@ -79,11 +79,11 @@ def test_a_typed_method_chooses_among_the_lines() -> None:
         [nodes] = [word for word in line if word.startswith("nodes=")]
         [method] = [word for word in line if word.startswith("algorithm=")]
         assert f"optimizer.reference_lr={rates[f'{method} {nodes}']:g}" in line
-    with pytest.raises(ConfigError, match="algorithm=easgd: sgp/accuracy has no run of easgd"):
+    with refused("algorithm", "easgd", mentions="sgp/accuracy"):
         lines_of("experiment=sgp/accuracy", "algorithm=easgd")
-    with pytest.raises(ConfigError, match=r"algorithm=sgp,allredcue: sgp/accuracy has no run of allredcue .*allreduce"):
+    with refused("algorithm", "sgp,allredcue", mentions=["allredcue", "allreduce?"]):
         lines_of("experiment=sgp/accuracy", "algorithm=sgp,allredcue")
-    with pytest.raises(ConfigError, match="algorithm=sgp: sgp/accuracy has no run of sgp"):
+    with refused("algorithm", "sgp", mentions="sgp/accuracy"):
         lines_of("experiment=sgp/accuracy", "algorithm=dpsgd", "algorithm=sgp")  # no run is of both
 
 
@@ -106,31 +106,26 @@ def test_anything_else_asks_for_no_study(line: list[str]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "fact"),  # the last word is the wrong one
     [
-        (
-            ["experiment=sgp/scaling", "scale=virtuel"],
-            "scale=virtuel: not a scale of sgp/scaling; did you mean virtual",
-        ),
-        (["experiment=sgp/scaling", "scale="], "scale=: not a scale of sgp/scaling"),
-        (["algorithm=sgp", "scale=paper"], "scale=paper: belongs to a study"),
-        (["experiment=sgp/scalling"], "experiment=sgp/scalling: there is no such study; did you mean sgp/scaling"),
-        (["experiment=sgp/scaling,sgp/virtual"], "experiment=sgp/virtual: is a preset and no study"),
-        (["experiment=spg/scaling"], "experiment=spg/scaling: there is no such study; did you mean sgp/scaling"),
-        (["experiment=SGP/scaling"], "experiment=SGP/scaling: there is no such study; did you mean sgp/scaling"),
-        (["experiment=sgp/mine", "--config-dir", "conf"], "no such study; .*not in a --config-dir"),
-        (["experiment=scaling"], "experiment=scaling: write the paper too: sgp/scaling"),
-        (["experiment=sgp/scaling", "experiment=sgp/accuracy"], "is not the only one"),
-        (["experiment=sgp"], "experiment=sgp: there is no such study"),
-        (
-            ["experiment=sgp/tuned"],
-            "experiment=sgp/tuned: holds learning rates and is no preset; did you mean sgp/tuning",
-        ),
+        ("experiment=sgp/scaling scale=virtuel", "virtual?"),
+        ("experiment=sgp/scaling scale=", "sgp/scaling"),
+        ("algorithm=sgp scale=paper", "experiment=<paper>/<study>"),
+        ("experiment=sgp/scalling", "mean sgp/scaling"),
+        ("experiment=sgp/scaling,sgp/virtual", "preset"),
+        ("experiment=spg/scaling", "mean sgp/scaling"),
+        ("experiment=SGP/scaling", "mean sgp/scaling"),
+        ("--config-dir conf experiment=sgp/mine", "--config-dir"),
+        ("experiment=scaling", "write sgp/scaling"),
+        ("experiment=sgp/scaling experiment=sgp/accuracy", "experiment=ONE,OTHER"),
+        ("experiment=sgp", "study"),
+        ("experiment=sgp/tuned", ["learning rates", "mean sgp/tuning"]),
     ],
 )
-def test_what_cannot_be_is_refused(line: list[str], said: str) -> None:
-    with pytest.raises(ConfigError, match=said):
-        catalogue.asked(line)
+def test_a_wrong_study_or_scale_is_refused(line: str, fact: str | list[str]) -> None:
+    key, values = line.split()[-1].split("=")
+    with refused(key, values.split(",")[-1], mentions=fact):
+        catalogue.asked(line.split())
 
 
 def test_several_studies_may_have_blanks_between_them() -> None:
@@ -141,42 +136,29 @@ def test_several_studies_may_have_blanks_between_them() -> None:
 
 def test_a_quote_that_is_not_closed_is_told_by_file(conf: Path) -> None:
     write_study(conf, "  - algorithm=sgp 'failures.plan=[]\n")
-    with pytest.raises(ConfigError, match=r"mine/one\.yaml: laptop: a line cannot be read .*; mend its quotes"):
+    with refused(FILE, mentions=["laptop", "quotes"]):
         catalogue.load("mine/one")
 
 
-@pytest.mark.parametrize(
-    ("figure", "said"),
-    [
-        ("{x: nods, y: top1}", "figures: x: nods: cannot be drawn; did you mean nodes"),
-        ("{x: nodes, y: time_per_iteratio}", "figures: y: .*did you mean time_per_iteration"),
-        ("{x: nodes, bye: [method]}", "figures: bye: there is no such key; did you mean by"),
-        ("{x: nodes, where: nodes=4}", "figures: where: nodes=4: must be a list"),
-        ("{x: nodes, where: [nodes]}", "figures: where: nodes: write key=value"),
-        ("{x: nodes, where: [clusterr=10gbe]}", "figures: where: there is no 'clusterr'; did you mean cluster"),
-        ("{x: nodes, by: [nodez]}", "figures: by: there is no 'nodez'; did you mean nodes"),
-        ("{x: nodes, published: slowmoo}", "figures: published: slowmoo: cannot be drawn; did you mean slowmo"),
-        ("{x: epoch, y: speedup}", "figures: --y speedup --x epoch: .*draw it with --x nodes"),
-    ],
-)
-def test_a_figure_that_there_is_not_is_refused(figure: str, said: str, conf: Path) -> None:
-    write_study(conf, f"  - algorithm=sgp\nfigures: [{figure}]\n")
-    with pytest.raises(ConfigError, match=said):
-        check(catalogue.load("mine/one"))
+WRONG_NAMES = {
+    "figures: [{x: nods, y: top1}]": ["figures: x: nods", "nodes?"],
+    "figures: [{x: nodes, y: time_per_iteratio}]": ["figures: y", "time_per_iteration?"],
+    "figures: [{x: nodes, where: [nodes]}]": ["figures: where: nodes", "key=value"],
+    "figures: [{x: nodes, where: [clusterr=10gbe]}]": ["figures: where: clusterr", "mean cluster"],
+    "figures: [{x: nodes, by: [nodez]}]": ["figures: by: nodez", "mean nodes"],
+    "figures: [{x: nodes, published: slowmoo}]": ["figures: published: slowmoo", "slowmo?"],
+    "figures: [{x: epoch, y: speedup}]": ["figures: --y speedup", "--x nodes"],
+    "table: {values: [epoch_time]}": ["table: values: epoch_time", "mean epoch_time_s"],
+    "table: {values: [time_to_target_s]}": ["table: values: time_to_target_s", "target: 0.8"],
+    "table: {by: [nodez]}": ["table: by: nodez", "mean nodes"],
+    "table: {rows: method, columns: node}": ["table: columns: node", "mean nodes"],
+}
 
 
-@pytest.mark.parametrize(
-    ("table", "said"),
-    [
-        ("{values: [epoch_time]}", "table: values: there is no 'epoch_time'; did you mean epoch_time_s"),
-        ("{values: [time_to_target_s]}", "table: values: time_to_target_s: to which"),
-        ("{by: [nodez]}", "table: by: there is no 'nodez'; did you mean nodes"),
-        ("{rows: method, columns: node}", "table: columns: there is no 'node'; did you mean nodes"),
-    ],
-)
-def test_a_name_that_there_is_not_is_refused(table: str, said: str, conf: Path) -> None:
-    write_study(conf, f"  - algorithm=sgp\ntable: {table}\n")
-    with pytest.raises(ConfigError, match=rf"mine/one\.yaml: {said}"):
+@pytest.mark.parametrize("text", WRONG_NAMES)
+def test_an_unknown_name_in_a_table_or_figure_is_refused(text: str, conf: Path) -> None:
+    write_study(conf, f"  - algorithm=sgp\n{text}\n")
+    with refused(FILE, mentions=WRONG_NAMES[text]):
         check(catalogue.load("mine/one"))
 
 
@@ -184,28 +166,6 @@ def test_what_runs_say_of_themselves_can_be_asked_for() -> None:
     known = {*SETTINGS, *METRICS, "staleness", "status", "group"}  # which make no rows
     for run in finished("sgp/virtual", [RESULTS])[0].values():
         assert run.values.keys() <= known
-
-
-@pytest.mark.parametrize(
-    ("table", "said"),
-    [
-        ("{values: epoch_time_s}", "table: values: epoch_time_s: must be a list of words"),
-        ("{values: null}", "table: values: None: must be a list of words"),
-        ("{values: []}", r"table: values: \[\]: must be a list of words"),
-        ("{by: [[method]]}", "table: by: .*: must be a list of words"),
-        ("{rows: [method], columns: nodes}", "table: rows: .*: must be a word"),
-    ],
-)
-def test_a_table_of_another_shape_is_refused(table: str, said: str, conf: Path) -> None:
-    write_study(conf, f"  - algorithm=sgp\ntable: {table}\n")
-    with pytest.raises(ConfigError, match=said):
-        catalogue.load("mine/one")
-
-
-def test_a_target_is_a_fraction(conf: Path) -> None:
-    write_study(conf, "  - algorithm=sgp\ntarget: 80\n")
-    with pytest.raises(ConfigError, match=r"target: 80: must be a top-1 as a fraction"):
-        catalogue.load("mine/one")
 
 
 def test_lines_that_are_the_same_run_are_one_cell() -> None:
@@ -219,7 +179,7 @@ def test_a_mistake_in_one_of_several_lines_names_the_line(flags: list[str]) -> N
     lines = [["-m", "algorithm=sgp", *flags], ["-m", "algorithm=easgd", "algorithm.tua=3", *flags]]
     with pytest.raises(ConfigError) as raised:
         compose_all(lines)
-    assert str(raised.value).startswith("algorithm.tua")
+    assert raised.value.key == "algorithm.tua"
     assert "(in the line: -m algorithm=easgd algorithm.tua=3" in str(raised.value)
 
 
@@ -234,7 +194,7 @@ def test_parts_of_a_study_have_names_that_files_can_have() -> None:
 def test_a_misspelt_key_of_a_study_is_named(conf: Path) -> None:
     (conf / "experiment/mine").mkdir(parents=True)
     (conf / "experiment/mine/one.yaml").write_text("title: One\nsource: none\nvirtaul:\n  - algorithm=sgp\n")
-    with pytest.raises(ConfigError, match=r"mine/one\.yaml: virtaul: there is no such key; .*virtual"):
+    with refused(FILE, mentions=["virtaul", "mean virtual"]):
         catalogue.load("mine/one")
 
 
@@ -285,38 +245,46 @@ def test_lists_stand_for_the_lines_that_have_one_of_each(conf: Path) -> None:
 )
 def test_lines_of_another_shape_are_refused(lines: str, conf: Path) -> None:
     write_study(conf, lines)
-    with pytest.raises(ConfigError, match=r"mine/one\.yaml: .*: must be a list of parts of lines"):
+    with refused(FILE, mentions=["laptop", "text" if "- [" in lines else "list"]):
         catalogue.load("mine/one")
 
 
 @pytest.mark.parametrize("lines", ["", "  5\n", "  algorithm=sgp\n", "  methods: [algorithm=sgp]\n", "  []\n"])
 def test_lines_that_are_no_list_are_refused(lines: str, conf: Path) -> None:
     write_study(conf, lines)
-    with pytest.raises(ConfigError, match=r"mine/one\.yaml: laptop: .*must be a list"):
+    with refused(FILE, mentions=["laptop", "list"]):
         catalogue.load("mine/one")
 
 
-@pytest.mark.parametrize(
-    ("text", "said"),
-    [
-        ("common: 5", "common: 5: must be a mapping"),
-        ("common: {laptopp: seed=1}", "common: laptopp: not a scale; did you mean laptop"),
-        ("common: {laptop: [seed=1]}", r"common: laptop: \['seed=1'\]: must be a part of a line"),
-        ("table: [a]", r"table: \['a'\]: must be a mapping"),
-        ("table: {bye: [method]}", "table: bye: there is no such key; did you mean by"),
-        ("table: {rows: method, by: [nodes]}", "table: by: there is no such key"),
-        ("table: {rows: method}", "table: has one of rows and columns; name both"),
-        ("notes: hello", "notes: hello: must be a list"),
-        ("notes: [5]", "notes: 5: must be words, or words by scale"),
-        ("notes: [{virtaul: hello}]", "notes: .*virtaul.*: must be words, or words by scale"),
-        ("figures: {x: nodes}", "figures: .*: must be a list"),
-        ("figures: [x]", "figures: x: must be options of `experiments plot`"),
-        ("target: much", "target: much: must be a number"),
-    ],
-)
-def test_other_keys_of_another_shape_are_refused(text: str, said: str, conf: Path) -> None:
+WRONG_TYPES = {
+    "common: 5": ["common: 5", "mapping"],
+    "common: {laptopp: seed=1}": ["common: laptopp", "laptop?"],
+    "common: {laptop: [seed=1]}": ["common: laptop: ['seed=1']", "text"],
+    "table: [a]": ["table: ['a']", "mapping"],
+    "table: {bye: [method]}": ["table: bye", "by?"],
+    "table: {rows: method, by: [nodes]}": ["table", "by and rows"],
+    "table: {rows: method}": ["table", "has rows", "columns"],
+    "table: {values: epoch_time_s}": ["table: values: epoch_time_s", "list"],
+    "table: {values: null}": ["table: values: None", "list"],
+    "table: {values: []}": ["table: values: []", "list"],
+    "table: {by: [[method]]}": ["table: by: ['method']", "text"],
+    "table: {rows: [method], columns: nodes}": ["table: rows", "text"],
+    "notes: hello": ["notes: hello", "list"],
+    "notes: [5]": ["notes: 5", "text or a mapping"],
+    "notes: [{virtaul: hello}]": ["notes: virtaul", "virtual?"],
+    "figures: {x: nodes}": ["figures", "list"],
+    "figures: [x]": ["figures: x", "mapping"],
+    "figures: [{x: nodes, bye: [method]}]": ["figures: bye", "mean by"],
+    "figures: [{x: nodes, where: nodes=4}]": ["figures: where: nodes=4", "list"],
+    "target: much": ["target: much", "number"],
+    "target: 80": ["target: 80", "fraction"],
+}
+
+
+@pytest.mark.parametrize("text", WRONG_TYPES)
+def test_a_wrong_key_or_type_is_refused(text: str, conf: Path) -> None:
     write_study(conf, f"  - algorithm=sgp\n{text}\n")
-    with pytest.raises(ConfigError, match=f"mine/one.yaml: {said}"):
+    with refused(FILE, mentions=WRONG_TYPES[text]):
         catalogue.load("mine/one")
 
 
@@ -334,13 +302,13 @@ def test_a_study_without_a_title_or_a_source_is_refused(conf: Path) -> None:
     whole = path.read_text()
     for line, key in (("title: One\n", "title"), ("source: none\n", "source")):
         path.write_text(whole.replace(line, ""))
-        with pytest.raises(ConfigError, match=rf"mine/one\.yaml: {key}: is missing"):
+        with refused(FILE, mentions=[key, "missing"]):
             catalogue.load("mine/one")
 
 
 def test_a_study_of_ones_own_needs_a_preset_but_none_of_the_paper(conf: Path) -> None:
     write_study(conf, "  - algorithm=sgp\n")
-    with pytest.raises(ConfigError, match=r"mine/laptop\.yaml: is missing; mine/one needs it"):
+    with refused("conf/experiment/mine/laptop.yaml", mentions="mine/one"):
         catalogue.asked(["experiment=mine/one", "scale=laptop"])
     (conf / "experiment/mine/laptop.yaml").write_text("# @package _global_\n")
     [(study, _)] = catalogue.asked(["experiment=mine/one", "scale=laptop"])

@@ -1,7 +1,7 @@
 title: Methods that missed the target on text, with better settings
 source: not in a paper
 notes:
-  - All have the learning rate that communication/tuning chose for local_sgd. It was not tuned again.
+  - All methods use the learning rate that communication/tuning chose for local_sgd. It was not tuned again.
 of: remedies_{scale}
 target: {loss: 2.52}
 table: {by: [method, workers], values: [loss, bytes_to_target, time_to_target_s], sort: loss}

@@ -1,12 +1,11 @@
-title: What bytes and time buy
+title: Loss and accuracy against bytes sent and time
 source: not in a paper
 notes:
-  - Each method has the settings it comes with, and a learning rate chosen for each task (`tuning`, `finalists`). `k_avg` is
-    `local_sgd` here, `sync_sgd` is `allreduce`. `two_then_one_peer_sgp` is left out; in its first 30 epochs it is `sgp` with two
-    peers.
-  - virtual: >-
-      Time and bytes are those of a GPT of 30.8 million parameters and of ResNet-50, while networks of 23,008 and of 25,450
-      parameters learn.
+  - Each method uses its default settings and a learning rate tuned for each task (studies `tuning` and `finalists`).
+    Here `k_avg` equals `local_sgd`, and `sync_sgd` equals `allreduce`. `two_then_one_peer_sgp` is left out, because it
+    equals `sgp` with two peers for its first 30 epochs.
+  - virtual: Time and bytes are modelled for a GPT with 30.8 million parameters and for ResNet-50. The models that are
+      trained have 23,008 and 25,450 parameters.
 target: {loss: 2.52, top1: 0.84}
 table:
   rows: dataset,method

@@ -1,9 +1,9 @@
 title: Learning rates by method and task
 source: not in a paper
 notes:
-  - Six rates a factor of 2.5 or 3 apart for each method, compression and task, around where such steps are known to learn; links of
-    1 Gbit/s, and one seed that no other run has. Of text, whose losses differ by 0.1 and more between
-    seeds, the best three are tried again with another (`finalists`), which decides.
+  - Each method, compression and task gets six learning rates, a factor of 2.5 or 3 apart, around a rate known to work.
+    The runs use 1 Gbit/s links and a seed reserved for tuning. On text, losses differ by 0.1 or more between seeds, so
+    a second seed picks among the three best rates (`finalists`).
 table: {by: [dataset, method, lr], values: [loss, top1]}
 by: [algorithm, compression, dataset]
 of: tuning_{scale}

@@ -1,6 +1,6 @@
 # @package _global_
-# 4 workers, on links and with tasks that each line names: time and bytes are those of a large network, what is learnt that of a
-# small one.
+# 4 workers; each line of a study chooses the links and the task. A small model is trained, while time and bytes are
+# modelled for a large one.
 defaults:
   - override /schedule: cosine
   - override /launcher: simulated

@@ -1,9 +1,8 @@
 title: Loss against communication
-source: main table and figure, and figure of H (from its text)
+source: main table and figure, and the figure that varies H (from the paper's text)
 notes:
-  - virtual: >-
-      All methods begin with 160 synchronous steps. The paper's begin with one worker's, whose batch is an eighth of
-      that. 20 steps alone have the place of 500.
+  - virtual: All methods begin with 160 synchronous steps. The paper begins with a single worker, whose batch is an
+      eighth of ours. H=20 stands in for the paper's H=500.
 table: {by: [method, workers, epochs], values: [loss, bits_per_byte, iteration_time_s, bytes_sent, tokens]}
 figures:
   - {x: step, y: loss, by: [method], where: ["nodes=4,8"]}

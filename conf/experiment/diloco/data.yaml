@@ -1,8 +1,10 @@
-title: Shards of one mixture, or by document
-source: table of the number of workers, with data shared out at random and not (from its text)
+title: Shuffled data against one document per worker
+source: table that varies the number of workers, with i.i.d. and non-i.i.d. data (from the paper's text)
 notes:
-  - The paper has the texts of a worker be alike in what a pretrained model makes of them. Here a worker has a play, or a part of one.
-  - virtual: 64 workers, as in the paper, would take as long as all other runs of this study.
+  - The paper gives each worker texts that a pretrained model finds similar. Here each worker gets a play, or part of
+    one.
+  - virtual: The paper's 64 workers are left out, because they would take as long as all other runs of this study
+      together.
 table: {by: [sampling, workers], values: [loss, bits_per_byte]}
 figures:
   - {x: nodes, y: loss, by: [sampling]}

@@ -1,5 +1,5 @@
 title: Dropped outer gradients
-source: figure of dropped outer gradients (from its text)
+source: figure of dropped outer gradients (from the paper's text)
 table: {by: [method], values: [loss, bits_per_byte]}
 figures:
   - {x: step, y: loss, by: [method]}

@@ -1,5 +1,5 @@
 # @package _global_
-# What fits on a laptop: 4 real processes, a small network, Shakespeare's bytes.
+# For a laptop: 4 real processes, a small model, Shakespeare's bytes.
 defaults:
   - override /dataset: shakespeare
   - override /model: gpt

@@ -1,7 +1,8 @@
-title: Outer optimisers
-source: figure of outer optimisers (from its text)
+title: Outer optimizers
+source: figure of outer optimizers (from the paper's text)
 notes:
-  - SGD with an outer learning rate of 1 is Local SGD. Those of momentum and Adam, and Adam's epsilon of 0.1, are unverified.
+  - SGD with an outer learning rate of 1 is Local SGD. The outer learning rates for momentum and Adam, and Adam's
+    epsilon of 0.1, are unverified.
 table: {by: [method], values: [loss, bits_per_byte]}
 figures:
   - {x: step, y: loss, by: [method]}

@@ -1,7 +1,8 @@
 # @package _global_
-# Douillard et al. 2023 (arXiv 2311.08105): a network of 150 million parameters on C4, 32,000 tokens, sequences of 1,024, 512 to
-# a batch and worker, 8 workers, 88,000 steps, of which 24,000 pretrain one model, H = 500. The inner learning rate of 4e-4, 1,000 steps of
-# warm-up and the weight decay of 0.1 are unverified; so is how a worker is made of GPUs, of which each has one here.
+# Douillard et al. 2023 (arXiv 2311.08105) train a model with 150 million parameters on C4, with a vocabulary of 32,000
+# tokens and sequences of 1,024. There are 8 workers with a batch of 512 each, and H = 500. The first 24,000 of the
+# 88,000 steps pretrain a single model. These settings are unverified: the inner learning rate of 4e-4, 1,000 warm-up
+# steps, the weight decay of 0.1, and one GPU per worker.
 defaults:
   - override /dataset: text
   - override /model: diloco_150m

@@ -1,4 +1,4 @@
-# Learning rates, by scale and method, as scripts/choose_rates.py has found them; do not edit.
+# Learning rates, by scale and method. Written by scripts/choose_rates.py; do not edit.
 key: optimizer.lr
 laptop:
   algorithm=allreduce: 0.005

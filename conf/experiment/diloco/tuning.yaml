@@ -1,7 +1,7 @@
 title: Learning rates by method
-source: not in the paper, which has one for all
+source: not in the paper, which uses one learning rate for all methods
 notes:
-  - The same grid for each method, one seed that no other run has.
+  - Each method gets the same grid and a seed reserved for tuning.
 table: {by: [method, lr], values: [loss]}
 of: tuning_{scale}
 common:

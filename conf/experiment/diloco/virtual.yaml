@@ -1,6 +1,6 @@
 # @package _global_
-# 8 workers on links of 1 Gbit/s, time as for a GPT of 30.8 million parameters, while one of 23,008 learns Shakespeare's
-# bytes. Synchronous steps make the first quarter, as the paper's 24,000 of 88,000 pretrain one model for all.
+# 8 workers on 1 Gbit/s links train a GPT with 23,008 parameters on Shakespeare. Time is modelled for a GPT with 30.8
+# million. The first quarter of the steps is synchronous, like the paper's pretraining (24,000 of 88,000 steps).
 defaults:
   - override /dataset: shakespeare
   - override /model: gpt

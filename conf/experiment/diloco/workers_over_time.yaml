@@ -1,13 +1,13 @@
 title: Workers that come and go
-source: figure of the number of workers over time (from its text)
+source: figure of the number of workers over time (from the paper's text)
 notes:
-  - virtual: >-
-      Four of the eight nodes leave when the synchronous steps are over, come back when half of the others are, or leave
-      only then. The rest goes on, and who returns begins where it is.
-    paper: &lost >-
-      Workers that are not there compute too, and what they find out is lost; the synchronous steps before have all of
-      them.
-    laptop: *lost
+  - virtual: Four of the eight nodes leave after the synchronous steps and either stay away or return halfway through
+      the remaining steps. In another case they leave only at that halfway point. The other nodes continue, and a
+      returning node starts from their model.
+    paper: Absent workers still compute, but their results are discarded. All workers take part in the synchronous steps
+      at the start.
+    laptop: Absent workers still compute, but their results are discarded. All workers take part in the synchronous
+      steps at the start.
 table: {by: [method, failures.plan], values: [loss, bits_per_byte]}
 figures:
   - {x: step, y: loss, by: [method, settings]}

@@ -1,11 +1,11 @@
 title: Error against time under other assumptions about the cluster
-source: not in the paper; claims jin-small and jin-large from the abstract are answered under each
+source: not in the paper; claims jin-small and jin-large from the abstract are checked under each assumption
 notes:
-  - As gossip/error_against_time, but the all-reduce of a gradient begins while the backward pass still runs (methods that send
-    models have no such choice), or links have the share that gloo was measured to reach (results/link_efficiency.txt), or one
-    worker sleeps 0 to 0.3 s after each gradient, as in the authors' code.
-  - A model is evaluated when its last worker has taken so many steps, as where all workers meet for it. So a worker that sleeps
-    delays the times of the asynchronous methods too.
+  - This repeats gossip/error_against_time with one change at a time. (1) The all-reduce overlaps with the backward
+    pass, which methods that send models cannot do. (2) Links have gloo's measured efficiency
+    (results/link_efficiency.txt). (3) One worker sleeps 0 to 0.3 s after each gradient, as in the authors' code.
+  - A model is evaluated when the slowest worker reaches the evaluation step. A sleeping worker therefore also delays
+    the reported times of asynchronous methods.
 table: {by: [method, nodes, cluster, settings], values: [top1, time_to_target_s, training_time_s]}
 target: 0.77
 common:

@@ -1,8 +1,8 @@
 title: Contention, lagging and failing processors under other assumptions about the cluster
-source: not in the paper; claims jin-server and jin-failures from the abstract are answered under each
+source: not in the paper; claims jin-server and jin-failures from the abstract are checked under each assumption
 notes:
-  - Cluster 10gbe_gloo has the share of a link that gloo was measured to reach, at 0.5 and 1 Gbit/s on 2 and 4 hosts
-    (results/link_efficiency.txt). Only all-reduce has gradients to reduce behind the backward pass.
+  - The cluster 10gbe_gloo uses the link efficiency that gloo reached at 0.5 and 1 Gbit/s on 2 and 4 hosts
+    (results/link_efficiency.txt). Only all-reduce can overlap communication with the backward pass.
 table: {by: [method, nodes, cluster, failures, settings], values: [iteration_time_s, wait_share]}
 common:
   virtual: problem=none seed=0,1,2 epochs=1 batch_size=32 problem.train_samples=122880

@@ -1,9 +1,9 @@
 title: Contention at the parameter server
-source: claim jin-server from the abstract; no table or figure of it is known
+source: claim jin-server from the abstract; we know of no table or figure for it
 notes:
-  - The server stands beside worker 0 and shares its link.
-  - virtual: An exchange takes 102 MB each way. All-reduce begins after the backward pass (cost.overlap_backward=false), as in a
-      system of 2016; gossip/clusters has it beside that.
+  - The server runs on the node of worker 0 and shares its link.
+  - virtual: An exchange sends 102 MB each way. The all-reduce begins after the backward pass
+      (cost.overlap_backward=false), as was usual in 2016. gossip/clusters also has runs with overlap.
 table: {rows: method, columns: nodes, values: [iteration_time_s]}
 figures:
   - {x: nodes, y: time_per_iteration}

@@ -1,18 +1,19 @@
 title: Error against time, by number of nodes
 source: figures, one for each number of nodes (axes from the authors' set-up); claims jin-small and jin-large from the abstract
 notes:
-  - paper: Global batch 256 on any number of nodes, as in the authors' code on 8 and 16; that code also has 128 images a node on
-      16, which is not here.
-  - virtual: Global batch 256 on any number of nodes, as in the authors' code on 8 and 16; the clock takes a gradient's time to be
-      in proportion to its images. Gradients are as long, and models as large (102 MB), as ResNet-50's on V100; the paper's ResNet-18
-      has 47 MB, and how long its gradients took, and on which network, is unknown. Here a server's link is busy all the time on any
-      number of nodes, and from 32 on a model is sent for longer (82 ms) than a gradient takes (68 ms), so that gossip_push's
-      messages queue. With 47 MB on InfiniBand of 100 Gbit/s they do not, and all-reduce is the first to reach 75 % there too
+  - paper: The global batch is 256 on any number of nodes, as in the authors' code for 8 and 16 nodes. Their variant
+      with 128 images per node on 16 nodes is left out.
+  - virtual: The global batch is 256 on any number of nodes, as in the authors' code for 8 and 16 nodes. Gradient time
+      is proportional to the batch. Gradient time and model size (102 MB) are those of ResNet-50 on V100. The paper's
+      ResNet-18 has 47 MB; its gradient time and network are unknown. Here the server's link is saturated on any number
+      of nodes. From 32 nodes on, sending a model (82 ms) takes longer than a gradient (68 ms), so the messages of
+      gossip_push queue up. With 47 MB on 100 Gbit/s InfiniBand they do not, and all-reduce still reaches 75 % first
       (results/gossip_fast_network.md).
-  - virtual: All-reduce begins after the backward pass, as in a system of 2016; gossip/assumptions has it beside that.
-  - A model is evaluated when its last worker has taken so many steps.
-  - easgd and gossip_push exchange at each step, as in the authors' code. How often the paper's gossip_pull does is unknown; here
-    at each step too.
+  - virtual: The all-reduce begins after the backward pass, as was usual in 2016. gossip/assumptions also has runs with
+      overlap.
+  - A model is evaluated when the slowest worker reaches the evaluation step.
+  - easgd and gossip_push communicate at every step, as in the authors' code. So does gossip_pull here; the paper's
+    interval for it is unknown.
 table: {by: [method, nodes], values: [top1, time_to_target_s, training_time_s, staleness_mean]}
 target: 0.77
 figures:

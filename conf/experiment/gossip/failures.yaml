@@ -1,14 +1,15 @@
 title: Lagging and failing processors
-source: claim jin-failures from the abstract; no table or figure of it is known
+source: claim jin-failures from the abstract; we know of no table or figure for it
 notes:
-  - How much slower the slow worker is, and how long the dead one stays away, is ours to choose. A worker that sleeps 0 to 0.3 s
-    after each gradient is from the authors' code, which lets one choose the workers.
-  - Nothing here makes a real node slow or ends it. The paper's scale is this paper's setting as it is; run it where a node
-    lags. The laptop's is 4 virtual nodes.
+  - We chose how slow the slow worker is and how long the failed one stays away. The worker that sleeps 0 to 0.3 s after
+    each gradient is an option in the authors' code.
+  - This study does not slow down or kill real nodes. scale=paper is the paper's plain setting, so run it on a cluster
+    that has a slow node. scale=laptop simulates 4 nodes.
   - The time per iteration is the mean over workers; training ends with the last worker.
-  - Once with mini-batches that are shared, so that fast workers do more, and once with the paper's, where each has its own.
-  - A worker that returns goes on where its neighbour is. Of mini-batches of its own it has then skipped those of the time when it
-    was away, which nobody makes up for, so that nothing is held up; the claim leaves that case out.
+  - Each case runs twice. With shared mini-batches, fast workers take more of them. In the paper's setting, each worker
+    has its own.
+  - A returning worker resumes at its neighbour's step. If it has its own mini-batches, it skips those that it missed
+    and so delays nobody. The claim leaves out that case.
 table: {values: [iteration_time_s, training_time_s, wait_share]}
 common:
   virtual: problem=none seed=0,1,2 epochs=1 batch_size=32 problem.train_samples=122880 nodes=16

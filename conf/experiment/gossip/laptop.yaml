@@ -1,5 +1,6 @@
 # @package _global_
-# What fits on a laptop: 4 real processes, a small network, the digits; the learning rate falls where the paper's does.
+# For a laptop: 4 real processes, a small model, the digits. The learning rate drops at the same fractions of training
+# as in the paper.
 defaults:
   - override /launcher: local
   - override /schedule: steps

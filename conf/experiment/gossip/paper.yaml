@@ -1,8 +1,8 @@
 # @package _global_
-# Jin et al. 2016 (arXiv 1611.04581): ResNet-18 on ImageNet, one GPU a node, each with random images of its own shard, global
-# batch 256 (their lines say how much a node has); no warm-up, x 0.1 at epochs 30 and 60. Colours and scales of images are
-# augmented otherwise than in the paper. That training ends at epoch 90 is unverified, and so is how the network starts (here as
-# in SGP's code). Their machines and network are unknown.
+# Jin et al. 2016 (arXiv 1611.04581) train ResNet-18 on ImageNet with one GPU per node and a global batch of 256. Each
+# node draws random images from its own shard. There is no warm-up, and the learning rate is multiplied by 0.1 at epochs
+# 30 and 60. Our colour and scale augmentation differs from the paper's. The length of 90 epochs and the initialisation
+# (taken from SGP's code) are unverified. The paper's machines and network are unknown.
 defaults:
   - override /dataset: imagenet
   - override /model: resnet18

@@ -1,8 +1,8 @@
 title: Learning rates by method and number of nodes
-source: not in the paper; the authors' code takes 0.1 for all
+source: not in the paper; the authors' code uses 0.1 for all methods
 notes:
-  - The same grid for each method and number of nodes, one seed that no other run has; at the virtual scale half as many epochs
-    as in the other studies.
+  - Each method and number of nodes gets the same grid and a seed reserved for tuning. At the virtual scale, the runs
+    have half as many epochs as in the other studies.
 table: {by: [method, nodes, lr], values: [top1]}
 of: tuning_{scale}
 by: [algorithm, nodes]

@@ -1,7 +1,7 @@
 # @package _global_
-# One GPU a node on 10 Gbit/s Ethernet, time as for ResNet-50 on V100: the clock knows no ResNet-18 on the GPUs of 2016.
-# A small network learns a twelfth of Fashion-MNIST: 20 steps an epoch; the learning rate falls at the same parts as in the
-# paper.
+# One GPU per node on 10 Gbit/s Ethernet. Time is modelled for ResNet-50 on V100, because we have no timings of
+# ResNet-18 on GPUs from 2016. A small model trains on a twelfth of Fashion-MNIST, with 20 steps per epoch. The learning
+# rate drops at the same fractions of training as in the paper.
 defaults:
   - override /dataset: fashion_mnist
   - override /schedule: steps

@@ -2,9 +2,9 @@ title: Accuracy by epoch for intervals K1 between local averages and group sizes
 source: figures (recalled; unverified); claim hier-k1-s from the abstract
 notes:
   - The paper shows training accuracy too; it is not recorded here.
-  - Top-1 is that of the mean of the learners' models, also between global averages.
-  - virtual: Eight seeds, of which the last five were added because three left claims open; that an interval just clears zero
-      counts for less than with seeds fixed before (hier_avg/against_kavg has such).
+  - Top-1 is measured on the mean of the learners' models, even between global averages.
+  - virtual: There are eight seeds. The last five were added because three were inconclusive, so an interval that barely
+      excludes zero is weak evidence. hier_avg/against_kavg uses seeds that were fixed in advance.
 table: {by: [method], values: [top1, time_to_target_s, training_time_s]}
 target: 0.8
 figures:

@@ -2,11 +2,11 @@ title: Hier-AVG against K-AVG
 source: figure and table (recalled; unverified); claim hier-kavg from the abstract
 notes:
   - The paper shows training accuracy too; it is not recorded here.
-  - Top-1 is that of the mean of the learners' models, also between global averages.
-  - On CIFAR-10 Hier-AVG averages globally half as often as K-AVG; on ImageNet K-AVG's 43 steps are Hier-AVG's K2 too,
-    and epochs, learning rate and mini-batch are those of CIFAR-10; unverified.
-  - At the virtual scale eight seeds that nothing else has, fixed before they were run. By the eight of the other studies
-    (0 to 7), which were added until they decided, hier_avg is better by 0.1 to 1.2 points.
+  - Top-1 is measured on the mean of the learners' models, even between global averages.
+  - On CIFAR-10, Hier-AVG averages globally half as often as K-AVG. On ImageNet, both average globally every 43 steps,
+    with the same epochs, learning rate and mini-batch as on CIFAR-10. These settings are unverified.
+  - The virtual scale uses eight fresh seeds that were fixed in advance. On seeds 0 to 7, which the other studies added
+    until their results were conclusive, hier_avg is better by 0.1 to 1.2 points.
 table: {by: [method], values: [top1, time_to_target_s, training_time_s]}
 target: 0.8
 figures:

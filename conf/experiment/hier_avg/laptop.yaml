@@ -1,5 +1,5 @@
 # @package _global_
-# What fits on a laptop: 4 real processes, as 2 nodes of 2, a small network, the digits.
+# For a laptop: 4 real processes, as 2 nodes of 2, a small model, the digits.
 defaults:
   - override /launcher: local
   - override /optimizer: plain_sgd

@@ -1,7 +1,7 @@
 # @package _global_
-# Zhou & Cong 2019 (arXiv 1903.05133), all from memory and unverified: ResNet-18 on CIFAR-10, 32 learners with 64 images each,
-# 200 epochs, learning rate 0.1, and 0.01 from epoch 150 on. Their pseudo-code has no momentum and no weight decay. That images
-# are flipped and shifted is ours. Their machines and network are unknown.
+# Zhou & Cong 2019 (arXiv 1903.05133) train ResNet-18 on CIFAR-10 for 200 epochs, with 32 learners and 64 images each.
+# The learning rate is 0.1, and 0.01 from epoch 150. Their pseudo-code has no momentum or weight decay. All of this is
+# from memory and unverified. We chose to flip and shift images. The paper's machines and network are unknown.
 defaults:
   - override /dataset: cifar10
   - override /model: resnet18_cifar

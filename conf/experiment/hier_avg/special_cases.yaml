@@ -1,5 +1,5 @@
-title: Methods that Hier-AVG becomes for some K1, K2 and S
-source: claim hier-general from the abstract; which parameters is derived
+title: Special cases of Hier-AVG that equal other methods
+source: claim hier-general from the abstract; we derived the values of K1, K2 and S
 notes:
   - Two epochs at one learning rate are enough to see whether iterates are the same.
 table: {by: [method], values: [top1, loss_mean_model]}

@@ -1,9 +1,10 @@
 title: Time per iteration under assumptions about the cluster
-source: not in the paper; claims hier-k2, hier-k1-s and hier-kavg from the abstract are answered under each
+source: not in the paper; claims hier-k2, hier-k1-s and hier-kavg from the abstract are checked under each assumption
 notes:
-  - Cluster 10gbe_gloo has the share of a link that gloo was measured to reach, at 0.5 and 1 Gbit/s on 2 and 4 hosts
-    (results/link_efficiency.txt). That one learner sleeps 0 to 0.3 s after each gradient is from the code of Jin et al. 2016; how
-    gradient times vary in this paper is unknown. No method here has gradients to reduce behind the backward pass.
+  - The cluster 10gbe_gloo uses the link efficiency that gloo reached at 0.5 and 1 Gbit/s on 2 and 4 hosts
+    (results/link_efficiency.txt). The GPU that sleeps 0 to 0.3 s after each gradient comes from the code of Jin et al.
+    2016. We do not know how gradient times varied in this paper. These methods send models, so they cannot overlap
+    communication with the backward pass.
 table: {values: [iteration_time_s, wait_share]}
 common:
   virtual: problem=none epochs=1 problem.train_samples=81920 seed=0,1,2

@@ -1,4 +1,4 @@
-# Learning rates per 256 images, by scale and method, as scripts/choose_rates.py has found them; do not edit.
+# Learning rates per 256 images, by scale and method. Written by scripts/choose_rates.py; do not edit.
 laptop:
   algorithm=hier_avg algorithm.K1=1 algorithm.S=2 algorithm.K2=8: 4.0
   algorithm=hier_avg algorithm.K1=2 algorithm.S=1 algorithm.K2=8: 4.0

@@ -1,7 +1,7 @@
 title: Learning rates by method and intervals
-source: not in the paper; the paper's 0.1 for all is from memory
+source: not in the paper, which uses 0.1 for all methods (from memory)
 notes:
-  - The same grid for each method, its intervals and sizes of groups, one seed that no other run has.
+  - Each method, interval and group size gets the same grid and a seed reserved for tuning.
 table: {by: [method, lr], values: [top1]}
 of: tuning_{scale}
 by: [algorithm, algorithm.K1, algorithm.K2, algorithm.S]

@@ -1,6 +1,7 @@
 # @package _global_
-# 32 learners on 8 nodes of 4 GPUs; time as for ResNet-50 on 10 Gbit/s Ethernet, while a small network learns a third of
-# Fashion-MNIST: 80 steps an epoch. The learning rate falls at the same part of training as in the paper.
+# 32 learners on 8 nodes of 4 GPUs. Time is modelled for ResNet-50 on 10 Gbit/s Ethernet. A small model trains on a
+# third of Fashion-MNIST, with 80 steps per epoch. The learning rate drops at the same fractions of training as in the
+# paper.
 defaults:
   - override /dataset: fashion_mnist
   - override /optimizer: plain_sgd

@@ -1,12 +1,14 @@
 title: Accuracy by epoch and time, by learners p and interval T
 source: figures (recalled; unverified); claims sasgd-better and sasgd-downpour from the abstract
 notes:
-  - The paper's second data set, NLC-F, is IBM's own and in no public place, and so not reproduced; Fashion-MNIST at the virtual
-    scale and the digits at the laptop's are public, but images.
-  - Downpour pushes and fetches every T steps, EAMSGD exchanges with its centre every T. Downpour's server takes plain steps.
-  - SGD on one learner is evaluated every 32 steps, 16 learners every 8, so that times lie close together.
-  - EAMSGD's momentum is 0.99 at the paper's scale, as in its authors' code, and 0.9 at the others, which are short; what this
-    paper took is unknown.
+  - The paper's second dataset, IBM's NLC-F, is not public, so its results are not reproduced. The smaller scales use
+    only images (Fashion-MNIST and the digits).
+  - Downpour pushes and fetches every T steps, and its server takes plain SGD steps. EAMSGD communicates with its centre
+    every T steps.
+  - SGD on one learner is evaluated every 32 steps and 16 learners every 8 steps, so the time to reach a target is known
+    closely.
+  - EAMSGD's momentum is 0.99 at scale=paper, as in its authors' code, and 0.9 in the short runs of the other scales.
+    This paper's value is unknown.
 table: {by: [method, workers], values: [top1, time_to_target_s, training_time_s, staleness_mean]}
 target: 0.8
 figures:

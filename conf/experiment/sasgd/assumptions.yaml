@@ -1,8 +1,9 @@
 title: Epoch time under other assumptions about the cluster
-source: not in the paper; claims sasgd-amortise and sasgd-better from the abstract are answered under each
+source: not in the paper; claims sasgd-amortise and sasgd-better from the abstract are checked under each assumption
 notes:
-  - Cluster 10gbe_gloo has the share of a link that gloo was measured to reach, at 0.5 and 1 Gbit/s on 2 and 4 hosts
-    (results/link_efficiency.txt). How gradient times vary in this paper is unknown; lognormal with a sigma of 0.1 is ours.
+  - The cluster 10gbe_gloo uses the link efficiency that gloo reached at 0.5 and 1 Gbit/s on 2 and 4 hosts
+    (results/link_efficiency.txt). We do not know how gradient times varied in the paper; we chose a lognormal
+    distribution with sigma 0.1.
 table: {by: [method, cluster, settings], values: [epoch_time_s, compute_share, wait_share]}
 common:
   virtual: problem=none epochs=1 batch_size=64 problem.train_samples=512000 nodes=16 seed=0,1,2

@@ -1,8 +1,9 @@
 title: Downpour's speed-up over SGD under other assumptions about the cluster
-source: not in the paper; claim sasgd-downpour from the abstract is answered under each
+source: not in the paper; claim sasgd-downpour from the abstract is checked under each assumption
 notes:
-  - As in sasgd/accuracy. A link's share of the wire changes nothing for SGD on one learner, but gradient times that vary do.
-  - Cluster 10gbe_gloo has the share of a link that gloo was measured to reach, at 0.5 and 1 Gbit/s on 2 and 4 hosts
+  - The setting is that of sasgd/accuracy. Link efficiency does not affect SGD on one learner, but varying gradient
+    times do.
+  - The cluster 10gbe_gloo uses the link efficiency that gloo reached at 0.5 and 1 Gbit/s on 2 and 4 hosts
     (results/link_efficiency.txt).
 table: {by: [method, workers, cluster, settings], values: [top1, time_to_target_s, training_time_s, staleness_mean]}
 target: 0.8

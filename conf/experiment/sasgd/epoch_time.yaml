@@ -1,7 +1,7 @@
-title: Epoch time, its split and speed-up, by learners p and interval T
+title: Epoch time, its breakdown and speed-up, by learners p and interval T
 source: figures (recalled; unverified); claims sasgd-amortise and sasgd-better from the abstract
 notes:
-  - The parameter server stands beside worker 0 and shares its link.
+  - The parameter server runs on the node of worker 0 and shares its link.
 table: {by: [method, nodes], values: [epoch_time_s, compute_share, wait_share, speedup, scaling_efficiency]}
 figures:
   - {x: nodes, y: time_per_iteration, by: [method]}

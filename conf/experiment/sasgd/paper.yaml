@@ -1,8 +1,7 @@
 # @package _global_
-# Cong, Bhardwaj, Feng 2017 (ICPP): their 506,378-parameter network on CIFAR-10, one GPU a learner, 64 images each, 100
-# epochs at learning rate 0.01, for every method. That the methods have no optimiser of their own (their lines say
-# optimizer=plain_sgd) and no weight decay is unverified, and so is that images are flipped and shifted. Their machines and
-# network are unknown.
+# Cong, Bhardwaj, Feng 2017 (ICPP) train a model with 506,378 parameters on CIFAR-10, with one GPU and 64 images per
+# learner. Every method runs for 100 epochs at learning rate 0.01. These settings are unverified: plain SGD
+# (optimizer=plain_sgd), no weight decay, and flipped and shifted images. The paper's machines and network are unknown.
 defaults:
   - override /dataset: cifar10
   - override /model: cifar_cnn

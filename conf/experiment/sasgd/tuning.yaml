@@ -1,9 +1,11 @@
 title: Learning rates by method and interval
-source: not in the paper; the paper's 0.01 for all is from its text
+source: not in the paper, which uses 0.01 for all methods (from the paper's text)
 notes:
-  - The same grid for each method and interval, one seed that no other run has; at 16 learners, whose rates fewer take too.
-    Rates are per 256 images that one step takes in, of a server all that a push brings (algorithm.lr_per).
-  - At the virtual scale rates below 0.0625 lie a factor of 4 apart, above it 2. Only downpour with n_push=50 has its best below.
+  - Each method and interval gets the same grid and a seed reserved for tuning. Rates are tuned with 16 learners and
+    reused for fewer. They are given per 256 images in one step; for a server, all images behind one push count
+    (algorithm.lr_per).
+  - At the virtual scale, rates are a factor of 4 apart below 0.0625 and a factor of 2 above it. Only downpour with
+    n_push=50 has its best rate below 0.0625.
 table: {by: [method, lr], values: [top1]}
 of: tuning_{scale}
 by: [algorithm, algorithm.T, algorithm.n_push, algorithm.tau]

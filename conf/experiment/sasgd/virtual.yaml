@@ -1,6 +1,6 @@
 # @package _global_
-# One GPU a node on 10 Gbit/s Ethernet, time as for the paper's network, while a small one learns a third of Fashion-MNIST:
-# 80 steps an epoch for each of 16 learners. A mini-batch of 16 stands for one of 64.
+# One GPU per node on 10 Gbit/s Ethernet. Time is modelled for the paper's model. A small model trains on a third of
+# Fashion-MNIST, with 80 steps per epoch on 16 learners. A mini-batch of 16 stands in for one of 64.
 defaults:
   - override /dataset: fashion_mnist
   - override /schedule: constant

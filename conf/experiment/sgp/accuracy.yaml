@@ -1,10 +1,11 @@
 title: Accuracy by number of nodes
 source: table of accuracy and hours (axes from secondary notes); claims sgp-accuracy and sgp-small from the abstracts
 notes:
-  - The paper's other task, translation of WMT16 with a Transformer, is not here.
-  - D-PSGD adapts, then combines, as in SGP's released code.
-  - Learning rates at the virtual scale are chosen for each method and number of nodes; sgp with overlap takes sgp's.
-  - Eight seeds of allreduce and sgp at the virtual scale, because three of an earlier task left both claims open.
+  - The paper's other task, WMT16 translation with a Transformer, is not reproduced.
+  - D-PSGD takes its step before it averages, as in SGP's released code.
+  - At the virtual scale, learning rates are tuned for each method and number of nodes. sgp with overlap uses the rate
+    of sgp.
+  - allreduce and sgp have eight seeds at the virtual scale, because three were inconclusive on an earlier task.
 table: {by: [method, nodes], values: [top1, training_time_s]}
 figures:
   - {x: nodes, y: top1, by: [method]}

@@ -1,11 +1,12 @@
 title: Time per iteration under other assumptions about the cluster
-source: not in the paper; claims sgp-speed, sgp-scaling and sgp-latency from the abstracts are answered under each
+source: not in the paper; claims sgp-speed, sgp-scaling and sgp-latency from the abstracts are checked under each
+  assumption
 notes:
-  - The paper's own stack is none of them. Cluster 10gbe_gloo has the share of a link that gloo was measured to reach, at 0.5 and
-    1 Gbit/s on 2 and 4 hosts (results/link_efficiency.txt). That one GPU sleeps 0 to 0.3 s after each gradient is from the code
-    of Jin et al. 2016; how gradient times vary in this paper is unknown.
-  - Behind the backward pass gradients are reduced bucket by bucket, each around the whole ring, so a latency of 5 ms costs more
-    there.
+  - None of these assumptions is the paper's actual system. The cluster 10gbe_gloo uses the link efficiency that gloo
+    reached at 0.5 and 1 Gbit/s on 2 and 4 hosts (results/link_efficiency.txt). The GPU that sleeps 0 to 0.3 s after
+    each gradient comes from the code of Jin et al. 2016. We do not know how gradient times varied in this paper.
+  - When the all-reduce overlaps with the backward pass, each bucket of gradients travels around the whole ring, so a
+    latency of 5 ms costs more.
 table: {values: [iteration_time_s, speedup, scaling_efficiency]}
 common:
   virtual: problem=none gpus_per_node=8 batch_size=32 epochs=1 seed=0,1,2

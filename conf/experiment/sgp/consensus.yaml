@@ -1,7 +1,7 @@
 title: Distance of the nodes' models from their mean, by topology
 source: figure (recalled; unverified)
 notes:
-  - That there is such a figure is from memory and unverified.
+  - We recall that the paper has such a figure, but have not verified it.
 table: {by: [topology], values: [consensus_distance, top1]}
 figures:
   - {x: epoch, y: consensus_distance, by: [topology]}

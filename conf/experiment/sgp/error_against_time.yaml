@@ -1,7 +1,7 @@
 title: Error against time
 source: figure; axes from the authors' plotting code
 notes:
-  - D-PSGD adapts, then combines, as in SGP's released code.
+  - D-PSGD takes its step before it averages, as in SGP's released code.
 table: {by: [method, nodes], values: [top1, training_time_s]}
 figures:
   - {x: time, y: error, by: [method, nodes]}

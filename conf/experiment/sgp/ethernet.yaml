@@ -1,12 +1,14 @@
 title: Time per iteration on slow links, measured with real processes
-source: claims sgp-speed, sgp-scaling and sgp-latency from the abstracts; links, sizes and the slow node are ours to choose
+source: claims sgp-speed, sgp-scaling and sgp-latency from the abstracts; we chose the links, sizes and slow node
 notes:
-  - One twentieth of ResNet-50's message on links of one twentieth of 10, 4 and 2 Gbit/s, and its 271 ms a gradient, so that
-    computing and sending are in the paper's ratio. One worker a node; the slow one takes twice as long for a gradient.
-  - Nothing is hidden behind the backward pass, as assumed of the systems of 2018. D-PSGD adapts, then combines.
-  - laptop: Emulated hosts of this machine.
-    virtual: >-
-      The same, predicted; packets of TCP leave 0.956 of a link to messages, which leave when a receiver asks for them.
+  - Messages are one twentieth of ResNet-50's, and links one twentieth of 10, 4 and 2 Gbit/s. A gradient takes 271 ms,
+    so computation and communication have the paper's ratio. Each node is one worker, and the slow one takes twice as
+    long per gradient.
+  - Communication does not overlap with the backward pass, as we assume for systems from 2018. D-PSGD takes its step
+    before it averages.
+  - laptop: The hosts are emulated on this machine.
+    virtual: The simulator predicts the emulated runs. TCP leaves 0.956 of the bandwidth for messages, and a message is
+      sent when its receiver asks for it.
 table: {by: [method, nodes, cluster.inter.bandwidth, cluster.compute.slow], values: [iteration_time_s, wait_share]}
 figures:
   - {x: nodes, y: time_per_iteration, where: [cluster.inter.bandwidth=62500000.0, cluster.compute.slow=null]}

@@ -1,5 +1,5 @@
 # @package _global_
-# What fits on a laptop: real processes, a small network, the digits.
+# For a laptop: real processes, a small model, the digits.
 defaults:
   - override /launcher: local
   - override /schedule: steps

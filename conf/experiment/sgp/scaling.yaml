@@ -1,9 +1,10 @@
 title: Time per iteration by number of nodes, Ethernet and InfiniBand
 source: figure; axes from the authors' plotting code; claims sgp-speed and sgp-scaling from the abstracts
 notes:
-  - D-PSGD adapts, then combines, as in SGP's released code.
-  - virtual: Ideal links, and nothing hidden behind the backward pass; sgp/assumptions has others. Hollow markers are published
-      values of a sister paper (SlowMo); sgp with overlap=1 is the one that the clock's time of a gradient comes from.
+  - D-PSGD takes its step before it averages, as in SGP's released code.
+  - virtual: Links are ideal, and communication does not overlap with the backward pass; sgp/assumptions varies both.
+      Hollow markers are published values from the SlowMo paper. The simulator's gradient time is calibrated on sgp with
+      overlap=1.
 table: {values: [iteration_time_s, samples_per_s, speedup, scaling_efficiency]}
 figures:
   - {x: nodes, y: time_per_iteration, published: slowmo}

@@ -1,10 +1,10 @@
 title: Slow nodes and slow links
-source: claim sgp-latency from the abstract; how much slower is ours to choose
+source: claim sgp-latency from the abstract; we chose the slowdowns
 notes:
-  - A latency of 5 ms is 100 times that of the other runs; the slow GPU takes 4 times as long for a gradient; of straggling
-    gradients, 1 in 100, each takes 4 times as long. That one GPU sleeps is from the code of Jin et al. 2016.
-  - Nothing here makes a real node slow. The paper's scale is this paper's setting as it is; run it where a node lags. The
-    laptop's is 4 virtual nodes.
+  - The latency of 5 ms is 100 times that of the other runs. The slow GPU takes 4 times as long per gradient. With
+    random stragglers, 1 gradient in 100 takes 4 times as long. The sleeping GPU comes from the code of Jin et al. 2016.
+  - This study does not slow down real nodes. scale=paper is the paper's plain setting, so run it on a cluster that has
+    a slow node. scale=laptop simulates 4 nodes.
 table: {values: [iteration_time_s, wait_share]}
 common:
   virtual: problem=none gpus_per_node=8 batch_size=32 epochs=1 nodes=32 seed=0,1,2

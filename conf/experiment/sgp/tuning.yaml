@@ -1,8 +1,9 @@
 title: Learning rates by method and number of nodes
-source: not in the paper; the paper takes 0.1 per 256 images for all
+source: not in the paper, which uses 0.1 per 256 images for all methods
 notes:
-  - D-PSGD adapts, then combines, as in SGP's released code.
-  - The same grid for each method and number of nodes, one seed that no other run has. sgp with overlap takes sgp's.
+  - D-PSGD takes its step before it averages, as in SGP's released code.
+  - Each method and number of nodes gets the same grid and a seed reserved for tuning. sgp with overlap uses the rate of
+    sgp.
 table: {by: [method, nodes, lr], values: [top1]}
 of: tuning_{scale}
 by: [algorithm, nodes]

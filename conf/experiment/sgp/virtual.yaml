@@ -1,7 +1,7 @@
 # @package _global_
-# The SGP paper's cluster simulated, with time as for ResNet-50 on 10 Gbit/s Ethernet, while a small network learns two
-# thirds of Fashion-MNIST: 40 steps an epoch on 32 nodes. A node is one process here, whose mini-batch stands for those of its 8
-# GPUs. The learning rate falls at the same parts of training as in the paper.
+# Simulates the SGP paper's cluster: ResNet-50 on 10 Gbit/s Ethernet. A small model trains on two thirds of
+# Fashion-MNIST, with 40 steps per epoch on 32 nodes. Each node is one process, whose mini-batch stands in for those of
+# 8 GPUs. The learning rate drops at the same fractions of training as in the paper.
 defaults:
   - override /dataset: fashion_mnist
   - override /schedule: steps
@@ -24,4 +24,4 @@ schedule:
 evaluation:
   model: workers
 cost:
-  overlap_backward: false  # a system of 2018, where the all-reduce began after the backward pass
+  overlap_backward: false  # in 2018, the all-reduce began after the backward pass

@@ -1,10 +1,11 @@
 title: Accuracy with and without SlowMo
-source: table of training loss and validation accuracy on CIFAR-10 and ImageNet (from its text)
+source: table of training loss and validation accuracy on CIFAR-10 and ImageNet (from the paper's text)
 notes:
-  - Slow momentum 0.7, slow learning rate 1, and blocks of 48 steps of SGP are unverified; 12 steps of local SGD are the paper's.
-  - The loss is the mean model's on test images. The paper's is on training images, and has nothing here to stand beside.
-  - On ImageNet a worker of local SGD is a node, whose GPUs average their gradients, as in SGP; unverified.
-  - The paper's third task, translation with a Transformer, is not here.
+  - The slow momentum of 0.7, the slow learning rate of 1 and SGP's period of 48 steps are unverified. Local SGD's
+    period of 12 steps is from the paper.
+  - The loss is the mean model's test loss. The paper reports the training loss, so the two cannot be compared.
+  - On ImageNet, a worker of local SGD is a node whose GPUs average their gradients, as in SGP. This is unverified.
+  - The paper's third task, translation with a Transformer, is not reproduced.
 table: {by: [method], values: [loss_mean_model, top1, training_time_s]}
 figures:
   - {}

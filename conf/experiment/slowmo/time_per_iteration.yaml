@@ -1,8 +1,10 @@
 title: Time per iteration with and without SlowMo
-source: table of time per iteration, ResNet-50 on ImageNet, 32 nodes of 8 GPUs, 10 Gbit/s Ethernet (from its text)
+source: table of time per iteration, ResNet-50 on ImageNet, 32 nodes of 8 GPUs, 10 Gbit/s Ethernet (from the paper's
+  text)
 notes:
-  - virtual: The clock's time of a gradient is that of osgp in this table, the published time least in need of a network.
-  - A worker of local SGD is a node here, whose GPUs average their gradients, as in SGP; unverified.
+  - virtual: The simulator's gradient time is the published time of osgp, because that time depends least on the
+      network.
+  - A worker of local SGD is a node whose GPUs average their gradients, as in SGP. This is unverified.
 table: {values: [iteration_time_s, wait_share]}
 common:
   paper: dataset=imagenet model=resnet50 gpus_per_node=8 batch_size=32 epochs=90 schedule.milestones=[30,60,80] seed=0

@@ -1,4 +1,4 @@
-# Learning rates per 256 images, by scale and method, as scripts/choose_rates.py has found them; do not edit.
+# Learning rates per 256 images, by scale and method. Written by scripts/choose_rates.py; do not edit.
 laptop:
   algorithm=allreduce: 0.8
   algorithm=local_sgd: 0.8

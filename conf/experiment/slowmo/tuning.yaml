@@ -1,7 +1,7 @@
 title: Learning rates by method
-source: not in the paper; the paper's are unverified
+source: not in the paper, whose learning rates are unverified
 notes:
-  - The same grid for each method, one seed that no other run has.
+  - Each method gets the same grid and a seed reserved for tuning.
 table: {by: [method, lr], values: [top1]}
 of: tuning_{scale}
 common:

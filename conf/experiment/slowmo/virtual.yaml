@@ -1,6 +1,6 @@
 # @package _global_
-# 32 workers of one GPU on 10 Gbit/s Ethernet, time as for ResNet-50, while a small network learns a third of Fashion-MNIST:
-# 80 steps an epoch. The learning rate falls at the same parts of training as in the paper.
+# 32 one-GPU workers on 10 Gbit/s Ethernet. Time is modelled for ResNet-50. A small model trains on a third of
+# Fashion-MNIST, with 80 steps per epoch. The learning rate drops at the same fractions of training as in the paper.
 defaults:
   - override /dataset: fashion_mnist
   - override /schedule: steps
@@ -22,4 +22,4 @@ schedule:
   warmup_epochs: 1
   milestones: [8, 12, 14]
 cost:
-  overlap_backward: false  # as in sgp/virtual: a system of 2019
+  overlap_backward: false  # no overlap, as in sgp/virtual

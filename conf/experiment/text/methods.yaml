@@ -1,7 +1,7 @@
-title: What methods learn from text, by tokens, bytes and time
+title: Loss on text against tokens, bytes and time
 source: not in a paper
 notes:
-  - All begin with 160 synchronous steps. H is 20.
+  - All methods begin with 160 synchronous steps, and then use H=20.
 table: {by: [method, settings], values: [loss, bits_per_byte, iteration_time_s, bytes_sent]}
 figures:
   - {x: tokens, y: loss, by: [method], where: [cluster.inter.bandwidth=1.25e+8]}

@@ -1,5 +1,5 @@
 # @package _global_
-# As diloco/virtual, with the learning rate that was best of three there for each method that has been tried.
+# The setting of diloco/virtual. Its learning rate was the best of three for every method tuned there.
 defaults:
   - diloco/virtual
 optimizer:
