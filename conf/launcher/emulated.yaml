@@ -1,8 +1,8 @@
-# Processes on this machine, each node a host of its own: the kernel gives the links between them the bandwidths that the
-# cluster file names, and gradients take the time that it, or a cost, says. One process per node unless gpus_per_node is set.
+# Runs real processes on this machine over rate-limited links (docs/simulator.md). `cluster` sets the bandwidths, and
+# `cluster` or `cost` sets the time per gradient. Each node has one process unless gpus_per_node is set.
 defaults:
   - override /cluster@_global_.cluster: 10gbe
 
 kind: emulated
 timeout_s: 1800            # longest wait for another worker's message before the run fails
-slower: null               # seconds that one of the cluster takes here; null: as many as this machine needs. Times are the cluster's
+slower: null               # slow-motion factor, taken out of reported times; null: as much as this machine needs

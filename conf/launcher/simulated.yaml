@@ -1,7 +1,7 @@
-# A virtual cluster in one process, against a virtual clock.
+# Simulates a whole cluster in one process, with a virtual clock (docs/simulator.md).
 defaults:
   - override /cluster@_global_.cluster: 10gbe
 
 kind: simulated
-at_once: null              # runs of a sweep side by side; null: one per core, or one on a GPU
-threads: null              # gradients of a run computed side by side; null: the cores shared out among the runs
+at_once: null              # how many runs of a sweep run in parallel; null: one per core, or one on a GPU
+threads: null              # how many gradients a run computes in parallel; null: the runs divide the cores

@@ -1,18 +1,12 @@
-"""What `experiments doctor` tells: a finding is a line, and one below it with what to do."""
-
-from __future__ import annotations
+"""The result of one check of `experiments doctor`."""
 
 from dataclasses import dataclass
 from typing import Literal
 
-Level = Literal["ok", "absent", "warning", "failed"]
-
 
 @dataclass(frozen=True)
 class Finding:
-    """What was found: `absent` is what some runs would need and others not, `failed` what every run needs."""
-
-    level: Level
+    level: Literal["ok", "absent", "warning", "failed"]  # absent: only some runs need it; failed: every run does
     what: str
     remedy: str = ""
 

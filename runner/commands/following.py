@@ -1,23 +1,21 @@
-"""The commands of `experiments` for runs that have not finished: status, logs, wait, cancel, resubmit; and doctor."""
+"""The arguments and help of `experiments status`, `logs`, `wait`, `cancel`, `resubmit` and `doctor`."""
 
-from __future__ import annotations
-
-import os
-import shutil
 import sys
 from pathlib import Path
 from typing import Annotated
 
 import typer
+from typer import Argument, Option
 
+from distsgd.runner.commands import options
 from distsgd.runner.commands.options import Format, Named, ResultsDir, Where, Which, choose, say, the_run, user_errors
+from distsgd.runner.errors import require
 
-STOPPED = ("failed", "interrupted")
-Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")]
+RESULTS = Path("results")
+Yes = Annotated[bool, Option("--yes", "-y", help="Do not ask for confirmation.")]
 
 
 def register(app: typer.Typer) -> None:
-    """Add the commands to `experiments`."""
     for command in (status, logs, wait, cancel, resubmit, doctor):
         app.command()(command)
 
@@ -25,160 +23,117 @@ def register(app: typer.Typer) -> None:
 def status(
     which: Which = None,
     where: Where = None,
-    table_format: Annotated[Format, typer.Option("--format", help="How to write it.")] = Format.terminal,
-    as_json: Annotated[bool, typer.Option("--json", help="Short for --format json.")] = False,
-    results_dir: ResultsDir = Path("results"),
+    table_format: Annotated[Format, Option("--format", help="The output format.")] = Format.terminal,
+    as_json: Annotated[bool, Option("--json", help="Short for --format json.")] = False,
+    results_dir: ResultsDir = RESULTS,
 ) -> None:
-    """Where each run is, how far, how long still, what failed.
+    """Show each run's status, progress and remaining time.
 
-    A run that has failed names the rank that failed first, and where to read on. The exit status is 1 if one has.
+    For a failed run, show the rank that failed first and its log file. The exit status is 1 if a run has failed.
     """
-    from distsgd.runner.commands import status as following
-    from distsgd.runner.report.screen import screen
+    from distsgd.runner.commands.status import describe, table
 
     with user_errors():
         runs, queue = choose(results_dir, which, where)
-        rows = following.describe(runs, queue)
         chosen = Format.json if as_json else table_format
-        if chosen == Format.terminal:
-            terminal = sys.stdout.isatty()
-            width = shutil.get_terminal_size().columns if terminal else None
-            text = screen(following.table(rows), width, colour=terminal and "NO_COLOR" not in os.environ)
-        else:
-            from distsgd.runner.report.formats import FORMATS
-
-            text = FORMATS[chosen](following.table(rows, raw=chosen in (Format.json, Format.csv)))
-        typer.echo(text, nl=False)
+        raw = chosen in (Format.json, Format.csv)
+        typer.echo(options.text_of(table(describe(runs, queue), raw=raw), chosen, wrap=False), nl=False)
     if any(run.status == "failed" for run in runs):
         raise typer.Exit(1)
 
 
 def logs(
-    run: Annotated[str, typer.Argument(help="An identity or its beginning, or a run's folder.")],
-    rank: Annotated[
-        int | None, typer.Option(help="Whose log.", min=0, show_default="0, or the rank that failed first")
-    ] = None,
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="Go on until the run has ended.")] = False,
-    lines: Annotated[
-        int | None, typer.Option("--lines", "-n", help="Only the last so many.", min=0, show_default="all")
-    ] = None,
-    submission: Annotated[
-        bool, typer.Option("--submission", help="What the batch script and srun say instead of a rank.")
-    ] = False,
-    results_dir: ResultsDir = Path("results"),
+    run: Annotated[str, Argument(help="A run's folder, its identity, or the first characters of its identity.")],
+    rank: Annotated[int | None, Option(help="The rank to show.", min=0, show_default="0, or the first to fail")] = None,
+    follow: Annotated[bool, Option("--follow", "-f", help="Keep printing until the run ends.")] = False,
+    lines: Annotated[int | None, Option("--lines", "-n", help="Show only this many lines from the end.", min=0)] = None,
+    submission: Annotated[bool, Option("--submission", help="Show the output of the batch script and srun.")] = False,
+    results_dir: ResultsDir = RESULTS,
 ) -> None:
-    """The log of a rank, or of the job around it."""
+    """Print the log of a rank, or of the run's SLURM job."""
     from distsgd.runner.commands.logs import path_of, show
 
     with user_errors():
         found, queue = the_run(results_dir, run)
-        if (job := queue.get(found.folder)) is not None and job.status == "unknown":
+        if (job := queue.get(found.folder)) and job.status == "unknown":
             say(job.reason)
-        try:
-            show(found, path_of(found, rank, submission=submission), lines, follow=follow)
-        except KeyboardInterrupt:
-            raise typer.Exit(130) from None
+        show(found, path_of(found, rank, submission=submission), lines, follow=follow)
 
 
 def wait(
     which: Which = None,
     where: Where = None,
-    timeout: Annotated[
-        float | None, typer.Option(metavar="SECONDS", help="Give up after so long.", show_default="never")
-    ] = None,
-    results_dir: ResultsDir = Path("results"),
+    timeout: Annotated[float | None, Option(metavar="SECONDS", help="When to give up.", show_default="never")] = None,
+    results_dir: ResultsDir = RESULTS,
 ) -> None:
     """Wait until none of these runs is queued or running.
 
-    The exit status is 0 if all have finished, 1 if one has not, 124 if time has run out.
+    The exit status is 0 if all runs have finished, 1 if any has not, and 124 after the timeout.
     """
     from distsgd.runner.commands import waiting
 
     with user_errors():
-        runs, queue = choose(results_dir, which, where)
-        try:
-            exit_status = waiting.wait(runs, queue, timeout)
-        except KeyboardInterrupt:
-            exit_status = 130
-    raise typer.Exit(exit_status)
+        raise typer.Exit(waiting.wait(*choose(results_dir, which, where), timeout))
 
 
 def cancel(
     which: Named = None,
-    everything: Annotated[bool, typer.Option("--all", help="All runs below results/runs.")] = False,
+    everything: Annotated[bool, Option("--all", help="Cancel all runs below results/runs.")] = False,
     where: Where = None,
-    over: Annotated[
-        bool, typer.Option("--over", help="They are over, as you know, though SLURM does not say so.")
-    ] = False,
+    over: Annotated[bool, Option("--over", help="Mark jobs as ended if SLURM has no record of them.")] = False,
     yes: Yes = False,
-    results_dir: ResultsDir = Path("results"),
+    results_dir: ResultsDir = RESULTS,
 ) -> None:
-    """Take the jobs of these runs out of SLURM's queue, or end them.
+    """Cancel the SLURM jobs of these runs.
 
-    They are marked interrupted; the same command, or `experiments resubmit`, goes on with them.
+    The runs are marked as interrupted. Their original command, or `experiments resubmit`, resumes them.
     """
     from distsgd.runner.commands import stopping
 
     with user_errors():
-        if not which and not where and not everything:
-            raise ValueError("cancel: say which runs, or --all")
-        runs, queue = choose(results_dir, which, where)
-        chosen = stopping.to_cancel(runs, queue, over=over)
+        require(which or where or everything, "cancel", ..., "no runs are named", "name some, or use --all")
+        chosen = stopping.to_cancel(*choose(results_dir, which, where), over=over)
         if not chosen:
-            raise LookupError("none of these runs has a job to cancel; `experiments status` shows where they are")
+            raise LookupError("none of these runs has a job to cancel; see `experiments status`")
         if len(chosen) > 1 and not yes:
-            _confirm(f"{'Take' if over else 'Cancel'} the jobs of {len(chosen)} runs{' for over' if over else ''}?")
-        from distsgd.runner.errors import QueueError
-
-        try:
-            for line in stopping.end(chosen) if over else stopping.cancel(chosen):
-                typer.echo(line)
-        except QueueError as error:
-            raise LookupError(f"nothing was cancelled: {error}") from error
+            _confirm(f"Mark {len(chosen)} jobs as ended?" if over else f"Cancel {len(chosen)} jobs?")
+        for line in stopping.mark_ended(chosen) if over else stopping.cancel(chosen):
+            typer.echo(line)
 
 
-def resubmit(
-    which: Which = None,
-    where: Where = None,
-    yes: Yes = False,
-    results_dir: ResultsDir = Path("results"),
-) -> None:
-    """Run again what has failed or was interrupted.
+def resubmit(which: Which = None, where: Where = None, yes: Yes = False, results_dir: ResultsDir = RESULTS) -> None:
+    """Resume failed or interrupted runs from their last checkpoints.
 
-    As it was configured then: on SLURM it is submitted, elsewhere it starts here. It goes on from its last checkpoint.
+    Each run keeps its original configuration. SLURM runs are submitted again; the others start on this machine.
     """
-    from distsgd.runner.commands import stopping
-
     with user_errors():
         runs, _ = choose(results_dir, which, where)
-        stopped = [run for run in runs if run.status in STOPPED]
+        stopped = [run for run in runs if run.status in ("failed", "interrupted")]
         if not stopped:
             raise LookupError("none of these runs has failed or was interrupted")
-        if len(stopped) > 1 and not which and not where and not yes:
-            _confirm(f"Run {len(stopped)} runs again?")
-        exit_status = stopping.resubmit(stopped, results_dir)
-    raise typer.Exit(exit_status)
+        if len(stopped) > 1 and not (which or where or yes):
+            _confirm(f"Resubmit {len(stopped)} runs?")
+        from distsgd.runner.commands import resubmitting
+
+        raise typer.Exit(resubmitting.resubmit(stopped, results_dir))
 
 
 def doctor(
-    results_dir: ResultsDir = Path("results"),
-    gpu: Annotated[
-        bool, typer.Option("--gpu", help="Also run methods on this machine's GPUs, and hold them against its CPUs.")
-    ] = False,
+    results_dir: ResultsDir = RESULTS,
+    gpu: Annotated[bool, Option("--gpu", help="Also check that methods give the same loss on GPUs and CPUs.")] = False,
 ) -> None:
-    """Check what runs need on this machine, and say what to do.
+    """Check that this machine has what runs need, and suggest fixes.
 
-    Python, torch, GPUs, what a container or a job allows, variables that other programs left, the network, SLURM, data
-    sets, where results go. The exit status is 1 if something is missing that every run needs.
+    The checks cover Python, torch, GPUs, resource limits, environment variables, the network, SLURM, datasets and the
+    results folder. The exit status is 1 if something is missing that every run needs.
     """
-    from distsgd.runner.commands import doctor
+    from distsgd.runner.commands.doctor import examine
 
-    raise typer.Exit(doctor.examine(results_dir, gpu))
+    raise typer.Exit(examine(results_dir, gpu))
 
 
 def _confirm(question: str) -> None:
-    if not sys.stdin.isatty():
-        raise ValueError(f"{question} There is nobody to ask; add --yes")
+    require(sys.stdin.isatty(), "--yes", ..., f'there is no terminal to ask "{question}"', "add --yes to confirm")
     if not typer.confirm(question):
         say("nothing was done")
         raise typer.Exit(1)

@@ -1,6 +1,4 @@
-"""`experiments doctor --gpu`: whether methods compute on this machine's GPUs what they compute on its CPUs."""
-
-from __future__ import annotations
+"""`experiments doctor --gpu`: checks that each method reaches the same loss on GPUs as on CPUs."""
 
 import subprocess
 import sys
@@ -12,15 +10,13 @@ from typing import Any
 from distsgd.runner.commands.findings import Finding
 from distsgd.runner.runs.folder import RunFolder
 
-SMALL = (
-    *("nodes=2", "steps=12", "model.hidden=[16]", "problem.dtype=float64", "evaluation.own=end", "launcher=local"),
-)
-SAME = 1e-6
-PATIENCE_S = 300
+SMALL = ("nodes=2", "steps=12", "model.hidden=[16]", "problem.dtype=float64", "evaluation.own=end", "launcher=local")
+TOLERANCE = 1e-6  # relative
+TIMEOUT_S = 300
 
 
 def methods() -> list[str]:
-    """All whose numbers do not follow from the time too."""
+    """Return the methods whose results do not depend on timing."""
     from distsgd.runner.planning.methods import on_cluster
 
     every = on_cluster(["nodes=2", "cost.message_bytes=4", "cost.seconds_per_gradient=1"])
@@ -28,61 +24,49 @@ def methods() -> list[str]:
 
 
 def _is_timed(settings: dict[str, Any]) -> bool:
-    """Whether a method, or one of those that it is made of, merges what has arrived."""
+    """Return whether a method, or a method inside it, merges whichever messages have arrived."""
     inner = [value for value in settings.values() if isinstance(value, dict)]
     return bool(settings.get("merge") == "arrived" and settings.get("overlap")) or any(map(_is_timed, inner))
 
 
 def numbers(device: str = "cuda") -> Iterator[Finding]:
-    """One line for each method, of runs in float64, which a GPU and a CPU round nearly alike."""
+    """Yield one finding per method. The runs use float64, which GPUs and CPUs round almost alike."""
     import torch
 
     gpus = torch.cuda.device_count()
     if device == "cuda" and gpus == 0:
-        yield Finding("failed", "methods on GPUs: torch sees none", "see the line on torch above")
+        yield Finding("failed", "methods on GPUs: torch finds no GPU", "see the line about torch above")
         return
-    backend = "nccl" if gpus > 1 else "gloo"  # which lets two processes share a GPU
+    backend = "nccl" if gpus > 1 else "gloo"  # gloo lets two processes share a GPU
     names = methods()
     with tempfile.TemporaryDirectory() as place:
-        mine = _runs(names, Path(place, "gpu"), f"device={device}", f"backend={backend}")
-        theirs = _runs(names, Path(place, "cpu"), "device=cpu")
+        on_gpu = _runs(names, Path(place, "gpu"), f"device={device}", f"backend={backend}")
+        on_cpu = _runs(names, Path(place, "cpu"), "device=cpu")
         for method in names:
-            yield _compared(method, mine[method], theirs[method], backend)
+            yield _compared(method, on_gpu[method], on_cpu[method], backend)
 
 
 def _runs(names: Sequence[str], place: Path, *typed: str) -> dict[str, float | str]:
-    """The loss that each method comes to, or why there is none."""
-    code = "from distsgd.runner.main import main; main()"
-    command = [
-        sys.executable,
-        "-c",
-        code,
-        "-m",
-        f"algorithm={','.join(names)}",
-        *SMALL,
-        *typed,
-        f"results_dir={place}",
-    ]
+    """Run the methods, and return the final loss or the error of each."""
+    sweep = ["-m", f"algorithm={','.join(names)}", *SMALL, *typed, f"results_dir={place}"]
+    command = [sys.executable, "-c", "from distsgd.runner.main import main; main()", *sweep]
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, stdin=subprocess.DEVNULL)
-        said = (done.stderr.strip().splitlines() or ["it was not begun"])[-1]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, stdin=subprocess.DEVNULL)
+        error = (done.stderr.strip().splitlines() or ["the run did not start"])[-1]
     except subprocess.TimeoutExpired:
-        said = f"not within {PATIENCE_S} s"
-    found: dict[str, float | str] = dict.fromkeys(names, said)
-    for folder in (place / "runs").glob("*/*"):
-        run = RunFolder(folder)
+        error = f"timed out after {TIMEOUT_S} s"
+    found: dict[str, float | str] = dict.fromkeys(names, error)
+    for run in map(RunFolder, (place / "runs").glob("*/*")):
         summary = run.summary()
-        found[folder.parent.name] = (
-            str(run.state().get("reason") or said) if summary is None else summary["loss_mean_model"]
-        )
+        found[run.path.parent.name] = summary["loss_mean_model"] if summary else run.state().get("reason") or error
     return found
 
 
-def _compared(method: str, mine: float | str, theirs: float | str, backend: str) -> Finding:
-    report = "report this line, with what `experiments doctor` says of torch"
-    for where, loss in {"a GPU": mine, "a CPU": theirs}.items():
+def _compared(method: str, on_gpu: float | str, on_cpu: float | str, backend: str) -> Finding:
+    report = "report this line as a bug, with the torch version above"
+    for where, loss in {"a GPU": on_gpu, "a CPU": on_cpu}.items():
         if isinstance(loss, str):
             return Finding("failed", f"{method} on {where}, {backend}: has not finished: {loss}", report)
-    if abs(float(mine) - float(theirs)) > SAME * abs(float(theirs)):
-        return Finding("failed", f"{method}, {backend}: its loss is {mine} on a GPU, and {theirs} on a CPU", report)
+    if abs(float(on_gpu) - float(on_cpu)) > TOLERANCE * abs(float(on_cpu)):
+        return Finding("failed", f"{method}, {backend}: its loss is {on_gpu} on a GPU, and {on_cpu} on a CPU", report)
     return Finding("ok", f"{method} computes the same on a GPU, {backend}")

@@ -1,15 +1,13 @@
-"""The log of a rank, or of the job around it; on request until the run has ended."""
-
-from __future__ import annotations
+"""`experiments logs`: prints the log of a rank or of a SLURM job."""
 
 import os
-import sys
 import time
 from collections import deque
 from pathlib import Path
 
 from distsgd.runner.commands import status
 from distsgd.runner.commands.options import ASK_SLURM_S, say, settled
+from distsgd.runner.errors import ConfigError
 from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.finding import read_run
 from distsgd.runner.runs.folder import RunFolder
@@ -19,82 +17,48 @@ POLL_S = 0.3
 
 
 def path_of(run: Run, rank: int | None, *, submission: bool) -> Path:
-    """The file that is meant: of the rank, or of the one that failed first, or of rank 0.
-
-    Raises:
-        ValueError: the run was not submitted to SLURM, or has no such rank.
-    """
+    """Return the log to show. The default is that of the rank that failed first, or else of rank 0."""
     if submission:
-        from distsgd.runner.launchers import jobs
-
-        job = jobs.of(run.folder)
-        if job is None:
-            raise ValueError(f"--submission: {run.folder} is no job of SLURM; leave it out")
-        return jobs.errors(run.folder, job)
+        if (path := status.job_log(run)) is None:
+            raise ConfigError("--submission", ..., f"{run.folder} is not a SLURM job", "leave the flag out")
+        return path
     if rank is None:
         rank = (status.first_rank(run) if run.status == "failed" else None) or 0
     path = RunFolder(run.folder).log_file(rank)
-    there = sorted(int(log.stem[5:]) for log in path.parent.glob("rank-*.log"))
-    if there and rank not in there and (run.status not in ACTIVE or rank > there[-1]):
-        raise ValueError(f"--rank {rank}: has no log in {path.parent}; there are ranks {there[0]} to {there[-1]}")
+    ranks = sorted(int(log.stem[5:]) for log in path.parent.glob("rank-*.log"))
+    if ranks and rank not in ranks and (run.status not in ACTIVE or rank > ranks[-1]):
+        raise ConfigError("--rank", rank, f"has no log in {path.parent}; there are ranks {ranks[0]} to {ranks[-1]}")
     return path
 
 
 def show(run: Run, path: Path, lines: int | None, *, follow: bool) -> None:
-    """Print the file's last lines, or all; then, with `follow`, what is added to it until the run has ended."""
+    """Print a log, or its last `lines`. With `follow`, keep printing new lines until the run ends."""
     say(f"==> {os.path.relpath(path)} <==")
-    offset = _print(path, lines)
-    if follow:
-        run = _follow(run, path, offset)
-    if path.parent == RunFolder(run.folder).log_folder and run.status == "failed":
-        _print_traceback(run, path)
-    if not path.exists() or not path.stat().st_size:
-        say("nothing in it" if path.exists() else "it is not there yet" if run.status in ACTIVE else "it is not there")
-    where = f" ({run.state['reason'].splitlines()[0]})" if run.state.get("reason") else ""
-    say(f"==> {run.status}{where} <==")
+    offset, asked_slurm = _print_from(path, 0, lines), -ASK_SLURM_S
+    while follow and run.status in ACTIVE:
+        time.sleep(POLL_S)
+        if run.unsettled and time.monotonic() - asked_slurm >= ASK_SLURM_S:
+            settled([run])
+            asked_slurm = time.monotonic()
+        run = read_run(run)  # before reading the log, so that its last lines are not missed
+        offset = _print_from(path, offset)
+    if run.status == "failed" and (report := read_json(path.with_suffix(".error.json"))):
+        error = f"{report.get('traceback') or report.get('error')}".rstrip()
+        if error.splitlines()[-1] not in path.read_text(encoding="utf-8", errors="replace"):
+            print(error, flush=True)
+    if not offset:
+        say("the log is empty" if path.exists() else f"the log does not exist{' yet' if run.status in ACTIVE else ''}")
+    reason = f" ({run.state['reason'].splitlines()[0]})" if run.state.get("reason") else ""
+    say(f"==> {run.status}{reason} <==")
 
 
-def _print(path: Path, lines: int | None) -> int:
-    """Print all of the file, or its last lines; return where the next byte will come from."""
+def _print_from(path: Path, offset: int, last_lines: int | None = None) -> int:
+    """Print a file from a byte offset, or from its start if it has shrunk. Return the offset of its end."""
     try:
         with path.open("rb") as file:
-            for line in deque(file, lines) if lines is not None else file:
-                _out(line)
+            file.seek(offset if path.stat().st_size >= offset else 0)
+            for line in file if last_lines is None else deque(file, last_lines):
+                print(line.decode(errors="replace"), end="", flush=True)
             return file.tell()
     except FileNotFoundError:
         return 0
-
-
-def _follow(run: Run, path: Path, offset: int) -> Run:
-    asked = -ASK_SLURM_S
-    while True:
-        if run.unsettled and time.monotonic() - asked >= ASK_SLURM_S:
-            [run], _ = settled([run])
-            asked = time.monotonic()
-        else:
-            run = read_run(run)
-        over = run.status not in ACTIVE  # asked before the last look at the file
-        if path.exists():
-            with path.open("rb") as file:
-                file.seek(offset if path.stat().st_size >= offset else 0)
-                for line in file:
-                    _out(line)
-                offset = file.tell()
-        if over:
-            return run
-        time.sleep(POLL_S)
-
-
-def _print_traceback(run: Run, path: Path) -> None:
-    """What the rank has reported, unless its log ends with it."""
-    report = read_json(path.with_suffix(".error.json"))
-    if report is None:
-        return
-    text = f"{report.get('traceback') or report.get('error')}".rstrip()
-    if text.splitlines()[-1] not in path.read_text(encoding="utf-8", errors="replace"):
-        _out(text.encode() + b"\n")
-
-
-def _out(line: bytes) -> None:
-    sys.stdout.write(line.decode(errors="replace"))
-    sys.stdout.flush()

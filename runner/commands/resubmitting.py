@@ -1,6 +1,4 @@
-"""`experiments resubmit`: continue stopped runs with the configuration, code and data that they started with."""
-
-from __future__ import annotations
+"""`experiments resubmit`: resumes stopped runs with the configuration, code and data that they started with."""
 
 import json
 import os
@@ -24,20 +22,22 @@ from distsgd.runner.schema import Cell
 
 
 def resubmit(runs: Sequence[Run], results_dir: Path) -> int:
-    """Continue each run from the working folder in which it was started; return the exit status."""
+    """Resume each run from the working folder in which it was started; return the exit status."""
     by_folder: dict[Path, list[Cell]] = defaultdict(list)
     for run in runs:
-        files, results = RunFolder(run.folder), _results_dir(run.folder, results_dir)
+        files, results = RunFolder(run.folder), results_dir
+        if (results_dir / "runs").resolve() not in run.folder.resolve().parents:  # the user gave a path elsewhere
+            results = jobs.results_dir(run.folder) or results_dir
         config = files.config()
         working = _working_folder(files, config.results_dir, results.resolve())
-        config["results_dir"] = str(results if working == Path.cwd() else results.resolve())
-        config["rerun"] = False  # or its checkpoints would be set aside
+        location = results if working == Path.cwd() else results.resolve()
+        config = config | {"results_dir": str(location), "rerun": False}  # a rerun would set the checkpoints aside
         if run_folder(config).resolve() != run.folder.resolve():
-            say(f"{run.folder}: is not where its configuration belongs ({run_folder(config)}); left alone")
+            say(f"{run.folder}: skipped, because a run with its configuration belongs in {run_folder(config)}")
             continue
         by_folder[working].append((config, files.overrides() if files.overrides_file.exists() else []))
     if here := [config for cells in by_folder.values() for config, _ in cells if not config.launcher.on_slurm]:
-        local.warm_up(here)  # before any code of the user's is imported
+        local.warm_up(here)  # before the user's code is imported
     exit_status = 0 if by_folder else 1
     for working, cells in by_folder.items():
         with provenance.code_from(working):
@@ -49,7 +49,7 @@ def resubmit(runs: Sequence[Run], results_dir: Path) -> int:
 
 
 def _unchanged(cells: Sequence[Cell]) -> Iterator[Cell]:
-    """The runs whose code and data are as they were. The others are reported, and their folders stay untouched."""
+    """Yield the runs whose code and data are unchanged. Report the others, and leave their folders untouched."""
     prepare = lru_cache(maxsize=1)(lambda node: data.prepare(json.loads(node)))
     for config, overrides in cells:
         try:
@@ -63,13 +63,8 @@ def _unchanged(cells: Sequence[Cell]) -> Iterator[Cell]:
             yield config, overrides
 
 
-def _results_dir(folder: Path, asked: Path) -> Path:
-    """The results folder of a run: the one asked for, unless the run was named by its folder elsewhere."""
-    return asked if (asked / "runs").resolve() in folder.resolve().parents else jobs.results_dir(folder) or asked
-
-
 def _working_folder(run: RunFolder, configured: str, results: Path) -> Path:
-    """The folder that a run's code and relative paths start from.
+    """Return the folder that a run's code and relative paths start from.
 
     Older runs did not record it, and a project may have been moved or copied. So a folder is preferred if the
     `configured` results_dir leads from there to `results`, where the run is now.

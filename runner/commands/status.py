@@ -1,229 +1,182 @@
-"""Where each run is, from its own records and from SLURM's queue: read so sparingly that 1,000 runs take a second."""
+"""`experiments status`: describes runs from SLURM's queue and the ends of their files. 1,000 runs take a second."""
 
-from __future__ import annotations
-
-import json
 import math
 import os
 import re
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
 
+from distsgd.runner.launchers.queue import Job
+from distsgd.runner.launchers.tail import Tail
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.runs.divergence import has_diverged
+from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import duration, score_key
 from distsgd.runner.runs.order import natural_order
 from distsgd.runner.runs.run import ACTIVE, Run
 
-if TYPE_CHECKING:
-    from distsgd.runner.launchers.queue import Job
-
-Row = dict[str, Any]
-TAIL_BYTES = 4096  # of a file of rows: more than ten of them
+TAIL_BYTES = 4096  # enough for more than ten rows
 IN_TITLE = ("algorithm", "nodes", "gpus_per_node", "seed", "experiment", "+experiment", "launcher", "results_dir")
 STOPPED = ("failed", "interrupted")
-EXPLAINED = (*STOPPED, "unknown")
+EXPLAINED = (*STOPPED, "unknown")  # "unknown" means that SLURM has no record of the job
 UNDER_WAY = (*ACTIVE, "suspended", "unknown")
-"""What a run may be that has a job; unknown is one of which SLURM says nothing."""
 MOST_REASONS = 20
+COLUMNS = (
+    Column("status", "status"),
+    Column("group", "experiment", spare=8),
+    Column("identity", "identity"),
+    Column("run", "run", wraps=True),
+    Column("job", "job", spare=3),
+    Column("where", "nodes or queue", spare=5),
+    Column("epoch", "epoch", "count"),
+    Column("time", "time", "count", spare=6),
+    Column("left", "left", "count", spare=1),
+    Column("job_left", "job's limit", "count", spare=7),
+    Column("restarts", "restarts", "count", spare=4),
+    Column("top1", "top-1 (%)", "accuracy", spare=2),
+    Column("loss", "loss", "number", spare=2),
+)
 
 
 def describe(runs: Sequence[Run], queue: Mapping[Path, Job]) -> list[Row]:
-    """A row a run: what is known of it, under the keys of JSON."""
-    typed = {run.folder: _overrides(run.folder) for run in runs}
+    """Return one row per run, with the keys of the JSON output. A title shows the overrides that not all runs share."""
+    typed = {run.folder: _overrides(run) for run in runs}
     common = set.intersection(*map(set, typed.values())) if typed else set()
-    rows = [_row(run, queue, [key for key in typed[run.folder] if key not in common]) for run in runs]
+    rows = [_row(run, queue.get(run.folder), [key for key in typed[run.folder] if key not in common]) for run in runs]
     return sorted(rows, key=lambda row: [natural_order(row[key]) for key in ("group", "run", "identity")])
 
 
-def _row(run: Run, queue: Mapping[Path, Job], apart: Sequence[str]) -> Row:
-    values, state = run.values, run.state
-    job = (RunFolder(run.folder).job() or {}) if run.submitted else {}
-    known = queue.get(run.folder)
-    status, epochs = "being prepared" if run.status == "unknown" else run.status, values.get("epochs")
-    if status in ACTIVE and known is not None:  # between two lives its records lag behind
-        status = known.status
-    reason = known.reason if known is not None and status == "unknown" else run.state.get("reason")
-    judged_by = values.get("judged_by") or "top1"
-    row: Row = {
+def _overrides(run: Run) -> list[str]:
+    with suppress(OSError):
+        return [line for line in RunFolder(run.folder).overrides() if line.partition("=")[0] not in IN_TITLE]
+    return []
+
+
+def _row(run: Run, job: Job | None, overrides: Sequence[str]) -> Row:
+    values, status = run.values, "being prepared" if run.status == "unknown" else run.status
+    where, reason = run.state.get("nodes"), run.state.get("reason")
+    if job and status in ACTIVE:  # after a requeue, state.json lags behind the queue
+        status = job.status
+    if job and job.status != "unknown":
+        where = job.reason if job.waiting else job.nodes
+    elif job and status == "unknown":
+        reason = job.reason
+    nodes, gpus, judged_by = values.get("nodes"), values.get("gpus_per_node") or 1, values.get("judged_by") or "top1"
+    size = f"{nodes} node{'' if nodes == 1 else 's'}{f' x {gpus}' if gpus != 1 else ''}"
+    row = {
         "status": status,
         "group": run.group,
         "identity": run.identity,
-        "run": " ".join([title(values), *apart]),
-        "job": job.get("job"),
-        "where": (known.reason if known.waiting else known.nodes)
-        if known and known.status != "unknown"
-        else state.get("nodes"),
-        "epoch": epochs if run.summary is not None else None,
-        "epochs": epochs,
+        "run": " ".join([f"{values.get('method', '?')} {size} seed {values.get('seed')}", *overrides]),
+        "job": (RunFolder(run.folder).job() or {}).get("job") if run.submitted else None,
+        "where": where,
+        "epoch": None if run.summary is None else values.get("epochs"),
+        "epochs": values.get("epochs"),
         "clock": values.get("clock"),
         "time_s": values.get("training_time_s"),
         "left_s": None,
-        "job_left": known.left if known is not None and status == "running" else None,
-        "restarts": state.get("restarts") or 0,
-        **dict.fromkeys(("top1", "loss")),
-        judged_by: values.get(judged_by),
+        "job_left": job.left if job and status == "running" else None,
+        "restarts": run.state.get("restarts") or 0,
+        **{kind: values.get(kind) if kind == judged_by else None for kind in ("top1", "loss")},
         "reason": next(iter(str(reason or "").strip().splitlines()), None) if status in EXPLAINED else None,
-        "log": _log(run, job) if status in STOPPED else None,
+        "log": _failure_log(run) if status in STOPPED else None,
         "folder": str(run.folder),
     }
     if run.summary is None:
-        row |= _progress(run, values, status)
+        _add_progress(row, run, judged_by)
     return row
 
 
-def title(values: Mapping[str, Any]) -> str:
-    """A run in a few words: sgp 4 nodes x 2 seed 0."""
-    nodes, gpus = values.get("nodes"), values.get("gpus_per_node") or 1
-    size = f"{nodes} node{'' if nodes == 1 else 's'}{f' x {gpus}' if gpus != 1 else ''}"
-    return f"{values.get('method', '?')} {size} seed {values.get('seed')}"
-
-
-def _overrides(folder: Path) -> list[str]:
-    """What was typed, but for what every title has."""
-    try:
-        lines = RunFolder(folder).overrides()
-    except OSError:
-        return []
-    return [line for line in lines if line.partition("=")[0] not in IN_TITLE]
-
-
-def _progress(run: Run, values: Mapping[str, Any], status: str) -> Row:
-    """How far it is, and how long it still needs at the pace so far."""
-    rows = tail(RunFolder(run.folder).rows_file(0))
-    evaluations = tail(RunFolder(run.folder).evaluations_file)
-    last = max((row for row in (*rows, *evaluations) if "step" in row), key=lambda row: row["step"], default=None)
-    found: Row = {}
-    if evaluations:
-        last_scores = evaluations[-1]
-        judged_by = values.get("judged_by") or "top1"
-        score = last_scores.get(score_key(judged_by, values.get("evaluated_model")))
-        found[judged_by] = math.nan if has_diverged(last_scores) else score
-    if last is None:
-        return found
-    epoch, epochs = last.get("epoch"), values.get("epochs")
-    found |= {"epoch": epoch, "time_s": last.get("time_s"), "clock": last.get("clock")}
-    if status == "running" and epoch and epochs:
-        # A virtual clock says nothing about ours.
-        passed = last["time_s"] if last.get("clock") != "virtual" else _seconds_since(run.state.get("updated"))
-        found["left_s"] = passed * max(0.0, epochs - epoch) / epoch if passed is not None else None
-    return found
+def _add_progress(row: Row, run: Run, judged_by: str) -> None:
+    """Fill in an unfinished run's latest score and epoch, and its remaining time at the speed so far."""
+    files = RunFolder(run.folder)
+    if evaluations := tail(files.evaluations_file):
+        score = evaluations[-1].get(score_key(judged_by, run.values.get("evaluated_model")))
+        row[judged_by] = math.nan if has_diverged(evaluations[-1]) else score
+    if records := [record for record in (*tail(files.rows_file(0)), *evaluations) if "step" in record]:
+        last = max(records, key=lambda record: record["step"])
+        row |= {key: last.get(key) for key in ("epoch", "time_s", "clock")}
+    if row["status"] == "running" and row["epoch"] and row["epochs"]:
+        with suppress(ValueError):  # state.json has no valid time
+            wall_s = row["time_s"]
+            if row["clock"] == "virtual":
+                wall_s = max(0.0, time.time() - datetime.fromisoformat(str(run.state.get("updated"))).timestamp())
+            row["left_s"] = None if wall_s is None else wall_s * max(0.0, row["epochs"] - row["epoch"]) / row["epoch"]
 
 
 def tail(path: Path) -> list[Row]:
-    """The last rows of a .jsonl file, without one that is still being written."""
-    try:
-        with path.open("rb") as file:
-            size = file.seek(0, os.SEEK_END)
-            file.seek(max(0, size - TAIL_BYTES))
-            text = file.read()
-    except OSError:
-        return []
-    whole = text[: text.rfind(b"\n") + 1].splitlines()
-    rows = []
-    for line in whole[1:] if size > TAIL_BYTES else whole:
-        try:
-            row = json.loads(line)
-        except ValueError:
-            continue
-        if isinstance(row, dict):
-            rows.append(row)
-    return rows
-
-
-def _seconds_since(updated: Any) -> float | None:
-    try:
-        return max(0.0, time.time() - datetime.fromisoformat(str(updated)).timestamp())
-    except ValueError:
-        return None
+    """Return the last complete rows of a .jsonl file."""
+    return Tail(path, TAIL_BYTES).new()
 
 
 def first_rank(run: Run) -> int | None:
-    """The rank that failed first; the state of older runs names it in its reason alone."""
-    if "rank" in run.state:
-        return None if run.state["rank"] is None else int(run.state["rank"])
-    match = re.search(r"\branks? (\d+)", str(run.state.get("reason") or "").partition("\n")[0])
-    return int(match[1]) if match else None
+    """Return the rank that failed first. Older runs name it only in the text of their reason."""
+    named = re.match(r".*?\branks? (\d+)", str(run.state.get("reason")))
+    rank = run.state.get("rank", named and named[1])
+    return None if rank is None else int(rank)
 
 
-def _log(run: Run, job: Row) -> str | None:
-    """Where to read on: the log of the rank that failed first, or the job's own."""
+def job_log(run: Run) -> Path | None:
+    from distsgd.runner.launchers import jobs
+
+    return jobs.errors(run.folder, job) if (job := jobs.of(run.folder)) else None
+
+
+def _failure_log(run: Run) -> str | None:
     rank = first_rank(run)
-    path = RunFolder(run.folder).log_file(rank or 0)
-    if rank is None and job.get("log"):
-        from distsgd.runner.launchers import jobs
-
-        return str(jobs.errors(run.folder, job))
-    return str(path) if path.exists() else None
+    if rank is None and run.submitted and (log := job_log(run)):
+        return str(log)
+    log = RunFolder(run.folder).log_file(rank or 0)
+    return str(log) if log.exists() else None
 
 
 def table(rows: Sequence[Row], *, raw: bool = False) -> Table:
-    """The rows for people, or with `raw` under their keys for programs."""
+    """Return the rows as a table for people, or with `raw` values for programs."""
     if raw:
-        keys = list(rows[0])
-        kinds = ["text" if any(isinstance(row[key], str) for row in rows) else "number" for key in keys]
-        columns = [Column(key, key, kind) for key, kind in zip(keys, kinds, strict=True)]  # type: ignore[arg-type]
-        return Table("", columns, [[Cell(row[key]) for key in keys] for row in rows])
-    columns = [
-        Column("status", "status"),
-        Column("group", "experiment", spare=8),
-        Column("identity", "identity"),
-        Column("run", "run", wraps=True),
-        Column("job", "job", spare=3),
-        Column("where", "nodes or queue", spare=5),
-        Column("epoch", "epoch", "count"),
-        Column("time", "time", "count", spare=6),
-        Column("left", "left", "count", spare=1),
-        Column("job_left", "job's limit", "count", spare=7),
-        Column("restarts", "restarts", "count", spare=4),
-        Column("top1", "top-1 (%)", "accuracy", spare=2),
-        Column("loss", "loss", "number", spare=2),
-    ]
+        texts = {key for row in rows for key, value in row.items() if isinstance(value, str)}
+        columns = [Column(key, key, "text" if key in texts else "number") for key in rows[0]]
+        return Table("", columns, [[Cell(value) for value in row.values()] for row in rows])
     shown = [for_people(row) for row in rows]
-    may_lack = {"job", "where", "job_left", "restarts", "left", "top1", "loss"}
-    empty = may_lack - {key for row in shown for key in row if row[key]}
+    keys = {"epoch", "time", *(key for row in shown for key in row if row[key])}
     if len({row["group"] for row in rows}) == 1 or all(row["run"].startswith(f"{row['group']} ") for row in rows):
-        empty.add("group")  # it says nothing
-    columns = [column for column in columns if column.key not in empty]
+        keys.discard("group")  # the column would add nothing
+    columns = [column for column in COLUMNS if column.key in keys]
     cells = [[Cell(row[column.key]) for column in columns] for row in shown]
-    return Table("", columns, cells, [*_reasons(rows), summary(row["status"] for row in rows)])
+    return Table("", columns, cells, [*_reasons(rows), count_statuses(rows)])
 
 
 def for_people(row: Row) -> Row:
-    epoch, epochs, waits = row["epoch"], row["epochs"], row["status"] == "queued"
-    of = round(epochs, 2) if isinstance(epochs, float) else epochs
-    shown = row | {
-        "epoch": f"{epoch:.1f}/{of}" if isinstance(epoch, float) else f"{epoch}/{of}" if epoch else None,
-        "time": None if row["time_s"] is None else duration(row["time_s"]),
+    epoch, epochs, virtual = row["epoch"], row["epochs"], " virtual" if row["clock"] == "virtual" else ""
+    total = round(epochs, 2) if isinstance(epochs, float) else epochs
+    return row | {
+        "epoch": f"{epoch:.1f}/{total}" if isinstance(epoch, float) else f"{epoch}/{total}" if epoch else None,
+        "time": None if row["time_s"] is None else duration(row["time_s"]) + virtual,
         "left": None if row["left_s"] is None else duration(row["left_s"]),
-        "where": f"({row['where']})" if waits and row["where"] else row["where"],
+        "where": f"({row['where']})" if row["status"] == "queued" and row["where"] else row["where"],
         "restarts": row["restarts"] or None,
     }
-    if row["clock"] == "virtual" and shown["time"] is not None:
-        shown["time"] += " virtual"
-    return shown
 
 
-def _reasons(rows: Sequence[Row]) -> list[str]:
-    """Why each stopped run has stopped, and where to read on; what to do about those that nobody knows of."""
-    lines = []
+def _reasons(rows: Sequence[Row]) -> Iterator[str]:
+    """Yield the lines that say why runs stopped and which logs to read."""
     stopped = [row for row in rows if row["status"] in EXPLAINED]
     for row in stopped[:MOST_REASONS]:
-        lines.append(f"{row['identity']} {row['status']}: {row['reason'] or 'no reason given'}")
+        yield f"{row['identity']} {row['status']}: {row['reason'] or 'no reason given'}"
         if row["log"] and row["status"] == "failed":
-            lines.append(f"    {os.path.relpath(row['log'])}")
+            yield f"    {os.path.relpath(row['log'])}"
     if len(stopped) > MOST_REASONS:
-        lines.append(f"... and {len(stopped) - MOST_REASONS} more; --where status=failed, or --format json, has all")
-    return [*lines, ""] if lines else []
+        yield f"... and {len(stopped) - MOST_REASONS} more; use --where status=failed, or --format json to see all"
+    if stopped:
+        yield ""
 
 
-def summary(statuses: Any) -> str:
-    """`3 running, 2 queued, 1 failed`."""
-    counts = Counter(statuses)
+def count_statuses(rows: Sequence[Row]) -> str:
+    """Return a line such as `3 running, 2 queued, 1 failed`."""
+    counts = Counter(row["status"] for row in rows)
     order = ["running", "suspended", "queued", "being prepared", "unknown", "failed", "interrupted", "finished"]
     return ", ".join(f"{counts[status]} {status}" for status in order if counts[status]) or "no runs"

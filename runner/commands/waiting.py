@@ -1,150 +1,110 @@
-"""Waiting for runs to end: bars on a terminal, elsewhere a line whenever one of them changes."""
-
-from __future__ import annotations
+"""`experiments wait`: shows bars on a terminal, and otherwise prints a line whenever a run's status changes."""
 
 import contextlib
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
 
-from distsgd.runner.commands import status
 from distsgd.runner.commands.options import ASK_SLURM_S, settled
+from distsgd.runner.commands.status import EXPLAINED, UNDER_WAY, count_statuses, describe, for_people
+from distsgd.runner.launchers.queue import Job
+from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.finding import read_run
 from distsgd.runner.runs.metrics import score_written
 from distsgd.runner.runs.run import ACTIVE, Run
 
-if TYPE_CHECKING:
-    from distsgd.runner.launchers.queue import Job
-
 POLL_S = 1.0
 MOST_BARS = 8
-WIDE = 100  # characters of a terminal with room for bars
-TIMED_OUT = 124  # as timeout(1)
-
-
-class View(Protocol):
-    def show(self, rows: Sequence[status.Row]) -> None:
-        """Where the runs are now."""
+WIDE = 100  # a terminal with fewer columns shows only text
+TIMED_OUT = 124  # the exit status of timeout(1)
 
 
 def wait(runs: Sequence[Run], queue: Mapping[Path, Job], timeout_s: float | None) -> int:
-    """Come back when no run is queued or running; one of which SLURM says nothing may be.
-
-    Returns:
-        The exit status: 0 if all have finished, 1 if not, 124 if time has run out.
-    """
-    deadline = None if timeout_s is None else time.monotonic() + timeout_s
-    asked = time.monotonic()
-    with _view() as view:
+    """Wait until no run can still be queued or running, and return the command's exit status."""
+    started = asked_slurm = time.monotonic()
+    statuses: dict[str, str] = {}
+    with _bars() if sys.stdout.isatty() else contextlib.nullcontext(_print_changes) as show:
         while True:
-            rows = status.describe(runs, queue)
-            view.show(rows)
-            if not any(row["status"] in status.UNDER_WAY for row in rows):
+            rows = describe(runs, queue)
+            show(rows, [row for row in rows if statuses.get(row["folder"]) != row["status"]])
+            statuses = {row["folder"]: row["status"] for row in rows}
+            if not any(row["status"] in UNDER_WAY for row in rows):
                 break
-            if deadline is not None and time.monotonic() >= deadline:
-                print(f"after {timeout_s:g} s: {status.summary(row['status'] for row in rows)}")
+            if timeout_s is not None and time.monotonic() - started >= timeout_s:
+                print(f"after {timeout_s:g} s: {count_statuses(rows)}")
                 return TIMED_OUT
             time.sleep(POLL_S)
-            runs = [again for run in runs if (again := _again(run)) is not None]
-            if time.monotonic() - asked >= ASK_SLURM_S:
+            runs = list(filter(None, map(_read_again, runs)))
+            if time.monotonic() - asked_slurm >= ASK_SLURM_S:
                 runs, queue = settled(runs)
-                asked = time.monotonic()
-    print(status.summary(row["status"] for row in rows))
+                asked_slurm = time.monotonic()
+    print(count_statuses(rows))
     return 0 if all(row["status"] == "finished" for row in rows) else 1
 
 
-def _again(run: Run) -> Run | None:
-    if run.status not in ACTIVE:
-        return run
+def _read_again(run: Run) -> Run | None:
     try:
-        return read_run(run)
-    except FileNotFoundError:  # set aside by a launcher, which makes it anew
+        return read_run(run) if run.status in ACTIVE else run
+    except FileNotFoundError:  # a launcher has set the folder aside and is about to create it again
         return run if run.folder.parent.exists() else None
 
 
+def _print_changes(rows: list[Row], changed: list[Row]) -> None:
+    for row in changed:
+        print(f"{time.strftime('%H:%M:%S')}  {row['identity']}  {row['run']}: {words(row)}", flush=True)
+
+
 @contextlib.contextmanager
-def _view() -> Iterator[View]:
-    if not sys.stdout.isatty():
-        yield Lines()
-        return
+def _bars() -> Iterator[Callable[[list[Row], list[Row]], None]]:
+    """Yield a function that draws one bar for all runs together, and one for each running run."""
     from rich.console import Console
-    from rich.progress import BarColumn, Progress, ProgressColumn, TextColumn
+    from rich.progress import BarColumn, Progress, TextColumn
     from rich.table import Column
 
     console = Console(highlight=False)
-    what = Column(no_wrap=True, overflow="ellipsis", ratio=1)  # gives way; how far it is must be seen
-    columns: list[ProgressColumn] = [TextColumn("{task.description}", markup=False, table_column=what)]
-    if console.width >= WIDE:
-        columns.append(BarColumn(bar_width=16))
-    columns.append(TextColumn("{task.fields[words]}", markup=False, table_column=Column(no_wrap=True)))
-    with Progress(*columns, console=console, expand=True) as progress:
-        yield Bars(progress)
+    title = TextColumn("{task.description}", markup=False, table_column=Column(no_wrap=True, ratio=1))  # is cut first
+    bar = [BarColumn(bar_width=16)] if console.width >= WIDE else []
+    progress = Progress(title, *bar, TextColumn("{task.fields[words]}", markup=False), console=console, expand=True)
+    overall = progress.add_task("", words="")
+    slots = [progress.add_task("", words="", visible=False) for _ in range(MOST_BARS)]
+
+    def show(rows: list[Row], changed: list[Row]) -> None:
+        ended = sum(row["status"] not in UNDER_WAY for row in rows)
+        progress.update(overall, total=len(rows), completed=ended, description=count_statuses(rows))
+        running = [row for row in rows if row["status"] == "running"]
+        for slot, row in zip(slots, running, strict=False):
+            progress.update(slot, total=row["epochs"], completed=row["epoch"] or 0)
+            progress.update(slot, visible=True, description=row["run"], words=pace(row))
+        for slot in slots[len(running) :]:
+            progress.update(slot, visible=False)
+        for row in changed:
+            if row["status"] in EXPLAINED:
+                console.print(f"{row['run']}: {words(row)}", markup=False)
+
+    with progress:
+        yield show
 
 
-class Lines:
-    """A line per change of a run's status."""
-
-    def __init__(self) -> None:
-        self.told: dict[str, str] = {}
-
-    def show(self, rows: Sequence[status.Row]) -> None:
-        for row in rows:
-            if self.told.get(row["folder"]) != row["status"]:
-                self.told[row["folder"]] = row["status"]
-                print(f"{time.strftime('%H:%M:%S')}  {row['identity']}  {row['run']}: {words(row)}", flush=True)
+def pace(row: Row) -> str:
+    """Describe a run's progress, such as `epoch 3.2/10  top-1 91.2 %  8.7 min left`."""
+    shown = for_people(row)
+    epoch = f"epoch {shown['epoch']}" if shown["epoch"] else "starting"
+    return "  ".join(filter(None, [epoch, _score(row, 1), shown["left"] and f"{shown['left']} left"]))
 
 
-class Bars:
-    """A bar for all runs together, and one for each that is running, up to so many."""
-
-    def __init__(self, progress: Any) -> None:
-        self.progress = progress
-        self.all = progress.add_task("", words="")
-        self.tasks: dict[str, Any] = {}
-        self.told: dict[str, str] = {}
-
-    def show(self, rows: Sequence[status.Row]) -> None:
-        over = sum(row["status"] not in status.UNDER_WAY for row in rows)
-        told = status.summary(row["status"] for row in rows)
-        self.progress.update(self.all, total=len(rows), completed=over, description=told)
-        running = {row["folder"]: row for row in rows if row["status"] == "running"}
-        for folder in self.tasks.keys() - running.keys():
-            self.progress.remove_task(self.tasks.pop(folder))
-        for folder, row in running.items():
-            if folder not in self.tasks and len(self.tasks) < MOST_BARS:
-                self.tasks[folder] = self.progress.add_task(row["run"], total=row["epochs"], words="")
-            if folder in self.tasks:
-                self.progress.update(self.tasks[folder], completed=row["epoch"] or 0, words=pace(row))
-        for row in rows:
-            if row["status"] in status.EXPLAINED and self.told.get(row["folder"]) != row["status"]:
-                self.progress.console.print(f"{row['run']}: {words(row)}", markup=False, highlight=False)
-            self.told[row["folder"]] = row["status"]
-
-
-def pace(row: status.Row) -> str:
-    """How far a run is: `epoch 3.2/10  top-1 91.2 %  8.7 min left`."""
-    told = status.for_people(row)
-    epoch = f"epoch {told['epoch']}" if told["epoch"] else "starting"
-    score = _score(row, 1)
-    left = f"{told['left']} left" if told["left"] else None
-    return "  ".join(filter(None, [epoch, score, left]))
-
-
-def _score(row: status.Row, places: int) -> str | None:
-    """What the run is judged by, as far as that is known."""
+def _score(row: Row, places: int) -> str | None:
     kind = "top1" if row.get("loss") is None else "loss"
     return None if row[kind] is None else score_written(kind, row[kind], places)
 
 
-def words(row: status.Row) -> str:
-    """A run's state in a few words."""
+def words(row: Row) -> str:
+    """Describe a run's status in a few words."""
     if row["status"] == "queued":
-        where = f"({row['where']})" if row["where"] else None
-        return " ".join(filter(None, ["queued", f"as job {row['job']}" if row["job"] else None, where]))
+        job = f" as job {row['job']}" if row["job"] else ""
+        return f"queued{job}" + (f" ({row['where']})" if row["where"] else "")
     if row["status"] == "running":
-        return "  ".join(filter(None, ["running", pace(row), f"on {row['where']}" if row["where"] else None]))
-    if row["status"] == "finished" and (score := _score(row, 2)) is not None:
+        return f"running  {pace(row)}" + (f"  on {row['where']}" if row["where"] else "")
+    if row["status"] == "finished" and (score := _score(row, 2)):
         return f"finished, {score}"
     return f"{row['status']}: {row['reason']}" if row["reason"] else str(row["status"])

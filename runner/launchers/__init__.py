@@ -1,1 +1,1 @@
-"""How the processes of a run come to life."""
+"""Starts the processes of a run: on this machine, as a simulation, or as a SLURM job."""

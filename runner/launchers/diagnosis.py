@@ -1,195 +1,148 @@
-"""What became of a SLURM job that is no longer there: whose fault it was, from what it and its ranks have left.
+"""Finds out why a SLURM job ended, from its final state, its output and the error reports of its ranks.
 
-srun, slurmstepd and sbatch write into the .err files of submitit's folder, `<job>_<task>_log.err`: which task was
-killed and by what, when a limit was reached, which node went down. All lives of a requeued job are in the same files.
+srun, slurmstepd and the batch script write to `<job>_<task>_log.err`. All attempts of a requeued job share these files.
 """
 
-from __future__ import annotations
-
 import re
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
 from distsgd.runner.configuration.slurm_settings import shape
 from distsgd.runner.launchers import failures
 from distsgd.runner.launchers.failures import Failure
+from distsgd.runner.launchers.queue import expand_ranges
 from distsgd.runner.launchers.slurm_task import not_again, place
 from distsgd.runner.runs import configured
-from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config
 
+# The batch script prints these lines. It omits ENDS if it requeues the job.
 BEGINS = re.compile(r"^distsgd: job \S+ begins$", re.MULTILINE)
-"""What the batch script says when a life of its job begins."""
 ENDS = re.compile(r"^distsgd: job \S+ ends$", re.MULTILINE)
-"""What it says when that is over and the job is not to be queued again."""
-NOT_AGAIN = re.compile(r"^distsgd: job \S+ is not queued again: (.*)$", re.MULTILINE)
-ENDED = re.compile(r"CANCELLED AT (\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d).*")
-AFTERMATH = re.compile(r"Terminating StepId|Job step aborted|forcing job termination|Force Terminated")
-"""What comes after this line is srun's doing: it ends the other tasks of a step that has failed."""
+NOT_REQUEUED = re.compile(r"^distsgd: job \S+ is not queued again: (.*)$", re.MULTILINE)
+# SLURM prints these. After CLEAN_UP, srun itself kills the remaining tasks.
+ENDED_AT = re.compile(r"CANCELLED AT (\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d).*")  # in the cluster's local time, which is ours
+CLEAN_UP = re.compile(r"Terminating StepId|Job step aborted|forcing job termination|Force Terminated")
 TASKS = re.compile(r"^srun: error: (\S+): tasks? ([\d,-]+): (.+)$", re.MULTILINE)
 EXIT_CODE = re.compile(r"Exited with exit code (\d+)")
 SIGNALS = {"Killed": "was killed by SIGKILL", "Segmentation fault": "died of a segmentation fault (SIGSEGV)"}
 OUT_OF_MEMORY = re.compile(r"oom[-_ ]kill|OOM Killed|[Ee]xceeded (job )?memory limit|Out Of Memory")
-HOW_MUCH = re.compile(r"exceeded memory limit \((\d+) > (\d+)\)")
 NODE_FAILURE = re.compile(r"DUE TO NODE FAILURE|UNCORRECTABLE MEMORY ERROR|Node failure on (\S+)")
-CANCELLED = r"\*\*\* {} \S+ ON \S+ CANCELLED AT \S+( DUE to SIGNAL [^*]+)? \*\*\*"  # the signal since SLURM 25.05
+CANCELLED = r"\*\*\* {} \S+ ON \S+ CANCELLED AT \S+( DUE to SIGNAL [^*]+)? \*\*\*"  # SLURM 25.05 added the signal
 JOB_CANCELLED, STEP_CANCELLED = (re.compile(CANCELLED.format(what)) for what in ("JOB", "STEP"))
-PUT_BACK = re.compile(f"{NODE_FAILURE.pattern}|DUE TO PREEMPTION|DUE TO JOB REQUEUE")
-"""After this a job may wait in the queue again."""
-REFUSED = re.compile(r"^(srun|slurmstepd\S*): (?:error|fatal): (.+)$", re.MULTILINE)
-OTHERS = re.compile("srun: |slurmstepd|submitit |distsgd: ")
-"""Lines of a task's .err file that are not its own."""
+MAY_REQUEUE = re.compile(f"{NODE_FAILURE.pattern}|DUE TO PREEMPTION|DUE TO JOB REQUEUE")
+ERROR = re.compile(r"^(srun|slurmstepd\S*): (?:error|fatal): (.+)$", re.MULTILINE)
+TASK_LINE = re.compile(r"^(?!srun: |slurmstepd|submitit |distsgd: ).*\S.*$", re.MULTILINE)
 LAST_LINES = 5
 
 
 def has_ended(folder: Path, log: Path, job: str, since: float) -> bool:
-    """Whether what a job and its ranks have left says that it is over for good; arguments as for `verdict`."""
-    text = "\n".join(_last_lives(log, job, since).values())
-    if PUT_BACK.search(text):
-        return False
-    said = ENDS.search(text) or TASKS.search(text) or JOB_CANCELLED.search(text) or "DUE TO TIME LIMIT" in text
-    return bool(said or failures.causes(failures.reports(RunFolder(folder).log_folder, since)))
+    """Return whether a job's output shows that it has ended for good. The arguments are those of `verdict`."""
+    text = "\n".join(_last_attempt(log, job, since).values())
+    ended = ENDS.search(text) or TASKS.search(text) or JOB_CANCELLED.search(text) or "DUE TO TIME LIMIT" in text
+    return not MAY_REQUEUE.search(text) and bool(ended or failures.causes(failures.reports(RunFolder(folder), since)))
 
 
 def verdict(folder: Path, log: Path, job: str, states: set[str], since: float) -> tuple[str, Failure]:
-    """The status of a run and the reason.
+    """Return the status and the reason for the run in `folder`, whose job has ended.
 
-    Args:
-        folder: the run's.
-        log: submitit's folder.
-        job: its id, e.g. 123_4.
-        states: in which SLURM remembers it, e.g. {"TIMEOUT"}; it may remember nothing.
-        since: seconds since 1970, when its last life began or was asked for.
+    `log` is submitit's folder. `states` is what SLURM remembers, such as {"TIMEOUT"}, and may be empty. `since` is the
+    Unix time at which the last attempt started or was submitted.
     """
-    texts = _last_lives(log, job, since)
-    text = "\n".join(texts[task] for task in sorted(texts))
-    reports = failures.reports(RunFolder(folder).log_folder, since)
+    run, outputs = RunFolder(folder), _last_attempt(log, job, since)
+    text, reports = "\n".join(outputs.values()), failures.reports(run, since)
     if "NODE_FAIL" in states or NODE_FAILURE.search(text):
-        named = sorted({match[1].rstrip(",.") for match in NODE_FAILURE.finditer(text) if match[1]})
-        return "interrupted", Failure(f"node failure: {', '.join(named) or 'a node'} of job {job} went down")
+        nodes = sorted({node.rstrip(",.") for node in NODE_FAILURE.findall(text) if node})
+        return "interrupted", Failure(f"node failure: {', '.join(nodes) or 'a node'} of job {job} went down")
     if "PREEMPTED" in states or "DUE TO PREEMPTION" in text:
-        return "interrupted", Failure(f"preempted: job {job} had to make room for another")
+        return "interrupted", Failure(f"preempted: job {job} lost its nodes to another job")
     if "BOOT_FAIL" in states:
         return "interrupted", Failure(f"node failure: a node of job {job} did not boot")
-    if (refused := NOT_AGAIN.search(text)) is not None:
+    if refused := NOT_REQUEUED.search(text):
         return "interrupted", Failure(not_again(job, refused[1]))
-    if found := failures.causes(reports):
-        return "failed", failures.told(found[0])
+    if causes := failures.causes(reports):
+        return "failed", failures.raised(causes[0])
     if "TIMEOUT" in states or "DUE TO TIME LIMIT" in text:
-        return "interrupted", Failure(f"time limit: job {job} ran out of the time that it was given")
+        return "interrupted", Failure(f"time limit: job {job} ran out of time")
     if "DEADLINE" in states:
-        return "interrupted", Failure(f"deadline: job {job} could not be done by the time that was set for it")
+        return "interrupted", Failure(f"deadline: job {job} could not finish in time")
     if "OUT_OF_MEMORY" in states or OUT_OF_MEMORY.search(text):
-        return "failed", _out_of_memory(folder, texts, text)
+        return "failed", _out_of_memory(run, outputs, text)
     if "CANCELLED" in states or JOB_CANCELLED.search(text):
         return "interrupted", Failure(f"job {job} was cancelled")
-    if STEP_CANCELLED.search(text) and not TASKS.search(_before_aftermath(texts)):
+    if STEP_CANCELLED.search(text) and not _failed_before_clean_up(outputs):
         return "interrupted", Failure(f"the tasks of job {job} were cancelled")
-    if (first := _first_task(folder, texts, reports)) is not None:
+    if first := _first_task(run, outputs, {report["rank"] for report in reports}):
         return "failed", first
     if reports:
-        return "failed", failures.told(reports[0])
+        return "failed", failures.raised(reports[0])
     if "COMPLETED" in states:
-        return "failed", Failure("all processes ended, but none wrote summary.json")
-    words = [line for line in text.splitlines() if line.strip()][-LAST_LINES:]
-    said = next((f"{who} says: {what}" for who, what in REFUSED.findall(text)), "has not said why")
-    return "failed", Failure("\n".join([f"job {job} is gone and {said} (experiments logs --submission)", *words]))
+        return "failed", Failure(failures.NO_SUMMARY)
+    lines = [line for line in text.splitlines() if line.strip()][-LAST_LINES:]
+    why = f"and {error[1]} says: {error[2]}" if (error := ERROR.search(text)) else "for an unknown reason"
+    return "failed", Failure("\n".join([f"job {job} ended {why} (see experiments logs --submission)", *lines]))
 
 
-def _last_lives(log: Path, job: str, since: float) -> dict[int, str]:
-    """What the .err file of each task says of the job's last life; the batch script writes into that of task 0."""
-    found = {}
+def _last_attempt(log: Path, job: str, since: float) -> dict[int, str]:
+    """Return each task's error output from the job's last attempt. The batch script writes to that of task 0."""
+    outputs = {}
     for path in log.glob(f"{job}_*_log.err"):
         task = path.name.removeprefix(f"{job}_").removesuffix("_log.err")
         if task.isdigit():
             text = path.read_text(encoding="utf-8", errors="replace")
-            begun = max((match.end() for match in BEGINS.finditer(text)), default=0)
-            ended = max((match.end() for match in ENDED.finditer(text) if _time(match[1]) < since), default=0)
-            found[int(task)] = text[max(begun, ended) :]
-    return found
+            earlier = [end for end in ENDED_AT.finditer(text) if datetime.fromisoformat(end[1]).timestamp() < since]
+            outputs[int(task)] = text[max((mark.end() for mark in (*BEGINS.finditer(text), *earlier)), default=0) :]
+    return dict(sorted(outputs.items()))
 
 
-def _time(text: str) -> float:
-    return datetime.fromisoformat(text).timestamp()  # the local time of the cluster, which is ours
-
-
-def _config(folder: Path) -> Config | None:
-    """The run's configuration; None where it cannot be read."""
-    try:
-        return configured.whole(RunFolder(folder).config_file)
-    except ValueError:
-        return None
-
-
-def rank_of(task: int, config: Config | None) -> int | None:
-    """The rank of a task of srun, counted node by node; None where it has no part to play, or nobody knows."""
-    if config is None:
-        return None
-    _, tasks = shape(config)
-    return place(config, *divmod(task, tasks)).rank
-
-
-def _beside(task: int, config: Config | None) -> list[int]:
-    """The ranks on the node of a task."""
-    if config is None:
-        return []
-    _, tasks = shape(config)
-    first = task - task % tasks
-    ranks = [rank_of(each, config) for each in range(first, first + tasks)]
-    return [rank for rank in ranks if rank is not None]
-
-
-def _numbers(text: str) -> list[int]:
-    """`0-2,5` as [0, 1, 2, 5]."""
-    ranges = [tuple(map(int, part.split("-"))) for part in text.split(",") if part]
-    return [number for part in ranges for number in range(part[0], part[-1] + 1)]
-
-
-def _before_aftermath(texts: dict[int, str]) -> str:
-    """What srun and the batch script have said before srun began to end the step."""
-    return AFTERMATH.split(texts.get(0, ""), maxsplit=1)[0]
-
-
-def _first_task(folder: Path, texts: dict[int, str], reports: list[Row]) -> Failure | None:
-    """The task that srun says was killed or has left first, in the order of likelihood; None where it names none.
-
-    One that reports a lost connection was not the first. A signal that nobody sent for is a cause, an exit code often
-    a consequence; what srun says after it has begun to end the step is one in any case.
-    """
-    named = TASKS.findall(_before_aftermath(texts)) or TASKS.findall(texts.get(0, ""))
-    named = [line for line in named if not line[2].startswith("Terminated")]
-    lost, config = {report["rank"] for report in reports}, _config(folder)
-    for node, tasks, how in sorted(named, key=lambda line: bool(EXIT_CODE.match(line[2]))):
-        for task in _numbers(tasks):
-            rank = rank_of(task, config)
-            if rank in lost and rank is not None:
-                continue
-            who = f"rank {rank}" if rank is not None else f"task {task}"
-            if exit_code := EXIT_CODE.match(how):  # before it was a rank: what it said then is not in the rank's log
-                words = [line for line in texts.get(task, "").splitlines() if line.strip() and not OTHERS.match(line)]
-                said = f": {words[-1].strip()}" if words else ", without an exception"
-                told = f"{who} ended with exit code {exit_code[1]}{said}"
-                return Failure("\n".join([told, *words[-failures.LAST_LINES :]]), rank)
-            said = next((words for name, words in SIGNALS.items() if how.startswith(name)), f"died: {how}")
-            said = f"{said}, on node {node}"
-            return (
-                Failure(f"{who} {said}") if rank is None else failures.killed(RunFolder(folder).log_folder, rank, said)
-            )
+def _readable_config(run: RunFolder) -> Config | None:
+    with suppress(ValueError):
+        return configured.whole(run.config_file)
     return None
 
 
-def _out_of_memory(folder: Path, texts: dict[int, str], text: str) -> Failure:
-    """Which rank was out of memory, or which ones may have been, and by how much."""
-    config = _config(folder)
+def rank_of(task: int, config: Config | None) -> int | None:
+    """Return the rank of one of srun's tasks, or None if the task is idle or the configuration is unknown."""
+    return None if config is None else place(config, *divmod(task, shape(config)[1])).rank
+
+
+def _failed_before_clean_up(outputs: dict[int, str]) -> list[tuple[str, str, str]]:
+    return TASKS.findall(CLEAN_UP.split(outputs.get(0, ""), maxsplit=1)[0])
+
+
+def _first_task(run: RunFolder, outputs: dict[int, str], disconnected: set[int]) -> Failure | None:
+    """Describe the task that most likely failed first. A signal is usually a cause, and an exit code a consequence."""
+    failed, config = _failed_before_clean_up(outputs) or TASKS.findall(outputs.get(0, "")), _readable_config(run)
+    for node, tasks, how in sorted(failed, key=lambda line: bool(EXIT_CODE.match(line[2]))):
+        for task in expand_ranges(tasks):
+            rank = rank_of(task, config)
+            if rank in disconnected or how.startswith("Terminated"):
+                continue
+            who = f"task {task}" if rank is None else f"rank {rank}"
+            if code := EXIT_CODE.match(how):  # errors during start-up are in the task's output, not in the rank's log
+                lines = TASK_LINE.findall(outputs.get(task, ""))[-failures.LAST_LINES :]
+                why = f": {lines[-1].strip()}" if lines else ", without an exception"
+                return Failure("\n".join([f"{who} ended with exit code {code[1]}{why}", *lines]), rank)
+            died = next((words for name, words in SIGNALS.items() if how.startswith(name)), f"died: {how}")
+            died += f", on node {node}"
+            return Failure(f"{who} {died}") if rank is None else failures.killed(run, rank, died)
+    return None
+
+
+def _out_of_memory(run: RunFolder, outputs: dict[int, str], text: str) -> Failure:
+    """Name the rank that ran out of memory, or else the ranks on its node."""
+    config = _readable_config(run)
     for node, tasks, how in TASKS.findall(text):
-        if how.startswith("Out Of Memory") and (rank := rank_of(_numbers(tasks)[0], config)) is not None:
-            return failures.killed(RunFolder(folder).log_folder, rank, f"ran out of memory, on node {node}")
-    much = HOW_MUCH.search(text)
-    used = f": {int(much[1]) / 1e6:,.0f} MB used, {int(much[2]) / 1e6:,.0f} MB allowed" if much else ""
-    for task, own in sorted(texts.items()):
-        # slurmstepd, one for each node, writes to the file of the node's first task.
-        if re.search("exceeded memory limit|oom[-_ ]kill|OOM Killed", own) and (who := _beside(task, config)):
-            ranks = f"rank {who[0]}" if len(who) == 1 else f"one of the ranks {who[0]} to {who[-1]}"
-            return Failure(f"{ranks} ran out of memory{used}", who[0])
+        if how.startswith("Out Of Memory") and (rank := rank_of(expand_ranges(tasks)[0], config)) is not None:
+            return failures.killed(run, rank, f"ran out of memory, on node {node}")
+    sizes = re.search(r"exceeded memory limit \((\d+) > (\d+)\)", text)
+    used = f": {int(sizes[1]) / 1e6:,.0f} MB used, {int(sizes[2]) / 1e6:,.0f} MB allowed" if sizes else ""
+    for task, output in outputs.items():  # each node's slurmstepd writes to the file of the node's first task
+        if config is not None and re.search("exceeded memory limit|oom[-_ ]kill|OOM Killed", output):
+            _, per_node = shape(config)
+            places = [place(config, task // per_node, local) for local in range(per_node)]
+            if ranks := [each.rank for each in places if each.rank is not None]:
+                who = f"rank {ranks[0]}" if len(ranks) == 1 else f"one of the ranks {ranks[0]} to {ranks[-1]}"
+                return Failure(f"{who} ran out of memory{used}", ranks[0])
     return Failure(f"the job ran out of memory{used}; ask for more with launcher.mem")

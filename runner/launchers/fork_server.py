@@ -1,6 +1,4 @@
-"""The process that all ranks are forked from: it has loaded what they import, so that none has to."""
-
-from __future__ import annotations
+"""All ranks are forked from one server process, so torch is imported once for a whole sweep."""
 
 import contextlib
 import gc
@@ -10,38 +8,35 @@ import signal
 import sys
 import threading
 import traceback
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from multiprocessing import forkserver, resource_tracker, util
 from pathlib import Path
-from typing import NoReturn
 
 import distsgd
 
 HOME = Path(distsgd.__file__).parents[1]
 PRELOADED = ("distsgd.runner.launchers.quiet_start", "distsgd.runner.training.preload")
+SPAWN = util.spawnv_passfds  # how multiprocessing starts a new interpreter
 
 
 def start(libraries: Sequence[str]) -> None:
-    """Start it, unless it runs. It is undisturbed by Ctrl-C, and loads these libraries while this process goes on.
+    """Start the server, unless it is running. It imports `libraries` in the background.
 
-    Where torch is not yet loaded here, it is first, and the server is forked from this process: torch takes seconds to
-    load, and is loaded once. Else the server loads it: threads that torch or others have begun would be missing in it.
-
-    It starts where the code of this process lies, and a new process imports from there first: the user may stand in
-    another checkout. A rank goes back to the user's folder and takes this process's `sys.path`.
+    If this process can be forked safely, it imports torch and forks the server. Otherwise the server is a new
+    interpreter. It starts in HOME so that it imports this code, even if the user works in another checkout.
     """
     multiprocessing.set_forkserver_preload([*PRELOADED, *libraries])
-    forked = can_fork()
-    if forked:
+    if can_fork():
         import distsgd.runner.training.preload  # noqa: F401
-    with contextlib.chdir(HOME), _forked() if forked else contextlib.nullcontext():
+
+        util.spawnv_passfds = _fork_server  # type: ignore[assignment]
+    with contextlib.chdir(HOME), contextlib.ExitStack() as undo:
+        undo.callback(setattr, util, "spawnv_passfds", SPAWN)
         resource_tracker.ensure_running()  # first, because it unblocks SIGINT
         # The server and its children inherit the mask. A blocked Ctrl-C arrives later; an ignored one would be lost.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
-        try:
-            forkserver.ensure_running()
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        undo.callback(signal.pthread_sigmask, signal.SIG_SETMASK, mask)
+        forkserver.ensure_running()
 
 
 def accept_ctrl_c() -> None:
@@ -51,46 +46,30 @@ def accept_ctrl_c() -> None:
 
 
 def can_fork() -> bool:
-    """Whether no thread would be missing in a copy of this process: neither Python's nor those of torch."""
+    """Return whether this process is sure to have no other threads, which a fork would lose."""
     return "torch" not in sys.modules and threading.active_count() == 1
 
 
-@contextlib.contextmanager
-def _forked() -> Iterator[None]:
-    """Have multiprocessing fork its server from this process, which it would start as a new one."""
-    usual = util.spawnv_passfds
-
-    def fork(_: object, arguments: Sequence[str], kept: Sequence[int]) -> int:
-        """What follows `python -c` in a process with these files open and no others."""
-        for stream in filter(None, (sys.stdout, sys.stderr)):
-            stream.flush()  # or else each rank would write it again
-        if process := os.fork():
-            return process
-        util.spawnv_passfds = usual
-        _serve(arguments[-1], kept)
-
-    util.spawnv_passfds = fork  # type: ignore[assignment]
+def _fork_server(_: object, arguments: Sequence[str], kept: Sequence[int]) -> int:
+    """Replace SPAWN: run the code of `python -c` in a fork that has only the `kept` files open. Return its pid."""
+    for stream in filter(None, (sys.stdout, sys.stderr)):
+        stream.flush()  # otherwise each rank would print the buffered text again
+    if process := os.fork():
+        return process
     try:
-        yield
-    finally:
-        util.spawnv_passfds = usual
-
-
-def _serve(code: str, kept: Sequence[int]) -> NoReturn:
-    """Run the server in the new process, which is like one that has just begun, but for what is loaded."""
-    try:
+        util.spawnv_passfds = SPAWN
         sys.stdout, sys.stderr = sys.__stdout__, sys.__stderr__
         for inherited in (forkserver._forkserver, resource_tracker._resource_tracker):
-            type(inherited).__init__(inherited)  # one is locked, and both are about processes of this one's parent
+            type(inherited).__init__(inherited)  # one is locked, and both refer to the parent's processes
         for number in [int(path.name) for path in Path("/dev/fd").iterdir()]:
             if number > 2 and number not in kept:
-                with contextlib.suppress(OSError):  # the one by which the folder was read
+                with contextlib.suppress(OSError):  # the descriptor that listed /dev/fd is already closed
                     os.close(number)
-        gc.freeze()  # no rank looks for garbage in what all share
-        exec(code, {})
+        gc.freeze()  # the ranks' garbage collectors skip the objects that they share
+        exec(arguments[-1], {})
     except EOFError:  # the launcher was stopped in the middle of a request
         pass
-    except Exception:  # whoever waits for a rank would see a closed socket alone
+    except Exception:  # the launcher would only see a closed socket
         traceback.print_exc()
     finally:
         os._exit(0)

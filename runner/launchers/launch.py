@@ -1,243 +1,212 @@
-"""Running cells (configurations): skip what is finished, record what fails, say what came out."""
-
-from __future__ import annotations
+"""Hands each run of a command to its launcher, skips finished runs, records failures and prints the results."""
 
 import contextlib
 import shlex
 import signal
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from itertools import groupby
 from pathlib import Path
 
 from rich.console import Console
-from rich.progress import Progress
 
-from distsgd.runner import config as configs
+from distsgd.runner.config import freeze
 from distsgd.runner.errors import InterruptedRunError, RunFailedError
-from distsgd.runner.launchers import local
-from distsgd.runner.launchers.planned_runs import beginning, finished_before, headings, open_folder, say, titles
-from distsgd.runner.launchers.progress import View, bars, count, shown
+from distsgd.runner.launchers import local, slurm
+from distsgd.runner.launchers.failures import NO_SUMMARY
+from distsgd.runner.launchers.planned_runs import PlannedRun, finished_before, open_folder, say, start_note
+from distsgd.runner.launchers.progress import Bars, View
 from distsgd.runner.launchers.virtual import SideBySide
 from distsgd.runner.machine import locks
 from distsgd.runner.machine.resources import cores
 from distsgd.runner.runs import checkpoints, permissions
 from distsgd.runner.runs.files import Row, unwritable
-from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.metrics import EVALUATED, duration, late_share, score_key, score_written
 from distsgd.runner.runs.run import ACTIVE
 from distsgd.runner.schema import Cell, Config
 
-Launch = Callable[[Path, Config], None]
-"""Runs a frozen configuration, in its folder, to its end: see `local.launch`."""
+Launch = Callable[[Path, Config], None]  # trains the run in a folder to its end; see `local.launch`
 
 
 def run_all(cells: list[Cell], console: Console) -> int:
-    """Run each resolved configuration (with the overrides that made it); a failed one stops no other.
+    """Submit or run each configuration. A run that fails does not stop the others.
 
-    Real ones run in order, one at a time; neighbours on a virtual cluster `launcher.at_once` at a time.
-
-    Returns:
-        The exit status: 0, 1 where a run failed, 128 and the signal's number where one interrupted (Ctrl-C: 130).
+    Return the exit status: 0, 1 if a run failed, or 128 plus the number of a signal (Ctrl-C: 130).
     """
-    cells, exit_status = _permitted(cells, console)
-    jobs = [cell for cell in cells if configs.on_slurm(cell[0])]
-    if jobs:
-        from distsgd.runner.launchers import slurm
-
-        exit_status = max(exit_status, slurm.submit(jobs, console))
-        cells = [cell for cell in cells if not configs.on_slurm(cell[0])]
-    if cells:
-        local.warm_up(config for config, _ in cells)  # unless that has been done
-    with bars(console, len(cells)) as progress, raising_on_signals():
-        sweep = Sweep(cells, console, progress)
-        try:
-            for virtual, neighbours in groupby(cells, lambda cell: configs.simulated(cell[0])):
-                (sweep.run_together if virtual else sweep.run_in_turn)(list(neighbours))
-        except InterruptedRunError as error:
-            sweep.exit_status = 128 + error.number
-            if not sweep.told:
-                say(console, f"{error}, between two runs; the same command goes on")
-    return max(exit_status, sweep.exit_status)
+    sweep = Sweep(console)
+    jobs, here = _by_launcher(cells)
+    jobs, here = sweep.writable(jobs, slurm.SUBMISSIONS), sweep.writable(here)
+    submitted = slurm.submit(jobs, console) if jobs else 0
+    if here:
+        local.warm_up(config for config, _ in here)
+        sweep.run_here(PlannedRun.from_cells(here))
+    return max(submitted, sweep.exit_status)
 
 
-def _permitted(cells: list[Cell], console: Console) -> tuple[list[Cell], int]:
-    """The cells whose folders this user may write, and the exit status for the others, which get a line each."""
-    permitted, exit_status = [], 0
-    for title, (config, overrides) in zip(titles(cells), cells, strict=True):
-        folder = run_folder(config)
-        run, needed = RunFolder(folder), [folder.parent, folder, locks.lock_file(folder)]
-        if config.launcher.on_slurm:
-            needed.append(Path(config.results_dir).expanduser() / "runs" / ".slurm")
-        if (refusal := permissions.refusal(needed)) is None:
-            permitted.append((config, overrides))
-        elif run.summary() is not None and not config.rerun:
-            say(console, f"{title}: {finished_before(folder, config)}  {folder}")
-        elif run.status() in ACTIVE and not locks.deserted(folder):
-            say(console, f"{title}: is already {run.status()}, skipped  {folder}")
-        else:
-            say(console, f"{title}: not started: {refusal}", style="red")
-            exit_status = 1
-    return permitted, exit_status
+def dry_run(cells: list[Cell], console: Console) -> int:
+    """Print what would run, and write nothing. Return 1 if SLURM would reject a job, else 0."""
+    for run in PlannedRun.from_cells(cells, numbered=False):
+        overrides = [each for each in run.overrides if not each.startswith("dry_run=")]
+        processes = 1 if run.config.launcher.simulated else run.config.processes
+        size = f"launcher {run.config.launcher.kind}, {processes} process{'es' if processes > 1 else ''}"
+        details = freeze(run.config) if len(cells) == 1 else f"run-experiment {shlex.join(overrides)}\n"
+        say(console, f"# {run.heading}: {size}, {run.files.status() or 'new'}  {run.folder}\n{details}")
+    jobs, _ = _by_launcher(cells)
+    return slurm.dry_run(jobs, console)
+
+
+def _by_launcher(cells: list[Cell]) -> tuple[list[Cell], list[Cell]]:
+    """Return the runs that go to SLURM, and those that run on this machine."""
+    jobs: list[Cell] = []
+    here: list[Cell] = []
+    for config, overrides in cells:
+        (jobs if Config.of(config).launcher.on_slurm else here).append((config, overrides))
+    return jobs, here
 
 
 @contextlib.contextmanager
 def raising_on_signals() -> Iterator[None]:
-    """The first signal that asks to stop raises InterruptedRunError in the block; further ones leave its end alone."""
-    numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    """Raise `InterruptedRunError` on the first stop signal. Ignore further ones, so that the clean-up can finish."""
 
     def stop(number: int, _: object) -> None:
-        for each in numbers:
+        for each in local.STOP_SIGNALS:
             signal.signal(each, signal.SIG_IGN)
         raise InterruptedRunError(number)
 
-    handlers = {number: signal.signal(number, stop) for number in numbers}
+    handlers = {number: signal.signal(number, stop) for number in local.STOP_SIGNALS}
     try:
         yield
     finally:
         for number, handler in handlers.items():
-            if signal.getsignal(number) is stop:  # else one has come, here or in a launcher, and all are ignored
+            if signal.getsignal(number) is stop:  # otherwise a signal has arrived, and all stay ignored
                 signal.signal(number, handler)
 
 
 class Sweep:
-    """The runs of one command on this machine, and what has come of them.
+    """Runs the configurations of one command on this machine, and keeps the command's exit status."""
 
-    Args:
-        cells: all of them, in the order in which they begin.
-    """
+    def __init__(self, console: Console) -> None:
+        self.console, self.bars = console, Bars(console)
+        self.exit_status = 0
+        self.reported_signal = False
 
-    def __init__(self, cells: Sequence[Cell], console: Console, progress: Progress) -> None:
-        self.console, self.progress = console, progress
-        self._headings = iter(headings(cells))
-        self.over = self.exit_status = 0
-        self.told = False  # of an interruption
+    def writable(self, cells: list[Cell], *also: str) -> list[Cell]:
+        """Return the runs whose folders this user may write, and report the others. `also` is below results_dir."""
+        permitted = []
+        for run in PlannedRun.from_cells(cells, numbered=False):
+            shared = [Path(run.config.results_dir).expanduser() / name for name in also]
+            refusal = permissions.refusal([run.folder.parent, run.folder, locks.lock_file(run.folder), *shared])
+            if refusal is None:
+                permitted.append((run.config, run.overrides))
+            elif run.done and run.files.summary() is not None:
+                run.report(self.console, finished_before(run.folder, run.config))
+            elif run.files.status() in ACTIVE and not locks.deserted(run.folder):
+                run.report(self.console, f"is already {run.files.status()}, skipped")
+            else:
+                say(self.console, f"{run.heading}: not started: {refusal}", style="red")
+                self.exit_status = 1
+        return permitted
 
-    def run_in_turn(self, cells: list[Cell]) -> None:
-        """
-        Raises:
-            InterruptedRunError: one was stopped, and the rest does not begin.
-        """
-        for cell in cells:
-            self._run(next(self._headings), *cell, local.launch)
+    def run_here(self, runs: list[PlannedRun]) -> None:
+        """Start real runs one at a time, and consecutive simulations in parallel."""
+        with self.bars.sweep(len(runs)), raising_on_signals():
+            try:
+                for simulated, group in groupby(runs, lambda run: run.config.launcher.simulated):
+                    if simulated:
+                        self._simulate(list(group))
+                    else:
+                        for run in group:
+                            self._run(run, local.launch)
+            except InterruptedRunError as error:
+                self.exit_status = 128 + error.number
+                if not self.reported_signal:
+                    say(self.console, f"{error} between two runs; the same command runs the rest")
 
-    def run_together(self, cells: list[Cell]) -> None:
-        """Virtual ones, each in one process; cores are shared out among those that run at a time.
+    def _simulate(self, runs: list[PlannedRun]) -> None:
+        """Run `launcher.at_once` simulations at a time, and divide the cores among them."""
+        first, unfinished = runs[0].config, sum(not run.done for run in runs)
+        at_once = min(first.launcher.at_once or (1 if first.device == "cuda" else cores()), max(unfinished, 1))
+        threads, processes = max(1, cores() // at_once), SideBySide()
 
-        Raises:
-            InterruptedRunError: after all have ended.
-        """
-        launcher = cells[0][0]["launcher"]
-        new = sum(RunFolder(run_folder(config)).status() != "finished" or config.rerun for config, _ in cells)
-        on_gpu = cells[0][0]["device"] == "cuda"
-        at_once = min(launcher.get("at_once") or (1 if on_gpu else cores()), max(new, 1))
-        side_by_side = SideBySide()
-
-        def run(heading: str, config: Config, overrides: list[str]) -> None:
-            threads = config["launcher"].get("threads") or max(1, cores() // at_once)
-            config = config | {"launcher": config["launcher"] | {"threads": threads}}
-            self._run(heading, config, overrides, lambda folder, _: side_by_side.launch(folder))
+        def simulate(run: PlannedRun) -> None:
+            launcher = {**run.config.launcher, "threads": run.config.launcher.threads or threads}
+            run.config = run.config | {"launcher": launcher}
+            self._run(run, lambda folder, _: processes.launch(folder))
 
         with ThreadPoolExecutor(at_once) as pool:
             try:
-                for future in as_completed([pool.submit(run, next(self._headings), *cell) for cell in cells]):
+                for future in as_completed([pool.submit(simulate, run) for run in runs]):
                     future.result()
             except BaseException as error:
                 pool.shutdown(wait=False, cancel_futures=True)
                 if isinstance(error, InterruptedRunError):
-                    side_by_side.stop(error.number)
+                    processes.stop(error.number)
                 raise
 
-    def _run(self, heading: str, config: Config, overrides: list[str], launch: Launch) -> None:
-        """Run one and say what came of it."""
-        folder = run_folder(config)
+    def _run(self, run: PlannedRun, launch: Launch) -> None:
+        """Run one configuration and print its result."""
         try:
-            if config["launcher"].get("node_rank"):
-                _help(config, heading, self.console)
-            else:
-                _run(config, overrides, heading, self.console, self.progress, launch)
+            run.report(self.console, self._run_or_skip(run, launch))
         except InterruptedRunError as error:
-            last = checkpoints.newest(folder)
-            does = f"goes on from step {last['step']}" if last else "runs it again"
-            self.told = True
-            say(self.console, f"{heading}: {error}; the same command {does}")
+            last = checkpoints.newest(run.folder)
+            next_time = f"resumes from step {last['step']}" if last else "runs it again"
+            self.reported_signal = True
+            say(self.console, f"{run.heading}: {error}; the same command {next_time}")
             raise
         except RunFailedError as error:
-            say(self.console, f"{heading}: failed  {folder}", style="red")
+            run.report(self.console, "failed", style="red")
             say(self.console, str(error))
             self.exit_status = 1
-        self.over += 1
-        count(self.progress, self.over)
+        self.bars.count_run()
 
+    def _run_or_skip(self, run: PlannedRun, launch: Launch) -> str:
+        """Train a run unless it is finished or running. Return the result in a few words."""
+        if node := run.config.launcher.node_rank:  # node 0 owns the folder and its lock
+            if run.done:
+                return finished_before(run.folder, run.config)
+            launch(run.folder, run.config)
+            return f"node {node} has done its part"
+        with locks.lock(run.folder) as acquired:
+            if not acquired:
+                return "is running in another process, skipped"
+            if run.done:
+                if run.files.summary() is not None:
+                    return finished_before(run.folder, run.config)
+                run.report(self.console, "summary.json cannot be read, so the run is set aside and starts again")
+            return outcome(self._train(run, launch))
 
-def dry_run(cells: list[Cell], console: Console) -> int:
-    """Print what would be run, and the resolved configuration where that is one; nothing is written.
-
-    Returns:
-        The exit status: 0, or 1 where SLURM would not take a job.
-    """
-    for name, (config, typed) in zip(titles(cells), cells, strict=True):
-        overrides = [each for each in typed if not each.startswith("dry_run=")]
-        folder, kind = run_folder(config), config.launcher.kind
-        processes = 1 if config.launcher.simulated else config.processes
-        what = f"# {name}: launcher {kind}, {processes} process{'es' if processes > 1 else ''}"
-        whole = configs.freeze(config) if len(cells) == 1 else f"run-experiment {shlex.join(overrides)}\n"
-        say(console, f"{what}, {RunFolder(folder).status() or 'new'}  {folder}\n{whole}")
-    jobs = [cell for cell in cells if configs.on_slurm(cell[0])]
-    if not jobs:
-        return 0
-    from distsgd.runner.launchers import slurm
-
-    return slurm.dry_run(jobs, console)
-
-
-def _run(
-    config: Config, overrides: list[str], heading: str, console: Console, progress: Progress, launch: Launch
-) -> None:
-    """Run one configuration in a folder of its own, unless that has been done or is being done."""
-    folder = run_folder(config)
-    run = RunFolder(folder)
-    with locks.lock(folder) as mine:
-        if not mine:
-            say(console, f"{heading}: is running in another process, skipped  {folder}")
-            return
-        if run.status() == "finished" and not config.rerun:
-            if run.summary() is not None:
-                say(console, f"{heading}: {finished_before(folder, config)}  {folder}")
-                return
-            say(
-                console, f"{heading}: its summary.json cannot be read, it is set aside and the run made again  {folder}"
-            )
-        last = open_folder(folder, config, overrides)
+    def _train(self, run: PlannedRun, launch: Launch) -> Row:
+        """Launch the processes, write to state.json how they ended, and return the summary."""
+        config, files = run.config, run.files
+        checkpoint = open_folder(run.folder, config, run.overrides)
         try:
-            if told := beginning(folder, config, last):
-                say(console, f"{heading}: {told}  {folder}")
-            judged_by = config.get("judged_by", "top1")
-            in_steps = bool(config.steps or config.tokens)
+            if note := start_note(run.folder, config, checkpoint):
+                run.report(self.console, note)
+            judged_by, in_steps = config.judged_by or "top1", bool(config.steps or config.tokens)
             view = View(config.epochs, config.evaluation.every, config.evaluated_model, judged_by, in_steps)
-            with shown(folder, heading, view, progress):
-                launch(folder, config)
-            summary, state = run.summary(), run.state()
-            if summary is None and state.get("status") == "interrupted":  # the processes have left by themselves
+            with self.bars.following(files, run.heading, view):
+                launch(run.folder, config)
+            summary, state = files.summary(), files.state()
+            if summary is None and state.get("status") == "interrupted":  # the ranks stopped at a checkpoint
                 raise InterruptedRunError(signal.SIGUSR2, state["reason"])
             if summary is None:
-                raise RunFailedError("all processes ended, but none wrote summary.json")
+                raise RunFailedError(NO_SUMMARY)
         except InterruptedRunError as error:
-            run.write_state("interrupted", str(error))
+            files.write_state("interrupted", str(error))
             raise
         except RunFailedError as error:
-            cause = unwritable(folder) or error  # a process that cannot write cannot say so either
-            run.write_state("failed", str(cause), rank=cause.rank)
+            cause = unwritable(run.folder) or error  # on a full disk, a rank cannot even write its error
+            files.write_state("failed", str(cause), rank=cause.rank)
             raise cause from None
-        except BaseException as error:  # a mistake of ours
-            run.write_state("interrupted", f"{type(error).__name__}: {error}")
+        except BaseException as error:  # a bug in distsgd
+            files.write_state("interrupted", f"{type(error).__name__}: {error}")
             raise
-        run.write_state("finished")
-    say(console, f"{heading}: {outcome(summary)}  {folder}")
+        files.write_state("finished")
+        return summary
 
 
 def outcome(summary: Row) -> str:
-    """A finished run in a few words."""
+    """Describe a finished run by its score and its time per epoch."""
     model, judged_by = summary["evaluated_model"], summary.get("judged_by")
     epoch_s, score = summary["epoch_time_s"], summary[score_key(judged_by, model)]
     if epoch_s is None:
@@ -245,19 +214,8 @@ def outcome(summary: Row) -> str:
     else:
         time = f"{duration(epoch_s)} of virtual time" if summary["clock"] == "virtual" else f"{epoch_s:.3g} s"
         time += " per epoch"
-    found = [] if score is None else [f"{score_written(judged_by, score)} ({EVALUATED[model]})"]
-    if summary.get("diverged_at") is not None:  # what its accuracy is does not matter
-        found = [f"diverged at step {summary['diverged_at']}"]
     if late := late_share(summary):
-        time += f"; gradients took {100 * late:.0f} % longer than asked for: see launcher.slower"
-    return "  ".join([*found, time])
-
-
-def _help(config: Config, heading: str, console: Console) -> None:
-    """This machine's part of a run whose folder belongs to the machine with node_rank 0."""
-    folder = run_folder(config)
-    if RunFolder(folder).status() == "finished" and not config.rerun:
-        say(console, f"{heading}: {finished_before(folder, config)}  {folder}")
-        return
-    local.launch(folder, config)
-    say(console, f"{heading}: node {config.launcher.node_rank} has done its part  {folder}")
+        time += f"; gradients took {100 * late:.0f} % longer than configured: raise launcher.slower"
+    if summary.get("diverged_at") is not None:
+        return f"diverged at step {summary['diverged_at']}  {time}"
+    return time if score is None else f"{score_written(judged_by, score)} ({EVALUATED[model]})  {time}"

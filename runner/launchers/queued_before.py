@@ -1,6 +1,4 @@
-"""Jobs that the first release has left in a queue name its modules; submitit loads this before it reads them."""
-
-from __future__ import annotations
+"""Lets queued jobs of the first release import modules by their old names."""
 
 import sys
 
@@ -8,11 +6,11 @@ from distsgd.runner.names import FINDER
 
 
 class QueuedBefore:
-    """No environment of jobs: a plugin of submitit's is asked whether it is one."""
+    """A job environment that is never active. Submitit creates this plugin before it unpickles a job."""
 
     def __init__(self) -> None:
         if FINDER not in sys.meta_path:
-            sys.meta_path.append(FINDER)  # last, for a job may have a copy of the code that it was submitted with
+            sys.meta_path.append(FINDER)  # last, because a job may bring its own snapshot of the code
 
     def name(self) -> str:
         return "distsgd"

@@ -3,8 +3,6 @@
 Multiprocessing calls `sys.excepthook` for errors before a process reaches its target, not for those of the target.
 """
 
-from __future__ import annotations
-
 import pickle
 import sys
 from types import TracebackType

@@ -1,13 +1,9 @@
 """The machines of a run find each other through its folder, which they must share.
 
-Without a scheduler, the same command is typed on each machine, and the one with node_rank 0 owns the folder. The run
-is queued until every other one has answered this attempt in `log/`. Only then does torch's rendezvous begin, which
-Ctrl-C cannot interrupt while someone is missing.
-
-On SLURM, rank 0 writes its address into `log/`, and the other tasks wait for it.
+Without a scheduler, the user types the same command on each machine. Node 0 owns the folder and waits until all others
+have answered in `log/`. Only then does torch's rendezvous begin, because Ctrl-C cannot interrupt it.
+On SLURM, rank 0 writes its address to `log/`, and the other tasks wait for it.
 """
-
-from __future__ import annotations
 
 import contextlib
 import os
@@ -24,74 +20,15 @@ from distsgd.runner.schema import Config
 
 ADDRESS = "address.json"
 POLL_S = 0.1
-LEAVE_S = 20.0
-"""For the others to read their last word from node 0, which takes no time unless one is very busy."""
+LEAVE_S = 20.0  # how long node 0 waits for the others at the end; only a very busy machine needs it
 
 
 def meet(folder: Path, config: Config) -> None:
-    """Come back when all machines of the run are there.
-
-    Raises:
-        RunFailedError: one is still missing after `launcher.timeout_s`.
-    """
+    """Wait for all machines of the run. Raise `RunFailedError` after `launcher.timeout_s`."""
     config = Config.of(config)
-    node = config.launcher.node_rank
-    if node == 0:
-        _gather(folder, config)
-    else:
+    if node := config.launcher.node_rank:
         _join(folder, config, node)
-
-
-@contextlib.contextmanager
-def store_kept(folder: Path, config: Config) -> Iterator[None]:
-    """Keep torch's store, which lies with node 0, until the others have left it as well.
-
-    Torch closes it when node 0 has finished; whoever still reads from it then is told of a broken connection.
-    """
-    config = Config.of(config)
-    node = config.launcher.node_rank
-    if node != 0:
-        try:
-            yield
-        finally:
-            write_json(_mark(folder, node), (read_json(_mark(folder, node)) or {}) | {"left": True})
         return
-    from torch.distributed import TCPStore  # type: ignore[attr-defined]
-    from torch.distributed.elastic.rendezvous.utils import parse_rendezvous_endpoint
-
-    host, port = parse_rendezvous_endpoint(config.launcher.rendezvous, -1)
-    store = TCPStore(host, port, is_master=True, wait_for_workers=False, multi_tenant=True)  # of the process, not ours
-    yield
-    deadline = time.monotonic() + LEAVE_S
-    others = [_mark(folder, other) for other in range(1, config.nodes)]
-    while time.monotonic() < deadline and not all((read_json(mark) or {}).get("left") for mark in others):
-        time.sleep(POLL_S)
-    del store
-
-
-def publish_address(folder: Path, attempt: Row, host: str) -> None:
-    """Tell the other tasks of this attempt on which host rank 0 runs."""
-    write_json(RunFolder(folder).log_folder / ADDRESS, {"attempt": attempt, "host": host})
-
-
-def wait_for_address(folder: Path, attempt: Row, config: Config) -> str:
-    """The host of rank 0. An address that another attempt left in the folder is ignored.
-
-    Raises:
-        RunFailedError: there is none after `launcher.timeout_s`.
-    """
-    path = RunFolder(folder).log_folder / ADDRESS
-    for _ in _polls(path.parent, Config.of(config)):
-        published = read_json(path) or {}
-        if published.get("attempt") == attempt:
-            return str(published["host"])
-    raise RunFailedError(
-        f"rank 0 did not write its address to {path} within launcher.timeout_s={config.launcher.timeout_s}; "
-        "check that its task started and that all nodes share results_dir"
-    )
-
-
-def _gather(folder: Path, config: Config) -> None:
     run, attempt = RunFolder(folder), uuid.uuid4().hex
     missing = list(range(1, config.nodes))
     announced: list[int] = []
@@ -108,6 +45,46 @@ def _gather(folder: Path, config: Config) -> None:
     raise _absent(folder, missing, config)
 
 
+@contextlib.contextmanager
+def store_kept(folder: Path, config: Config) -> Iterator[None]:
+    """Keep torch's store on node 0 open until all nodes have finished, so that none sees a broken connection."""
+    config = Config.of(config)
+    if node := config.launcher.node_rank:
+        try:
+            yield
+        finally:
+            write_json(_answer_file(folder, node), (read_json(_answer_file(folder, node)) or {}) | {"left": True})
+        return
+    from torch.distributed import TCPStore  # type: ignore[attr-defined]
+    from torch.distributed.elastic.rendezvous.utils import parse_rendezvous_endpoint
+
+    host, port = parse_rendezvous_endpoint(config.launcher.rendezvous, -1)
+    store = TCPStore(host, port, is_master=True, wait_for_workers=False, multi_tenant=True)  # shared with torch
+    yield
+    deadline = time.monotonic() + LEAVE_S
+    others = [_answer_file(folder, other) for other in range(1, config.nodes)]
+    while time.monotonic() < deadline and not all((read_json(path) or {}).get("left") for path in others):
+        time.sleep(POLL_S)
+    del store
+
+
+def publish_address(folder: Path, attempt: Row, host: str) -> None:
+    write_json(RunFolder(folder).log_folder / ADDRESS, {"attempt": attempt, "host": host})
+
+
+def wait_for_address(folder: Path, attempt: Row, config: Config) -> str:
+    """Return the host of rank 0. Ignore an address that an earlier attempt left in the folder."""
+    path = RunFolder(folder).log_folder / ADDRESS
+    for _ in _polls(path.parent, config):
+        published = read_json(path) or {}
+        if published.get("attempt") == attempt:
+            return str(published["host"])
+    raise RunFailedError(
+        f"rank 0 did not write its address to {path} within launcher.timeout_s={config.launcher.timeout_s}; "
+        "check that its task started and that all nodes share results_dir"
+    )
+
+
 def _join(folder: Path, config: Config, node: int) -> None:
     print(f"waiting for node 0 to start the run. {_advice(folder, [0])}", flush=True)
     answered = None  # a state "running" counts only for an attempt that this process has answered
@@ -117,14 +94,14 @@ def _join(folder: Path, config: Config, node: int) -> None:
             return
         if state.get("status") == "queued" and state.get("attempt") and state["attempt"] != answered:
             answered = state["attempt"]
-            write_json(_mark(folder, node), {"attempt": answered, "host": platform.node()})
+            write_json(_answer_file(folder, node), {"attempt": answered, "host": platform.node()})
             print("found node 0; the run starts when all nodes are there", flush=True)
     missing = _missing(folder, range(1, config.nodes), answered) if answered else []
     raise _absent(folder, missing or [0], config)
 
 
 def _missing(folder: Path, nodes: Iterable[int], attempt: str) -> list[int]:
-    return [node for node in nodes if (read_json(_mark(folder, node)) or {}).get("attempt") != attempt]
+    return [node for node in nodes if (read_json(_answer_file(folder, node)) or {}).get("attempt") != attempt]
 
 
 def _polls(watched: Path, config: Config) -> Iterator[None]:
@@ -138,7 +115,7 @@ def _polls(watched: Path, config: Config) -> Iterator[None]:
     yield
 
 
-def _mark(folder: Path, node: int) -> Path:
+def _answer_file(folder: Path, node: int) -> Path:
     return RunFolder(folder).log_folder / f"node-{node:05d}.json"
 
 
@@ -155,7 +132,5 @@ def _advice(folder: Path, missing: Sequence[int]) -> str:
 
 
 def _absent(folder: Path, missing: Sequence[int], config: Config) -> RunFailedError:
-    return RunFailedError(
-        f"{_named(missing)} {'has' if len(missing) == 1 else 'have'} not come within "
-        f"launcher.timeout_s={config.launcher.timeout_s}. {_advice(folder, missing)}"
-    )
+    limit = f"launcher.timeout_s={config.launcher.timeout_s}"
+    return RunFailedError(f"{_named(missing)} did not join within {limit}. {_advice(folder, missing)}")

@@ -1,14 +1,8 @@
-"""What a task of a SLURM job does: find its place among the others, be one process of the run, and obey the scheduler.
+"""Runs in every task of a SLURM job: finds the task's rank, trains, and reacts to SLURM's signals.
 
-Its job may end before the run does. SLURM says so first, by a signal to all tasks: the one that the job asked for, when
-its time is nearly over, and TERM when it is preempted, requeued or cancelled. The run then makes a checkpoint and
-stops. After the first it has itself put back into the queue; after TERM that is for SLURM to do, or not.
-
-The batch script does that for it: the tasks may be in a container, where there is no scontrol. A script that does not
-offer it, such as the first release has left in queues, gets it done by rank 0.
+SLURM sends `launcher.signal` shortly before the time limit, and SIGTERM when it preempts, requeues or cancels a job.
+The run then saves a checkpoint and stops. At the time limit it asks to be requeued; after SIGTERM, SLURM decides.
 """
-
-from __future__ import annotations
 
 import os
 import platform
@@ -27,149 +21,116 @@ from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config
 
-UNTIL_KILLED_S = 900.0
-"""A job that is preempted with a period of grace must not end by itself, or SLURM takes it for complete."""
-FIRST_PORT, PORTS = 20_000, 12_000
-"""Below what Linux gives to outgoing connections, from 32768 on; jobs on one node have ids much closer than this."""
-AGAIN = "DISTSGD_AGAIN"
-"""The variable that names a file: where that appears, the batch script queues its job again."""
+UNTIL_KILLED_S = 900.0  # a preempted job that exits by itself counts as complete, and SLURM does not requeue it
+FIRST_PORT, PORTS = 20_000, 12_000  # the ids of jobs on one node differ by much less than PORTS
+AGAIN = "DISTSGD_AGAIN"  # this variable names a file; if a task creates it, the batch script requeues the job
 
 
 @dataclass(frozen=True)
 class Place:
-    """The place of a task among the processes of its run.
-
-    Args:
-        rank: training processes first, node by node; then the servers. None: it has nothing to do.
-        local_rank: on its node.
-    """
-
-    rank: int | None
+    rank: int | None  # training processes come first, node by node, then the servers; None for an idle task
     local_rank: int
 
 
 def place(config: Config, node: int, local: int) -> Place:
-    """The place of this task, by SLURM_NODEID and SLURM_LOCALID.
-
-    A node has as many tasks as another; those of a server stand beside the training ones of node 0, or on a node of
-    their own after all others.
-    """
+    """Return a task's ranks from its SLURM_NODEID and SLURM_LOCALID. Servers run on node 0 or on an extra last node."""
     config = Config.of(config)
-    per_node, servers = int(config.gpus_per_node), config.servers
-    if node < config.nodes and local < per_node:
-        return Place(node * per_node + local, local)
-    server = local - per_node if config.server.placement == "beside_0" else local
-    at_home = node == (0 if config.server.placement == "beside_0" else config.nodes)
-    return Place(config.ranks + server if at_home and 0 <= server < servers else None, local)
+    if node < config.nodes and local < config.gpus_per_node:
+        return Place(node * config.gpus_per_node + local, local)
+    home, server = (0, local - config.gpus_per_node) if config.server.placement == "beside_0" else (config.nodes, local)
+    return Place(config.ranks + server if node == home and 0 <= server < config.servers else None, local)
 
 
 class SlurmTask:
-    """What submitit calls in every task of a job.
-
-    Args:
-        folder: of the run, absolute.
-        path: where the launching process finds modules, a user's own algorithm among them.
-    """
+    """The object that submitit calls in every task. Queued jobs hold it as a pickle, so its names must not change."""
 
     def __init__(self, folder: str, path: Sequence[str] = ()) -> None:
-        self.folder, self.path = folder, list(path)
+        self.folder, self.path = folder, list(path)  # the run's absolute folder, and the submitter's sys.path
 
     def __call__(self) -> None:
-        """One process of the run, from start to end, or to where the scheduler stops it."""
-        for number in (signal.SIGUSR1, signal.SIGUSR2):  # submitit's own handling would end the job
+        for number in (signal.SIGUSR1, signal.SIGUSR2):  # submitit's own handler would end the job
             signal.signal(number, signal.SIG_IGN)
         sys.path += [entry for entry in self.path if entry not in sys.path]
-        folder = Path(self.folder)
-        if RunFolder(folder).summary_file.exists():
-            return  # requeued after its end
-        job = RunFolder(folder).job()  # not there yet where it begins within the second
+        run = RunFolder(Path(self.folder))
+        if run.summary_file.exists():  # the job was requeued after the run had finished
+            return
+        job = run.job()  # not written yet if the job starts at once
         if job is not None and job["job"] != job_id():
-            print(f"distsgd: the run was submitted again, as job {job['job']}, and is left to that", file=sys.stderr)
+            print(f"distsgd: the run was submitted again as job {job['job']}, so this job ends", file=sys.stderr)
             return
         allow_many()
-        config = RunFolder(folder).config()
-        # Before torch is loaded, which takes seconds: the job may be warned as soon as it begins.
-        SIGNALS.watch(signal.Signals[f"SIG{config['launcher'].get('signal', 'USR2')}"], signal.SIGTERM)
+        config = run.config()
+        # Watch before importing torch, which takes seconds: a signal may arrive as soon as the job starts.
+        SIGNALS.watch(signal.Signals[f"SIG{config.launcher.get('signal', 'USR2')}"], signal.SIGTERM)
         here = place(config, int(os.environ["SLURM_NODEID"]), int(os.environ["SLURM_LOCALID"]))
         if here.rank is None:
             return
-        _join(folder, config, here)
+        _join(run.path, config, here)
         if here.rank == 0:
-            RunFolder(folder).write_state("running", **_about())
+            run.write_state("running", **_attempt())
 
         from distsgd.runner.training.process import main_rank
 
-        halted = main_rank(self.folder, stops=())
-        if halted is not None:
-            _give_way(folder, here.rank, halted, requeue=bool(config["launcher"]["requeue"]))
+        if (halted := main_rank(self.folder, stops=())) is not None:
+            _give_way(run.path, here.rank, halted, requeue=bool(config.launcher["requeue"]))
         if here.rank == 0:
-            RunFolder(folder).write_state("finished", **_about())
+            run.write_state("finished", **_attempt())
 
 
 def _give_way(folder: Path, rank: int, halted: HaltedError, *, requeue: bool) -> None:
-    """The checkpoint is there; leave. Threads that still wait for messages are not waited for."""
-    own_will = halted.signal != signal.SIGTERM
-    cancelled = RunFolder(folder).state().get("status") != "running"
-    if rank == 0 and own_will and not requeue and not cancelled:
-        RunFolder(folder).write_state(
-            "interrupted", f"{halted}, and launcher.requeue=false", halted=str(halted), **_about()
-        )
-    elif rank == 0 and not cancelled:
-        told = f"{halted}; goes on when SLURM begins it again"
-        RunFolder(folder).write_state("queued", told, halted=str(halted), **_about())
-        if own_will:
-            _queue_again(folder, halted)
-    if not own_will:  # SLURM ends all tasks when it takes the job back
+    """Exit after the checkpoint is saved, without joining threads that still wait for messages."""
+    run, time_limit = RunFolder(folder), halted.signal != signal.SIGTERM
+    if rank == 0 and run.state().get("status") == "running":  # otherwise the user has cancelled the run
+        if time_limit and not requeue:
+            run.write_state("interrupted", f"{halted}, and launcher.requeue=false", halted=str(halted), **_attempt())
+        else:
+            run.write_state("queued", f"{halted}; resumes when SLURM restarts it", halted=str(halted), **_attempt())
+            if time_limit:
+                _requeue(run, halted)
+    if not time_limit:
         time.sleep(UNTIL_KILLED_S)
     sys.stdout.flush()
-    os._exit(0 if requeue else 1)  # none that leaves sooner ends the others
+    os._exit(0 if requeue else 1)  # after status 0, srun lets the other tasks finish
 
 
-def _queue_again(folder: Path, halted: HaltedError) -> None:
+def _requeue(run: RunFolder, halted: HaltedError) -> None:
+    """Ask the batch script to requeue the job, because a task in a container has no scontrol."""
     if AGAIN in os.environ:
         Path(os.environ[AGAIN]).touch()
         return
     try:
-        queue.requeue(job_id())
-    except QueueError as error:
-        RunFolder(folder).write_state("interrupted", f"{not_again(job_id(), str(error))}; {halted}", **_about())
-    else:
+        queue.requeue(job_id())  # the first release's batch scripts leave this to rank 0
         time.sleep(UNTIL_KILLED_S)
+    except QueueError as error:
+        run.write_state("interrupted", f"{not_again(job_id(), str(error))}; {halted}", **_attempt())
 
 
 def not_again(job: str, why: str) -> str:
-    """What to say of a run whose job ends although it should begin again."""
-    return f"job {job} could not be queued again ({why}); `experiments resubmit` goes on with the run"
+    return f"job {job} could not be requeued ({why}); `experiments resubmit` resumes the run"
 
 
-def _about() -> Row:
-    """What the run's state says of its job."""
+def _attempt() -> Row:
     restarts = int(os.environ.get("SLURM_RESTART_COUNT", "0"))
     return {"job": job_id(), "nodes": os.environ["SLURM_JOB_NODELIST"], "restarts": restarts}
 
 
 def job_id() -> str:
-    """The id of this job, `<array>_<cell>` for a cell of an array."""
     array = os.environ.get("SLURM_ARRAY_JOB_ID")
     return f"{array}_{os.environ['SLURM_ARRAY_TASK_ID']}" if array else os.environ["SLURM_JOB_ID"]
 
 
 def port(job: int) -> int:
-    """The port on the node of rank 0 where the tasks of a job meet. Cells of an array have an id each, in SLURM_JOB_ID.
+    """Return the rendezvous port for a SLURM_JOB_ID. Setting MASTER_PORT in launcher.setup overrides it.
 
-    Submitit draws from 20000 to 60000, where it may hit what an outgoing connection has, or had within a minute. A
-    site that wants another port sets MASTER_PORT in launcher.setup.
+    Submitit draws from 20000 to 60000, but Linux gives the ports from 32768 on to outgoing connections.
     """
     return FIRST_PORT + job % PORTS
 
 
 def _join(folder: Path, config: Config, here: Place) -> None:
-    """Put this process's place, and the address of rank 0, where torch looks for them.
-
-    Rank 0 publishes its address: with a topology plugin it need not run on the first node of SLURM's list.
-    """
-    attempt = _about() | {"step": os.environ.get("SLURM_STEP_ID")}  # differs after a requeue
-    if here.rank == 0:
+    """Set the environment variables from which torch reads this process's rank and the address of rank 0."""
+    config, attempt = Config.of(config), _attempt() | {"step": os.environ.get("SLURM_STEP_ID")}
+    if here.rank == 0:  # with a topology plugin, rank 0 need not run on the first node of SLURM's list
         rendezvous.publish_address(folder, attempt, os.environ.get("SLURMD_NODENAME") or platform.node())
     os.environ["MASTER_ADDR"] = rendezvous.wait_for_address(folder, attempt, config)
     os.environ.setdefault("MASTER_PORT", str(port(int(os.environ["SLURM_JOB_ID"]))))

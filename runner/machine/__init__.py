@@ -1,1 +1,1 @@
-"""What a process has of its machine: cores, memory, clocks, locks, signals."""
+"""The machine as a process sees it: cores, memory, clocks, locks and signals."""

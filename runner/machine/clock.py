@@ -1,6 +1,4 @@
-"""The wall clock of training, and how its time is split."""
-
-from __future__ import annotations
+"""Measures the wall time of training, and the parts of it spent waiting."""
 
 import threading
 from collections import Counter
@@ -16,10 +14,7 @@ from distsgd.runner.machine.suspension import LEAST_S, SUSPENSIONS
 
 @dataclass
 class Split:
-    """Seconds spent waiting, by what for, bytes of payload sent, and how often what was merged was how stale.
-
-    All other time of training is computing.
-    """
+    """Counts waiting time, payload bytes sent and the staleness of merged messages. All other time is computing."""
 
     wait_s: float = 0.0
     data_s: float = 0.0
@@ -28,7 +23,6 @@ class Split:
     lock: threading.Lock = field(default_factory=threading.Lock, repr=False, compare=False)
 
     def state(self) -> dict[str, Any]:
-        """What a checkpoint keeps of it."""
         staleness = dict(self.staleness)
         return {"wait_s": self.wait_s, "data_s": self.data_s, "bytes_sent": self.bytes_sent, "staleness": staleness}
 
@@ -43,26 +37,19 @@ class Split:
 
 
 class TrainingClock:
-    """Seconds of training so far. Stands still inside `paused()` (evaluation, checkpoints), and while this process is
-    stopped, or waits for one that is.
+    """Counts seconds of training, without pauses (evaluation, checkpoints) and without suspensions of processes.
 
-    Args:
-        synchronize: waits until the device has done what was asked of it; called before the clock is read.
-        slower: how many seconds pass in one of training: see `launcher.slower`.
+    `synchronize` waits for the device before the clock is read. `slower` is `launcher.slower`.
     """
 
     def __init__(self, synchronize: Callable[[], None] | None = None, slower: float = 1.0) -> None:
         self.synchronize, self.slower = synchronize or (lambda: None), slower
         self.start_s = SUSPENSIONS.awake_s()
         self.stands = False
-        self.stopped_s = 0.0
-        """What it shows while it stands still."""
-
-        self.others_s = 0.0
-        """Of waits for other processes while these were stopped."""
+        self.stopped_s = 0.0  # the time at which the clock was paused
+        self.others_s = 0.0  # time spent waiting for suspended processes
 
     def restart(self, at_s: float = 0.0) -> None:
-        """Start from zero, or where an earlier part of the run has got to."""
         self.synchronize()
         self.start_s = SUSPENSIONS.awake_s() - at_s * self.slower
 
@@ -72,11 +59,11 @@ class TrainingClock:
 
     @property
     def suspended_s(self) -> float:
-        """Seconds that it has left out, because this process, or one that it waited for, was stopped."""
+        """The seconds left out because this process, or one that it waited for, was suspended."""
         return SUSPENSIONS.own_s + self.others_s
 
     def waited_s(self, seconds: float) -> float:
-        """How many seconds count, of a wait for others that has just ended."""
+        """Take other processes' suspensions out of a wait that has just ended, and return the seconds that remain."""
         passed_s = seconds * self.slower
         if passed_s > LEAST_S:
             stopped_s = min(passed_s, SUSPENSIONS.of_others_s(passed_s))
@@ -95,7 +82,7 @@ class TrainingClock:
 
 
 class Mark:
-    """A point in the device's work, set without waiting for it; later, how long ago the device passed it."""
+    """Marks a point in the device's work without waiting for the device."""
 
     def __init__(self, device: torch.device) -> None:
         self.cuda = device.type == "cuda"
@@ -108,7 +95,7 @@ class Mark:
         self.set_s = SUSPENSIONS.awake_s()
 
     def elapsed_s(self) -> float:
-        """Seconds of device time since `set`, once; 0 where it has not been set since the last question."""
+        """Return the device's time since `set` and clear the mark. Return 0 if the mark is not set."""
         if self.set_s is None:
             return 0.0
         elapsed_s = SUSPENSIONS.awake_s() - self.set_s

@@ -1,40 +1,25 @@
-"""Ending with another process, however that ends."""
-
-from __future__ import annotations
+"""Makes a process exit when another one ends or is killed."""
 
 import multiprocessing
 import os
 import threading
-from collections.abc import Callable
 from multiprocessing.connection import wait
 
 
 def die_with_parent() -> None:
-    """End this process as soon as the one that asked for it has ended.
-
-    Processes that are forked from multiprocessing's fork server are children of the server, which lives as long as any
-    of them: neither the parent's id nor Linux's parent-death signal tells that a killed launcher is gone.
-    """
-    parent = multiprocessing.parent_process()
-    if parent is not None:
-        _end_after(parent.join)
+    """Exit when the launcher ends. Linux's parent-death signal cannot do this: the real parent is the fork server."""
+    if parent := multiprocessing.parent_process():
+        _exit_when_readable(parent.sentinel)
 
 
 def die_with(process: int) -> None:
-    """End this process as soon as the one with that id has ended.
-
-    Raises:
-        OSError: it has.
-    """
-    its_end = os.pidfd_open(process)
-    _end_after(lambda: wait([its_end]))
+    """Exit when the process with this id ends. Raise OSError if it has already ended."""
+    _exit_when_readable(os.pidfd_open(process))
 
 
-def _end_after(others_end: Callable[[], object]) -> None:
-    """End this process when that comes back, which a thread waits for."""
-
+def _exit_when_readable(descriptor: int) -> None:
     def watch() -> None:
-        others_end()
+        wait([descriptor])
         os._exit(1)
 
     threading.Thread(target=watch, name="lifeline", daemon=True).start()

@@ -1,12 +1,8 @@
-"""Who holds a run: one launcher at a time, on this machine or a shared file system.
+"""Locks a run so that only one launcher works on it, also on a shared file system. A killed launcher blocks nobody.
 
-    .<identity>.lock    is there while the run is held, and is locked by flock(2), which ends with the process
-    .<identity>.lease   where the file system has no flock: names the process, which touches it while it lives
-
-What a killed launcher has left of them holds nobody up.
+.<identity>.lock exists while the run is locked. It is held with flock(2), which ends with the process.
+.<identity>.lease replaces flock on file systems without it. It names the holder, which touches it regularly.
 """
-
-from __future__ import annotations
 
 import contextlib
 import errno
@@ -20,24 +16,22 @@ from functools import cache
 from pathlib import Path
 from typing import IO
 
-HELD = (errno.EWOULDBLOCK, errno.EACCES)
-"""What flock answers where another has the lock; all else means that the file system has none: ENOSYS, ENOLCK,
-EOPNOTSUPP, EINVAL (Lustre without `-o flock`, some FUSE and NFS mounts)."""
-TOUCHED_S = 15.0
-"""How often the holder of a lease touches it."""
-DEAD_S = 180.0
-"""Another machine's lease is nobody's after so long without a touch; clients of NFS see that up to a minute late."""
+LEASE = ".lease"
+HELD = (errno.EWOULDBLOCK, errno.EACCES)  # flock's errors if another process holds the lock
+TOUCHED_S = 15.0  # how often the holder touches a lease
+DEAD_S = 180.0  # another machine's lease expires after this; NFS may show a touch up to a minute late
+_leases: set[Path] = set()  # held by this process
 
 
 @contextlib.contextmanager
 def lock(folder: Path) -> Iterator[bool]:
-    """Hold the run against other launchers, on this machine or a shared file system; False where one holds it.
+    """Try to lock a run, and yield whether that succeeded.
 
-    After an OSError or a KeyboardInterrupt the run's state may be out of date, so the file stays, for `deserted`.
+    After an OSError or a KeyboardInterrupt the run's state may be out of date, so the file stays for `deserted`.
     """
     folder.parent.mkdir(parents=True, exist_ok=True)
     path = lock_file(folder)
-    file, unwritten = _locked(path), False
+    file, keep_file = _acquire(path), False
     if file is None:
         yield False
         return
@@ -45,28 +39,24 @@ def lock(folder: Path) -> Iterator[bool]:
         try:
             yield True
         except (OSError, KeyboardInterrupt):
-            unwritten = True
+            keep_file = True
             raise
         finally:
             with contextlib.suppress(OSError):  # a file system may have become read-only
-                if not unwritten:
+                if not keep_file:
                     path.unlink(missing_ok=True)
-                _give_up(_lease(path))
+                _release_lease(path.with_suffix(LEASE))
 
 
 def deserted(folder: Path) -> bool:
-    """Whether a run's launcher was killed before it could say so: its lock is there, and nobody holds it."""
+    """Return whether a run's launcher was killed: the lock file exists, but nobody holds it."""
     path = lock_file(folder)
-    try:
-        file = path.open("rb")
-    except OSError:  # it was never there, or cannot be asked
-        return False
-    with file:
-        return _flock(file, fcntl.LOCK_SH) is not False and not _is_leased(_lease(path))
+    with contextlib.suppress(OSError), path.open("rb") as file:
+        return _flock(file, fcntl.LOCK_SH) is not False and not _is_leased(path.with_suffix(LEASE))
+    return False
 
 
 def has_flock(folder: Path) -> bool:
-    """Whether the file system of a folder locks files."""
     path = folder / f".probe-{os.getpid()}.lock"
     try:
         with path.open("a+b") as file:
@@ -76,16 +66,11 @@ def has_flock(folder: Path) -> bool:
 
 
 def lock_file(folder: Path) -> Path:
-    """The file that exists while a launcher holds the run, or after one was killed."""
     return folder.parent / f".{folder.name}.lock"
 
 
-def _lease(path: Path) -> Path:
-    return path.with_suffix(".lease")
-
-
 def _flock(file: IO[bytes], kind: int) -> bool | None:
-    """Whether the file could be locked; None where its file system cannot say."""
+    """Return whether the file could be locked, or None without flock (Lustre by default, some FUSE and NFS mounts)."""
     try:
         fcntl.flock(file, kind | fcntl.LOCK_NB)
     except OSError as error:
@@ -93,45 +78,36 @@ def _flock(file: IO[bytes], kind: int) -> bool | None:
     return True
 
 
-def _locked(path: Path) -> IO[bytes] | None:
-    """The file, open, and locked or leased; None where another launcher holds it."""
-    lease = _lease(path)
+def _acquire(path: Path) -> IO[bytes] | None:
+    """Open and lock the file. Return None if another launcher holds it."""
+    lease = path.with_suffix(LEASE)
     while True:
         file = path.open("a+b")
         locked = _flock(file, fcntl.LOCK_EX)
-        if locked is None:
-            mine = _take(lease)
-        elif locked and _stands(file, path):
-            mine = not _is_leased(lease)  # by a machine that has mounted the file system without flock
-        elif locked or _flock(file, fcntl.LOCK_SH):
-            file.close()  # its last holder has just removed it, or somebody asks whether there is one: see `deserted`
+        if (locked and not _is_still_at(file, path)) or (locked is False and _flock(file, fcntl.LOCK_SH)):
+            file.close()  # the last holder has just removed the file, or `deserted` is probing it
             continue
-        else:
-            mine = False
-        if mine:
+        # Even with flock, another machine may have mounted the file system without it and hold a lease.
+        acquired = _take_lease(lease) if locked is None else locked and not _is_leased(lease)
+        if acquired:
             return file
         file.close()
         return None
 
 
-def _stands(file: IO[bytes], path: Path) -> bool:
-    """Whether an open file still has its name."""
+def _is_still_at(file: IO[bytes], path: Path) -> bool:
     try:
         return os.path.samestat(os.fstat(file.fileno()), path.stat())
     except FileNotFoundError:
         return False
 
 
-_leases: set[Path] = set()
-"""Those that this process holds."""
-
-
-def _take(lease: Path) -> bool:
-    """Make this process the holder of a lease; False where another one lives."""
+def _take_lease(lease: Path) -> bool:
+    """Try to take a lease, and return whether that succeeded. Take over the lease of a dead process."""
     while True:
         try:
-            with lease.open("x", encoding="utf-8") as file:  # one process alone can make it, also on NFS
-                file.write(f"{_machine()} {os.getpid()} {_began(os.getpid())} {platform.node()}\n")
+            with lease.open("x", encoding="utf-8") as file:  # only one process can create it, even on NFS
+                file.write(f"{_machine()} {os.getpid()} {_start_time(os.getpid())} {platform.node()}\n")
         except FileExistsError:
             if _is_leased(lease):
                 return False
@@ -140,14 +116,14 @@ def _take(lease: Path) -> bool:
             _keep_touching()
             return True
         removal = lease.with_name(f"{lease.name}~")
-        if not _take(removal):  # another one is about to take it over
+        if not _take_lease(removal):  # another process is about to take it over
             return False
         if not _is_leased(lease):
             lease.unlink(missing_ok=True)
-        _give_up(removal)
+        _release_lease(removal)
 
 
-def _give_up(lease: Path) -> None:
+def _release_lease(lease: Path) -> None:
     if lease in _leases:
         _leases.remove(lease)
         lease.unlink(missing_ok=True)
@@ -166,19 +142,19 @@ def _keep_touching() -> None:
 
 
 def _is_leased(lease: Path) -> bool:
-    """Whether a living process holds it."""
+    """Return whether a living process holds the lease."""
     try:
         with lease.open(encoding="utf-8") as file:
             touched, words = os.fstat(file.fileno()).st_mtime, file.read().split()
     except FileNotFoundError:
         return False
-    if len(words) < 3 or words[0] != _machine():  # or it is being written
+    if len(words) < 3 or words[0] != _machine():  # the lease is half written, or from another machine
         return time.time() - touched < DEAD_S
-    return _began(int(words[1])) == words[2]
+    return _start_time(int(words[1])) == words[2]
 
 
-def _began(process: int) -> str | None:
-    """When a process of this machine began, in ticks since the machine did; None where it has ended."""
+def _start_time(process: int) -> str | None:
+    """Return when a process started, in clock ticks since boot, or None if it has ended."""
     try:
         stat = Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()
     except OSError:
@@ -188,7 +164,7 @@ def _began(process: int) -> str | None:
 
 @cache
 def _machine() -> str:
-    """Where process ids mean the same: this machine since it was started, or a container on it."""
+    """Identify this boot of this machine or container. Process ids are only valid within it."""
     try:
         boot = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
         return f"{boot}/{Path('/proc/self/ns/pid').readlink()}"

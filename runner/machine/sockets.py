@@ -1,6 +1,4 @@
-"""Where processes of one machine reach each other: the folder in which multiprocessing makes its sockets."""
-
-from __future__ import annotations
+"""Chooses the folder for multiprocessing's sockets. Clusters often give a job a TMPDIR whose path is too long."""
 
 import os
 import tempfile
@@ -8,19 +6,12 @@ from multiprocessing import util
 
 from distsgd.runner.errors import ConfigError
 
-LONGEST = 107 - len("/pymp-12345678/listener-12345678")
-"""Bytes of a folder in which there can be such sockets; Linux allows their paths 107."""
+LONGEST = 107 - len("/pymp-12345678/listener-12345678")  # Linux allows 107 bytes in the path of a socket
 SHORT = ("/tmp", "/var/tmp", "/dev/shm", f"/run/user/{os.getuid()}")
 
 
 def make_room() -> None:
-    """Let multiprocessing make its folder where paths are short: clusters give a job a TMPDIR that is too long.
-
-    It does so once; the processes that this one starts use the same.
-
-    Raises:
-        ConfigError: there is no such place.
-    """
+    """Create multiprocessing's temporary folder under a short path. Child processes use the same folder."""
     usual = tempfile.tempdir
     try:
         tempfile.tempdir = place()
@@ -30,19 +21,13 @@ def make_room() -> None:
 
 
 def place() -> str:
-    """A folder that can be written and is short enough, TMPDIR if it is.
-
-    Raises:
-        ConfigError: there is none.
-    """
+    """Return a writable folder with a short enough path, preferably TMPDIR."""
     try:
         places = [tempfile.gettempdir(), *SHORT]
-    except OSError:  # neither TMPDIR nor another place that Python knows can be written
+    except OSError:  # Python found no writable temporary folder
         places = [*SHORT]
     for each in places:
         if len(os.fsencode(each)) <= LONGEST and os.access(each, os.W_OK | os.X_OK):
             return each
-    raise ConfigError(
-        f"TMPDIR={os.environ.get('TMPDIR', '')}: processes need a folder for sockets that can be written, with a path "
-        f"of at most {LONGEST} bytes, and none of {', '.join(SHORT)} can; name one"
-    )
+    problem = f"sockets need a writable folder with a path of at most {LONGEST} bytes (also tried {', '.join(SHORT)})"
+    raise ConfigError("TMPDIR", os.environ.get("TMPDIR", ""), problem, "set TMPDIR to such a folder")

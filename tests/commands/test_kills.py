@@ -1,7 +1,5 @@
 """A run that is killed, or stopped by a signal, goes on from its last checkpoint, and comes to the same end."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random
@@ -58,7 +56,7 @@ def kill_again_and_again(typed: tuple[str, ...], folder: Path, kills: int) -> No
         kill_all(process)
     done = type_in(*typed, cwd=folder)
     assert done.status == 0, done.stderr + done.stdout
-    assert "goes on from step" in done.stdout
+    assert "from step" in done.stdout
 
 
 def test_it_comes_to_the_same_end_however_often_it_is_killed(tmp_path: Path) -> None:
@@ -106,7 +104,7 @@ def test_a_signal_to_one_process_stops_all_of_them_at_a_checkpoint(method: tuple
     assert f"stopped at step {step}, after SIGUSR2" in content(run / "state.json")["reason"]
     again = type_in(*typed, cwd=tmp_path)
     assert again.status == 0, again.stdout
-    assert f"goes on from step {step}" in again.stdout
+    assert f"from step {step}" in again.stdout
     if "algorithm=downpour" not in typed:
         whole = tmp_path / "whole"
         whole.mkdir()

@@ -1,7 +1,5 @@
 """`experiments doctor`: what it checks for real here, and what it says where something is missing."""
 
-from __future__ import annotations
-
 import os
 import socket
 import stat
@@ -74,7 +72,7 @@ def test_a_slurm_that_does_not_answer(bin_only: Path) -> None:
     command(bin_only / "sinfo", "echo 'sinfo: error: Unable to contact slurm controller' >&2; exit 1")
     first, second = doctor.slurm()
     assert first == Finding("ok", "SLURM: slurm 22.05.8")
-    assert (second.level, second.what) == ("failed", "sinfo: sinfo: error: Unable to contact slurm controller")
+    assert (second.level, second.what) == ("failed", "sinfo: Unable to contact slurm controller")
     assert "launcher=local" in second.remedy
 
 
@@ -96,8 +94,8 @@ def test_data_sets_are_found_where_they_lie(tmp_path: Path, monkeypatch: pytest.
     for name in ("train.bin", "test.bin"):
         (folder / name).touch()
     found = {finding.what: finding for finding in doctor.data_sets()}
-    assert found[f"data set cifar100: {folder}"].level == "ok"
-    [missing] = [finding for what, finding in found.items() if what.startswith("data set cifar10:")]
+    assert found[f"dataset cifar100: {folder}"].level == "ok"
+    [missing] = [finding for what, finding in found.items() if what.startswith("dataset cifar10:")]
     assert missing.level == "absent"
     assert "dataset.download=true" in missing.remedy
 

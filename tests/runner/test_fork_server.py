@@ -1,15 +1,12 @@
 """The server that ranks are forked from is a copy of the launching process; what a rank starts is no copy of it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 SCRIPT = """
-import contextlib, io, multiprocessing, os, sys
+import contextlib, io, multiprocessing, os, signal, sys
 from pathlib import Path
 from distsgd.runner.launchers import fork_server
 
@@ -26,6 +23,10 @@ def rank(told):
         process.join()
     told.send(found)
 
+def interrupted():
+    os.kill(os.getpid(), signal.SIGINT)
+    fork_server.accept_ctrl_c()
+
 if __name__ == "__main__":
     kept = [open(os.devnull) for _ in range(100)]
     with contextlib.redirect_stdout(io.StringIO()):
@@ -36,27 +37,7 @@ if __name__ == "__main__":
         found = own.recv()
         process.join()
     print(found["torch"], found["files"] < 50, found["out"], found["spawn"], process.exitcode)
-"""
 
-
-@pytest.mark.multiproc
-def test_a_rank_has_torch_and_nothing_else_of_its_launcher(tmp_path: Path) -> None:
-    script = tmp_path / "starts.py"
-    script.write_text(SCRIPT)
-    done = subprocess.run([sys.executable, script], capture_output=True, text=True, cwd=tmp_path)
-    assert done.stdout == "True True 1 False 0\n", done.stderr
-
-
-STARTING = """
-import multiprocessing, os, signal
-from distsgd.runner.launchers import fork_server
-
-def interrupted():
-    os.kill(os.getpid(), signal.SIGINT)
-    fork_server.accept_ctrl_c()
-
-if __name__ == "__main__":
-    fork_server.start(())
     context = multiprocessing.get_context("forkserver")
     lock = context.Lock()
     [remove] = [each for each in multiprocessing.util._finalizer_registry.values() if lock._semlock.name in each._args]
@@ -68,9 +49,18 @@ if __name__ == "__main__":
 """
 
 
+@pytest.fixture(scope="module")
+def done(tmp_path_factory: pytest.TempPathFactory) -> subprocess.CompletedProcess[str]:
+    script = tmp_path_factory.mktemp("fork_server") / "starts.py"
+    script.write_text(SCRIPT)
+    return subprocess.run([sys.executable, script], capture_output=True, text=True, cwd=script.parent)
+
+
 @pytest.mark.multiproc
-def test_ctrl_c_while_a_rank_starts_is_silent_and_not_lost(tmp_path: Path) -> None:
-    script = tmp_path / "starts.py"
-    script.write_text(STARTING)
-    done = subprocess.run([sys.executable, script], capture_output=True, text=True, cwd=tmp_path)
-    assert (done.stdout, done.stderr) == ("1\n-2\n", "")
+def test_a_rank_has_torch_and_nothing_else_of_its_launcher(done: subprocess.CompletedProcess[str]) -> None:
+    assert done.stdout.splitlines()[:1] == ["True True 1 False 0"], done.stderr
+
+
+@pytest.mark.multiproc
+def test_ctrl_c_while_a_rank_starts_is_silent_and_not_lost(done: subprocess.CompletedProcess[str]) -> None:
+    assert (done.stdout.splitlines()[1:], done.stderr) == (["1", "-2"], "")

@@ -1,8 +1,9 @@
 """experiments doctor --gpu, with CPUs in the place of GPUs: what is compared, and what is told."""
 
-from __future__ import annotations
+from types import SimpleNamespace
 
 import pytest
+from commands.commandline import type_in
 
 from distsgd.runner.commands import gpu_numbers
 from distsgd.runner.commands.gpu_numbers import numbers
@@ -11,7 +12,7 @@ from distsgd.runner.commands.gpu_numbers import numbers
 def test_without_a_gpu_it_says_so(monkeypatch):
     monkeypatch.setattr("torch.cuda.device_count", lambda: 0)
     [finding] = numbers()
-    assert (finding.level, finding.what) == ("failed", "methods on GPUs: torch sees none")
+    assert (finding.level, finding.what) == ("failed", "methods on GPUs: torch finds no GPU")
 
 
 def test_those_whose_numbers_follow_from_the_time_are_left_out():
@@ -21,7 +22,12 @@ def test_those_whose_numbers_follow_from_the_time_are_left_out():
 
 
 @pytest.mark.multiproc
-def test_methods_that_agree(monkeypatch):
+def test_methods_that_agree(monkeypatch, tmp_path):
+    def run(command, **_):  # forks the command, which saves importing torch twice
+        assert command[1:3] == ["-c", "from distsgd.runner.main import main; main()"]
+        return type_in(*command[3:], cwd=tmp_path)
+
+    monkeypatch.setattr(gpu_numbers, "subprocess", SimpleNamespace(run=run, DEVNULL=None))
     monkeypatch.setattr(gpu_numbers, "methods", lambda: ["allreduce", "sgp"])
     found = [*numbers("cpu")]
     assert [(finding.level, finding.what) for finding in found] == [

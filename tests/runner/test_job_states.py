@@ -1,7 +1,5 @@
 """A run is over when SLURM, or the run itself, has said so: until then nothing begins in its folder a second time."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 
@@ -44,8 +42,9 @@ def where(folder: Path) -> str | None:
 
 
 def test_what_nobody_knows_stays_unknown_until_the_user_says_that_it_is_over(tmp_path: Path, slurm: FakeSlurm) -> None:
-    submitted(tmp_path)
-    told = "SLURM does not say what became of job 4; if you know that it is over: experiments cancel --over runs/sgp/a4"
+    told = jobs.unknown(submitted(tmp_path), {"job": "4"})
+    assert "job 4;" in told
+    assert told.endswith("experiments cancel --over runs/sgp/a4")
     status = experiments("status")
     assert f"a4 unknown: {told}" in status.stdout.splitlines()
     assert status.stdout.splitlines()[-1] == "1 unknown"
@@ -58,16 +57,14 @@ def test_what_nobody_knows_stays_unknown_until_the_user_says_that_it_is_over(tmp
 
     over = experiments("cancel", "--over", "runs/sgp/a4")
     assert over.exit_code == 0, over.stderr
-    assert over.stdout.startswith("runs/sgp/a4: failed: job 4 is gone and has not said why")
+    assert over.stdout.startswith("runs/sgp/a4: failed: job 4 ended for an unknown reason")
     assert experiments("wait").exit_code == 1
 
 
 def test_what_slurm_says_is_there_is_not_over_whatever_the_user_says(tmp_path: Path, slurm: FakeSlurm) -> None:
     submitted(tmp_path)
     slurm.say("squeue", RUNNING)
-    assert (
-        "job 4 is RUNNING, left alone; without --over it is cancelled" in experiments("cancel", "a4", "--over").stderr
-    )
+    assert "job 4 is RUNNING, skipped; leave out --over" in experiments("cancel", "a4", "--over").stderr
     assert experiments("cancel", "a4").stdout == "runs/sgp/a4: job 4 cancelled\n"
     assert slurm.asked("scancel") == ["--quiet 4"]
 

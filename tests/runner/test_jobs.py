@@ -1,7 +1,5 @@
 """What SLURM says of jobs, as its version 22.05 has said it, and what that makes of runs whose job is over."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path
@@ -67,7 +65,7 @@ SCANCEL = TIME_LIMIT.replace(" DUE TO TIME LIMIT", "").replace("Terminated", "Ki
 BY_SIGNAL = SCANCEL.replace(" ***", " DUE to SIGNAL Terminated ***")
 SRUN = "srun: error: Invalid MPI type\n"
 DISABLED = "Requested operation is presently disabled for job 4"
-GOES_ON = "`experiments resubmit` goes on with the run"
+RESUMES = "`experiments resubmit` resumes the run"
 NOT_AGAIN = f"distsgd: job 4 is not queued again: {DISABLED}\ndistsgd: job 4 ends\n"
 REQUEUE = TIME_LIMIT.replace("TIME LIMIT", "JOB REQUEUE")
 PREEMPTION = TIME_LIMIT.replace("TIME LIMIT", "PREEMPTION")
@@ -152,21 +150,21 @@ def test_sacct_is_asked_once_and_need_not_answer(tmp_path: Path, monkeypatch: py
         (CGROUPS, [], "failed", "rank 3 ran out of memory, on node n2"),
         (OVER_MEMORY, ["CANCELLED"], "failed", "the job ran out of memory; ask for more with launcher.mem"),
         ("", ["OUT_OF_MEMORY"], "failed", "the job ran out of memory; ask for more with launcher.mem"),
-        (TIME_LIMIT, [], "interrupted", "time limit: job 4 ran out of the time that it was given"),
-        ("", ["TIMEOUT"], "interrupted", "time limit: job 4 ran out of the time that it was given"),
+        (TIME_LIMIT, [], "interrupted", "time limit: job 4 ran out of time"),
+        ("", ["TIMEOUT"], "interrupted", "time limit: job 4 ran out of time"),
         (SCANCEL, [], "interrupted", "job 4 was cancelled"),
         (BY_SIGNAL, [], "interrupted", "job 4 was cancelled"),
         (BY_SIGNAL.replace("JOB 4", "STEP 4.0"), [], "interrupted", "the tasks of job 4 were cancelled"),
         ("", ["BOOT_FAIL"], "interrupted", "node failure: a node of job 4 did not boot"),
-        ("", ["DEADLINE"], "interrupted", "deadline: job 4 could not be done by the time that was set for it"),
+        ("", ["DEADLINE"], "interrupted", "deadline: job 4 could not finish in time"),
         ("", ["CANCELLED"], "interrupted", "job 4 was cancelled"),
-        (PREEMPTION, [], "interrupted", "preempted: job 4 had to make room for another"),
+        (PREEMPTION, [], "interrupted", "preempted: job 4 lost its nodes to another job"),
         (NODE_FAILURE, [], "interrupted", "node failure: n3 of job 4 went down"),
         ("", ["NODE_FAIL"], "interrupted", "node failure: a node of job 4 went down"),
         ("", ["COMPLETED"], "failed", "all processes ended, but none wrote summary.json"),
-        ("", [], "failed", "job 4 is gone and has not said why (experiments logs --submission)"),
-        (SRUN, ["FAILED"], "failed", "job 4 is gone and srun says: Invalid MPI type (experiments logs --submission)"),
-        (NOT_AGAIN, ["FAILED"], "interrupted", f"job 4 could not be queued again ({DISABLED}); {GOES_ON}"),
+        ("", [], "failed", "job 4 ended for an unknown reason (see experiments logs --submission)"),
+        (SRUN, ["FAILED"], "failed", "job 4 ended and srun says: Invalid MPI type (see experiments logs --submission)"),
+        (NOT_AGAIN, ["FAILED"], "interrupted", f"job 4 could not be requeued ({DISABLED}); {RESUMES}"),
     ],
 )
 def test_what_became_of_a_job(tmp_path: Path, text: str, states: list[str], status: str, reason: str) -> None:
@@ -260,7 +258,7 @@ def test_who_sent_the_signal_is_found_out_once(tmp_path: Path, slurm: dict[str, 
         jobs.settle([folder])
         state = read_json(folder / "state.json")
         assert state is not None
-        told = "time limit: job 4 ran out of the time that it was given; stopped at step 7, after SIGTERM"
+        told = "time limit: job 4 ran out of time; stopped at step 7, after SIGTERM"
         assert (state["status"], state["reason"]) == ("interrupted", told)
 
 
@@ -282,7 +280,7 @@ def test_a_slurm_that_does_not_answer_is_a_warning(
     monkeypatch.setattr(queue, "_ask", lambda command: (_ for _ in ()).throw(QueueError("squeue: no route")))
     monkeypatch.setattr(queue, "jobs", lambda ids, _: queue._ask([]))  # type: ignore[arg-type]
     assert jobs.settle([folder], said.append) == {}
-    assert said == ["squeue: no route; what is shown is what the runs' own records say"]
+    assert said == ["squeue: no route; showing the last state that each run recorded"]
     assert RunFolder(folder).status() == "running"
 
 

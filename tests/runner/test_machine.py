@@ -1,15 +1,13 @@
 """Cores and memory as containers and schedulers give them."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 
 import pytest
 from harness import configure
+from refusals import refused
 
 from distsgd.runner.configuration import resolve
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.machine import resources
 
 
@@ -78,7 +76,7 @@ def test_memory(tmp_path: Path) -> None:
 def test_virtual_workers_have_to_fit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resolve, "memory", lambda: 1 << 20)
     configure("launcher=simulated", "device=cpu", "nodes=8", "model.hidden=[16]")
-    with pytest.raises(ConfigError, match=r"^nodes=1000 .* 1000 virtual workers alone take .* GB here; use fewer"):
+    with refused("nodes", 1000, mentions=["1000 virtual workers", "GB"]):
         configure(
             "launcher=simulated", "device=cpu", "nodes=1000", "gpus_per_node=1", "model.hidden=[16]", "batch_size=1"
         )

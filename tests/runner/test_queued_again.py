@@ -1,7 +1,5 @@
 """A job that has been warned of its time limit is queued again: by its batch script, else by its first task."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from pathlib import Path
@@ -97,8 +95,8 @@ def test_under_the_script_of_the_first_release_the_first_task_does_it(
     monkeypatch.setenv("PATH", str(slurm.folder))  # as in a container
     leave(folder)
     state = read_json(folder / "state.json") or {}
-    told = "job 4_1 could not be queued again (scontrol cannot be started: No such file or directory); "
-    told += "`experiments resubmit` goes on with the run; stopped at step 7, after SIGUSR2"
+    told = "job 4_1 could not be requeued (scontrol cannot be started: No such file or directory); "
+    told += "`experiments resubmit` resumes the run; stopped at step 7, after SIGUSR2"
     assert (state["status"], state["reason"]) == ("interrupted", told)
     jobs.settle([folder])
     assert read_json(folder / "state.json") == state

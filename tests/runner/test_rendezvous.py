@@ -1,7 +1,5 @@
 """The machines of a run find each other through its folder, and say whom they wait for."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -53,7 +51,7 @@ def test_only_the_missing_nodes_are_named(folder: Path, monkeypatch: pytest.Monk
 
     def arrive(node: int, missing: int) -> None:
         reasons.append(RunFolder(folder).state()["reason"])
-        with pytest.raises(RunFailedError, match=f"^node {missing} has not come"):
+        with pytest.raises(RunFailedError, match=f"^node {missing} did not join"):
             rendezvous.meet(folder, config(node))
 
     while_waiting(monkeypatch, lambda: arrive(1, missing=2), lambda: arrive(2, missing=0))

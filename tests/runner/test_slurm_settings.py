@@ -1,7 +1,5 @@
 """What a SLURM job is asked for: settings, the script that sbatch gets, what is refused. None of it needs a SLURM."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex
@@ -13,6 +11,7 @@ import pytest
 from harness import configure
 from hypothesis import given
 from hypothesis import strategies as st
+from refusals import refused
 
 from distsgd.runner import config as configs
 from distsgd.runner.configuration.compose import compose
@@ -55,7 +54,7 @@ def test_times(typed: int | str | None, expected: int | None) -> None:
 
 @pytest.mark.parametrize("typed", [0, "0:00", "-5", "", "1h", "1:2:3:4", "1:60:00", "1-", "abc", "1.5", "UNLIMITED"])
 def test_malformed_times_are_refused_with_the_forms_that_there_are(typed: int | str) -> None:
-    with pytest.raises(ConfigError, match=r"^launcher\.time=.*minutes \(90\).*HH:MM:SS.*null"):
+    with refused("launcher.time", typed, mentions=["minutes (90)", "HH:MM:SS", "null"]):
         minutes(typed)
 
 
@@ -77,18 +76,20 @@ FILES = {  # as people write them -> the options that they become
 }
 
 
-def in_a_file(folder: Path, text: str) -> Config:
-    """A site's file for its cluster, composed."""
-    (folder / "launcher").mkdir(exist_ok=True)
-    (folder / "launcher/mine.yaml").write_text(f"defaults: [slurm]\n{text}\n")
-    [(config, _)] = compose(["launcher=mine", "dry_run=true", "--config-dir", str(folder)])
-    return resolve(config)
+def in_files(folder: Path, *texts: str) -> list[Config]:
+    """Write each text as a site's launcher file, and compose them all in one sweep."""
+    (folder / "launcher").mkdir()
+    names = [f"site{number}" for number in range(len(texts))]
+    for name, text in zip(names, texts, strict=True):
+        (folder / f"launcher/{name}.yaml").write_text(f"defaults: [slurm]\n{text}\n")
+    cells = compose(["-m", f"launcher={','.join(names)}", "dry_run=true", "--config-dir", str(folder)])
+    return [resolve(config) for config, _ in cells]
 
 
 def test_files_say_what_slurm_would_take_them_to_say(tmp_path: Path) -> None:
     plain = asked(script())
-    for text, options in FILES.items():
-        [cell] = [slurm.Placed(in_a_file(tmp_path, text), [], "", tmp_path)]
+    for (text, options), config in zip(FILES.items(), in_files(tmp_path, *FILES), strict=True):
+        cell = slurm.Placed(config, [], "", tmp_path)
         found = asked(slurm._request([cell], Path("/shared/place"))[0].splitlines())
         expected = {key: value for key, value in (plain | options).items() if value is not None}
         assert found | {"job-name": ""} == expected | {"job-name": ""}, text
@@ -96,45 +97,47 @@ def test_files_say_what_slurm_would_take_them_to_say(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("text", ["qos: on", "partition: no", "mem: 1e3", "account: 1.10"])
 def test_what_yaml_takes_for_no_name_is_refused(text: str, tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match=r"^launcher\..*must be a name.* in quotes"):
-        in_a_file(tmp_path, text)
+    with refused(f"launcher.{text.partition(':')[0]}", mentions=["a name", "in quotes"]):
+        in_files(tmp_path, text)
 
 
-REFUSED = {
-    "launcher.time=soon": r"launcher\.time=soon: .* HH:MM:SS",
-    "launcher.partitio=x": r"launcher\.partitio: .*did you mean partition",
-    "launcher.partition=true": r"launcher\.partition=True: must be a name",
-    "launcher.partition=''": r"launcher\.partition='': must be one line",
-    "launcher.cpus_per_task=0": r"launcher\.cpus_per_task=0: .*1 or more",
-    "launcher.gpus_per_node=many": r"launcher\.gpus_per_node='many': must be a whole number",
-    "launcher.array_parallelism=0": r"launcher\.array_parallelism=0: .*1 or more",
-    "launcher.signal_delay_s=-1": r"launcher\.signal_delay_s=-1: .*0 or more",
-    "launcher.time=1": r"launcher\.signal_delay_s=90: must be less than launcher\.time, 1 minutes",
-    "launcher.requeue=perhaps": r"launcher\.requeue='perhaps': must be true or false",
-    "launcher.setup=3": r"launcher\.setup=3: must be a list",
-    "launcher.srun_args=[1]": r"launcher\.srun_args=\[1\]: must be a list of texts",
-    "launcher.additional_parameters=3": r"launcher\.additional_parameters=3: .*nice: 100",
-    "+launcher.additional_parameters.array=0-3": r"additional_parameters\.array: is decided by the launcher",
-    "+launcher.additional_parameters.ntasks-per-node=3": r"additional_parameters\.ntasks-per-node: is decided",
-    "+launcher.additional_parameters.signal=USR1": r"additional_parameters\.signal: is decided by the launcher",
-    "launcher.mem=1G +launcher.additional_parameters.mem=2G": r"additional_parameters\.mem=2G: launcher\.mem=1G says",
-    "launcher.signal=TERM": r"launcher\.signal=TERM: must be USR1 or USR2",
-    "+launcher.additional_parameters.wait=true": r"additional_parameters\.wait: is decided by the launcher",
-    "+launcher.additional_parameters={Nice: 1}": r"additional_parameters\.Nice: must be a long option",
-    "+launcher.additional_parameters={nice: [1]}": r"additional_parameters\.nice=\[1\]: must be text, a number",
-    "threads_per_worker=4 launcher.cpus_per_task=2": r"threads_per_worker=4: launcher\.cpus_per_task=2 is less",
-    "gpus_per_node=4 launcher.gres=gpu:a100:2": r"launcher\.gres=gpu:a100:2: has 2 GPUs .*gpus_per_node=4",
-    "gpus_per_node=2 launcher.gres=gpu": r"launcher\.gres=gpu: has 1 GPUs",
-    "device=cpu backend=nccl": r"backend=nccl: needs device=cuda",
-    "algorithm=easgd backend=nccl": r"backend=nccl: easgd is asynchronous",
-    "cluster=10gbe": r"cluster=10gbe: is for a virtual cluster",
+MORE = "launcher.additional_parameters"
+REFUSED = {  # overrides -> the key and value that are refused, and facts in the message
+    "launcher.time=soon": ("launcher.time", "soon", "HH:MM:SS"),
+    "launcher.partitio=x": ("launcher.partitio", ..., "did you mean partition"),
+    "launcher.partition=true": ("launcher.partition", True, "a name"),
+    "launcher.partition=''": ("launcher.partition", "''", "one line"),
+    "launcher.cpus_per_task=0": ("launcher.cpus_per_task", 0, "1 or more"),
+    "launcher.gpus_per_node=many": ("launcher.gpus_per_node", "'many'", "whole number"),
+    "launcher.array_parallelism=0": ("launcher.array_parallelism", 0, "1 or more"),
+    "launcher.signal_delay_s=-1": ("launcher.signal_delay_s", -1, "0 or more"),
+    "launcher.time=1": ("launcher.signal_delay_s", 90, "launcher.time", "1 minutes"),
+    "launcher.requeue=perhaps": ("launcher.requeue", "'perhaps'", "true or false"),
+    "launcher.setup=3": ("launcher.setup", 3, "a list"),
+    "launcher.srun_args=[1]": ("launcher.srun_args", [1], "list of strings"),
+    f"{MORE}=3": (MORE, 3, "nice: 100"),
+    f"+{MORE}.array=0-3": (f"{MORE}.array", ..., "by the launcher"),
+    f"+{MORE}.ntasks-per-node=3": (f"{MORE}.ntasks-per-node", ..., "by the launcher"),
+    f"+{MORE}.signal=USR1": (f"{MORE}.signal", ..., "by the launcher"),
+    f"launcher.mem=1G +{MORE}.mem=2G": (f"{MORE}.mem", "2G", "launcher.mem=1G"),
+    "launcher.signal=TERM": ("launcher.signal", "TERM", "USR1", "USR2"),
+    f"+{MORE}.wait=true": (f"{MORE}.wait", ..., "by the launcher"),
+    f"+{MORE}={{Nice: 1}}": (f"{MORE}.Nice", ..., "long option"),
+    f"+{MORE}={{nice: [1]}}": (f"{MORE}.nice", [1], "text, a number"),
+    "threads_per_worker=4 launcher.cpus_per_task=2": ("threads_per_worker", 4, "launcher.cpus_per_task=2"),
+    "gpus_per_node=4 launcher.gres=gpu:a100:2": ("launcher.gres", "gpu:a100:2", "2 GPUs", "gpus_per_node=4"),
+    "gpus_per_node=2 launcher.gres=gpu": ("launcher.gres", "gpu", "1 GPUs"),
+    "device=cpu backend=nccl": ("backend", "nccl", "device=cuda"),
+    "algorithm=easgd backend=nccl": ("backend", "nccl", "easgd", "asynchronous"),
+    "cluster=10gbe": ("cluster", "10gbe", "launcher=simulated"),
 }
 
 
 @pytest.mark.parametrize("typed", REFUSED)
 def test_refused(typed: str) -> None:
     separate = [typed] if "{" in typed else typed.split()
-    with pytest.raises(ConfigError, match=REFUSED[typed]):
+    key, value, *facts = REFUSED[typed]
+    with refused(key, value, mentions=facts):
         on_slurm("nodes=2", *separate)
 
 
@@ -142,14 +145,14 @@ def test_refused(typed: str) -> None:
 def test_folders_that_slurm_cannot_write_to_are_refused(folder: str, tmp_path: Path) -> None:
     [(config, _)] = compose(["launcher=slurm", "dry_run=true"])
     config["results_dir"] = str(tmp_path / folder)
-    with pytest.raises(ConfigError, match=r"^results_dir=.*choose another"):
+    with refused("results_dir", mentions="SLURM"):
         resolve(config)
 
 
 @pytest.mark.parametrize("key", ["partition", "comment", "exclusive", "python", "constraint", "mem"])
 @pytest.mark.parametrize("character", ["\n", "\r", "\x00", "\x1b", "\u2028", "\x85"])
 def test_a_line_break_in_a_value_is_refused(key: str, character: str) -> None:
-    with pytest.raises(ConfigError, match=rf"^launcher\.{key}=.*one line"):
+    with refused(f"launcher.{key}", mentions="one line"):
         Settings("slurm", 1, **{key: f"a{character}#SBATCH --uid=0"})  # type: ignore[arg-type]
 
 

@@ -1,7 +1,5 @@
 """What sbatch is handed, from which environment, and what becomes of a sweep of which it does not take all."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path
@@ -52,7 +50,7 @@ def test_a_run_whose_job_nobody_knows_is_not_submitted_again(
     slurm.say("squeue", cluster="there")
     status, said = submit(capsys)
     assert status == 0
-    assert "may still be queued, skipped: SLURM does not say what became of job 1 of cluster there" in said[0]
+    assert "may still be queued, skipped: SLURM has no record of job 1 of cluster there" in said[0]
     assert "experiments cancel --over results/runs/" in said[0]
     slurm.say("squeue", "1|CANCELLED|None||1:00", cluster="there")
     assert "submitted as job 2" in submit(capsys)[1][0]

@@ -1,7 +1,5 @@
 """Processes find a folder for their sockets, whatever TMPDIR is."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
@@ -9,8 +7,8 @@ import tempfile
 from pathlib import Path
 
 import pytest
+from refusals import refused
 
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.machine import sockets
 
 MEET = """
@@ -42,6 +40,6 @@ def test_the_usual_folder_is_taken_where_it_can_be(tmp_path: Path, monkeypatch: 
 def test_no_place_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "access", lambda *_: False)
     monkeypatch.setenv("TMPDIR", "/scratch")
-    with pytest.raises(ConfigError, match=r"^TMPDIR=/scratch: processes need a folder for sockets .* name one$"):
+    with refused("TMPDIR", "/scratch", mentions=["sockets", sockets.LONGEST]):
         sockets.make_room()
     assert tempfile.gettempdir()

@@ -1,7 +1,5 @@
 """`experiments status`, `logs`, `wait` and `cancel` on folders made by hand: what they print, their exit status."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -14,10 +12,12 @@ import pytest
 from fake_runs import write_run
 from typer.testing import CliRunner, Result
 
+from distsgd.runner.commands import waiting
 from distsgd.runner.commands.status import TAIL_BYTES, tail
 from distsgd.runner.experiments import app
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.report.screen import screen
+from distsgd.runner.runs.finding import find_runs
 
 ROOT = Path(__file__).parents[2]
 FULL = "rank 1: OSError: full"
@@ -137,12 +137,12 @@ def test_runs_are_named_by_experiment_identity_or_folder(results: Path, which: l
             2,
             "--rank 7: has no log in results/runs/sgp/bb0000000003/log; there are ranks 0",
         ),
-        (["logs", "bb", "--submission"], 2, "is no job of SLURM"),
-        (["cancel"], 2, "say which runs, or --all"),
+        (["logs", "bb", "--submission"], 2, "is not a SLURM job"),
+        (["cancel"], 2, "or use --all"),
         (["cancel", "--all"], 1, "none of these runs has a job to cancel"),
         (["cancel", "ab"], 1, "press Ctrl-C where it was started): results/runs/sgp/ab0000000002"),
         (["resubmit", "aa"], 1, "none of these runs has failed or was interrupted"),
-        (["resubmit"], 2, "Run 2 runs again? There is nobody to ask; add --yes"),
+        (["resubmit"], 2, '"Resubmit 2 runs?"; add --yes'),
     ],
 )
 def test_wrong_input_ends_in_a_message(results: Path, arguments: list[str], exit_status: int, message: str) -> None:
@@ -162,7 +162,7 @@ def test_the_log_is_that_of_the_rank_that_failed_first(results: Path) -> None:
     assert experiments("logs", "bb", "--rank", "0", "-n", "1").stdout == "last words\n"
     (results / "runs/sgp/bb0000000003/log/rank-00001.log").write_text("Traceback\nOSError: full\n")
     assert experiments("logs", "bb").stdout == "Traceback\nOSError: full\n"  # once is enough
-    assert "it is not there yet" in experiments("logs", "ab").stderr
+    assert "does not exist yet" in experiments("logs", "ab").stderr
 
 
 def test_waiting_for_what_is_over(results: Path) -> None:
@@ -177,6 +177,17 @@ def test_waiting_for_what_is_over(results: Path) -> None:
     late = experiments("wait", "--timeout", "0")
     assert late.exit_code == 124
     assert late.stdout.endswith("after 0 s: 1 running, 1 failed, 1 interrupted, 1 finished\n")
+
+
+def test_waiting_on_a_terminal_shows_bars_and_failures(
+    results: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    monkeypatch.setenv("COLUMNS", "120")
+    assert waiting.wait(find_runs(results), {}, 0) == 124
+    drawn = capsys.readouterr().out
+    assert re.search(r"sgp 4 nodes seed 1 .*━.* epoch 2\.5/10  90 s left", drawn)
+    assert drawn.count(FULL) == 1
 
 
 def test_the_tail_of_a_file_of_rows(tmp_path: Path) -> None:
@@ -199,25 +210,15 @@ def test_a_narrow_terminal_leaves_out_and_cuts() -> None:
     assert narrow[-1].startswith("No room here for: bb.")
 
 
-@pytest.mark.parametrize(
-    ("arguments", "absent"),
-    [
-        (["status"], {"torch", "pandas", "rich"}),
-        (["logs", "aa"], {"torch", "pandas", "rich"}),
-        (["wait", "aa"], {"torch", "pandas", "rich"}),
-        (["cancel", "aa"], {"torch", "pandas", "rich"}),
-    ],
-)
-def test_what_is_imported(results: Path, arguments: list[str], absent: set[str]) -> None:
-    code = f"""
-import sys
+def test_what_is_imported(results: Path) -> None:
+    code = """
+import contextlib, sys
 from distsgd.runner.experiments import app
-try:
-    app({arguments!r})
-except SystemExit:
-    pass
-found = {absent!r} & set(sys.modules)
-assert not found, found
+for arguments in (["status"], ["logs", "aa"], ["wait", "aa"], ["cancel", "aa"]):
+    with contextlib.suppress(SystemExit):
+        app(arguments)
+    found = {"torch", "pandas", "rich"} & set(sys.modules)
+    assert not found, (arguments, found)
 """
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
     done = subprocess.run(

@@ -1,7 +1,5 @@
 """`experiments doctor`: what a machine, a container or a job allows, and what others have left."""
 
-from __future__ import annotations
-
 import errno
 import locale
 import os
@@ -30,7 +28,7 @@ def test_cores(monkeypatch: pytest.MonkeyPatch) -> None:
     assert list(surroundings.cores()) == [Finding("ok", "CPU cores: 64")]
     monkeypatch.setattr(resources, "cores", lambda: 2)
     [finding] = surroundings.cores()
-    assert finding.what.startswith("CPU cores: 2 of 64, by a quota")
+    assert finding.what.startswith("CPU cores: 2 of 64, limited by a quota")
     assert "--cpus" in finding.remedy
 
 
@@ -40,7 +38,7 @@ def test_memory(mine: int, level: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resources, "memory", lambda: mine)
     [finding] = surroundings.memory()
     assert finding.level == level
-    assert ("of 64 GB, by a limit" in finding.what) == (mine < 64 * GB)
+    assert ("of 64 GB, limited" in finding.what) == (mine < 64 * GB)
     assert ("--memory" in finding.remedy) == (level != "ok")
 
 
@@ -74,7 +72,7 @@ def test_a_long_temporary_folder(monkeypatch: pytest.MonkeyPatch) -> None:
     assert [finding.level for finding in surroundings.temporary_folder()] == ["ok"]
     monkeypatch.setattr(tempfile, "tempdir", "/scratch/" + "a-long-name/" * 9)
     [finding] = surroundings.temporary_folder()
-    assert "is too long for sockets, which lie in /tmp" in finding.what
+    assert "is too long for sockets, so runs put them in /tmp" in finding.what
     monkeypatch.setattr(sockets, "SHORT", ("/no/such/folder",))
     [finding] = surroundings.temporary_folder()
     assert finding.level == "failed"
@@ -108,7 +106,7 @@ def test_variables_that_others_left(monkeypatch: pytest.MonkeyPatch) -> None:
     ("found", "what"),
     [
         ({"127.0.0.1": "lo", "::1": "lo"}, "network: none"),
-        ({"127.0.0.1": "lo", "fd00::1": "eth0", "fe80::1": "eth0"}, "network: IPv6 alone, fd00::1"),
+        ({"127.0.0.1": "lo", "fd00::1": "eth0", "fe80::1": "eth0"}, "network: IPv6 only, fd00::1"),
         ({"127.0.0.1": "lo", "fd00::1": "eth0", "10.0.0.1": "eth0"}, "network: fd00::1, 10.0.0.1"),
     ],
 )
@@ -116,7 +114,7 @@ def test_addresses(found: dict[str, str], what: str, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(interfaces, "addresses", lambda: found)
     [finding] = surroundings.addresses()
     assert finding.what.startswith(what)
-    assert ("launcher.rendezvous=fd00::1:29500" in finding.remedy) == ("alone" in what)
+    assert ("launcher.rendezvous=fd00::1:29500" in finding.remedy) == ("only" in what)
 
 
 def test_variables_with_which_torch_does_not_load(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -146,7 +144,7 @@ def test_results_without_flock_and_beyond_a_quota(tmp_path: Path, monkeypatch: p
     assert "has no flock" in flock.what
     assert "results_dir=" in flock.remedy
     assert room.level == "failed"
-    assert "10 MB more are refused (Disk quota exceeded)" in room.what
+    assert "10 MB fails (Disk quota exceeded)" in room.what
 
 
 def test_no_check_ends_in_a_traceback(

@@ -1,14 +1,12 @@
 """Variables that other programs have left in the environment keep no run from its way, or are named."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
 
 import pytest
+from refusals import refused
 
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.machine import variables
 
 
@@ -27,15 +25,15 @@ def test_what_says_nothing_to_a_run_goes(monkeypatch: pytest.MonkeyPatch) -> Non
 @pytest.mark.parametrize("name", ["TORCH_LOGS", "TORCH_DISTRIBUTED_DEBUG"])
 def test_what_torch_does_not_load_with_is_named(name: str) -> None:
     code = (
-        "from distsgd.runner import build\nfrom distsgd.runner.machine import variables\n"
+        "from distsgd.runner import errors\nfrom distsgd.runner.machine import variables\n"
         "try:\n    variables.check_torch()\n"
-        "except build.ConfigError as error:\n    print(error)"
+        "except errors.ConfigError as error:\n    print(error)"
     )
     environment = os.environ | {name: "nonsense"}
     done = subprocess.run([sys.executable, "-c", code], env=environment, capture_output=True, text=True, check=True)
     [line] = done.stdout.splitlines()
-    assert line.startswith(f"{name}=nonsense: torch does not load with that (")
-    assert line.endswith("); unset it")
+    assert line.startswith(f"{name}=nonsense: torch does not load with this value (")
+    assert line.endswith(f"); unset {name}")
 
 
 def test_torch_is_loaded_early_only_where_it_may_fail(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -43,5 +41,5 @@ def test_torch_is_loaded_early_only_where_it_may_fail(monkeypatch: pytest.Monkey
     monkeypatch.setitem(sys.modules, "torch.distributed", None)
     variables.check_torch()
     monkeypatch.setenv("TORCH_LOGS", "recompiles")
-    with pytest.raises(ConfigError, match="TORCH_LOGS=recompiles: torch does not load"):
+    with refused("TORCH_LOGS", "recompiles", mentions="torch"):
         variables.check_torch()

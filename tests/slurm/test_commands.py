@@ -1,7 +1,5 @@
 """`experiments status | logs | cancel | wait | resubmit` for runs on a real SLURM, whatever becomes of them."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess
@@ -225,7 +223,7 @@ def test_a_slurm_that_is_not_there_leaves_the_records_standing(broken: tuple[Pat
     try:
         done = type_in("status", run.name, cwd=folder, command="experiments", SLURM_CONF=str(tmp_path / "none"))
         assert done.status == 0
-        assert re.search(r"warning: squeue.*; what is shown is what the runs' own records say", done.stderr)
+        assert re.search(r"warning: squeue.*; showing the last state that each run recorded", done.stderr)
         assert done.lines[2].startswith("running")
         away = type_in("status", run.name, cwd=folder, command="experiments", PATH=str(BIN))
         assert (away.status, away.stderr) == (0, "")

@@ -1,0 +1,29 @@
+"""Reads the end of a .jsonl file while a run appends to it."""
+
+import contextlib
+import json
+import os
+from pathlib import Path
+
+from distsgd.runner.runs.files import Row
+
+
+class Tail:
+    """Follows a file, starting `last_bytes` before its present end."""
+
+    def __init__(self, path: Path, last_bytes: int = 0) -> None:
+        self.path, self.offset = path, 0
+        with contextlib.suppress(OSError):
+            self.offset = max(0, path.stat().st_size - last_bytes)
+
+    def new(self) -> list[Row]:
+        """Return the complete rows that were added since the last call."""
+        text, rows = b"", []
+        with contextlib.suppress(OSError), self.path.open("rb") as file:
+            self.offset = file.seek(min(self.offset, file.seek(0, os.SEEK_END)))  # a resumed run drops its last rows
+            text = file.read()
+        for line in text.split(b"\n")[:-1]:
+            self.offset += len(line) + 1
+            with contextlib.suppress(ValueError):  # reading may begin in the middle of a row
+                rows.append(json.loads(line))
+        return [row for row in rows if isinstance(row, dict)]
