@@ -12,10 +12,10 @@ from distsgd.models.layers import check_shape, conv_bn_relu, he_init_
 
 
 def vgg19_cifar(shape: Sequence[int], classes: int) -> nn.Sequential:
-    """VGG-19 (Simonyan, Zisserman, ICLR 2015, arXiv:1409.1556, table 1, E) with BatchNorm and one linear layer.
+    """Build VGG-19 (Simonyan, Zisserman, ICLR 2015, arXiv:1409.1556, table 1, E) with BatchNorm and one linear layer.
 
-    Input (B, C, H, W), usually (B, 3, 32, 32), of at least 32x32 pixels; logits (B, classes).
-    20,035,018 parameters for 3x32x32 and 10 classes. Raises ValueError for a smaller image.
+    It takes images (B, C, H, W) of at least 32x32 pixels, usually 3x32x32.
+    It has 20,035,018 parameters for 3x32x32 and 10 classes.
     """
     in_channels, _, _ = check_shape("vgg19_cifar", shape, at_least=32, instead="model=resnet20 takes smaller ones")
     layers: list[nn.Module] = []
@@ -45,10 +45,10 @@ _GOOGLENET: tuple[tuple[int, int, int, int, int, int] | None, ...] = (
 
 
 def googlenet_cifar(shape: Sequence[int], classes: int) -> nn.Sequential:
-    """GoogLeNet (Szegedy et al., CVPR 2015, arXiv:1409.4842, table 1); a 3x3 convolution to 192 channels as its stem.
+    """Build GoogLeNet (Szegedy et al., CVPR 2015, arXiv:1409.4842, table 1) with a 3x3 stem of 192 channels.
 
-    Input (B, C, H, W), usually (B, 3, 32, 32), of at least 8x8 pixels; logits (B, classes).
-    5,871,914 parameters for 3x32x32 and 10 classes. Raises ValueError for a smaller image.
+    It takes images (B, C, H, W) of at least 8x8 pixels, usually 3x32x32.
+    It has 5,871,914 parameters for 3x32x32 and 10 classes.
     """
     c, _, _ = check_shape("googlenet_cifar", shape, at_least=8)
     layers = conv_bn_relu(c, 192, 3)
@@ -82,10 +82,10 @@ class _Inception(nn.Module):
 
 
 def mobilenet_cifar(shape: Sequence[int], classes: int) -> nn.Sequential:
-    """MobileNet (Howard et al., arXiv:1704.04861, table 1): depthwise-separable convolutions; the stem has stride 1.
+    """Build MobileNet (Howard et al., arXiv:1704.04861, table 1) with a stem of stride 1.
 
-    Input (B, C, H, W), usually (B, 3, 32, 32), of at least 16x16 pixels; logits (B, classes).
-    3,217,226 parameters for 3x32x32 and 10 classes. Raises ValueError for a smaller image.
+    It takes images (B, C, H, W) of at least 16x16 pixels, usually 3x32x32.
+    It has 3,217,226 parameters for 3x32x32 and 10 classes.
     """
     in_channels, _, _ = check_shape("mobilenet_cifar", shape, at_least=16, instead="model=resnet20 takes smaller ones")
     layers = conv_bn_relu(in_channels, 32, 3)
@@ -99,7 +99,7 @@ def mobilenet_cifar(shape: Sequence[int], classes: int) -> nn.Sequential:
 
 
 def _with_head(layers: list[nn.Module], channels: int, classes: int) -> nn.Sequential:
-    """The convolutional ``layers``, initialised, then global average pooling and one linear layer."""
+    """Append global average pooling and one linear layer, and initialise the convolutions."""
     net = nn.Sequential(*layers, nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(channels, classes))
     he_init_(net)
     return net

@@ -1,20 +1,21 @@
-"""A decoder-only transformer for text: GPT-2's (Radford et al. 2019), of any size."""
+"""A decoder-only transformer of any size, with the architecture of GPT-2 (Radford et al. 2019)."""
 
 import math
 from collections.abc import Sequence
 
 from torch import Tensor, nn
 
+from distsgd.errors import ConfigError, require
 from distsgd.models.layers import Dropout
 
 
 def dropout_of(p: float) -> nn.Module:
-    """A layer of dropout, which a network without any has none of: it keeps no state then."""
+    """Return a dropout layer, or the identity for p = 0 so that the model counts as stateless."""
     return Dropout(p) if p else nn.Identity()
 
 
 class Attention(nn.Module):
-    """Causal multi-head self-attention (Vaswani et al. 2017): softmax(Q K^T / sqrt(key size)) V, of earlier tokens."""
+    """Causal multi-head self-attention (Vaswani et al. 2017): softmax(Q K^T / sqrt(key size)) V."""
 
     def __init__(self, width: int, heads: int, head_width: int, dropout: float) -> None:
         super().__init__()
@@ -32,7 +33,7 @@ class Attention(nn.Module):
 
 
 class Block(nn.Module):
-    """Attention, then a perceptron on each place, each added to what came in, which is normalised first."""
+    """A pre-norm transformer block: attention and then an MLP, each with a residual connection."""
 
     def __init__(self, width: int, heads: int, head_width: int, dropout: float) -> None:
         super().__init__()
@@ -50,7 +51,7 @@ class Block(nn.Module):
 
 
 class GPT(nn.Module):
-    """See `gpt`."""
+    """The model that `gpt` builds."""
 
     def __init__(
         self, length: int, classes: int, layers: int, heads: int, width: int, head_width: int, dropout: float
@@ -62,13 +63,13 @@ class GPT(nn.Module):
         self.norm = nn.LayerNorm(width)
         for name, parameter in self.named_parameters():
             if parameter.dim() > 1:
-                into_the_sum = name.endswith(("attention.out.weight", "perceptron.2.weight"))  # 2 x layers such terms
-                nn.init.normal_(parameter, std=0.02 / math.sqrt(2 * layers) if into_the_sum else 0.02)
+                is_residual = name.endswith(("attention.out.weight", "perceptron.2.weight"))  # two per block
+                nn.init.normal_(parameter, std=0.02 / math.sqrt(2 * layers) if is_residual else 0.02)
             elif name.endswith("bias"):
                 nn.init.zeros_(parameter)
 
     def forward(self, tokens: Tensor) -> Tensor:
-        """Logits (B, T, classes) of the token after each of (B, T), in the light of those before it."""
+        """Map tokens (B, T) to the logits (B, T, classes) of the next token at each position."""
         x = self.dropout(self.token(tokens) + self.place.weight[: tokens.shape[1]])
         return nn.functional.linear(self.norm(self.blocks(x)), self.token.weight)
 
@@ -83,30 +84,15 @@ def gpt(
     head_width: int | None = None,
     dropout: float = 0.0,
 ) -> GPT:
-    """GPT-2's network: learned places, norms before each part, the tokens' embedding used for the logits too.
+    """Build a GPT with learned positions and tied embeddings. conf/model/gpt.yaml explains the options.
 
-    Input (B, T) int64, logits (B, T, classes). 1,040,768 parameters for sequences of 128 bytes; GPT-2 small has
-    124,439,808: layers=12, heads=12, width=768 for 1,024 of 50,257 tokens.
-
-    Args:
-        shape: (T,), how many tokens it sees at most.
-        classes: tokens of the vocabulary.
-        layers: blocks of attention and perceptron.
-        heads: of each attention.
-        width: of what goes from block to block; the perceptrons are four times as wide.
-        head_width: the size of keys and values; None: width / heads.
-        dropout: of embeddings and of each part's output.
-
-    Raises:
-        ValueError: an option is out of range, or the data are images.
+    ``shape`` is the context length (T,), and ``classes`` is the vocabulary size. With the defaults and 128 bytes of
+    context, it has 1,040,768 parameters. GPT-2 small has 124,439,808 (see conf/model/gpt2_small.yaml).
     """
-    if len(shape) != 1:
-        raise ValueError(f"model=gpt takes text, and samples have the shape {tuple(shape)}; use dataset=shakespeare")
+    problem = f"takes text, but the samples have the shape {tuple(shape)}"
+    require(len(shape) == 1, "model", "gpt", problem, "use dataset=shakespeare or dataset=text")
     for key, value in (("layers", layers), ("heads", heads), ("width", width), ("head_width", head_width or 1)):
-        if value < 1:
-            raise ValueError(f"model=gpt: model.{key}={value}: must be 1 or more")
+        require(value >= 1, f"model.{key}", value, "must be 1 or more")
     if head_width is None and width % heads:
-        raise ValueError(
-            f"model=gpt: model.width={width}: must be a multiple of model.heads={heads}; or set model.head_width"
-        )
+        raise ConfigError("model.width", width, f"must be a multiple of model.heads={heads}", "or set model.head_width")
     return GPT(shape[0], classes, layers, heads, width, head_width or width // heads, dropout)

@@ -1,6 +1,4 @@
-"""The network that a configuration names, one of `models` or any `torch.nn.Module`, and whether it fits the data."""
-
-from __future__ import annotations
+"""Build the model that a configuration names, and check that it fits the data. It may be any `torch.nn.Module`."""
 
 import inspect
 import json
@@ -10,7 +8,7 @@ from collections import deque
 from collections.abc import Mapping
 from functools import lru_cache
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor, nn
@@ -18,177 +16,143 @@ from torch.nn.parameter import is_lazy
 
 from distsgd.models.layers import dropout_layers, key_dropout, set_dropout_generator
 from distsgd.runner.build import build, locate
-from distsgd.runner.errors import ConfigError
+from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.randomness import kept_generators, seed_generators
 
-Trial = tuple[bool, int, str | None]
-"""Whether a network keeps state, the bytes of its parameters, and an attribute that it changes while it trains."""
-CHANNELS = re.compile(r"to have (\d+) channels, but got (\d+)")
-"""In what torch says when a convolution gets another kind of image."""
+Setting = tuple[str, str]  # the key and the value that chose the model, for errors
+
+
+class Trial(NamedTuple):
+    """The results of running a model on blank samples."""
+
+    keeps_state: bool  # it has buffers or draws random numbers, as BatchNorm and dropout do
+    parameter_bytes: int
+    changed_attribute: str | None  # a plain attribute, such as a counter, that changes during training
 
 
 def make_network(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, seed: int) -> nn.Module:
-    """Call the `_target_` of a `model` node with what it takes of `shape`, `classes` and `num_classes`.
-
-    Initial parameters are a function of the seed alone, and so are masks of `torch.nn.Dropout`: see `key_dropout`.
-
-    Raises:
-        ConfigError: it cannot be called so, or makes no network.
-    """
-    target = locate(node.get("_target_"), "model")
-    named = f"model._target_={node['_target_']}"
+    """Build the model of a `model` node. Its initial parameters and dropout masks depend only on the seed."""
+    target, setting = locate(node.get("_target_"), "model"), ("model._target_", node["_target_"])
     if isinstance(target, nn.Module):
-        raise ConfigError(f"{named}: is a network, made without a seed; name its class, or a function that makes it")
-    known = {"shape": shape, "classes": classes, "num_classes": classes}
-    refused: ConfigError | None = None
+        raise ConfigError(*setting, "is already built, so no seed applies", "name its class or a builder function")
     with kept_generators():
-        for offer in _offers(target, {name: value for name, value in known.items() if name not in node}):
+        attempts = _argument_sets(target, node, shape, classes)
+        for arguments in attempts:
             seed_generators(seed, "initial parameters")
             try:
-                model = build(node, "model", **offer)
+                model = build(node, "model", **arguments)
                 break
             except ConfigError as error:
-                if "unexpected keyword argument" not in str(error):
+                if arguments is attempts[-1] or "unexpected keyword argument" not in str(error.__cause__):
                     raise
-                refused = error
-            except Exception as error:  # whatever may be wrong with a user's code
-                raise ConfigError(f"{named}: {_told(error)}") from error
-        else:
-            assert refused is not None
-            raise refused
+            except Exception as error:  # a user's code can raise anything
+                raise ConfigError(*setting, _one_line(error)) from error
         if not isinstance(model, nn.Module):
-            raise ConfigError(f"{named}: makes a {type(model).__name__}, not a torch.nn.Module")
-        if any(map(is_lazy, model.parameters())):  # a LazyLinear draws its weights at the first image
-            try:
-                with torch.no_grad():
-                    model.eval()(blank(1, shape))
-            except Exception as error:
-                raise ConfigError(f"{named}: does not take {samples(shape)} ({_told(error)})") from error
+            raise ConfigError(*setting, f"returns a {type(model).__name__}, not a torch.nn.Module")
+        if any(map(is_lazy, model.parameters())):  # lazy layers draw their weights in the first forward pass
+            _forward(model.eval(), shape, setting, "the dataset")
             model.train()
     key_dropout(model)
     return model
 
 
-def _offers(target: Any, known: dict[str, Any]) -> list[dict[str, Any]]:
-    """What to call it with. One that takes any argument may pass it on, as torchvision's do: that has to be tried."""
+def _argument_sets(target: Any, node: Mapping[str, Any], shape: tuple[int, ...], classes: int) -> list[dict[str, Any]]:
+    """Return the arguments to try, in order. With **kwargs, as in torchvision, only a call shows which ones fit."""
+    known = {"shape": shape, "classes": classes, "num_classes": classes}
     parameters = inspect.signature(target).parameters
-    if all(each.kind is not each.VAR_KEYWORD for each in parameters.values()):
-        return [{name: value for name, value in known.items() if name in parameters}]
-    ours = {name: value for name, value in known.items() if name != "num_classes"}
-    theirs = {name: value for name, value in known.items() if name == "num_classes"}
-    return [known, ours, theirs, {}]
+    has_kwargs = any(each.kind is each.VAR_KEYWORD for each in parameters.values())
+    subsets = [[*known], ["shape", "classes"], ["num_classes"], []] if has_kwargs else [[*parameters]]
+    return [{name: known[name] for name in names if name in known and name not in node} for names in subsets]
+
+
+def try_network(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, chosen: tuple[str, str]) -> Trial:
+    """Run the model on blank samples, and refuse it if it does not fit the data. The result is cached.
+
+    `chosen` names the model and the dataset in messages: ("model=lenet", "dataset=digits").
+    """
+    return _trial(json.dumps(node), shape, classes, *chosen)
 
 
 def keeps_state(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, chosen: tuple[str, str]) -> bool:
-    """Whether a network has BatchNorm, dropout or the like. It is tried on blank samples, once for all cells.
-
-    Args:
-        node: of the network.
-        shape: of an image, (C, H, W), or of text, (T,).
-        classes: of the data set.
-        chosen: network and data set as they were typed, for messages: `model=lenet`, `dataset=digits`.
-
-    Raises:
-        ConfigError: it does not take such images, gives no logits for so many classes, or has an idle parameter.
-    """
-    return _tried(json.dumps(node), shape, classes, chosen)[0]
+    return try_network(node, shape, classes, chosen).keeps_state
 
 
-def parameter_bytes(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, chosen: tuple[str, str]) -> int:
-    """What the parameters of a network take; arguments and errors as those of `keeps_state`, by the same trial."""
-    return _tried(json.dumps(node), shape, classes, chosen)[1]
+def parameter_bytes(*arguments: Any) -> int:
+    return try_network(*arguments).parameter_bytes
 
 
-def changed_attribute(
-    node: Mapping[str, Any], shape: tuple[int, ...], classes: int, chosen: tuple[str, str]
-) -> str | None:
-    """What a network counts beside its parameters and buffers while it trains; arguments and errors as above."""
-    return _tried(json.dumps(node), shape, classes, chosen)[2]
+def changed_attribute(*arguments: Any) -> str | None:
+    return try_network(*arguments).changed_attribute
 
 
 @lru_cache(maxsize=16)
-def _tried(frozen: str, shape: tuple[int, ...], classes: int, chosen: tuple[str, str]) -> Trial:
-    node = json.loads(frozen)
+def _trial(frozen: str, shape: tuple[int, ...], classes: int, choice: str, dataset: str) -> Trial:
+    node, setting = json.loads(frozen), choice.partition("=")[::2]
     model = make_network(node, shape, classes, seed=0)
     set_dropout_generator(model, torch.Generator())
-    ours, draws, changed = node["_target_"].startswith("distsgd.models."), False, None
+    draws, changed = False, None
     with torch.random.fork_rng(devices=[]):
-        _try(model.eval(), blank(1, shape), classes, chosen)
-        if not ours:  # some give more than logits while they train
-            before, attributes = torch.get_rng_state(), _numbers(model)
-            logits = _try(model.train(), blank(2, shape), classes, chosen)
-            draws = not torch.equal(before, torch.get_rng_state())
-            changed = next((name for name, value in _numbers(model).items() if attributes.get(name) != value), None)
-            _check_parameters(model, logits, chosen[0])
-    keeps_state = draws or any(True for _ in model.buffers()) or bool(dropout_layers(model))
-    return keeps_state, sum(parameter.nbytes for parameter in model.parameters()), changed
+        _checked_logits(model.eval(), shape, classes, setting, dataset)
+        if not node["_target_"].startswith("distsgd.models."):  # a user's model may behave differently in training
+            state, before = torch.get_rng_state(), _plain_attributes(model)
+            logits = _checked_logits(model.train(), shape, classes, setting, dataset)
+            draws = not torch.equal(state, torch.get_rng_state())
+            changed = next((name for name, now in _plain_attributes(model).items() if before.get(name) != now), None)
+            _check_all_parameters_used(model, logits, setting)
+    has_state = bool(draws or [*model.buffers()] or dropout_layers(model))
+    return Trial(has_state, sum(parameter.nbytes for parameter in model.parameters()), changed)
 
 
-def blank(count: int, shape: tuple[int, ...]) -> Tensor:
-    """Samples of a data set's shape in which there is nothing: black images, or tokens 0."""
-    return torch.zeros(count, *shape, dtype=torch.int64 if len(shape) == 1 else None)
+def _plain_attributes(model: nn.Module) -> dict[str, float]:
+    """Return the numeric attributes of all layers, and the lengths of their containers."""
+    return {
+        f"{layer}.{name}".lstrip("."): value if isinstance(value, int | float) else len(value)
+        for layer, module in model.named_modules()
+        for name, value in vars(module).items()
+        if name != "training" and isinstance(value, int | float | list | dict | set | deque)
+    }
 
 
-def samples(shape: tuple[int, ...]) -> str:
-    """Samples of this shape, for messages."""
-    return f"text of {shape[0]} tokens" if len(shape) == 1 else f"images of shape {shape}"
-
-
-def _numbers(model: nn.Module) -> dict[str, float]:
-    """The attributes of each layer that are plain numbers, and how long its containers are."""
-    found: dict[str, float] = {}
-    for layer, module in model.named_modules():
-        for name, value in vars(module).items():
-            if name != "training" and isinstance(value, int | float | list | dict | set | deque):
-                found[f"{layer}.{name}".lstrip(".")] = value if isinstance(value, int | float) else len(value)
-    return found
-
-
-def _try(model: nn.Module, images: Tensor, classes: int, chosen: tuple[str, str]) -> Tensor:
-    name, dataset = chosen
+def _forward(model: nn.Module, shape: tuple[int, ...], setting: Setting, dataset: str, count: int = 1) -> Any:
+    """Return the model's output for `count` samples of zeros."""
     try:
         with torch.set_grad_enabled(model.training):
-            logits = model(images)
-    except Exception as error:  # whatever may be wrong with a user's code
-        raise ConfigError(_misfit(error, tuple(images.shape[1:]), chosen)) from error
-    places = tuple(images.shape) if images.dim() == 2 else (len(images),)  # of text, each token has its own
-    expected = f"must give logits {(*places, classes)}, one for each class"
-    if not isinstance(logits, Tensor) or logits.shape[:-1] != places:
-        given = f"{tuple(logits.shape)}" if isinstance(logits, Tensor) else f"a {type(logits).__name__}"
-        when = " in training" if model.training else ""
-        what = "texts" if images.dim() == 2 else "images"
-        raise ConfigError(f"{name}: gives {given} for {len(images)} {what}{when}, and {expected}")
+            return model(torch.zeros(count, *shape, dtype=torch.int64 if len(shape) == 1 else None))
+    except Exception as error:  # a user's code can raise anything
+        samples = f"text of {shape[0]} tokens" if len(shape) == 1 else f"images of shape {shape}"
+        problem = f"fails on {samples} from {dataset} ({_one_line(error)})"
+        if channels := re.search(r"to have (\d+) channels, but got (\d+)", str(error)):  # from torch's convolutions
+            grey = " (grey)" if channels[2] == "1" else ""
+            problem = f"needs images with {channels[1]} channels, but those of {dataset} have {channels[2]}{grey}"
+        raise ConfigError(*setting, problem, "choose another model or dataset") from error
+
+
+def _checked_logits(model: nn.Module, shape: tuple[int, ...], classes: int, setting: Setting, dataset: str) -> Tensor:
+    count, mode = (2, "training") if model.training else (1, "evaluation")  # BatchNorm cannot train on one sample
+    logits = _forward(model, shape, setting, dataset, count)
+    expected = (count, *shape, classes) if len(shape) == 1 else (count, classes)
+    remedy = f"it must return logits of shape {expected}"
+    if not isinstance(logits, Tensor) or logits.shape[:-1] != expected[:-1]:
+        output = f"the shape {tuple(logits.shape)}" if isinstance(logits, Tensor) else f"a {type(logits).__name__}"
+        raise ConfigError(*setting, f"returns {output} for a batch of {count} in {mode}", remedy)
     if logits.shape[-1] < classes:
-        raise ConfigError(f"{name}: has {logits.shape[-1]} outputs, but {dataset} has {classes} classes; {expected}")
+        raise ConfigError(*setting, f"has {logits.shape[-1]} outputs, but {dataset} has {classes} classes", remedy)
     return logits
 
 
-def _check_parameters(model: nn.Module, logits: Tensor, name: str) -> None:
-    trained = {each: parameter for each, parameter in model.named_parameters() if parameter.requires_grad}
-    if not trained:
-        raise ConfigError(f"{name}: has no parameters to train")
+def _check_all_parameters_used(model: nn.Module, logits: Tensor, setting: Setting) -> None:
+    trained = {name: parameter for name, parameter in model.named_parameters() if parameter.requires_grad}
+    require(trained, *setting, "has no parameters to train")
     gradients = torch.autograd.grad(logits.sum(), [*trained.values()], allow_unused=True)
-    unused = [each for each, gradient in zip(trained, gradients, strict=True) if gradient is None]
-    if unused:
-        raise ConfigError(f"{name}: its logits do not depend on its parameter {unused[0]}; take it out, or freeze it")
+    for name, gradient in zip(trained, gradients, strict=True):
+        require(gradient is not None, *setting, f"its parameter {name} is never used", "remove it, or freeze it")
 
 
-def _misfit(error: Exception, shape: tuple[int, ...], chosen: tuple[str, str]) -> str:
-    name, dataset = chosen
-    if channels := CHANNELS.search(str(error)):
-        grey = " (grey)" if channels[2] == "1" else ""
-        return (
-            f"{name}: takes images of {channels[1]} channels, those of {dataset} have {channels[2]}{grey}; "
-            "choose another model or data set"
-        )
-    return f"{name}: does not take {samples(shape)} from {dataset} ({_told(error)}); choose another model"
-
-
-def _told(error: Exception) -> str:
-    """An exception in a line, with the place in a user's file that it comes from."""
-    why = str(error).partition("\n")[0]
+def _one_line(error: Exception) -> str:
+    """Describe an exception in one line, with its place in the user's code."""
+    text = str(error).partition("\n")[0]
     if not isinstance(error, (RuntimeError, ValueError)):
-        why = f"{type(error).__name__}: {why}"
+        text = f"{type(error).__name__}: {text}"
     frames = [frame for frame in traceback.extract_tb(error.__traceback__) if "site-packages" not in frame.filename]
     own = [frame for frame in frames if Path(frame.filename).parent != Path(__file__).parent]
-    return f"{why}, in {own[-1].filename}:{own[-1].lineno}" if own else why
+    return f"{text}, in {own[-1].filename}:{own[-1].lineno}" if own else text

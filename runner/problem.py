@@ -1,6 +1,4 @@
-"""Model + data + loss: the gradient at a flat iterate x, and how good x is."""
-
-from __future__ import annotations
+"""Compute a model's loss, gradient and accuracy at a flat parameter vector x."""
 
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
@@ -15,15 +13,13 @@ from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.models.layers import dropout_layers
 from distsgd.runner.layered import Layer
-from distsgd.runner.randomness import stream_seed, torchs_own
+from distsgd.runner.randomness import generator, seeded_torch
 from distsgd.runner.schema import Config
-
-Forward = Callable[[Tensor], Tensor]
 
 
 @dataclass
 class Score:
-    """Sums over evaluated samples (of text: over tokens), so that parts evaluated apart add up exactly."""
+    """Sums over the evaluated samples (for text, tokens), so that the scores of separate parts add up exactly."""
 
     correct: int
     loss: float
@@ -31,18 +27,10 @@ class Score:
 
 
 class Problem:
-    """Cross-entropy of a network.
+    """The cross-entropy loss of a model, as a function of a flat vector x. conf/problem explains the options.
 
-    The network's parameters are views of whatever flat vector x was last looked at: nothing is copied to move
-    between iterates. The layout of x is the parameters in the order of `model.parameters()`, without frozen ones; with
-    `channels_last` each convolution weight lies in memory as (out, height, width, in).
-
-    Args:
-        model: the network, at the initial point.
-        seed: of the run; keys the dropout masks.
-        dtype: float32 or float64.
-        autocast: "bfloat16" for mixed precision in the forward pass, or None.
-        accumulate: parts in which a mini-batch is computed, one after the other, to take less memory.
+    x holds the trainable parameters in the order of `model.parameters()`. With `channels_last`, convolution weights
+    are stored as (out, height, width, in). The model's parameters are views of x, so changing x copies nothing.
     """
 
     def __init__(
@@ -67,37 +55,32 @@ class Problem:
         self.sizes = [p.numel() for p in self.parameters]
         self.shapes = [p.shape for p in self.parameters]
         self.dropouts = dropout_layers(self.model)
-        self.draws: bool | None = None  # from torch's own generators; known once it has been trained
+        self.draws: bool | None = None  # whether the model uses torch's global generator; known after one gradient
         self.autocast = None if autocast is None else getattr(torch, autocast)
         self.forward: nn.Module = cast("nn.Module", torch.compile(self.model)) if compile else self.model
         self.x0 = self.flatten([p.detach() for p in self.parameters])
 
     @cached_property
     def layers(self) -> list[Layer]:
-        """What an iterate is made of, in its order."""
+        """The parameter tensors that make up x, in order."""
         tables = {id(module.weight) for module in self.model.modules() if isinstance(module, nn.Embedding)}
-        return [
-            Layer(name, parameter.shape, id(parameter) in tables)
-            for name, parameter in zip(self.names, self.parameters, strict=True)
-        ]
+        return [Layer(name, p.shape, id(p) in tables) for name, p in zip(self.names, self.parameters, strict=True)]
 
     @property
     def dimension(self) -> int:
-        """d, the number of parameters."""
         return sum(self.sizes)
 
     def initial(self) -> Tensor:
         return self.x0.clone()
 
     def flatten(self, pieces: Iterable[Tensor]) -> Tensor:
-        """One tensor per parameter -> a flat vector (d,)."""
-        return torch.cat([self._memory_order(piece).reshape(-1) for piece in pieces])
-
-    def _memory_order(self, piece: Tensor) -> Tensor:
-        return piece.permute(0, 2, 3, 1) if self.channels_last and piece.dim() == 4 else piece
+        """Concatenate one tensor per parameter into a flat vector (d,)."""
+        if self.channels_last:
+            pieces = [piece.permute(0, 2, 3, 1) if piece.dim() == 4 else piece for piece in pieces]
+        return torch.cat([piece.reshape(-1) for piece in pieces])
 
     def look_at(self, x: Tensor) -> None:
-        """Make the network's parameters views of x."""
+        """Make the model's parameters views of x."""
         for parameter, piece, shape in zip(self.parameters, x.split(self.sizes), self.shapes, strict=True):
             if self.channels_last and len(shape) == 4:
                 out, channels, height, width = shape
@@ -113,13 +96,10 @@ class Problem:
         reducer: DistributedDataParallel | None = None,
         reduced: Callable[[], None] | None = None,
     ) -> tuple[Tensor, Tensor]:
-        """Loss () and gradient (d,) of the mean cross-entropy over the batch, at x.
+        """Return the mean loss of the batch at x, and its gradient (d,). Dropout masks depend only on (seed, key).
 
-        Args:
-            batch: images (B, C, H, W) and labels (B,), or tokens (B, T) and those that follow (B, T).
-            key: names this draw; the dropout masks are a function of (seed, key).
-            reducer: the model wrapped in torch's DDP, to have the gradient averaged as it is computed.
-            reduced: called when that has been done.
+        `reducer` is the model wrapped in DDP, which averages the gradient during the backward pass. `reduced` is called
+        when that is done.
         """
         self.look_at(x)
         self._set_training(True)
@@ -134,7 +114,7 @@ class Problem:
         for number, (inputs, targets) in enumerate(parts):
             is_last = number == len(parts) - 1
             with contextlib.nullcontext() if reducer is None or is_last else reducer.no_sync():
-                with self._drawing((*key, number) if number else key):
+                with self._seeded((*key, number) if number else key):
                     loss = cross_entropy(self._logits(inputs, reducer or self.forward), targets)
                 if len(parts) > 1:
                     loss = loss / len(parts)
@@ -151,14 +131,9 @@ class Problem:
         return sum(losses[1:], losses[0]), self.flatten(pieces)
 
     def gradients(self, xs: Tensor, images: Tensor, labels: Tensor) -> tuple[Tensor, Tensor]:
-        """Losses (W,) and gradients (W, d) for W iterates (W, d) at once, each on its own batch.
+        """Return the losses (W,) and gradients (W, d) at W vectors `xs` (W, d), each on its own batch (W, B, ...).
 
-        The same numbers as `gradient` up to rounding; for networks without buffers and dropout.
-
-        Args:
-            xs: (W, d).
-            images: (W, B, C, H, W), or tokens (W, B, T).
-            labels: (W, B), or (W, B, T).
+        The results equal those of `gradient` up to rounding. The model must have no buffers and no dropout.
         """
 
         def loss(x: Tensor, images: Tensor, labels: Tensor) -> Tensor:
@@ -167,14 +142,14 @@ class Problem:
             return cross_entropy(logits, labels)
 
         self._set_training(True)
-        # Torch's fused attention would take one after the other, and warn of it. The choice costs 20 us: of text alone.
+        # vmap cannot batch fused attention, and warns. Choosing another kernel costs 20 us, so we do it only for text.
         with contextlib.nullcontext() if images.is_floating_point() else sdpa_kernel(SDPBackend.MATH):
             gradients, losses = torch.func.vmap(torch.func.grad_and_value(loss))(xs, images, labels)
         return losses, gradients
 
     @torch.no_grad()
     def evaluate(self, x: Tensor, batches: Iterable[tuple[Tensor, Tensor]]) -> Score:
-        """Top-1 and loss of the network at x, in evaluation mode, with the buffers as they are."""
+        """Score the model at x in evaluation mode, with its current buffers."""
         self.look_at(x)
         self._set_training(False)
         correct = torch.zeros((), dtype=torch.int64, device=self.device)
@@ -197,17 +172,17 @@ class Problem:
             norm.reset_running_stats()
             norm.momentum = None  # torch's spelling of a cumulative mean
         self._set_training(True)
-        with self._drawing((-1,)):
+        with self._seeded((-1,)):
             for images, _ in batches:
                 self._logits(images, self.model)
         for norm, momentum in zip(norms, momenta, strict=True):
             norm.momentum = momentum
 
     def buffers(self) -> dict[str, Tensor]:
-        """The network's floating-point buffers (BatchNorm statistics), by name."""
+        """Return the model's floating-point buffers (BatchNorm statistics) by name."""
         return {name: buffer for name, buffer in self.model.named_buffers() if buffer.is_floating_point()}
 
-    def _logits(self, images: Tensor, forward: Forward) -> Tensor:
+    def _logits(self, images: Tensor, forward: Callable[[Tensor], Tensor]) -> Tensor:
         if self.channels_last and images.dim() == 4:
             images = images.contiguous(memory_format=torch.channels_last)
         if self.autocast is None:
@@ -216,21 +191,20 @@ class Problem:
             return forward(images).float()
 
     def _set_training(self, training: bool) -> None:
-        if self.model.training != training:  # to walk through all modules at each step would show in its time
+        if self.model.training != training:  # train() visits every module, which would slow down each step
             self.model.train(training)
 
     @contextlib.contextmanager
-    def _drawing(self, key: tuple[int, ...]) -> Iterator[None]:
-        """What the network draws at random in here is a function of (seed, key)."""
+    def _seeded(self, key: tuple[int, ...]) -> Iterator[None]:
+        """Make all random numbers that the model draws in this context depend only on (seed, key)."""
         if self.dropouts:
-            generator = torch.Generator(self.device)
-            generator.manual_seed(stream_seed(self.seed, "dropout", *key))
+            stream = generator(self.seed, "dropout", *key, device=self.device)
             for layer in self.dropouts:
-                layer.generator = generator
+                layer.generator = stream
         if self.draws is False:
             yield
             return
-        with torchs_own(self.seed, "network", *key, device=self.device):
+        with seeded_torch(self.seed, "network", *key, device=self.device):
             before = self._generator_state()
             yield
             self.draws = self.draws or not torch.equal(before, self._generator_state())
@@ -240,23 +214,21 @@ class Problem:
 
 
 def cross_entropy(logits: Tensor, labels: Tensor, reduction: str = "mean") -> Tensor:
-    """Of logits (B, K) and labels (B,), or of (B, T, K) and (B, T)."""
+    """Return the loss for logits (B, K) and labels (B,), or for logits (B, T, K) and labels (B, T)."""
     if labels.dim() > 1:
         logits, labels = logits.flatten(0, -2), labels.flatten()
     return nn.functional.cross_entropy(logits, labels, reduction=reduction)
 
 
 def make_problem(config: Config, model: nn.Module, device: torch.device | str) -> Problem:
-    """The problem of a resolved configuration."""
     config = Config.of(config)
-    node = config["problem"]
     return Problem(
         model,
         seed=config.seed,
         device=device,
-        dtype=getattr(torch, node["dtype"]),
-        autocast=node["autocast"],
-        channels_last=node["channels_last"],
-        accumulate=node.get("accumulate", 1),
-        compile=node["compile"],
+        dtype=getattr(torch, config.problem.dtype),
+        autocast=config.problem.autocast,
+        channels_last=config.problem.channels_last,
+        accumulate=config.problem.accumulate,
+        compile=config.problem.compile,
     )

@@ -1,7 +1,7 @@
-"""Randomness by name: every stream is a pure function of (seed, purpose, keys), so nothing has to be stored to resume.
+"""Named random streams. Each is a pure function of (seed, purpose, keys), so resuming a run needs no stored state.
 
-A purpose is a short phrase such as "permutation"; the keys say which one (a worker, an epoch, a draw). Two streams
-whose names differ in anything are independent, and all leave torch's global generator as it was.
+The purpose is a short phrase such as "permutation". The keys are numbers such as a worker, an epoch or a draw. Streams
+with different names are independent.
 """
 
 from __future__ import annotations
@@ -24,31 +24,25 @@ _TWO_64 = 1 << 64
 _GAMMA = 0x9E3779B97F4A7C15 - _TWO_64
 _FACTOR_1 = 0xBF58476D1CE4E5B9 - _TWO_64
 _FACTOR_2 = 0x94D049BB133111EB - _TWO_64
-
-
-_GLOBAL_GENERATOR = threading.RLock()
-"""Torch has one, for all threads of a process."""
+_GLOBAL_GENERATOR = threading.RLock()  # all threads of a process share torch's generator
 
 
 def stream_seed(seed: int, purpose: str, *keys: int) -> int:
-    """A 63-bit seed for the stream of that name; the same on every machine, version and process."""
+    """Return the 63-bit seed of a stream. It is the same on every machine and in every version."""
     name = json.dumps([seed, purpose, *keys]).encode()
     return int.from_bytes(hashlib.blake2b(name, digest_size=8).digest(), "little") >> 1
 
 
 def generator(seed: int, purpose: str, *keys: int, device: str | torch.device = "cpu") -> torch.Generator:
-    """A generator at the start of the stream of that name. CPU and CUDA generators draw different numbers."""
+    """Return a generator at the start of a stream. CPU and CUDA generators draw different numbers."""
     import torch
 
     return torch.Generator(device).manual_seed(stream_seed(seed, purpose, *keys))
 
 
 @contextlib.contextmanager
-def torchs_own(seed: int, purpose: str, *keys: int, device: str | torch.device = "cpu") -> Iterator[None]:
-    """A context in which torch's global generators are that stream; afterwards they are as they were.
-
-    One thread at a time.
-    """
+def seeded_torch(seed: int, purpose: str, *keys: int, device: str | torch.device = "cpu") -> Iterator[None]:
+    """Set torch's global generators to a stream, and restore them afterwards. Only one thread enters at a time."""
     import torch
 
     on_gpu = torch.device(device).type == "cuda"
@@ -59,23 +53,26 @@ def torchs_own(seed: int, purpose: str, *keys: int, device: str | torch.device =
         yield
 
 
+torchs_own = seeded_torch  # its name in release 2
+
+
 @contextlib.contextmanager
 def kept_generators() -> Iterator[None]:
-    """Afterwards the global generators of Python, NumPy and torch are as they were."""
+    """Restore the global generators of Python, NumPy and torch when the context ends."""
     import numpy as np
     import torch
 
-    of_python, of_numpy = random.getstate(), np.random.get_state()
+    python_state, numpy_state = random.getstate(), np.random.get_state()
     with torch.random.fork_rng(devices=[]):
         try:
             yield
         finally:
-            random.setstate(of_python)
-            np.random.set_state(of_numpy)
+            random.setstate(python_state)
+            np.random.set_state(numpy_state)
 
 
 def seed_generators(seed: int, purpose: str, *keys: int) -> None:
-    """Have the global generators of Python, NumPy and torch begin that stream: users' code draws from any of them."""
+    """Seed the global generators of Python, NumPy and torch, because a user's code may draw from any of them."""
     import numpy as np
     import torch
 
@@ -86,18 +83,10 @@ def seed_generators(seed: int, purpose: str, *keys: int) -> None:
 
 
 def uniform(seed: int, purpose: str, key: int | Tensor, *keys: int | Tensor) -> Tensor:
-    """One number per combination of keys, from a hash: no state, no order, equal on CPU and CUDA.
+    """Hash each combination of keys to a multiple of 2**-53 in [0, 1), as float64. CPU and CUDA give equal results.
 
-    For a single key the bits are SplitMix64's output number `key`; each further key starts a SplitMix64 from there.
-
-    Args:
-        seed: the run's seed.
-        purpose: the stream's name.
-        key: an int or an int64 tensor; an int means the same as a tensor that holds it.
-        keys: further ones; tensors broadcast against each other.
-
-    Returns:
-        float64 in [0, 1) of the broadcast shape, on the tensors' device; multiples of 2**-53.
+    Keys are ints or int64 tensors, which broadcast. With one key, the result is output number `key` of SplitMix64.
+    Each further key starts a new SplitMix64 from that output.
     """
     import torch
 
@@ -109,16 +98,16 @@ def uniform(seed: int, purpose: str, key: int | Tensor, *keys: int | Tensor) -> 
 
 
 def shuffled(places: Tensor, size: int, seed: int, purpose: str, *keys: int) -> Tensor:
-    """(N,) int64: what a permutation of `range(size)` has at these places. Its other places cost nothing.
+    """Return the entries of a random permutation of `range(size)` at `places` (N,), without computing the others.
 
-    A place is two digits, and in turn each is moved round by a hash of the other: a Feistel network, whose results
-    beyond the end go through it again (Black and Rogaway, "Ciphers with Arbitrary Finite Domains", CT-RSA 2002).
+    This is a Feistel network: it splits a place into two digits and shifts each in turn by a hash of the other. Results
+    beyond `size` go through it again (Black and Rogaway, "Ciphers with Arbitrary Finite Domains", CT-RSA 2002).
     """
     base = math.isqrt(size - 1) + 1
-    bases = base, -(-size // base)  # of the low digit and the high one: hardly more than `size` places in all
+    bases = base, -(-size // base)  # for the low and the high digit; their product is barely above `size`
     turns = [stream_seed(seed, purpose, *keys, turn) for turn in range(4)]
 
-    def sent_on(places: Tensor) -> Tensor:
+    def permute(places: Tensor) -> Tensor:
         digits = [places % base, places // base]
         for turn, name in enumerate(turns):
             moved, other = turn % 2, 1 - turn % 2
@@ -126,9 +115,9 @@ def shuffled(places: Tensor, size: int, seed: int, purpose: str, *keys: int) -> 
             digits[moved] = (digits[moved] + by.long()) % bases[moved]
         return digits[0] + digits[1] * base
 
-    found = sent_on(places)
+    found = permute(places)
     while (beyond := found >= size).any():
-        found[beyond] = sent_on(found[beyond])
+        found[beyond] = permute(found[beyond])
     return found
 
 
@@ -139,5 +128,5 @@ def _finalise(z: Tensor) -> Tensor:
 
 
 def _shift(z: Tensor, places: int) -> Tensor:
-    """Logical shift to the right; torch's own copies the sign bit."""
+    """Shift right and fill with zeros. Torch's >> would copy the sign bit."""
     return (z >> places) & ((1 << (64 - places)) - 1)

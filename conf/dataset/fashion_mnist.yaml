@@ -1,7 +1,7 @@
 # 60,000 + 10,000 grey 28x28 images of clothes, 10 classes (Debian: apt-get install dataset-fashion-mnist)
 _target_: distsgd.runner.data.fashion_mnist.fashion_mnist
-root: null                 # folder of the four idx files; null: Debian's, then $DISTSGD_DATA, else ./data
-download: false            # fetch them into root before launch if they are missing
-augment: false             # random crop by four pixels
-train_samples: null        # only the first so many
-test_samples: null
+root: null                 # folder of the four idx files; null: the Debian package, then $DISTSGD_DATA, else ./data
+download: false            # download them into root before launch if they are missing
+augment: false             # pad by 4 pixels and crop at random
+train_samples: null        # train on only the first N samples; null: all
+test_samples: null         # evaluate on only the first N samples; null: all

@@ -1,8 +1,9 @@
-# Folders train/<class>/ and val/<class>/ of images, as ImageNet-1k: 1.28 million + 50,000, 1,000 classes
+# Your own images, with one folder per class, or ImageNet-1k (1.28 million + 50,000 images). See docs/data.md
 _target_: distsgd.runner.data.imagenet.imagenet
-root: null                 # the folder of train/ and val/, or of the classes; null: $DISTSGD_DATA/imagenet, else ./data/imagenet
-augment: true              # random resized crop and mirror
-crop: 224                  # side of the image that the network sees
-resize: 256                # shorter side of a test image before its middle is cropped
-loader_processes: null     # per training process; 0 reads in the training process; null: 4, or 0 for a small set
-held_out: null             # share of each class that is for evaluation, if there is no train/ and val/; null: 0.1
+root: null                 # contains <class>/, or train/<class>/ and val/<class>/;
+                           # null: $DISTSGD_DATA/imagenet, else ./data/imagenet
+augment: true              # random resized crop and flip; false: treat training images like test images
+crop: 224                  # width and height of the model's input, in pixels
+resize: 256                # test images are scaled to this shorter side, then cropped in the centre
+loader_processes: null     # image loaders per training process, at most one per core; null: 4, or 0 for a small set
+held_out: null             # share of each class to evaluate on, if root has no train/ and val/; null: 0.1

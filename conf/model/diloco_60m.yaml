@@ -1,7 +1,7 @@
-# The smallest network of the DiLoCo paper: 59.9 million parameters with dataset.length=1024 and 32,000 tokens
+# The smallest model of the DiLoCo paper: 59.9 million parameters with dataset.length=1024 and 32,000 tokens
 _target_: distsgd.models.gpt
-layers: 3                  # blocks of attention and perceptron
-heads: 16                  # of each attention
-width: 896                 # of what goes from block to block
-head_width: 64             # of keys and values; null: width / heads
-dropout: 0.0               # of embeddings and of each part's output
+layers: 3                  # number of transformer blocks
+heads: 16                  # attention heads per block
+width: 896                 # embedding size; the MLPs are four times as wide
+head_width: 64             # size of keys and values per head; null: width / heads
+dropout: 0.0               # dropout probability after the embeddings, the attention and the MLPs

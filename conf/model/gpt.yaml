@@ -1,7 +1,7 @@
-# GPT-2's network in small, for text: 1.0 million parameters of bytes
+# A small GPT-2 for text: 1.0 million parameters with bytes as tokens
 _target_: distsgd.models.gpt
-layers: 5                  # blocks of attention and perceptron
-heads: 4                   # of each attention
-width: 128                 # of what goes from block to block
-head_width: null           # of keys and values; null: width / heads
-dropout: 0.0               # of embeddings and of each part's output
+layers: 5                  # number of transformer blocks
+heads: 4                   # attention heads per block
+width: 128                 # embedding size; the MLPs are four times as wide
+head_width: null           # size of keys and values per head; null: width / heads
+dropout: 0.0               # dropout probability after the embeddings, the attention and the MLPs

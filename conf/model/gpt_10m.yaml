@@ -1,7 +1,7 @@
-# GPT-2's network for text, with 10.8 million parameters of bytes
+# A GPT-2 for text: 10.8 million parameters with bytes as tokens
 _target_: distsgd.models.gpt
-layers: 6                  # blocks of attention and perceptron
-heads: 6                   # of each attention
-width: 384                 # of what goes from block to block
-head_width: null           # of keys and values; null: width / heads
-dropout: 0.0               # of embeddings and of each part's output
+layers: 6                  # number of transformer blocks
+heads: 6                   # attention heads per block
+width: 384                 # embedding size; the MLPs are four times as wide
+head_width: null           # size of keys and values per head; null: width / heads
+dropout: 0.0               # dropout probability after the embeddings, the attention and the MLPs

@@ -1,8 +1,8 @@
-# Cross-entropy of the model on the data set: how its gradient is computed.
+# Train the model on the dataset with the cross-entropy loss. These keys set how gradients are computed.
 kind: supervised
 dtype: float32             # float32 | float64 (exactness tests)
 autocast: null             # null | bfloat16: mixed precision in the forward pass
 channels_last: false       # memory format of convolution weights and images
-accumulate: 1              # parts in which a mini-batch is computed, one after the other: it takes less memory
+accumulate: 1              # gradient accumulation: split each mini-batch into this many parts to save memory
 compile: false             # torch.compile the model
-batched: false             # virtual workers: gradients that are wanted together are computed together (vmap)
+batched: false             # in the simulator, compute the gradients of many workers in one call (vmap)

@@ -1,2 +1,2 @@
-# Each process has its own shard of equal size, of the samples in the order of their classes; of text: by document
+# Sort the samples by class (text: by document), and give each process one shard of equal size
 _target_: distsgd.runner.data.sampling.ByLabel

@@ -1,24 +1,13 @@
-"""Random crop and mirror image for a whole batch at once, from given random numbers."""
-
-from __future__ import annotations
+"""The usual augmentation for CIFAR (He et al. 2016, arXiv:1512.03385, section 4.2, with a padding of 4)."""
 
 import torch
 from torch import Tensor
 
 
 def crop_and_flip(pixels: Tensor, draws: Tensor, *, padding: int, flip: bool) -> Tensor:
-    """Pad with black, crop back to the old size at a random place, then mirror half of the crops.
+    """Pad images (B, C, H, W) with black, crop them at random to their old size, and flip half of them.
 
-    The augmentation of He et al. 2016 (arXiv:1512.03385, section 4.2) for CIFAR, there with padding 4.
-
-    Args:
-        pixels: (B, C, H, W), any dtype.
-        draws: (B, 3) uniform in [0, 1): decide top, left and mirror.
-        padding: black pixels added on each side.
-        flip: whether to mirror at all.
-
-    Returns:
-        (B, C, H, W), contiguous.
+    `draws` (B, 3) are uniform in [0, 1). They decide each image's top edge, left edge and flip.
     """
     batch, channels, height, width = pixels.shape
     top, left = (draws[:, :2] * (2 * padding + 1)).long().unbind(1)
@@ -27,7 +16,7 @@ def crop_and_flip(pixels: Tensor, draws: Tensor, *, padding: int, flip: bool) ->
         columns = torch.where(draws[:, 2:] < 0.5, columns.flip(1), columns)
     columns = columns + left[:, None]
     rows = torch.arange(height, device=pixels.device) + top[:, None]
-    # Crop and mirror are one look-up in the padded image, the same for every channel.
+    # A single lookup in the padded image does both the crop and the flip.
     source = (rows[:, :, None] * (width + 2 * padding) + columns[:, None, :]).view(batch, 1, height * width)
     padded = torch.nn.functional.pad(pixels, [padding] * 4).flatten(2)
     return padded.gather(2, source.expand(batch, channels, -1)).view(pixels.shape)

@@ -1,4 +1,4 @@
-"""Text as tokens: by your tokenizer, or by GPT-2's byte pair encoding (Sennrich et al. 2016), learnt from the text."""
+"""Tokenize text with the user's tokenizer, or learn a byte pair encoding like GPT-2's (Sennrich et al. 2016)."""
 
 from __future__ import annotations
 
@@ -13,86 +13,64 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from distsgd.runner.data.files import notes
+from distsgd.runner.data.files import note
 from distsgd.runner.data.fingerprint import of_content, of_files
 from distsgd.runner.data.token_cache import Encoded, cached
-from distsgd.runner.data.tokens import Row
-from distsgd.runner.errors import ConfigError
+from distsgd.runner.data.tokens import Numbers, Row
+from distsgd.runner.errors import ConfigError, DataError
 
 if TYPE_CHECKING:
     from tokenizers import Tokenizer
 
-END = "<|endoftext|>"
-"""The token after each document, in a vocabulary that is learnt here."""
-OTHER_ENDS = (
+END = "<|endoftext|>"  # ends each document in a learnt vocabulary
+OTHER_ENDS = (  # its names in other tokenizers, in order of preference
     *("<|end_of_text|>", "<\uff5cend\u2581of\u2581sentence\uff5c>", "<eos>", "</s>"),  # Llama 3, DeepSeek, Gemma, T5
     *("<EOS>", "[EOS]", "<|eos|>", "<EOS_TOKEN>", "<EOT>", "<eod>", "<|im_end|>", "[SEP]"),
 )
-"""What other tokenizers call that token, in order of preference."""
-LEAST = 257
-"""Tokens: all bytes, and END."""
-LONGEST = 8192
-"""A word with more characters is cut into parts, because learning takes quadratic time in a word's length."""
-PART = 512
-"""The characters of such a part."""
-MOST_PARTS = 4096
-"""Tokens are learnt from at most this many parts, spread evenly."""
-BETWEEN_WORDS = r"(?:(?=[ \t\r\n]\S)|(?<=[^\W_])(?=\W)|(?<=[0-9])(?=[A-Za-z])|\Z)"
-"""Places that no learnt token reaches across."""
-PIECES = re.compile(rf"(?s).{{1,{LONGEST}}}{BETWEEN_WORDS}|.+?{BETWEEN_WORDS}")
-"""Cuts a text without changing its tokens. A piece longer than LONGEST is a single word."""
+LEAST = 257  # the smallest vocabulary: all bytes, and END
+LONGEST, PART = 8192, 512  # characters; longer words are cut into parts, as learning time is quadratic in word length
+MOST_PARTS = 4096  # tokens are learnt from at most this many evenly spaced parts
+BETWEEN_WORDS = r"(?:(?=[ \t\r\n]\S)|(?<=[^\W_])(?=\W)|(?<=[0-9])(?=[A-Za-z])|\Z)"  # no learnt token spans these places
+PIECES = re.compile(rf"(?s).{{1,{LONGEST}}}{BETWEEN_WORDS}|.+?{BETWEEN_WORDS}")  # only a single word can exceed LONGEST
 AFTER_WORD = re.compile(r"(?<=[^\W_])\W")
-AT_ONCE = 128
-"""The number of pieces that are encoded in one call."""
-VERSION = 2
-"""Part of the cache's key. Raise it when the same files get other tokens."""
-Parts = Callable[[], tuple[list[str], list[str]]]
-"""Makes the documents of the training text and of the held-out text."""
+AT_ONCE = 128  # pieces per call of the tokenizer
+VERSION = 2  # part of the cache key; increase it when the same documents get different tokens
+LEARN_INSTEAD = "use dataset.vocabulary=4096 instead to learn tokens from the text"
 
 
 def tokens(
-    parts: Parts,
-    told: Sequence[object],
+    parts: Callable[[], tuple[list[str], list[str]]],
+    key: Sequence[object],
     vocabulary: int | None,
     tokenizer: str | None,
     findings: dict[str, Any] | None = None,
 ) -> tuple[Row, Row, dict[str, Any]]:
-    """The training text, the held-out text, and what else `Tokens` wants to know of them.
+    """Return the training tokens, the held-out tokens, and keyword arguments for `Tokens`.
 
-    Args:
-        parts: asked only where this text has not been encoded before.
-        told: tells this text from all others.
-        vocabulary: how many tokens to learn, if there is no tokenizer.
-        tokenizer: a tokenizer.json.
-        findings: what `parts` writes into this dict is cached with the tokens, as JSON, and restored from there.
-
-    Raises:
-        ConfigError: an option is wrong, or the package is missing.
-        DataError: the cache cannot be written.
+    `parts` returns the training and the held-out documents. It is called only if nothing is cached for `key`.
+    Whatever it writes into `findings` is cached with the tokens, and is restored from there.
     """
     if vocabulary is not None and tokenizer is not None:
-        raise ConfigError(
-            f"dataset.vocabulary={vocabulary}: dataset.tokenizer={tokenizer} has one; leave one of them out"
-        )
+        problem = f"cannot be combined with dataset.tokenizer={tokenizer}, which has its own vocabulary"
+        raise ConfigError("dataset.vocabulary", vocabulary, problem, "leave one of them out")
     if vocabulary is not None and vocabulary < LEAST:
-        raise ConfigError(f"dataset.vocabulary={vocabulary}: must be {LEAST} or more; null: each byte is a token")
+        raise ConfigError("dataset.vocabulary", vocabulary, f"must be {LEAST} or more, or null to use bytes as tokens")
     try:
         given = [] if tokenizer is None else of_files([Path(tokenizer).expanduser()])
-    except ConfigError as error:
-        raise type(error)(f"{error}; name a tokenizer.json".replace("dataset.root", "dataset.tokenizer", 1)) from error
+    except DataError as error:
+        raise DataError("dataset.tokenizer", ..., error.problem, "give the path of a tokenizer.json") from error
+    findings = {} if findings is None else findings
 
     def encode() -> Encoded:
         texts = parts()
         encoded = _interruptibly(lambda: _make(*texts, vocabulary, tokenizer))
-        encoded.about["findings"] = findings or {}
+        encoded.about["findings"] = findings
         return encoded
 
-    (train, test, documents), about, _ = cached(of_content(VERSION, *told, vocabulary, given), encode)
-    stored = about.pop("findings")
-    if findings is not None:
-        findings.update(stored)
-    for note in about.pop("notes"):
-        notes[f"dataset.tokenizer={tokenizer}: {note}"] = None
+    (train, test, documents), about, _ = cached(of_content(VERSION, *key, vocabulary, given), encode)
+    findings.update(about.pop("findings"))
+    for remark in about.pop("notes"):
+        note(f"dataset.tokenizer={tokenizer}: {remark}")
     return Row(train), Row(test), about | {"documents": documents, "corrections": tuple(about["corrections"])}
 
 
@@ -103,7 +81,7 @@ def _interruptibly(work: Callable[[], Encoded]) -> Encoded:
     def run() -> None:
         try:
             outcome.set_result(work())
-        except BaseException as error:  # a panic in Rust is no Exception
+        except BaseException as error:  # a panic in Rust is not an Exception
             outcome.set_exception(error)
 
     threading.Thread(target=run, name="tokenizer", daemon=True).start()
@@ -119,9 +97,8 @@ def _make(train: list[str], test: list[str], vocabulary: int | None, given: str 
     if mark != END:
         is_written = mark is not None and any(mark in text for text in (*train, *test))
         if is_written:
-            train, test = (
-                [each for text in part for each in text.split(mark) if each.strip()] for part in (train, test)
-            )
+            train = [each for text in train for each in text.split(mark) if each.strip()]
+            test = [each for text in test for each in text.split(mark) if each.strip()]
         if not is_written and max(len(train), len(test)) < 2:
             mark = None  # there is nothing to separate
         elif mark is None:
@@ -129,35 +106,26 @@ def _make(train: list[str], test: list[str], vocabulary: int | None, given: str 
         else:
             remarks.append(f"each document ends with {mark}")
             corrections.append("document_marks")
-    kind = np.uint16 if size <= 1 << 16 else np.uint32
+    dtype = np.uint16 if size <= 1 << 16 else np.uint32
     try:
-        encoded, documents = _encode(tokenizer, train, kind, whole=given is not None, mark=mark)
-        held_out, _ = _encode(tokenizer, test, kind, whole=given is not None, mark=mark)
+        encoded, documents = _encode(tokenizer, train, dtype, whole=given is not None, mark=mark)
+        held_out, _ = _encode(tokenizer, test, dtype, whole=given is not None, mark=mark)
     except Exception as error:
         if type(error) is not Exception:  # errors from Rust have no class of their own
             raise
-        raise ConfigError(
-            f"dataset.tokenizer={given}: cannot encode the text ({error}); add a token for unknown words to its "
-            "vocabulary, or use dataset.vocabulary=4096 instead to learn tokens from the text"
-        ) from error
-    if (share := _unknown_share(tokenizer, held_out)) >= 0.01:
-        remarks.append(
-            f"{100 * share:.0f} % of the held-out tokens are its token for unknown text, so the loss will look too "
-            "good; use dataset.vocabulary=4096 instead to learn tokens from the text"
-        )
+        remedy = f"add a token for unknown words to its vocabulary, or {LEARN_INSTEAD}"
+        raise ConfigError("dataset.tokenizer", given, f"cannot encode the text ({error})", remedy) from error
+    unknown = tokenizer.token_to_id(getattr(tokenizer.model, "unk_token", None) or "<unk>")
+    if unknown is not None and (share := np.count_nonzero(held_out == unknown) / max(1, len(held_out))) >= 0.01:
+        problem = f"{100 * share:.0f} % of the held-out tokens stand for unknown words, so the loss will look too good"
+        remarks.append(f"{problem}; {LEARN_INSTEAD}")
     per_token = sum(len(text.encode()) for text in test) / max(1, len(held_out))
     about = {"classes": size, "bytes_per_token": per_token, "corrections": corrections, "notes": remarks}
     return Encoded([encoded, held_out, documents], about, tokenizer.to_str(pretty=True).encode())
 
 
-def _unknown_share(tokenizer: Tokenizer, ids: np.ndarray[Any, Any]) -> float:
-    """The share of these tokens that stand for text which the tokenizer does not know."""
-    unknown = tokenizer.token_to_id(getattr(tokenizer.model, "unk_token", None) or "<unk>")
-    return 0.0 if unknown is None else int(np.count_nonzero(ids == unknown)) / max(1, len(ids))
-
-
 def _end_mark(tokenizer: Tokenizer) -> str | None:
-    """The tokenizer's token for the end of a document. Special tokens come first: `</s>` may also be HTML."""
+    """Return the tokenizer's end-of-document token. Prefer special tokens, because `</s>` may also be HTML."""
     special = {token.content for token in tokenizer.get_added_tokens_decoder().values() if token.special}
     marks = (END, *sorted(OTHER_ENDS, key=lambda mark: mark not in special))
     return next((mark for mark in marks if tokenizer.token_to_id(mark) is not None), None)
@@ -168,10 +136,9 @@ def _tokenizer(train: list[str], vocabulary: int | None, given: str | None) -> T
     try:
         from tokenizers import Tokenizer
     except ImportError as error:
-        raise ConfigError(
-            "dataset.vocabulary, dataset.tokenizer: need the package tokenizers; pip install 'distsgd[text]', or leave "
-            "them out: then each byte is a token"
-        ) from error
+        key, value = ("dataset.tokenizer", given) if given else ("dataset.vocabulary", vocabulary)
+        remedy = "pip install 'distsgd[text]', or leave the setting out to use bytes as tokens"
+        raise ConfigError(key, value, "needs the package tokenizers", remedy) from error
     amount = f"{sum(map(len, train)):,} characters of training text"
     if given is None:
         assert vocabulary is not None
@@ -179,43 +146,36 @@ def _tokenizer(train: list[str], vocabulary: int | None, given: str | None) -> T
         return _learnt(train, vocabulary)
     try:
         tokenizer = Tokenizer.from_file(str(Path(given).expanduser()))
-    except Exception as error:  # of any kind, from Rust
-        raise ConfigError(f"dataset.tokenizer={given}: is no tokenizer.json ({error})") from error
-    tokenizer.no_truncation()  # which many files bring along, for another use
+    except Exception as error:  # errors from Rust have no class of their own
+        raise ConfigError("dataset.tokenizer", given, f"is not a valid tokenizer.json ({error})") from error
+    tokenizer.no_truncation()  # many files turn on truncation and padding for other purposes
     tokenizer.no_padding()
     print(f"Encoding {amount} with {given}; the result is cached", file=sys.stderr, flush=True)
     return tokenizer
 
 
 def _learnt(texts: Sequence[str], vocabulary: int) -> Tokenizer:
-    from tokenizers import Tokenizer, decoders, models, pre_tokenizers, trainers
+    from tokenizers import Tokenizer, decoders, models, pre_tokenizers
+    from tokenizers.trainers import BpeTrainer
 
     tokenizer = Tokenizer(models.BPE())
     tokenizer.pre_tokenizer = pre_tokenizers.ByteLevel(add_prefix_space=False)
     tokenizer.decoder = decoders.ByteLevel()
     alphabet = pre_tokenizers.ByteLevel.alphabet()
     pieces = [piece for text in texts for piece in PIECES.findall(text)]
-    parts = [part for piece in pieces if len(piece) > LONGEST for part in _parts(piece)]
-    tokenizer.train_from_iterator(
-        [piece for piece in pieces if len(piece) <= LONGEST] + parts[:: len(parts) // MOST_PARTS + 1],
-        trainers.BpeTrainer(
-            vocab_size=vocabulary, special_tokens=[END], initial_alphabet=alphabet, show_progress=False
-        ),
-    )
+    parts = [part for piece in pieces if len(piece) > LONGEST for part in _cut_long_word(piece)]
+    sample = [piece for piece in pieces if len(piece) <= LONGEST] + parts[:: len(parts) // MOST_PARTS + 1]
+    trainer = BpeTrainer(vocab_size=vocabulary, special_tokens=[END], initial_alphabet=alphabet, show_progress=False)
+    tokenizer.train_from_iterator(sample, trainer)
     return tokenizer
 
 
-def _parts(piece: str) -> list[str]:
+def _cut_long_word(piece: str) -> list[str]:
     return [piece] if len(piece) <= LONGEST else [piece[at : at + PART] for at in range(0, len(piece), PART)]
 
 
-def _pieces(text: str) -> Iterator[str]:
-    """Cut a text for a tokenizer that was learnt here."""
-    return (part for piece in PIECES.finditer(text) for part in _parts(piece[0]))
-
-
 def _tested_pieces(text: str, tokenizer: Tokenizer) -> Iterator[str]:
-    """Cut a text for any tokenizer, only at places where the text around the cut keeps its tokens."""
+    """Cut a text into pieces for any tokenizer. Each cut is tested: it must not change the tokens around it."""
 
     def ids(start: int, stop: int) -> list[int]:
         return list(tokenizer.encode(text[start:stop], add_special_tokens=False).ids)
@@ -224,7 +184,7 @@ def _tested_pieces(text: str, tokenizer: Tokenizer) -> Iterator[str]:
         found = AFTER_WORD.search(text, start)
         return found.start() if found else len(text)
 
-    if len(text) < LONGEST or "FixedLength" in repr(tokenizer.pre_tokenizer):  # which counts from the text's start
+    if len(text) < LONGEST or "FixedLength" in repr(tokenizer.pre_tokenizer):  # any cut would shift its chunks
         yield text
         return
     begin = right = 0
@@ -243,25 +203,25 @@ def _tested_pieces(text: str, tokenizer: Tokenizer) -> Iterator[str]:
 
 
 def _encode(
-    tokenizer: Tokenizer, texts: Sequence[str], kind: type, *, whole: bool, mark: str | None = END
-) -> tuple[np.ndarray[Any, Any], np.ndarray[Any, Any]]:
-    """The tokens of these texts, and where each begins. Long texts are encoded in pieces, to save memory.
+    tokenizer: Tokenizer, texts: Sequence[str], dtype: type, *, whole: bool, mark: str | None = END
+) -> tuple[Numbers, Numbers]:
+    """Return the tokens of the texts, with `mark` after each text, and the position where each text starts.
 
-    Args:
-        whole: give each text the tokens that it has as a whole, whatever the tokenizer's rules are.
-        mark: the token after each text.
+    Long texts are encoded in pieces to save memory. `whole` tests every cut, which a user's own tokenizer needs.
     """
-    pieces = (
-        (number, piece)
-        for number, text in enumerate(texts)
-        for piece in (_tested_pieces(text, tokenizer) if whole else _pieces(text))
-    )
-    found: list[np.ndarray[Any, Any]] = [np.empty(0, kind)]
+
+    def cut(text: str) -> Iterator[str]:
+        if whole:
+            return _tested_pieces(text, tokenizer)
+        return (part for piece in PIECES.finditer(text) for part in _cut_long_word(piece[0]))
+
+    pieces = ((number, piece) for number, text in enumerate(texts) for piece in cut(text))
+    found: list[Numbers] = [np.empty(0, dtype)]
     ends = np.zeros(len(texts), dtype=np.int64)
     while some := list(islice(pieces, AT_ONCE)):
         encoded = tokenizer.encode_batch_fast([piece for _, piece in some], add_special_tokens=False)
         for (number, _), each in zip(some, encoded, strict=True):
-            found.append(np.array(each.ids, dtype=kind))
+            found.append(np.array(each.ids, dtype=dtype))
             ends[number] += len(each.ids)
     tokens, ends = np.concatenate(found), np.cumsum(ends)
     if mark is not None and (end := tokenizer.token_to_id(mark)) is not None:

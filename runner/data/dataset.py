@@ -1,9 +1,8 @@
-"""What a data set offers to training, and the one that lives in memory."""
-
-from __future__ import annotations
+"""The interface of a dataset, and `InMemory`, the dataset for images or tables that fit into memory."""
 
 import copy
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from functools import cached_property
 from typing import Protocol, Self
 
@@ -11,31 +10,32 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from distsgd.runner.data import fingerprint as fingerprints
 from distsgd.runner.data.augmentation import crop_and_flip
+from distsgd.runner.data.fingerprint import of_tensors
 from distsgd.runner.data.sampling import Sampler
 from distsgd.runner.data.scaling import check_finite, scale_of
+from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.randomness import uniform
 
 Batch = tuple[Tensor, Tensor]
-"""Images (B, C, H, W), normalised, and labels (B,) int64; or tokens (B, T) int64 and those that follow each of them."""
+"""Normalised images (B, C, H, W) and int64 labels (B,); or int64 tokens (B, T) and their next tokens (B, T)."""
 
 
 class Batches(Protocol):
-    """One rank's training batches, by draw. Any order is allowed; draws in sequence are fastest."""
+    """Returns one rank's training batch number `draw`. Any order works, but consecutive draws are fastest."""
 
     def __call__(self, draw: int) -> Batch: ...
 
     def close(self) -> None:
-        """End whatever works in the background. May be called twice."""
+        """Stop all background work. Calling this twice is safe."""
 
 
 class Dataset(Protocol):
-    """Images with labels, or text: a training and a test part. One of text says `judged_by = "loss"`."""
+    """A training set and a test set of labelled images or of text. A text dataset sets `judged_by = "loss"`."""
 
     @property
     def shape(self) -> tuple[int, ...]:
-        """(C, H, W) of one image as the network sees it, or (T,) of a sequence of tokens."""
+        """The shape of one sample: (C, H, W) for an image, (T,) for a sequence of tokens."""
 
     classes: int
 
@@ -47,59 +47,59 @@ class Dataset(Protocol):
 
     @property
     def train_labels(self) -> Tensor:
-        """(train_size,) int64."""
+        """The labels of the training set, (train_size,) int64."""
 
     def to(self, device: str | torch.device | None = None, dtype: torch.dtype | None = None) -> Self:
-        """The same data, whose batches are on `device` with x in `dtype` (float32 unless told)."""
+        """Return the same dataset with its batches on `device` and its images in `dtype` (initially float32)."""
 
     def batches(self, sampler: Sampler, rank: int, seed: int) -> Batches:
-        """Which samples: `sampler`'s word. Augmentation is keyed by (seed, epoch, sample)."""
+        """Return the batches that `sampler` picks for a rank. Augmentation depends only on (seed, epoch, sample)."""
 
     def test_batches(self, batch_size: int, part: int = 0, parts: int = 1) -> Iterator[Batch]:
-        """The `part`-th of `parts` contiguous parts of the test set, in order; the last batch may be smaller."""
+        """Cut the test set into `parts` and yield the batches of one part, in order. The last may be smaller."""
 
 
 def part_bounds(size: int, part: int, parts: int) -> tuple[int, int]:
-    """First and one past the last of the `part`-th of `parts` nearly equal contiguous parts."""
+    """Return the start and stop of one of `parts` nearly equal slices of `range(size)`."""
     return part * size // parts, (part + 1) * size // parts
 
 
+def batch_ranges(size: int, batch_size: int, part: int, parts: int) -> list[range]:
+    """Return the indices of each batch in one part of a test set."""
+    start, stop = part_bounds(size, part, parts)
+    return [range(at, min(at + batch_size, stop)) for at in range(start, stop, batch_size)]
+
+
 class Normalisation:
-    """(B, C, H, W) pixels of any type to floats of their own: (pixel / white - mean) / std, per channel."""
+    """Maps pixels (B, C, H, W) of any dtype to a new tensor, (pixel / white - mean) / std."""
 
     def __init__(self, white: float, mean: Sequence[float], std: Sequence[float]) -> None:
-        # Multiplying and adding in place is half the work of the formula as written.
-        spread = torch.tensor(std, dtype=torch.float64).view(-1, 1, 1)
-        self._scale = 1 / (white * spread)
-        self._shift = -torch.tensor(mean, dtype=torch.float64).view(-1, 1, 1) / spread
+        centre, spread = (torch.tensor(each, dtype=torch.float64).view(-1, 1, 1) for each in (mean, std))
+        self._exact = 1 / (white * spread), -centre / spread  # a scale and a shift are half the work of the formula
+        self.scale, self.shift = self._exact
 
-    def to(self, device: str | torch.device | None, dtype: torch.dtype) -> Normalisation:
+    def to(self, device: str | torch.device | None, dtype: torch.dtype | None) -> Self:
         other = copy.copy(self)
-        other._scale, other._shift = self._scale.to(device, dtype), self._shift.to(device, dtype)
+        device = self.scale.device if device is None else device
+        other.scale, other.shift = (each.to(device, dtype or self.scale.dtype) for each in self._exact)
         return other
 
     def __call__(self, pixels: Tensor) -> Tensor:
-        # A copy also where the type is the same: the pixels may be the data set's own.
-        return pixels.to(self._scale.dtype, copy=True).mul_(self._scale).add_(self._shift)
+        # Always copy, because the pixels may be a view of the dataset.
+        return pixels.to(self.scale.dtype, copy=True).mul_(self.scale).add_(self.shift)
 
 
 class InMemory:
-    """Images or a table in memory. The network gets (value / white - mean) / std.
+    """A dataset of images or table rows in memory. The model gets (value / white - mean) / std.
 
     Args:
-        train: images (N, C, H, W) or a table (N, F) of any type, and labels (N,) int64; tensors or arrays. The network
-            gets a row of a table as an image (F, 1, 1), so each column is a channel.
-        test: likewise.
-        classes: number of classes.
-        white: the value that stands for 1. None: 255 or 1, whichever fits `mean` and `std`; else 1 for a table.
-        mean: per channel, of value / white. None: computed from the training samples.
-        std: likewise.
-        crop_padding: training images are padded with this many black pixels on each side and cropped at random.
-        flip: training images are mirrored with probability 1/2.
-        fingerprint: says what the data are, see `fingerprint` below; None: a hash of the tensors does.
-
-    Raises:
-        ValueError: samples or labels have another form, a label is no class, or nothing tells `white`.
+        train, test: images (N, C, H, W) or a table (N, F) of any dtype, and integer labels (N,); tensors or arrays.
+            The model gets a row of a table as an image (F, 1, 1), so each column is a channel.
+        white: the value that is scaled to 1. By default it is 255 or 1, whichever fits `mean` and `std`.
+        mean, std: the statistics of value / white, per channel. By default they are computed from the training set.
+        crop_padding: pad training images with this many black pixels on each side, then crop them at random.
+        flip: flip half of the training images horizontally.
+        fingerprint: a function that returns an identifier of the data. By default the tensors are hashed.
     """
 
     def __init__(
@@ -116,26 +116,20 @@ class InMemory:
         fingerprint: Callable[[], str | None] | None = None,
     ) -> None:
         self._train, self._test = _checked(train, "training", classes), _checked(test, "test", classes)
-        self._tell = fingerprint
-        self.classes = classes
-        images = self._train[0]
-        _, channels, height, width = images.shape
-        if not images.numel():
-            raise ValueError(f"the training samples are empty: their shape is {tuple(np.shape(train[0]))}")
-        if (tested := self._test[0].shape[1]) != channels:
-            raise ValueError(f"training samples have {channels} columns or channels, but test samples have {tested}")
-        is_table = np.ndim(train[0]) == 2
+        self.classes, self.crop_padding, self.flip, self._identify = classes, crop_padding, flip, fingerprint
+        images, is_table = self._train[0], np.ndim(train[0]) == 2
+        self.shape = tuple(images.shape[1:])
+        require(images.numel(), "dataset", ..., f"the training set is empty: its shape is {tuple(np.shape(train[0]))}")
+        channels, test_channels = images.shape[1], self._test[0].shape[1]
+        problem = f"training samples have {channels} columns or channels, but test samples have {test_channels}"
+        require(channels == test_channels, "dataset", ..., problem)
         if is_table and (crop_padding or flip):
-            raise ValueError("InMemory: crop_padding and flip are for images; leave them out for a table")
+            raise ConfigError("dataset", ..., "crop_padding and flip are for images", "leave them out for a table")
         if is_table or white is None or mean is None or std is None:
             check_finite(images, "training")
             check_finite(self._test[0], "test")
-        white, mean, std, self.corrections = scale_of(images, white, mean, std, is_table=is_table)
-        self.shape = (channels, height, width)
-        self.crop_padding, self.flip = crop_padding, flip
-        self._exact = Normalisation(white, mean, std)  # float64, so that .to(dtype=float64) is exact
-        self._normalise = self._exact.to(None, torch.float32)
-        self._dtype = torch.float32
+        white, mean, std, self.corrections = scale_of(images, white, mean, std, is_table)
+        self._normalise = Normalisation(white, mean, std).to(None, torch.float32)
 
     @property
     def train_size(self) -> int:
@@ -150,133 +144,106 @@ class InMemory:
         return self._train[1].clone()
 
     def fingerprint(self) -> str | None:
-        """The same for the same samples; None for the project's own, and for published ones that are as published."""
+        """Return a hash of the samples, or None for built-in data and unchanged published data."""
         return self._fingerprint
 
     @cached_property
     def _fingerprint(self) -> str | None:
-        return self._tell() if self._tell else fingerprints.of_tensors(*self._train, *self._test)
+        return self._identify() if self._identify else of_tensors(*self._train, *self._test)
 
     def to(self, device: str | torch.device | None = None, dtype: torch.dtype | None = None) -> Self:
         other = copy.copy(self)
         device = self._train[1].device if device is None else device
-        other._dtype = dtype or self._dtype
         other._train = (self._train[0].to(device), self._train[1].to(device))
         other._test = (self._test[0].to(device), self._test[1].to(device))
-        other._normalise = self._exact.to(device, other._dtype)
+        other._normalise = self._normalise.to(device, dtype)
         return other
 
     def train_batch(self, indices: Tensor, *, seed: int, epoch: int) -> Batch:
-        """Training samples, augmented: in one epoch a sample looks the same whatever batch or worker it is in.
-
-        Args:
-            indices: (B,) int64, on any device.
-            seed: of the run.
-            epoch: keys the augmentation, with seed and sample.
-        """
+        """Return the samples at `indices` (B,). Their augmentation does not depend on the batch or the worker."""
         images, labels = self._train
         indices = indices.to(images.device, non_blocking=True)
         pixels = images.index_select(0, indices)
         if self.crop_padding or self.flip:
-            which = torch.arange(3, device=pixels.device)
-            draws = uniform(seed, "augmentation", epoch, indices[:, None], which)
+            draws = uniform(seed, "augmentation", epoch, indices[:, None], torch.arange(3, device=pixels.device))
             pixels = crop_and_flip(pixels, draws, padding=self.crop_padding, flip=self.flip)
         return self._normalise(pixels), labels.index_select(0, indices)
 
     def test_batch(self, which: slice | Tensor) -> Batch:
-        """Test samples as they are: a slice or (B,) int64 indices."""
+        """Return test samples, without augmentation, by a slice or by indices (B,)."""
         return self._normalise(self._test[0][which]), self._test[1][which].clone()
 
     def batches(self, sampler: Sampler, rank: int, seed: int) -> Batches:
         return Direct(self, sampler, rank, seed)
 
     def test_batches(self, batch_size: int, part: int = 0, parts: int = 1) -> Iterator[Batch]:
-        start, stop = part_bounds(self.test_size, part, parts)
-        for first in range(start, stop, batch_size):
-            yield self.test_batch(slice(first, min(first + batch_size, stop)))
+        for indices in batch_ranges(self.test_size, batch_size, part, parts):
+            yield self.test_batch(slice(indices.start, indices.stop))
 
 
 def _checked(samples: Batch, part: str, classes: int) -> Batch:
     images, labels = map(torch.as_tensor, samples)
-    if images.dim() == 2:
-        images = images[:, :, None, None]
-    if images.dim() != 4:
-        raise ValueError(
-            f"{part} images have the shape {tuple(images.shape)}, and must have (N, C, H, W), or (N, F) for a table"
-        )
-    if labels.shape != (len(images),) or labels.is_floating_point():
-        form = f"{tuple(labels.shape)} {str(labels.dtype).removeprefix('torch.')}"
-        raise ValueError(f"{part} labels are {form}, and must be ({len(images)},) int64, one for each image")
-    if len(labels) and not 0 <= labels.min() <= labels.max() < classes:
-        raise ValueError(
-            f"{part} labels lie between {labels.min()} and {labels.max()}, and must lie between 0 and {classes - 1}, "
-            f"for classes={classes}"
-        )
-    return images, labels.long()
+    form = f"{tuple(labels.shape)} {str(labels.dtype).removeprefix('torch.')}"
+    if images.dim() not in (2, 4):
+        problem = f"images have the shape {tuple(images.shape)}, and must have (N, C, H, W), or (N, F) for a table"
+    elif labels.shape != (len(images),) or labels.is_floating_point():
+        problem = f"labels are {form}, and must be ({len(images)},) int64, one for each image"
+    elif len(labels) and not 0 <= labels.min() <= labels.max() < classes:
+        problem = f"labels lie between {labels.min()} and {labels.max()}, and must lie between 0 and {classes - 1}"
+        problem += f" for classes={classes}"
+    else:
+        return images[:, :, None, None] if images.dim() == 2 else images, labels.long()
+    raise ConfigError("dataset", ..., f"{part} {problem}")
 
 
 class ByIndex(Protocol):
-    """A data set whose training batches are a pure function of the samples' numbers."""
+    """A dataset that can make a training batch directly from the indices of its samples."""
 
     def train_batch(self, indices: Tensor, *, seed: int, epoch: int) -> Batch: ...
 
 
+@dataclass(eq=False)
 class Direct:
-    """Batches made at the moment they are asked for."""
+    """`Batches` that are made on demand, without prefetching."""
 
-    def __init__(self, dataset: ByIndex, sampler: Sampler, rank: int, seed: int) -> None:
-        self._dataset, self._sampler, self._rank, self._seed = dataset, sampler, rank, seed
+    dataset: ByIndex
+    sampler: Sampler
+    rank: int
+    seed: int
 
     def __call__(self, draw: int) -> Batch:
-        indices = self._sampler.indices(self._rank, draw)
-        return self._dataset.train_batch(indices, seed=self._seed, epoch=self._sampler.epoch_of(draw))
-
-    def with_others(self, others: Sequence[Direct], draws: Sequence[int]) -> Batch | None:
-        """The same as `together`; None where the draws are of several epochs, which are augmented apart."""
-        epochs = {self._sampler.epoch_of(draw) for draw in draws}
-        if len(epochs) > 1 or any(each._dataset is not self._dataset for each in others):
-            return None
-        indices = [each._sampler.indices(each._rank, draw) for each, draw in zip(others, draws, strict=True)]
-        images, labels = self._dataset.train_batch(torch.cat(indices), seed=self._seed, epoch=epochs.pop())
-        return images.unflatten(0, (len(others), -1)), labels.unflatten(0, (len(others), -1))
+        indices = self.sampler.indices(self.rank, draw)
+        return self.dataset.train_batch(indices, seed=self.seed, epoch=self.sampler.epoch_of(draw))
 
     def close(self) -> None:
         pass
 
 
 def together(batches: Sequence[Batches], draws: Sequence[int]) -> Batch:
-    """One batch of each of several ranks, stacked: x (N, B, C, H, W) and y (N, B), made in one go if possible."""
-    alike = [each for each in batches if isinstance(each, Direct)]
-    if len(alike) == len(batches):
-        one = alike[0].with_others(alike, draws)
-        if one is not None:
-            return one
+    """Stack one batch from each of N ranks: x (N, B, C, H, W) and y (N, B)."""
+    direct = [each for each in batches if isinstance(each, Direct)]
+    if len(direct) == len(batches) and all(each.dataset is direct[0].dataset for each in direct):
+        epochs = {direct[0].sampler.epoch_of(draw) for draw in draws}
+        if len(epochs) == 1:  # augmentation depends on the epoch, so only then can one call make all batches
+            indices = [each.sampler.indices(each.rank, draw) for each, draw in zip(direct, draws, strict=True)]
+            x, y = direct[0].dataset.train_batch(torch.cat(indices), seed=direct[0].seed, epoch=epochs.pop())
+            return x.unflatten(0, (len(draws), -1)), y.unflatten(0, (len(draws), -1))
     images, labels = zip(*(each(draw) for each, draw in zip(batches, draws, strict=True)), strict=True)
     return torch.stack(images), torch.stack(labels)
 
 
 def blank(count: int, shape: tuple[int, int, int], classes: int) -> Batch:
-    """Stand-ins for samples that are not there, where only their number and form matter; they take no memory."""
+    """Return black placeholder images for a dry run. They take no memory."""
     return torch.zeros(1, *shape, dtype=torch.uint8).expand(count, *shape), torch.arange(count) % classes
 
 
 def first(samples: Batch, count: int | None, key: str) -> Batch:
-    """The first `count` samples, or all of them for None.
-
-    Raises:
-        ValueError: there are not that many, or count < 1.
-    """
+    """Return the first `count` samples, or all for None. `key` names the setting that `count` comes from."""
     images, labels = samples
-    if count is None:
-        return samples
     check_count(count, len(labels), key)
     return images[:count], labels[:count]
 
 
-def check_count(count: int, there: int, key: str) -> None:
-    """
-    Raises:
-        ValueError: there are not so many samples, or count < 1.
-    """
-    if not 1 <= count <= there:
-        raise ValueError(f"dataset.{key}={count}: must be between 1 and {there}, or null for all of them")
+def check_count(count: int | None, available: int, key: str) -> None:
+    if count is not None and not 1 <= count <= available:
+        raise ConfigError(f"dataset.{key}", count, f"must be between 1 and {available}, or null for all samples")

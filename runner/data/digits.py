@@ -1,10 +1,6 @@
-"""The embedded data set: 1,797 real 8x8 images of handwritten digits (see digits.LICENSE)."""
+"""Optical Recognition of Handwritten Digits (Alpaydin and Kaynak 1998), which is built in. See digits.LICENSE."""
 
-from __future__ import annotations
-
-import gzip
-import io
-from importlib import resources
+from pathlib import Path
 
 import numpy as np
 import torch
@@ -14,20 +10,8 @@ from distsgd.runner.data.fingerprint import of_nothing
 
 
 def digits(*, augment: bool = False, train_samples: int | None = None, test_samples: int | None = None) -> InMemory:
-    """Optical Recognition of Handwritten Digits, Alpaydin and Kaynak 1998: 10 classes of (1, 8, 8).
-
-    Every fifth image (0, 5, 10, ...) is for testing: 360; the others are for training: 1,437.
-
-    Args:
-        augment: crop at random after padding by one pixel.
-        train_samples: only the first so many training images.
-        test_samples: likewise for testing.
-
-    Raises:
-        ValueError: more samples asked for than there are.
-    """
-    packed = (resources.files("distsgd.runner.data") / "digits.csv.gz").read_bytes()
-    table = np.loadtxt(io.BytesIO(gzip.decompress(packed)), delimiter=",", dtype=np.uint8)
+    """Load 10 classes of images (1, 8, 8). Every fifth image is for testing (360), the rest for training (1,437)."""
+    table = np.loadtxt(Path(__file__).with_name("digits.csv.gz"), delimiter=",", dtype=np.uint8)
     images = torch.from_numpy(table[:, :64].reshape(-1, 1, 8, 8))
     labels = torch.from_numpy(table[:, 64].astype(np.int64))
     testing = torch.arange(len(labels)) % 5 == 0

@@ -1,28 +1,34 @@
-"""Where a data set's files are looked for, and what is said when they are not there."""
-
-from __future__ import annotations
+"""Find the files of a dataset, and collect notes about them for the user."""
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextvars import ContextVar
 from pathlib import Path
 from typing import NamedTuple
 
 from distsgd.runner.errors import DataError
 
-found_whole: ContextVar[bool] = ContextVar("found_whole", default=False)
-"""Whether the launching process has read the files to their ends, so that this one need not."""
+found_whole = ContextVar("found_whole", default=False)  # true if the launcher has already checked the files
+downloads = ContextVar("downloads", default=True)  # false in a dry run
+notes: dict[str, None] = {}  # an ordered set
 
 
-downloads: ContextVar[bool] = ContextVar("downloads", default=True)
-"""Whether missing files may be fetched; a dry run only says which would be."""
+def note(text: str) -> None:
+    """Add a line that the command prints once before the run."""
+    notes[text] = None
 
-notes: dict[str, None] = {}
-"""What the data sets of this process have to say to who uses them, each once."""
+
+def bad_file(place: object, problem: str, remedy: str = "") -> DataError:
+    """Return the error for a file in `dataset.root`. The file is the subject of `problem`."""
+    return DataError("dataset.root", ..., f"{place} {problem}", remedy)
+
+
+def corrupt(path: Path, reason: object, remedy: str) -> DataError:
+    return bad_file(path, f"is corrupt ({reason})", f"delete it and {remedy}")
 
 
 class Layout(NamedTuple):
-    """One way in which a data set may lie on disk: these files in that folder."""
+    """A possible location of a dataset: a folder, and the files that it must contain."""
 
     folder: Path
     files: tuple[str, ...]
@@ -31,63 +37,37 @@ class Layout(NamedTuple):
         return [self.folder / file for file in self.files]
 
     def missing(self) -> list[str]:
-        """Names of the files that are not there or may not be read."""
         return [path.name for path in self.paths() if not os.access(path, os.R_OK)]
 
 
 def base(root: str | None) -> Path:
-    """The folder to look in: `root`, else the environment variable DISTSGD_DATA, else `data` below the current one."""
+    """Return the folder to search: `root`, or else $DISTSGD_DATA, or else ./data."""
     return Path(root or os.environ.get("DISTSGD_DATA") or "data").expanduser().absolute()
 
 
-def find(
-    name: str,
-    root: str | None,
-    layouts: Sequence[Layout],
-    remedy: str,
-    download: Callable[[], object] | None,
-    megabytes: int,
+def complete(layouts: list[Layout]) -> Layout | None:
+    """Return the first layout whose files are all readable."""
+    return next((layout for layout in layouts if not layout.missing()), None)
+
+
+def find_or_download(
+    name: str, root: str | None, layouts: list[Layout], remedy: str, download: Callable[[], None] | None, megabytes: int
 ) -> Layout | None:
-    """The first complete layout; where there is none, download (if asked to) and look again. None in a dry run.
-
-    Args:
-        name: the data set's name, for messages.
-        root: the value of dataset.root, for messages.
-        layouts: the places, in the order in which they are looked at.
-        remedy: what the user can do, for messages.
-        download: fetches the files into the first place's root, or None.
-        megabytes: that it fetches.
-
-    Raises:
-        DataError: no place has all files, or the download failed.
-    """
-    found = complete(layouts)
-    if found is None and download is not None:
+    """Return the first complete layout, after calling `download` if needed. Return None if a dry run skips that."""
+    if download and not complete(layouts):
         if not downloads.get():
-            notes[f"{name} is missing: without dry_run, {megabytes} MB would be downloaded into {base(root)}"] = None
+            note(f"{name} is missing: without dry_run, {megabytes} MB would be downloaded into {base(root)}")
             return None
         try:
             download()
         except (OSError, RuntimeError) as error:
-            raise DataError(f"dataset.download=true: {name} could not be downloaded: {error}; {remedy}") from error
-        found = complete(layouts)
-    if found is not None:
+            raise DataError("dataset.download", True, f"{name} could not be downloaded: {error}", remedy) from error
+    if found := complete(layouts):
         return found
-    where = f"dataset.root={'null' if root is None else root}"
     for layout in layouts:
-        missing = layout.missing()
-        if len(missing) < len(layout.files):
-            raise DataError(f"{where}: {name} is incomplete: {layout.folder} lacks {', '.join(missing)}; {remedy}")
+        if len(missing := layout.missing()) < len(layout.files):
+            problem = f"{name} is incomplete: {layout.folder} lacks {', '.join(missing)}"
+            raise DataError("dataset.root", root, problem, remedy)
     places = ", ".join(dict.fromkeys(str(layout.folder) for layout in layouts))
-    expected = ", ".join(layouts[0].files)
-    raise DataError(f"{where}: no {name} in any of {places}. Expected there: {expected}; {remedy}")
-
-
-def corrupt(path: Path, why: str, remedy: str) -> DataError:
-    """The error for a file that is there but cannot be what it should be."""
-    return DataError(f"dataset.root: {path} is corrupt ({why}); delete it and {remedy}")
-
-
-def complete(layouts: Sequence[Layout]) -> Layout | None:
-    """The first layout of which all files are there."""
-    return next((layout for layout in layouts if not layout.missing()), None)
+    problem = f"found no {name} in any of {places}. It consists of the files {', '.join(layouts[0].files)}"
+    raise DataError("dataset.root", root, problem, remedy)

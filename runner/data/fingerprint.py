@@ -1,87 +1,56 @@
-"""What data are, in a few characters: the same for the same content, wherever it lies."""
-
-from __future__ import annotations
+"""Fingerprints: short hashes that identify data by their content, wherever the files are."""
 
 import hashlib
 import json
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-import numpy as np
 import torch
 from torch import Tensor
 
-from distsgd.runner.data.pictures import try_some
-from distsgd.runner.errors import DataError
+from distsgd.runner.data.files import bad_file
 
-if TYPE_CHECKING:
-    from distsgd.runner.data.folders import Listing
-
-MOST_BYTES = 1 << 28
-"""That are read of a data set, in a quarter of a second; of a larger one they are spread evenly."""
-MOST_FILES = 1000
-READERS = 16
-"""Threads: a network file system answers many questions at a time as fast as one."""
+MOST_BYTES = 1 << 28  # hashing this much takes a quarter of a second; larger datasets are sampled evenly
+READERS = 16  # threads; a network file system serves many requests as fast as one
 
 
 def of_content(*parts: object) -> str:
-    """12 hexadecimal digits for text, numbers and lists of them."""
+    """Hash strings, numbers and lists of them to 12 hexadecimal digits."""
     return hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:12]
 
 
 def of_nothing() -> None:
-    """The fingerprint of what comes with this project, or is made up by it."""
+    """Return None: built-in and synthetic data need no fingerprint."""
 
 
 def of_tensors(*tensors: Tensor) -> str:
-    """Shapes, types and content; of large tensors every n-th row."""
+    """Hash the shapes, dtypes and content of tensors. Large tensors contribute only every n-th row."""
     step = max(1, -(-sum(tensor.nbytes for tensor in tensors) // MOST_BYTES))
-    told: list[object] = []
+    parts: list[object] = []
     for tensor in tensors:
-        rows = tensor[::step] if tensor.dim() > 1 else tensor  # labels are few: all of them
+        rows = tensor[::step] if tensor.dim() > 1 else tensor  # labels are small, so hash them all
         content = rows.detach().cpu().contiguous().view(-1).view(torch.uint8).numpy().data
-        told.append([list(tensor.shape), str(tensor.dtype), hashlib.sha256(content).hexdigest()])
-    return of_content(*told)
+        parts.append([list(tensor.shape), str(tensor.dtype), hashlib.sha256(content).hexdigest()])
+    return of_content(*parts)
 
 
-def of_files(paths: Sequence[Path | str], most_bytes: int | None = None) -> list[tuple[int, str]]:
-    """Size and SHA-256 of each file, or of its first `most_bytes`.
+def of_files(paths: Iterable[Path | str], most_bytes: int | None = None) -> list[tuple[int, str]]:
+    """Return each file's size and the SHA-256 of its first `most_bytes` (by default, of the whole file)."""
 
-    Raises:
-        DataError: one cannot be read.
-    """
-
-    def read(path: Path | str) -> tuple[int, str]:
+    def hash_file(path: Path | str) -> tuple[int, str]:
         try:
             with Path(path).open("rb") as file:
-                content = file.read() if most_bytes is None else file.read(most_bytes)
-                return os.fstat(file.fileno()).st_size, hashlib.sha256(content).hexdigest()
+                return os.fstat(file.fileno()).st_size, hashlib.sha256(file.read(most_bytes)).hexdigest()
         except OSError as error:
-            raise DataError(f"dataset.root: {path} cannot be read ({error.strerror})") from error
+            raise bad_file(path, f"cannot be read ({error.strerror})") from error
 
     with ThreadPoolExecutor(READERS) as pool:
-        return list(pool.map(read, paths))
+        return list(pool.map(hash_file, paths))
 
 
-def of_published(published: str, paths: Sequence[Path]) -> str | None:
-    """None where the files are those whose fingerprint is `published`."""
-    found = of_content(*of_files(paths))
-    return None if found == published else found
-
-
-def of_images(listing: Listing) -> str:
-    """The names of all images of each class, whatever folder they are in, and the content of up to 1,000 of them.
-
-    Raises:
-        DataError: one of those is no image, or a damaged one. All of a small folder are tried.
-    """
-    told: list[object] = [listing.classes]
-    for part in (listing.train, listing.val):
-        told += [hashlib.sha256(part.names.tobytes()).hexdigest(), np.bincount(part.labels).tolist()]
-    some = listing.some(MOST_FILES)
-    contents = of_files(some, MOST_BYTES // len(some))
-    try_some(some)
-    return of_content(*told, contents)
+def unless_published(parts: Iterable[object], *published: str) -> str | None:
+    """Hash `parts`, but return None if they belong to a dataset as its authors published it."""
+    fingerprint = of_content(*parts)
+    return None if fingerprint in published else fingerprint

@@ -1,11 +1,8 @@
-"""Which images a folder holds, and of which class each is: train/<class>/* and val/<class>/*, or only <class>/*."""
-
-from __future__ import annotations
+"""List the images in a folder and their classes. The layout is <class>/*, or train/<class>/* and val/<class>/*."""
 
 import hashlib
 import os
 import re
-from collections.abc import Sequence
 from difflib import get_close_matches
 from pathlib import Path
 from typing import NamedTuple
@@ -13,100 +10,83 @@ from unicodedata import normalize
 
 import numpy as np
 
-from distsgd.runner.data import answers
-from distsgd.runner.data.files import notes
-from distsgd.runner.data.pictures import ENDINGS, OTHERS
+from distsgd.runner.data.answers import published_labels
+from distsgd.runner.data.files import note
+from distsgd.runner.data.pictures import ENDINGS, UNSUPPORTED
 from distsgd.runner.errors import DataError
 
-LAYOUT = (
-    "expected train/<class>/ and val/<class>/, folders of images with the same classes; set dataset.root to the folder "
-    "of both, or to a folder that has only the classes"
-)
+LAYOUT = "dataset.root needs one folder of images per class: either <class>/, or both train/<class>/ and val/<class>/"
 HELD_OUT = 0.1
 SPLIT = re.compile(r"(?<![a-z])(train(ing)?|val(id(ation)?)?|test(ing)?|dev|eval)(set)?(?![a-z])", re.IGNORECASE)
-"""A word in a folder's name that says that it is a part of a data set."""
-CLUTTER = {
+CLUTTER = {  # folders that systems and programs create, in lower case
     *("@eadir", "@tmp", "#recycle", "@recycle", "@recently-snapshot", "#snapshot"),  # network storage
     *("lost+found", "@lost+found", "__macosx", "$recycle.bin", "system volume information", "__pycache__"),
 }
-"""Folders that systems and programs leave behind, in small letters; hidden ones are others."""
-_IN_WORDS = "copy|copie|copia|cópia|kopie|backup|kopia|kopi|копия|副本|コピー|복사본"
-COPY = re.compile(
-    rf"(?:(?:{_IN_WORDS}) (?:of|de|di|von|van) )?(.+?)(?: \(\d+\)|[ _–—-]+\(?(?:[^()]* )?(?:{_IN_WORDS})\d*\b.*)?",
+_COPY = "copy|copie|copia|cópia|kopie|backup|kopia|kopi|копия|副本|コピー|복사본"
+COPY = re.compile(  # how file managers and cloud drives name a copy; group 1 is the name of the original
+    rf"(?:(?:{_COPY}) (?:of|de|di|von|van) )?(.+?)(?: \(\d+\)|[ _–—-]+\(?(?:[^()]* )?(?:{_COPY})\d*\b.*)?",
     re.IGNORECASE,
 )
-"""What file managers and cloud drives call a copy of a folder, with that folder's name."""
-Row = tuple[int, str, list[str]]
-"""A class, a folder, and the names of the images of that class in it."""
+Row = tuple[int, str, list[str]]  # a label, a folder, and the names of the images with that label in that folder
 
 
 class Images(NamedTuple):
-    """Image files, those of a class together. Arrays, for lists of a million are slow to hand to another process."""
+    """Image files, sorted by class. The fields are arrays, because long lists are slow to send to another process."""
 
     folders: list[str]
-    folder: np.ndarray
-    """(N,) int32: the number of each one's folder."""
-    names: np.ndarray
-    """(N,) bytes."""
-    labels: np.ndarray
-    """(N,) int64: the number of each one's class."""
+    folder: np.ndarray  # (N,) int32 indices into `folders`
+    names: np.ndarray  # (N,) bytes
+    labels: np.ndarray  # (N,) int64
 
     def path(self, number: int) -> str:
         return f"{self.folders[self.folder[number]]}/{os.fsdecode(self.names[number])}"
 
+    def where(self, mask: np.ndarray) -> "Images":
+        return Images(self.folders, self.folder[mask], self.names[mask], self.labels[mask])
+
 
 class Listing(NamedTuple):
-    """What is in a folder of images."""
-
     classes: list[str]
     train: Images
     val: Images
 
     def path(self, number: int) -> str:
-        """The path of an image, counted from the first for training to the last for validation."""
+        """Return the path of an image. The validation images are numbered after the training images."""
         size = len(self.train.labels)
         return self.train.path(number) if number < size else self.val.path(number - size)
 
     def some(self, most: int) -> list[str]:
-        """Paths of images that are spread evenly, or of all."""
+        """Return the paths of up to `most` evenly spaced images."""
         size = len(self.train.labels) + len(self.val.labels)
         return [self.path(number) for number in np.linspace(0, size - 1, min(size, most)).astype(int).tolist()]
 
 
 def listed(root: Path, held_out: float | None = None) -> Listing:
-    """The images below train/ and val/; no file is opened.
+    """List the images without opening them. The key of a `DataError` is the file or folder at fault.
 
-    The folders in train/ are the classes, but for hidden ones and those that systems leave behind; images may lie
-    deeper in them. A validation set that lies in one folder is sorted by the list that was published with it.
-    If the classes lie directly in `root`, the share `held_out` of each is the validation set.
-
-    Raises:
-        DataError: a part is missing, a class has no images in one, or looks like a copy of another.
+    Class folders may have subfolders. If they are directly in `root`, the share `held_out` of each is for validation.
     """
     train, val = root / "train", root / "val"
     try:
         if _is_flat(root):
             return _split(root, held_out or HELD_OUT)
         if held_out is not None and val.is_dir():
-            raise DataError(f"{val} is the held-out part; leave out dataset.held_out={held_out}")
-        classes, tested = _class_folders(train), _class_folders(val)
-        if len(classes) < 2:
-            has = f"one class alone, {next(iter(classes))}" if classes else "no class folders"
-            raise DataError(f"{train} has {has}; {LAYOUT}")
-        if tested.keys() & classes.keys() or len(tested) > 1:
-            rows = _by_folder(_matched(tested, classes))
-        else:
-            rows = _by_list(val, [*classes])
+            raise DataError(val, ..., "is already the validation set", f"leave out dataset.held_out={held_out}")
+        classes, val_classes = _class_folders(train), _class_folders(val)
         names = [*classes]
+        if len(names) < 2:
+            problem = f"has only one class, {names[0]}, but needs at least two" if names else "has no class folders"
+            raise DataError(train, ..., problem, LAYOUT)
+        is_sorted = val_classes.keys() & classes.keys() or len(val_classes) > 1
+        rows = _by_folder(_matched(val, val_classes, classes)) if is_sorted else _by_label_file(val, names)
         return Listing(names, _gathered(train, names, _by_folder(classes)), _gathered(val, names, rows))
     except OSError as error:
-        raise DataError(
-            f"{error.filename} cannot be read ({error.strerror}); make it readable, or delete it"
-        ) from error
+        problem = f"cannot be read ({error.strerror})"
+        raise DataError(error.filename, ..., problem, "make it readable, or delete it") from error
 
 
 def _is_flat(root: Path) -> bool:
-    """Whether the folders in `root` are classes, and no folder's name states a split. One class may be "train"."""
+    """Return whether the folders in `root` are classes rather than splits. One class may be named "train"."""
     if not root.is_dir() or (root.name in ("train", "val") and _has_both(root.parent)):
         return False
     below = {folder: _folders(folder) for folder in _folders(root)}
@@ -124,31 +104,25 @@ def _has_both(folder: Path) -> bool:
 
 
 def _split(root: Path, share: float) -> Listing:
-    """Hold out a share of each class. A hash of the file names chooses it, the same for every seed and machine."""
+    """Hold out a share of each class. A hash of the file names picks the same images for every seed and machine."""
     classes = _class_folders(root)
     images = _gathered(root, [*classes], _by_folder(classes))
-    keys = np.array(
-        [hashlib.sha256(normalize("NFC", os.fsdecode(name)).encode(errors="replace")).digest() for name in images.names]
-    )
+    names = (normalize("NFC", os.fsdecode(name)).encode(errors="replace") for name in images.names)
+    keys = np.array([hashlib.sha256(name).digest() for name in names])
     held, start = np.zeros(len(keys), dtype=bool), 0
     for folder, size in zip(classes.values(), np.bincount(images.labels).tolist(), strict=True):
         if size < 2:
-            raise DataError(f"{folder} has only one image; a class needs one to train on and one to hold out")
+            raise DataError(folder, ..., "has only one image", "a class needs one to train on and one to hold out")
         count = min(max(1, round(share * size)), size - 1)
         held[start + np.argsort(keys[start : start + size], kind="stable")[:count]] = True
         start += size
-    notes[
-        f"{root} has {len(classes)} classes and no val/: training on {(~held).sum():,} images and holding out "
-        f"{held.sum():,} (dataset.held_out={share} of each class)"
-    ] = None
-    train, val = (
-        Images(images.folders, images.folder[its], images.names[its], images.labels[its]) for its in (~held, held)
-    )
-    return Listing([*classes], train, val)
+    sizes = f"training on {(~held).sum():,} images and holding out {held.sum():,} for evaluation"
+    note(f"{root} has {len(classes)} classes and no val/ folder: {sizes} (dataset.held_out={share} of each class)")
+    return Listing([*classes], images.where(~held), images.where(held))
 
 
 def _class_folders(part: Path) -> dict[str, str]:
-    """Their paths by name, in order. Names that look alike are the same, however a system has encoded their accents."""
+    """Return the folder of each class, sorted by name. Names are normalised, as macOS encodes accents differently."""
     if not part.is_dir():
         raise _missing(part)
     with os.scandir(part) as entries:
@@ -156,41 +130,40 @@ def _class_folders(part: Path) -> dict[str, str]:
     names = sorted(name for name, each in found.items() if each.is_dir())
     for name, each in sorted(found.items()):
         if each.is_symlink() and not Path(each.path).exists():
-            raise DataError(f"{each.path} is a link to what is not there; mend or delete it")
+            raise DataError(each.path, ..., "is a broken link", "fix or delete it")
         copied = COPY.fullmatch(name)
         if each.is_dir() and copied and copied[1] != name and copied[1] in names:
-            raise DataError(
-                f"{each.path} looks like a copy of {copied[1]}, and would be a class of its own; delete it, or, "
-                "if it is one, rename it"
-            )
+            remedy = "delete it, or rename it if it really is a separate class"
+            raise DataError(each.path, ..., f"looks like a copy of the class {copied[1]}", remedy)
     loose = [name for name, each in found.items() if name.lower().endswith(ENDINGS) and each.is_file()]
     if names and loose:
-        notes[f"{part}: {len(loose)} images beside the folders of classes, such as {loose[0]}, are left out"] = None
+        note(f"{part}: ignoring images that are not in a class folder, such as {loose[0]} ({len(loose)} in all)")
     return {name: found[name].path for name in names}
 
 
 def _missing(part: Path) -> DataError:
-    """What to say where there is no train/ or val/: where both are, or what there is instead."""
+    """Return the error for a missing train/ or val/ folder, with our best guess at what the user meant."""
     root = part.parent
     if root.is_file():
-        return DataError(f"{root} is a file; unpack it, and set dataset.root to the folder of train/ and val/")
+        return DataError(root, ..., "is a file, not a folder", "unpack it, and set dataset.root to the new folder")
     if not root.exists():
-        beside = [each.name for each in root.parent.glob("*") if each.is_dir()]
-        meant = [str(root.with_name(name)) for name in get_close_matches(root.name, beside, n=1)]
-        instead = f"did you mean {meant[0]}?" if meant else LAYOUT
-        return DataError(f"{part}: No such file or directory, as there is no folder {root}; {instead}")
+        similar = get_close_matches(root.name, [each.name for each in root.parent.glob("*") if each.is_dir()])
+        remedy = f"did you mean {root.with_name(similar[0])}?" if similar else LAYOUT
+        return DataError(root, ..., "does not exist", remedy)
     near, level = [*root.parents[:2]], [root] if root.is_dir() else []
     for _ in range(3):
         level = [folder for above in level for folder in _folders(above)][:50]
         near += level
-    both = next(filter(_has_both, near), None)
-    if both is not None:
-        return DataError(f"{part}: No such file or directory; did you mean dataset.root={both}?")
-    beside = sorted(each.name for each in root.glob("*") if not _is_clutter(each.name))
-    there = f", there are {', '.join(beside[:6])}" if beside else ""
-    remedy = "; rename the held-out folder to val, or add /train to dataset.root to hold out a part of it"
-    held_out = remedy if (root / "train").is_dir() else ""
-    return DataError(f"{part}: No such file or directory{there}; {LAYOUT}{held_out}")
+    if both := next(filter(_has_both, near), None):
+        return DataError(root, ..., f"has no {part.name}/ folder", f"did you mean dataset.root={both}?")
+    names = sorted(each.name for each in root.glob("*") if not _is_clutter(each.name))
+    content = f"(it contains {', '.join(names[:6]) or 'nothing'}{', ...' if names[6:] else ''})"
+    if (root / "train").is_dir():
+        remedy = "put validation images in val/<class>/, or add /train to dataset.root to hold out part of train/"
+        return DataError(root, ..., f"has train/ but no val/ folder {content}", remedy)
+    folders = _folders(root)
+    problem = "no train/ folder" if folders[1:] else "only one class folder" if folders else "no class folders"
+    return DataError(root, ..., f"has {problem} {content}", LAYOUT)
 
 
 def _folders(above: Path) -> list[Path]:
@@ -202,46 +175,43 @@ def _is_clutter(name: str) -> bool:
     return name.startswith(".") or name.lower() in CLUTTER
 
 
-def _matched(found: dict[str, str], classes: dict[str, str]) -> dict[str, str]:
-    """The folder of each class; where it takes that, whatever its capitals."""
+def _matched(val: Path, found: dict[str, str], classes: dict[str, str]) -> dict[str, str]:
+    """Return the val/ folder of each class in train/, ignoring upper and lower case if necessary."""
     if found.keys() == classes.keys():
         return found
-    by_letters = {name.casefold(): path for name, path in found.items()}
-    if len(by_letters) == len(found) and sorted(by_letters) == sorted(map(str.casefold, classes)):
-        return {name: by_letters[name.casefold()] for name in classes}
-    odd = sorted(found.keys() ^ classes.keys())
-    more = f", like {', '.join(odd[1:4])}" if len(odd) > 1 else ""
-    raise DataError(f"{odd[0]} is a class in only one of train/ and val/{more}; {LAYOUT}")
+    caseless = {name.casefold(): path for name, path in found.items()}
+    if len(caseless) == len(found) and sorted(caseless) == sorted(map(str.casefold, classes)):
+        return {name: caseless[name.casefold()] for name in classes}
+    unmatched = {"train/": classes.keys() - found.keys(), "val/": found.keys() - classes.keys()}
+    details = "; ".join(f"only {part} has {', '.join(sorted(names)[:4])}" for part, names in unmatched.items() if names)
+    raise DataError(val, ..., f"must have the same class folders as train/ ({details})", "add, rename or delete them")
 
 
 def _by_folder(folders: dict[str, str]) -> list[Row]:
     return [(label, *below) for label, top in enumerate(folders.values()) for below in _images_below(top)]
 
 
-def _by_list(part: Path, classes: Sequence[str]) -> list[Row]:
-    """The images that lie in one folder, by the list that says their classes.
-
-    It may know more classes than there are: where train/ is a part of a data set, so are the images taken.
-    """
+def _by_label_file(part: Path, classes: list[str]) -> list[Row]:
+    """Label unsorted images from a published label file. Skip the classes that train/ does not have."""
     below = _images_below(str(part))
     if not below:
-        raise DataError(f"{part} has neither class folders nor images; {LAYOUT}")
-    path, class_of = answers.find(part)
+        raise DataError(part, ..., "has neither class folders nor images", LAYOUT)
+    path, class_of = published_labels(part)
     numbers = {name: number for number, name in enumerate(classes)}
     rows: dict[tuple[int, str], list[str]] = {}
     for folder, names in below:
         for name in names:
-            answer = class_of.get(name.rpartition(".")[0])
-            if answer is None:
-                raise DataError(f"{folder}/{name} is not in {path}, by which images without class folders are sorted")
-            if answer in numbers:
-                rows.setdefault((numbers[answer], folder), []).append(name)
-    notes[f"{part} has no class folders: its images are sorted by {path}"] = None
+            class_name = class_of.get(name.rpartition(".")[0])
+            if class_name is None:
+                raise DataError(f"{folder}/{name}", ..., f"has no label in {path}", "add it there, or delete it")
+            if class_name in numbers:
+                rows.setdefault((numbers[class_name], folder), []).append(name)
+    note(f"{part} has no class folders, so its labels are read from {path}")
     return [(*key, names) for key, names in sorted(rows.items())]
 
 
 def _images_below(top: str) -> list[tuple[str, list[str]]]:
-    """Every folder from `top` on that has images, and their names, both in order."""
+    """Return every folder in or below `top` that has images, with their names. Both are sorted."""
     found, left = [], [top]
     while left:
         here, names = left.pop(), []
@@ -253,30 +223,25 @@ def _images_below(top: str) -> list[tuple[str, list[str]]]:
                     continue
                 if ending in ENDINGS:
                     names.append(name)
-                elif ending in OTHERS:
-                    raise DataError(f"{entry.path}: images of this kind cannot be read; convert them to JPEG or PNG")
-                elif entry.is_dir() and name.lower() not in CLUTTER and not _leads_back(entry):
+                elif ending in UNSUPPORTED:
+                    raise DataError(entry.path, ..., "has an unsupported image format", "convert it to JPEG or PNG")
+                elif entry.is_dir() and name.lower() not in CLUTTER and not _is_circular_link(entry):
                     left.append(entry.path)
         if names:
             found.append((here, sorted(names)))
     return sorted(found)
 
 
-def _leads_back(entry: os.DirEntry[str]) -> bool:
-    """Whether it is a link to a folder that it lies in."""
+def _is_circular_link(entry: os.DirEntry[str]) -> bool:
+    """Return whether the entry is a link to one of its own parent folders."""
     return entry.is_symlink() and Path(entry.path).resolve() in Path(entry.path).parent.resolve().joinpath("_").parents
 
 
-def _gathered(part: Path, classes: Sequence[str], rows: Sequence[Row]) -> Images:
-    """
-    Raises:
-        DataError: a class has no images.
-    """
+def _gathered(part: Path, classes: list[str], rows: list[Row]) -> Images:
     full = {label for label, _, _ in rows}
-    empty = [name for label, name in enumerate(classes) if label not in full]
-    if empty:
-        more = f", nor has {', '.join(empty[1:4])}" if len(empty) > 1 else ""
-        raise DataError(f"{part / empty[0]} has no image{more}; fill or delete it; {LAYOUT}")
+    if empty := [name for label, name in enumerate(classes) if label not in full]:
+        others = f" (also empty: {', '.join(empty[1:4])})" if empty[1:] else ""
+        raise DataError(part / empty[0], ..., f"has no images{others}", "add images of this class, or delete it")
     counts = [len(names) for _, _, names in rows]
     return Images(
         [folder for _, folder, _ in rows],

@@ -1,6 +1,4 @@
-"""One image file as pixels."""
-
-from __future__ import annotations
+"""Decode image files."""
 
 import os
 from collections.abc import Sequence
@@ -10,8 +8,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from distsgd.runner.data.files import notes
-from distsgd.runner.errors import DataError
+from distsgd.runner.data.files import bad_file, note
 
 if TYPE_CHECKING:
     from PIL import Image
@@ -20,21 +17,15 @@ ENDINGS = (
     *(".jpg", ".jpeg", ".png", ".ppm", ".bmp", ".pgm", ".tif", ".tiff", ".webp"),  # torchvision's
     *(".jfif", ".jpe", ".gif", ".apng", ".pbm", ".pnm", ".dib", ".tga", ".jp2", ".avif"),
 )
-"""Of the files that are read, in small letters."""
-OTHERS = (".heic", ".heif", ".jxl", ".svg", ".dng", ".cr2", ".cr3", ".nef", ".arw")
-"""Pictures too, but Pillow alone cannot read them."""
+UNSUPPORTED = (".heic", ".heif", ".jxl", ".svg", ".dng", ".cr2", ".cr3", ".nef", ".arw")  # Pillow cannot read these
 TRIED_BYTES = 1 << 23
-"""Of files that are opened before a run begins: it takes a moment."""
 
 
-def read(path: str) -> Image.Image:
-    """A picture in RGB with 8 bits per channel.
+def read(path: str) -> "Image.Image":
+    """Return an image in 8-bit RGB.
 
-    As torchvision's folders have it: of an animation the first frame; transparency is dropped, and an orientation that
-    is noted beside the pixels (EXIF) is not applied. Other than there, 16 bits per pixel are scaled to 8.
-
-    Raises:
-        DataError: the file is no image, or a damaged one; the message names it.
+    Like torchvision, this takes the first frame of an animation, and ignores transparency and the EXIF orientation.
+    Unlike torchvision, it scales 16-bit images to 8 bits.
     """
     from PIL import Image, UnidentifiedImageError
 
@@ -43,57 +34,51 @@ def read(path: str) -> Image.Image:
         with Path(path).open("rb") as file:
             image: Image.Image = Image.open(file)
             if image.mode in ("I", "F") or image.mode.startswith("I;16"):
-                has_16 = image.mode.startswith("I;16") or image.format in ("PNG", "PPM")  # which have none of 32
+                has_16 = image.mode.startswith("I;16") or image.format in ("PNG", "PPM")  # these have no 32-bit form
                 image = Image.fromarray(_in_8_bits(np.asarray(image), has_16))
             elif image.mode == "P" and "transparency" in image.info:
-                image = image.convert("RGBA")  # the same colours; directly, Pillow would warn of each
+                image = image.convert("RGBA")  # Pillow warns about a direct conversion to RGB
             return image.convert("RGB")
     except UnidentifiedImageError:
-        why = "no format that Pillow knows"
+        why = "Pillow does not recognise its format"
     except Image.DecompressionBombError:
         why, remedy = f"more than {2 * (Image.MAX_IMAGE_PIXELS or 0):,} pixels", "scale it down"
     except _UnknownWhiteError as error:
         why, remedy = str(error), "save it with 8 or 16 bits per pixel"
-    except Exception as error:  # Pillow's readers raise nearly anything
+    except Exception as error:  # Pillow's decoders can raise almost anything
         why = str(error).partition("\n")[0] or type(error).__name__
-    raise DataError(f"dataset.root: {path} cannot be read as an image ({why}); {remedy}")
+    raise bad_file(path, f"cannot be read as an image ({why})", remedy)
 
 
 class _UnknownWhiteError(ValueError):
-    """Pixels of a type that does not say what white is."""
+    """The type and range of the pixels do not show which value is white."""
 
 
 def _in_8_bits(pixels: np.ndarray, has_16: bool) -> np.ndarray:
-    """Grey values of 16 bits, or of 8 that a wider type holds. Nothing else, as each picture has to tell by itself."""
+    """Convert 16-bit grey values, or 8-bit values that are stored in a wider type, to uint8."""
     if has_16:
         return (pixels >> 8).astype(np.uint8)
     low, high = pixels.min(), pixels.max()
     if not 0 <= low <= high <= 255 or (pixels.dtype.kind == "f" and 0 < high <= 1):
-        raise _UnknownWhiteError(f"its pixels lie between {low:g} and {high:g}, so it is unknown what white is")
+        raise _UnknownWhiteError(f"its pixels range from {low:g} to {high:g}, so the value of white is unknown")
     return pixels.astype(np.uint8)
 
 
 def try_some(paths: Sequence[str]) -> None:
-    """Open these files, as many as are read in a moment.
-
-    Raises:
-        DataError: one is no image, or a damaged one.
-    """
+    """Decode the first TRIED_BYTES of these files, to find damaged or very dark images before the run."""
     with ThreadPoolExecutor() as pool:
         sizes = np.cumsum([*pool.map(os.path.getsize, paths)])
         few = paths[: int(np.searchsorted(sizes, TRIED_BYTES))]
-        for _ in pool.map(lambda path: read(path) and None, few):
-            pass
-        highest = [*pool.map(_highest_of_16_bits, few)]
+        highest = [*pool.map(_try_one, few)]
     if few and None not in highest and (most := max(filter(None, highest), default=0)) < 1 << 14:
-        told = (
-            f"dataset.root: its pictures have 16 bits per pixel, where white is 65535, and none tried is above {most}"
-        )
-        notes[f"{told}; if they are too dark, scale them"] = None
+        problem = f"the images have 16 bits per pixel, so white is 65535, but the brightest pixel we found is {most}"
+        note(f"dataset.root: {problem}; rescale the images if they are too dark")
 
 
-def _highest_of_16_bits(path: str) -> int | None:
+def _try_one(path: str) -> int | None:
+    """Check that an image can be decoded. Return its brightest value if it has 16 bits per pixel."""
     from PIL import Image
 
+    read(path)
     with Image.open(path) as image:
         return int(np.asarray(image).max()) if image.mode.startswith("I;16") else None

@@ -1,6 +1,4 @@
-"""Takes the texts out of JSON and tables. Whatever could be misread is refused with its line."""
-
-from __future__ import annotations
+"""Extract the texts from JSON and from tables. Ambiguous input is refused with its line number."""
 
 import csv
 import json
@@ -12,6 +10,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from distsgd.runner.data.files import bad_file
 from distsgd.runner.errors import DataError
 
 SEPARATORS = ",;\t|"
@@ -22,14 +21,9 @@ QUOTING = 'put texts in double quotes, and write a quote inside a text as ""'
 
 @dataclass
 class Reading:
-    """What to look for in the files of one data set, and what was noticed in them.
+    """The column to read from the files of a dataset, and the notes and corrections that reading them produced."""
 
-    Args:
-        column: the column or JSON key that holds the texts; "": every file is plain text.
-        findings: the names of the `corrections` that apply, and `notes` for the user, each with its first place.
-    """
-
-    column: str = "text"
+    column: str = "text"  # a column name or JSON key; with "", every file is plain text
     findings: dict[str, Any] = field(default_factory=lambda: {"corrections": [], "notes": {}})
 
     def note(self, what: str, place: object) -> None:
@@ -39,34 +33,30 @@ class Reading:
         if name not in self.findings["corrections"]:
             self.findings["corrections"].append(name)
 
-    def find(self, names: Collection[str]) -> str | None:
-        """The column among these names. Case and spaces around it count only if several names match."""
+    def match(self, names: Collection[str]) -> str | None:
+        """Return the name that matches the column: exactly, or else ignoring case and surrounding spaces."""
         if self.column in names:
             return self.column
         alike = [name for name in names if name.strip().casefold() == self.column.casefold()]
         return alike[0] if len(alike) == 1 else None
 
     def choose(self, names: Collection[str], place: object, problem: str = "has no such column") -> str:
-        """Like `find`, but raises a DataError that lists the names if the column is missing."""
-        if (name := self.find(names)) is None:
+        """Return the name that matches the column, or raise a DataError that lists the names."""
+        if (name := self.match(names)) is None:
             listed = ", ".join(repr(each[:30]) for each in islice(names, 12)) or "no names"
-            raise DataError(
-                f"dataset.column={self.column}: {place}: {problem}; it has {listed}. Name the one that holds the "
-                "texts with dataset.column=NAME, or train on the file as it is with dataset.column=null"
-            )
+            remedy = "set dataset.column=NAME to one of these, or dataset.column=null to read the file as plain text"
+            raise DataError("dataset.column", self.column, f"{place}: {problem}; it has {listed}", remedy)
         return name
 
     def text(self, value: Any, place: str) -> str:
-        """A value of the column as a text; "" for null and NaN."""
+        """Return a value of the column as a string. Null and NaN become ""."""
         if isinstance(value, str):
             return value
         if value is None or value != value:
             self.note("records whose text is null are left out", place)
             return ""
-        raise DataError(
-            f"dataset.column={self.column}: {place}: {reprlib.repr(value)} is not a string; name another column, or "
-            "convert the file so that each record has one string (join the turns of a chat)"
-        )
+        remedy = "choose another column, or convert each record to one string (for a chat, join its turns)"
+        raise DataError("dataset.column", self.column, f"{place}: {reprlib.repr(value)} is not a string", remedy)
 
 
 def unix_lines(text: str) -> str:
@@ -74,7 +64,7 @@ def unix_lines(text: str) -> str:
 
 
 def first_record(content: str) -> dict[str, Any]:
-    """The first JSON object of a file of any name; {} if the file does not begin with JSON."""
+    """Return the first JSON object in a file, or {} if the file does not start with one."""
     try:
         value = next(_values(content, Path()))[1] if re.match(r"\s*(\[\s*)?\{", content) else {}
     except DataError:
@@ -82,8 +72,8 @@ def first_record(content: str) -> dict[str, Any]:
     return dict(value[0] if isinstance(value, list) else value)
 
 
-def of_json(content: str, path: Path, ending: str, reading: Reading) -> Iterator[str]:
-    """The texts of JSON Lines, or of one JSON value that holds all records."""
+def json_texts(content: str, path: Path, ending: str, reading: Reading) -> Iterator[str]:
+    """Yield the texts of JSON Lines, or of one JSON value that holds all records."""
     is_lines = ending in (".jsonl", ".ndjson")
     for line, value, is_alone in _values(content, path):
         records = _records(value, reading) if is_alone else None
@@ -92,7 +82,7 @@ def of_json(content: str, path: Path, ending: str, reading: Reading) -> Iterator
             place = f"{path}:{line}" if records is None else f"{path}, record {number}"
             key, found = reading.column, record
             if isinstance(record, dict | list):
-                key = reading.choose(record if isinstance(record, dict) else (), place, "is no JSON object with a text")
+                key = reading.choose(record if isinstance(record, dict) else (), place, "the record has no such key")
                 found = dict(record)[key]
             if not is_lines and not (is_simple and key == "text" and isinstance(found, str)):
                 reading.correct("text_markup")
@@ -101,7 +91,7 @@ def of_json(content: str, path: Path, ending: str, reading: Reading) -> Iterator
 
 
 def _values(content: str, path: Path) -> Iterator[tuple[int, Any, bool]]:
-    """For each JSON value of a file: its first line, the value, and whether it is the only one."""
+    """Yield each top-level JSON value as (its first line, the value, whether it is the only one)."""
     decoder, line, counted = json.JSONDecoder(), 1, 0
     first = ahead = NOT_BLANK.search(content)
     while begin := ahead:
@@ -110,19 +100,17 @@ def _values(content: str, path: Path) -> Iterator[tuple[int, Any, bool]]:
             value, end = decoder.raw_decode(content, begin.start())
         except json.JSONDecodeError as error:
             within = f", in the value that begins in line {line}" if error.lineno != line else ""
-            raise DataError(
-                f"dataset.root: {path}:{error.lineno}: is not valid JSON ({error.msg}: column {error.colno}{within}); "
-                "correct or delete that record"
-            ) from error
+            problem = f"is not valid JSON ({error.msg}: column {error.colno}{within})"
+            raise bad_file(f"{path}:{error.lineno}:", problem, "correct or delete that record") from error
         ahead = NOT_BLANK.search(content, end)
         yield line, value, begin is first and ahead is None
 
 
 def _records(value: Any, reading: Reading) -> list[Any] | None:
-    """The records in a list, in {"data": [...]}, or in a column as pandas writes it; None for a single record."""
+    """Return the records of a list, of {"data": [...]} or of a pandas column. Return None for a single record."""
     if not isinstance(value, dict):
         return value if isinstance(value, list) else None
-    if (key := reading.find(value)) is not None:
+    if (key := reading.match(value)) is not None:
         column = value[key]
         if isinstance(column, dict) and all(index.isdigit() for index in column):
             return [*column.values()]
@@ -133,19 +121,19 @@ def _records(value: Any, reading: Reading) -> list[Any] | None:
 
 
 def has_header(content: str, reading: Reading) -> bool:
-    """Whether a file of any name begins like a table with the column, as a spreadsheet's "Unicode text" does."""
+    """Return whether the first line is a table header with the column. Spreadsheets save such tables as .txt."""
     header = re.match(r'[\w"]*([,;][\w"]+( [\w"]+)?)+\n|[\w" ]*(\t[\w" ]+)+\n', content[:1000])
-    return header is not None and reading.find(re.split(r'[,;\t"\n]', header[0])) is not None
+    return header is not None and reading.match(re.split(r'[,;\t"\n]', header[0])) is not None
 
 
 def of_table(content: str, path: Path, ending: str, reading: Reading) -> list[str]:
-    """The texts in one column of a table."""
+    """Return the texts in one column of a table."""
     csv.field_size_limit(1 << 30)
     lines, usual = LINE.findall(content), {".csv": ",", ".tsv": "\t"}.get(ending, "")
     start, separator, names = _header(lines, usual + SEPARATORS, reading)
     name = reading.choose(names, f"{path}:{start + 1}")
     if names.count(name) > 1:
-        raise DataError(f"dataset.column={reading.column}: {path}:{start + 1}: two columns have this name; rename one")
+        raise DataError("dataset.column", reading.column, f"{path}:{start + 1}: duplicate column name", "rename one")
     if start:
         reading.note("lines above a table's header are left out", f"{path}:1")
     is_spaced = name not in _cells(lines[start], separator)
@@ -172,21 +160,21 @@ def _cells(line: str, separator: str, *, is_spaced: bool = False) -> list[str]:
 
 
 def _header(lines: list[str], separators: str, reading: Reading) -> tuple[int, str, list[str]]:
-    """The header's line (from 0), separator and names. Without the column: the first line of several cells."""
+    """Return the header's line (from 0), separator and names. Fall back on the first line that has several cells."""
     tried: list[tuple[int, str, list[str]]] = []
     widest = dict.fromkeys(separators, 0)
     filled = [(at, line) for at, line in enumerate(lines[:MOST_TITLE_LINES]) if line.strip(f"{separators} \n")]
-    if filled[1:] and reading.find([filled[0][1].strip(f"{separators} \n")]) is not None:  # a title such as "Text"?
+    if filled[1:] and reading.match([filled[0][1].strip(f"{separators} \n")]) is not None:  # a title such as "Text"?
         for separator in widest:
             names = _cells(filled[1][1], separator, is_spaced=True)
-            if sum(map(bool, names)) > 1 and reading.find(names) is not None:
+            if sum(map(bool, names)) > 1 and reading.match(names) is not None:
                 return filled[1][0], separator, names
     for number, line in enumerate(lines[:MOST_TITLE_LINES]):
         for separator in widest:
             names = _cells(line, separator, is_spaced=True)
             width = sum(map(bool, names))
             # A title is narrower than the header. Below a line as wide as this one, the word "text" is data.
-            if widest[separator] < max(width, 2) and reading.find(names) is not None:
+            if widest[separator] < max(width, 2) and reading.match(names) is not None:
                 return number, separator, names
             if widest[separator] < 2:
                 tried.append((number, separator, names))
@@ -195,7 +183,7 @@ def _header(lines: list[str], separators: str, reading: Reading) -> tuple[int, s
 
 
 def _rows(lines: list[str], start: int, path: Path, separator: str, is_spaced: bool) -> Iterator[tuple[int, list[str]]]:
-    """The header and the rows below it, each with the line in which it begins."""
+    """Yield the header and the rows below it, each with its first line number."""
     padded = re.compile(rf'" +(?=[{separator}]|$)')  # spaces after a closing quote, which a strict reader refuses
     trimmed = [padded.sub('"', line) for line in lines]
     reader = csv.reader(trimmed[start:], delimiter=separator, skipinitialspace=is_spaced, strict=True)
@@ -204,19 +192,17 @@ def _rows(lines: list[str], start: int, path: Path, separator: str, is_spaced: b
         for row in reader:
             end = start + reader.line_num
             if end > begin + 1 and len(row) > 1 and _are_rows(lines[begin:end], separator, len(row)):
-                raise csv.Error(f"it takes in the rows up to line {end}")
+                raise csv.Error(f"it includes the rows up to line {end}")
             if trimmed[begin:end] != lines[begin:end]:  # the text keeps its spaces
                 row = next(csv.reader(lines[begin:end], delimiter=separator, skipinitialspace=is_spaced))
             yield begin + 1, row
             begin = end
     except csv.Error as error:
-        raise DataError(
-            f"dataset.root: {path}:{begin + 1}: a quote is not closed at the end of its cell ({error}); {QUOTING}"
-        ) from error
+        raise bad_file(f"{path}:{begin + 1}:", f"a quote is not closed within its cell ({error})", QUOTING) from error
 
 
 def _are_rows(lines: list[str], separator: str, width: int) -> bool:
-    """Whether the lines between two quotes are rows of their own: each has all tabs, or they are numbered."""
+    """Return whether the lines inside quotes look like separate rows: each has all its tabs, or they are numbered."""
     if separator == "\t":
         return all(line.count("\t") == width - 1 and not line.startswith(("\t", " ")) for line in lines)
     numbers = [int(found[1]) for line in lines if (found := re.match(rf"(\d{{1,18}})[{separator}]", line))]
@@ -224,7 +210,7 @@ def _are_rows(lines: list[str], separator: str, width: int) -> bool:
 
 
 def _column(rows: list[tuple[int, list[str]]], index: int, path: Path, reading: Reading) -> Iterator[str]:
-    """One cell of each row below the header, provided that the row's cells line up with the header's."""
+    """Yield one cell of each row below the header. Refuse rows whose cells do not line up with the header's."""
     (_, header), *body = [(line, row) for line, row in rows if "".join(row).strip() or any(row[index : index + 1])]
     if not body or any(0 < len(row) <= index for _, row in rows):
         reading.correct("text_markup")
@@ -233,14 +219,10 @@ def _column(rows: list[tuple[int, list[str]]], index: int, path: Path, reading: 
     for line, row in body:
         is_broken = max(before, len(row)) < width and before + len(row) == width + 1  # one row over two lines
         if len(row) <= index or is_broken or (len(row) > width and not is_padded):
-            raise DataError(
-                f"dataset.root: {path}:{line}: the header has {width} cells and this row has {len(row)}; correct or "
-                f"delete the row. If a text holds separators or line breaks, {QUOTING}"
-            )
+            remedy = f"correct or delete the row. If a text contains separators or line breaks, {QUOTING}"
+            raise bad_file(f"{path}:{line}:", f"the header has {width} cells and this row has {len(row)}", remedy)
         if (before := len(row)) < width:
-            reading.note(
-                "some rows lack their last cells; check that texts with separators are quoted", f"{path}:{line}"
-            )
+            reading.note("some rows have too few cells; check that texts with separators are quoted", f"{path}:{line}")
         if row == header and width > 1:
             reading.note("repeated headers are left out", f"{path}:{line}")
             reading.correct("text_markup")

@@ -1,9 +1,7 @@
-"""Which sample when: a pure function of (seed, rank, draw).
+"""Samplers pick the samples of each batch, as a pure function of (seed, rank, draw).
 
-A draw is the number of a batch in a rank's run, from 0; it does not start again at an epoch.
+A draw is the number of a rank's batch. It counts from 0 over the whole run and does not restart with an epoch.
 """
-
-from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
@@ -13,59 +11,47 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from distsgd.runner.errors import ConfigError
 from distsgd.runner.randomness import generator, shuffled, stream_seed
 
-MOST_LISTED = 1 << 24
-"""Samples whose order an epoch keeps as a list, of 64 MB; the places of more are computed as they are asked for."""
+MOST_LISTED = 1 << 24  # above this many samples (64 MB), the order of an epoch is computed on demand, not stored
 
 
 class Sampler(ABC):
-    """The base of all: an epoch is train_size // G batches of each rank, G = ranks x batch_size; the tail is dropped.
+    """The base class of samplers. An epoch has train_size // (ranks x batch_size) draws; the remainder is dropped.
 
-    Args:
-        train_labels: (train_size,) int64 labels of the training set; most samplers look at their number only.
-        seed: of the run.
-        ranks: number of processes, nodes x gpus_per_node.
-        batch_size: samples per rank and draw.
-
-    Raises:
-        ValueError: a global batch is larger than the training set.
+    `train_labels` is (train_size,) int64, `ranks` is nodes x gpus_per_node, and `batch_size` is per rank.
     """
-
-    iterations_per_epoch: int
 
     def __init__(self, train_labels: Tensor, seed: int, ranks: int, batch_size: int) -> None:
         size = len(train_labels)
         if ranks * batch_size > size:
             limit = size // ranks
-            remedy = f"use batch_size={limit} or less" if limit else f"at most {size} processes fit"
-            raise ValueError(
-                f"batch_size={batch_size}: {ranks} processes (nodes x gpus_per_node) need {ranks * batch_size} samples "
-                f"per iteration, but the training set has {size}, {limit} per process; {remedy}; or take fewer nodes"
-            )
+            remedy = f"use batch_size={limit} or less, or fewer nodes" if limit else f"use at most {size} processes"
+            need = f"{ranks} processes (nodes x gpus_per_node) need {ranks * batch_size} samples per iteration"
+            problem = f"{need}, but the training set has {size}, {limit} per process"
+            raise ConfigError("batch_size", batch_size, problem, remedy)
         self.seed, self.ranks, self.batch_size = seed, ranks, batch_size
         self.iterations_per_epoch = size // (ranks * batch_size)
 
     def epoch_of(self, draw: int) -> int:
-        """The epoch that a draw belongs to, from 0."""
         return draw // self.iterations_per_epoch
 
     @abstractmethod
     def indices(self, rank: int, draw: int) -> Tensor:
-        """(batch_size,) int64 numbers of training samples, on the CPU."""
+        """Return the indices of the training samples in a batch: (batch_size,) int64, on the CPU."""
 
 
 class GlobalBatches(Sampler):
-    """Epoch e permutes all training samples by (seed, e); rank r takes the r-th slice of each global batch.
+    """Shuffles the training set in each epoch and cuts it into global batches. Rank r takes the r-th slice of each.
 
-    Global batch t is positions [tG, (t+1)G) of the permutation, which does not depend on the number of ranks: k ranks
-    and one rank with k times the batch see the same samples.
+    The order does not depend on the number of ranks, so k ranks see the same samples as one with k times the batch.
     """
 
     def __init__(self, train_labels: Tensor, seed: int, ranks: int, batch_size: int) -> None:
         super().__init__(train_labels, seed, ranks, batch_size)
         self._size = len(train_labels)
-        # Two epochs, because ranks that share a sampler need not cross into the next one together.
+        # Cache two epochs, because ranks that share a sampler may reach the next epoch at different times.
         self._permutation = lru_cache(maxsize=2)(self._permute)
 
     def _permute(self, epoch: int) -> Tensor:
@@ -80,13 +66,9 @@ class GlobalBatches(Sampler):
 
 
 class QueuedBatches(Sampler):
-    """Mini-batches by the number of a claim: claim c is what worker c mod W would have had in its draw c div W.
+    """Puts the batches of all W workers into one shared queue. Each worker has `per_worker` processes.
 
-    For workers that take mini-batches from one another; a `rank` counts the processes of one worker.
-
-    Args:
-        base: says which samples those are.
-        per_worker: processes of a worker.
+    Batch n of the queue is the one that `base` gives to worker n mod W in draw n // W.
     """
 
     def __init__(self, base: Sampler, per_worker: int) -> None:
@@ -99,11 +81,9 @@ class QueuedBatches(Sampler):
 
 
 class ShardWithReplacement(Sampler):
-    """Each rank draws uniformly, with replacement, from a fixed shard of its own.
+    """Each rank samples uniformly, with replacement, from its own fixed random shard (Jin et al., arXiv:1611.04581).
 
-    Jin, Yuan, Iandola, Keutzer, "How to scale distributed deep learning?", arXiv:1611.04581. The shards split a
-    permutation of all training samples by the seed; their sizes differ by one at most. A sample that is drawn twice in
-    an epoch is augmented alike both times.
+    Shard sizes differ by at most one. A sample that is drawn twice in an epoch gets the same augmentation twice.
     """
 
     def __init__(self, train_labels: Tensor, seed: int, ranks: int, batch_size: int) -> None:
@@ -118,7 +98,7 @@ class ShardWithReplacement(Sampler):
 
 
 class OwnShards(Sampler):
-    """The base of those where each rank has a shard of its own; each epoch permutes it."""
+    """The base class of samplers that give each rank a fixed shard and shuffle it in each epoch."""
 
     shards: Sequence[Tensor]
 
@@ -136,9 +116,9 @@ class OwnShards(Sampler):
 
 
 class ByLabel(OwnShards):
-    """Shards of equal size, cut from the samples in the order of their classes; of text, in that of its documents.
+    """Sorts the samples by class (text: by document) and cuts them into one equal shard per rank.
 
-    McMahan et al. 2017, arXiv:1602.05629, with one shard for each rank. The last few samples may be left out.
+    This follows McMahan et al. 2017, arXiv:1602.05629. The last few samples may be left out.
     """
 
     def __init__(self, train_labels: Tensor, seed: int, ranks: int, batch_size: int) -> None:
@@ -148,29 +128,17 @@ class ByLabel(OwnShards):
 
 
 class LabelSkew(OwnShards):
-    """Shards of equal size whose label proportions are Dirichlet(alpha).
+    """Gives each rank an equal shard with Dirichlet(alpha) label proportions (Hsu, Qi, Brown, arXiv:1909.06335).
 
-    Hsu, Qi, Brown, "Measuring the Effects of Non-Identical Data Distribution for Federated Visual Classification",
-    arXiv:1909.06335: rank after rank draws proportions q ~ Dirichlet(alpha, ..., alpha) over the classes, then its
-    train_size // ranks samples one by one without replacement, each from a class drawn by q. A class that is used up
-    leaves q, and the rest of q is scaled to sum to 1: that keeps the sizes equal, and means that the last ranks take
-    what the others left. (Hsu et al. write Dirichlet(alpha p); their alpha is ours times the number of classes.)
-
-    Args:
-        train_labels: as for `Sampler`.
-        seed: as for `Sampler`.
-        ranks: as for `Sampler`.
-        batch_size: as for `Sampler`.
-        alpha: concentration; towards 0 each rank has one class only, towards infinity all have the same mixture.
-
-    Raises:
-        ValueError: alpha is not positive, or the batch is larger than a shard.
+    Each rank in turn draws class proportions q, and then draws its samples by q without replacement. When a class is
+    used up, q is renormalised over the other classes, so the last ranks take what is left. With a small alpha each
+    rank has one class; with a large one all have the same mixture. The paper's alpha is ours times the class count.
     """
 
     def __init__(self, train_labels: Tensor, seed: int, ranks: int, batch_size: int, *, alpha: float = 0.5) -> None:
         super().__init__(train_labels, seed, ranks, batch_size)
         if not 0 < alpha < float("inf"):
-            raise ValueError(f"sampling.alpha={alpha}: must be a positive number; 0.1 is strong skew, 100 hardly any")
+            raise ConfigError("sampling.alpha", alpha, "must be a positive number; 0.1 skews strongly, 100 barely")
         self.shards = _dirichlet_shards(train_labels.cpu().numpy(), ranks, alpha, stream_seed(seed, "label skew"))
 
 

@@ -1,6 +1,4 @@
-"""A made-up classification task of any shape and size, with a known difficulty."""
-
-from __future__ import annotations
+"""A synthetic classification task of any shape and size, with a known difficulty."""
 
 from collections.abc import Sequence
 
@@ -10,10 +8,11 @@ from torch.nn.functional import interpolate
 
 from distsgd.runner.data.dataset import Batch, InMemory
 from distsgd.runner.data.fingerprint import of_nothing
+from distsgd.runner.errors import require
 from distsgd.runner.randomness import generator
 
 GRID = 4  # an image is a smooth field given by its values on a 4x4 grid
-GREY, CONTRAST = 128.0, 40.0  # a field value of 0 and of 1, in pixel levels; beyond about 3.2 it saturates
+GREY, CONTRAST = 128.0, 40.0  # pixel = GREY + CONTRAST x field value, which saturates beyond about 3.2
 SPREAD = 30.0  # standard deviation of the pixels; smaller than CONTRAST, because stretching averages the grid values
 
 
@@ -26,36 +25,19 @@ def synthetic(
     separation: float = 3.0,
     task_seed: int = 0,
 ) -> InMemory:
-    """Smooth class prototypes plus smooth Gaussian noise; a deterministic function of its arguments.
+    """Generate equally frequent classes of smooth, noisy images. conf/dataset/synthetic.yaml explains the arguments.
 
-    On a grid of D = C x 4 x 4 values, class k has a prototype of length `separation` in a random direction; a sample
-    is its class's prototype plus N(0, 1) on each grid value, stretched bilinearly over the image and rounded to a byte.
-    The best possible classifier takes the nearest prototype on the grid; two classes are about 1.4 x separation
-    standard deviations apart, whatever the image size. With the defaults it is right on 88 % of all
-    samples (measured over 100,000 draws), with 100 classes on 64 %.
-
-    Args:
-        shape: (C, H, W) of an image.
-        classes: number of classes, equally frequent in both parts.
-        train_samples: number of training images.
-        test_samples: number of test images, drawn apart from the training images.
-        separation: a prototype's length in standard deviations of the noise; larger is easier.
-        task_seed: another task for another number. The run's seed changes nothing here.
-
-    Raises:
-        ValueError: a value out of range.
+    Each class has a prototype of length `separation` in a random direction on a C x 4 x 4 grid. A sample is its
+    prototype plus N(0, 1) noise, scaled up bilinearly and rounded to bytes. Two classes are about 1.4 x `separation`
+    standard deviations apart, whatever the image size. The best possible classifier picks the nearest prototype. Its
+    accuracy is 88 % with the defaults and 64 % with 100 classes (measured on 100,000 samples).
     """
-    if len(shape) != 3 or min(shape) < 1:
-        raise ValueError(f"dataset.shape={list(shape)}: must be three positive numbers [channels, height, width]")
-    for key, value, least in (
-        ("classes", classes, 2),
-        ("train_samples", train_samples, 1),
-        ("test_samples", test_samples, 1),
-    ):
-        if value < least:
-            raise ValueError(f"dataset.{key}={value}: must be {least} or more")
-    if separation < 0:
-        raise ValueError(f"dataset.separation={separation}: must be 0 (nothing to learn) or more")
+    is_shape = len(shape) == 3 and min(shape) >= 1
+    require(is_shape, "dataset.shape", list(shape), "must be three positive numbers [channels, height, width]")
+    require(classes >= 2, "dataset.classes", classes, "must be 2 or more")
+    require(train_samples >= 1, "dataset.train_samples", train_samples, "must be 1 or more")
+    require(test_samples >= 1, "dataset.test_samples", test_samples, "must be 1 or more")
+    require(separation >= 0, "dataset.separation", separation, "must be 0 (nothing to learn) or more")
     channels, height, width = shape
     directions = torch.randn(classes, channels, GRID, GRID, generator=generator(task_seed, "prototypes"))
     prototypes = separation * directions / directions.flatten(1).norm(dim=1).view(-1, 1, 1, 1)

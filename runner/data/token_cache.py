@@ -1,7 +1,5 @@
 """The cache of encoded texts. Each entry is a folder, whose arrays all processes of a run map into memory."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os
@@ -13,53 +11,44 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from distsgd.runner.data.files import found_whole, notes
+from distsgd.runner.data.files import found_whole, note
 from distsgd.runner.errors import DataError
 
 ARRAYS = ("train.npy", "test.npy", "documents.npy")
 
 
 class Encoded(NamedTuple):
-    """An encoded text."""
-
-    arrays: list[np.ndarray[Any, Any]]
-    """In the order of ARRAYS."""
+    arrays: list[np.ndarray[Any, Any]]  # in the order of ARRAYS
     about: dict[str, Any]
-    tokenizer: bytes
-    """The content of its tokenizer.json."""
+    tokenizer: bytes  # the content of tokenizer.json
 
 
 def cached(key: str, encode: Callable[[], Encoded]) -> Encoded:
-    """Return the entry with this key. If it is missing or damaged, `encode` makes it.
-
-    Raises:
-        DataError: the cache cannot be written.
-    """
+    """Return the entry with this key. If it is missing or damaged, call `encode` to make it."""
     base = os.environ.get("DISTSGD_CACHE") or Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache", "distsgd")
     with _writing(Path(base)):
         folder = Path(base).expanduser() / "tokens" / key
     with suppress(OSError, ValueError, EOFError, KeyError, TypeError):
-        return _read(folder)
+        return _read_entry(folder)
     with _writing(folder.parent):  # fail before the encoding, which can take minutes
         folder.parent.mkdir(parents=True, exist_ok=True)
         tempfile.TemporaryFile(dir=folder.parent).close()
         if folder.exists():
-            notes[f"The cached tokens in {folder} were damaged, so the text was encoded again"] = None
+            note(f"The cached tokens in {folder} were damaged, so the text was encoded again")
     encoded = encode()
     with _writing(folder.parent):
-        _write(folder, encoded)
-        return _read(folder)
+        _write_entry(folder, encoded)
+        return _read_entry(folder)
 
 
 @contextmanager
 def _writing(place: Path) -> Iterator[None]:
     try:
         yield
-    except (OSError, RuntimeError) as error:  # the second: the user has no home folder
-        raise DataError(
-            f"cannot write the encoded text to {place} ({getattr(error, 'strerror', None) or error}); set the "
-            "environment variable DISTSGD_CACHE to a writable folder with free space"
-        ) from error
+    except (OSError, RuntimeError) as error:  # RuntimeError: the user has no home folder
+        problem = f"cannot cache the tokens in {place} ({getattr(error, 'strerror', None) or error})"
+        remedy = "set this environment variable to a writable folder with free space"
+        raise DataError("DISTSGD_CACHE", ..., problem, remedy) from error
 
 
 def _checksum(folder: Path, about: dict[str, Any]) -> str:
@@ -70,7 +59,7 @@ def _checksum(folder: Path, about: dict[str, Any]) -> str:
     return whole.hexdigest()
 
 
-def _read(folder: Path) -> Encoded:
+def _read_entry(folder: Path) -> Encoded:
     about = dict(json.loads((folder / "about.json").read_bytes()))
     checksum = about.pop("checksum")
     if not found_whole.get() and checksum != _checksum(folder, about):
@@ -79,8 +68,8 @@ def _read(folder: Path) -> Encoded:
     return Encoded(arrays, about, (folder / "tokenizer.json").read_bytes())
 
 
-def _write(folder: Path, encoded: Encoded) -> None:
-    """Each file appears by rename, about.json last, so several processes may write one entry at the same time."""
+def _write_entry(folder: Path, encoded: Encoded) -> None:
+    """Move each file into place by rename, about.json last, so that several processes can write the same entry."""
     with tempfile.TemporaryDirectory(dir=folder.parent) as scratch:
         new = Path(scratch)
         for name, array in zip(ARRAYS, encoded.arrays, strict=True):

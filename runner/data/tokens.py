@@ -1,6 +1,4 @@
-"""Text as one long row of tokens, of which a network learns to predict each from those before it."""
-
-from __future__ import annotations
+"""The dataset for next-token prediction: one long sequence of tokens, cut into samples."""
 
 import copy
 from collections.abc import Callable, Iterable, Iterator
@@ -11,22 +9,18 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from distsgd.runner.data.dataset import Batch, Batches, Direct, check_count, part_bounds
+from distsgd.runner.data.dataset import Batch, Batches, Direct, batch_ranges, check_count
 from distsgd.runner.data.fingerprint import of_tensors
 from distsgd.runner.data.sampling import Sampler
+from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.randomness import generator
 
-MOST_LOGITS = 1 << 25
-"""Of one evaluated batch: 128 MB of float32."""
+MOST_LOGITS = 1 << 25  # limits the size of an evaluation batch to 128 MB of float32 logits
 Numbers = np.ndarray[Any, Any]
 
 
 class Row:
-    """Arrays of tokens, one after the other as if they were one; they may be mapped from files.
-
-    Args:
-        parts: (N_i,) of any type of whole numbers.
-    """
+    """Several 1-D integer arrays, possibly memory-mapped, that act as one sequence of tokens."""
 
     def __init__(self, *parts: Numbers) -> None:
         self.parts = parts
@@ -35,17 +29,13 @@ class Row:
     def __len__(self) -> int:
         return int(self.ends[-1])
 
-    def cut(self, place: int) -> tuple[Row, Row]:
-        """What comes before a place, and the rest."""
-        begins = self.ends - [len(part) for part in self.parts]
-        inside = [min(max(place - int(begin), 0), len(part)) for begin, part in zip(begins, self.parts, strict=True)]
-        return (
-            Row(*(part[:where] for part, where in zip(self.parts, inside, strict=True))),
-            Row(*(part[where:] for part, where in zip(self.parts, inside, strict=True))),
-        )
+    def cut(self, place: int) -> tuple["Row", "Row"]:
+        """Return the tokens before a position, and the rest."""
+        cuts = [(part, max(0, place - int(end) + len(part))) for part, end in zip(self.parts, self.ends, strict=True)]
+        return Row(*(part[:at] for part, at in cuts)), Row(*(part[at:] for part, at in cuts))
 
     def windows(self, begins: Numbers, length: int) -> Numbers:
-        """(B, length) int64: what begins at each of these places. Nothing else is read."""
+        """Return the `length` tokens from each of these positions, as (B, length) int64. Read nothing else."""
         if len(self.parts) == 1:
             return np.lib.stride_tricks.sliding_window_view(self.parts[0], length)[begins].astype(np.int64)
         found = np.empty((len(begins), length), dtype=np.int64)
@@ -60,7 +50,7 @@ class Row:
         return found
 
     def some(self, most: int = 1 << 22) -> Numbers:
-        """Up to so many tokens, in blocks that are spread evenly: to read a large file would take minutes."""
+        """Return up to `most` tokens in evenly spaced blocks. Reading all of a large file would take minutes."""
         if len(self) <= most:
             return np.concatenate(self.parts)
         block = 1 << 12
@@ -68,25 +58,17 @@ class Row:
 
 
 class Tokens:
-    """A data set of token numbers. A sample is `length` of them, and the `length` that follow one place later.
+    """A `Dataset` of tokens. A sample is `length` tokens, and its labels are the same window moved on by one token.
 
-    Each epoch cuts the training text anew, from a start that is drawn by seed and epoch: no token is seen twice in it.
+    Each epoch cuts the training text into samples from a new random offset, and uses no token twice.
+    conf/dataset/text.yaml explains the three limits on samples.
 
     Args:
-        train: the training text.
-        test: the held-out text, which training never sees.
-        length: of a sample.
-        classes: different tokens that there may be.
-        documents: (D,) where in `train` each document begins, in increasing order.
-        bytes_per_token: of the test text, as UTF-8; None where it is not known.
-        fingerprint: says what the data are; None: a hash of the tokens does.
-        train_samples: only the first so many; None: all there are.
-        test_samples: likewise.
-        evaluated_samples: evaluate at most so many samples, spread evenly over the held-out text; None: all.
+        classes: the size of the vocabulary.
+        documents: the position in `train` where each document starts, in increasing order.
+        bytes_per_token: the mean number of UTF-8 bytes per token in `test`, if it is known.
+        fingerprint: a function that returns an identifier of the data. By default the tokens are hashed.
         corrections: the corrections that apply to these data (see runner/corrections.py).
-
-    Raises:
-        ValueError: a part is shorter than what is needed for its samples.
     """
 
     judged_by = "loss"
@@ -106,20 +88,16 @@ class Tokens:
         evaluated_samples: int | None = None,
         corrections: Iterable[str] = (),
     ) -> None:
-        if length < 1:
-            raise ValueError(f"dataset.length={length}: must be 1 or more tokens")
+        require(length >= 1, "dataset.length", length, "must be 1 or more tokens")
         if evaluated_samples is not None and evaluated_samples < 1:
-            raise ValueError(f"dataset.evaluated_samples={evaluated_samples}: must be 1 or more, or null for all")
+            raise ConfigError("dataset.evaluated_samples", evaluated_samples, "must be 1 or more, or null for all")
         for tokens, part, least in ((train, "training", 2 * length), (test, "held-out", length + 1)):
-            if len(tokens) < least:
-                raise ValueError(
-                    f"dataset.length={length}: the {part} text has {len(tokens)} tokens, and needs {least}; use a "
-                    "smaller length, or more text"
-                )
+            problem = f"the {part} text has only {len(tokens)} tokens, but this length needs at least {least}"
+            require(len(tokens) >= least, "dataset.length", length, problem, "use a smaller length, or more text")
         self.train = _first(train, train_samples, length, length, "train_samples")
         self.test = _first(test, test_samples, length, 1, "test_samples")
         self.length, self.classes = length, classes
-        self.documents, self.bytes_per_token, self._tell = documents, bytes_per_token, fingerprint
+        self.documents, self.bytes_per_token, self._identify = documents, bytes_per_token, fingerprint
         self._available = (len(self.test) - 1) // length
         self._evaluated = min(self._available, evaluated_samples or self._available)
         self.is_sampled = self._evaluated < self._available
@@ -132,7 +110,7 @@ class Tokens:
 
     @property
     def train_size(self) -> int:
-        return len(self.train) // self.length - 1  # whatever the epoch's start
+        return len(self.train) // self.length - 1  # leaves room for the epoch's offset
 
     @property
     def test_size(self) -> int:
@@ -140,39 +118,32 @@ class Tokens:
 
     @property
     def train_labels(self) -> Tensor:
-        """(train_size,) int64: the number of the document in which a sample begins, if the epoch starts at 0."""
+        """The number of the document in which each sample starts (at offset 0), as (train_size,) int64."""
         if self.documents is None:
             return torch.zeros(1, dtype=torch.int64).expand(self.train_size)
         begins = np.arange(self.train_size) * self.length
         return torch.from_numpy(np.searchsorted(self.documents, begins, side="right") - 1)
 
     def fingerprint(self) -> str | None:
-        """The same for the same tokens, if the same ones are evaluated."""
+        """Return a hash of the tokens and of the number of evaluated samples."""
         return self._fingerprint
 
     @cached_property
     def _fingerprint(self) -> str | None:
-        if self._tell is not None:
-            return self._tell()
+        if self._identify is not None:
+            return self._identify()
         sample = [self._evaluated] if self.is_sampled else []
         counts = torch.tensor([len(self.train), len(self.test), self.classes, *sample])
         some = [torch.from_numpy(part.some().astype(np.int64)) for part in (self.train, self.test)]
         return of_tensors(counts, *some)
 
     def to(self, device: str | torch.device | None = None, dtype: torch.dtype | None = None) -> Self:
-        """The same data, whose batches are on `device`; the tokens stay where they are, and are whole numbers."""
+        """Return the same dataset with its batches on `device`. Tokens are integers, so `dtype` has no effect."""
         other = copy.copy(self)
         other._device = self._device if device is None else torch.device(device)
         return other
 
     def train_batch(self, indices: Tensor, *, seed: int, epoch: int) -> Batch:
-        """Samples of the training text as epoch `epoch` cuts it.
-
-        Args:
-            indices: (B,) int64.
-            seed: of the run.
-            epoch: keys the start, with the seed.
-        """
         start = int(torch.randint(self.length, (), generator=generator(seed, "start of an epoch", epoch)))
         return self._samples(self.train, start + indices.cpu().numpy() * self.length)
 
@@ -180,11 +151,9 @@ class Tokens:
         return Direct(self, sampler, rank, seed)
 
     def test_batches(self, batch_size: int, part: int = 0, parts: int = 1) -> Iterator[Batch]:
-        """As `Dataset` says; of long samples fewer at a time than `batch_size`, so that their logits find room."""
-        start, stop = part_bounds(self.test_size, part, parts)
         size = max(1, min(batch_size, MOST_LOGITS // (self.length * self.classes)))
-        for first in range(start, stop, size):
-            chosen = np.arange(first, min(first + size, stop)) * self._available // self._evaluated
+        for indices in batch_ranges(self.test_size, size, part, parts):
+            chosen = np.array(indices) * self._available // self._evaluated
             yield self._samples(self.test, chosen * self.length)
 
     def _samples(self, tokens: Row, begins: Numbers) -> Batch:
@@ -193,8 +162,6 @@ class Tokens:
 
 
 def _first(tokens: Row, samples: int | None, length: int, more: int, key: str) -> Row:
-    """What so many samples need, with so many more tokens beside their own."""
-    if samples is None:
-        return tokens
+    """Return the tokens for the first `samples` samples, plus `more` tokens."""
     check_count(samples, (len(tokens) - more) // length, key)
-    return tokens.cut(samples * length + more)[0]
+    return tokens if samples is None else tokens.cut(samples * length + more)[0]

@@ -10,6 +10,7 @@ import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from omegaconf import OmegaConf
+from refusals import refused
 from torch import Tensor, nn
 from torch.func import functional_call, grad, vmap
 from torch.nn.functional import cross_entropy
@@ -17,6 +18,8 @@ from torchvision.models.resnet import BasicBlock, Bottleneck
 
 from distsgd import models
 from distsgd.models.layers import Dropout, check_shape, dropout_layers, he_init_, set_dropout_generator
+
+pytestmark = pytest.mark.usefixtures("one_thread")
 
 CONF = Path(__file__).parents[2] / "conf" / "model"
 
@@ -93,7 +96,8 @@ def test_one_seed_gives_the_same_bytes_and_another_does_not(name):
 
 @pytest.mark.parametrize("name", ["lenet", "cifar_cnn", "resnet20", "googlenet_cifar", "mobilenet_cifar"])
 def test_channels_last_gives_the_same_logits(name):
-    model, x = build(name).eval().double(), images(2, *USUAL[name][0]).double()
+    shape = (3, 16, 16) if name == "googlenet_cifar" else USUAL[name][0]
+    model, x = build(name).eval().double(), images(2, *shape).double()
     expected = model(x)
     got = model.to(memory_format=torch.channels_last)(x.to(memory_format=torch.channels_last))
     torch.testing.assert_close(got, expected)
@@ -360,15 +364,14 @@ def test_a_file_explains_itself(name):
     ],
 )
 def test_a_wrong_image_shape_is_refused(name, shape, allowed):
-    with pytest.raises(ValueError, match=f"^model={name} takes .*{allowed}") as error:
+    with refused("model", name, mentions=(allowed, "x".join(map(str, shape)))) as error:
         build(name, shape)
-    assert "x".join(map(str, shape)) in str(error.value)
-    assert re.search(r"; .*model=\w+", str(error.value)), "says what to choose instead"
+    assert "model=" in error.value.remedy, "says what to choose instead"
 
 
 @pytest.mark.parametrize("shape", [(8, 8), (1, 8, 0), (1, 1, 8, 8)])
 def test_what_is_no_image_shape_is_refused(shape):
-    with pytest.raises(ValueError, match=r"^model=mlp: shape=.*\(channels, height, width\)"):
+    with refused("model", "mlp", mentions=(shape, "(channels, height, width)")):
         build("mlp", shape)
     assert check_shape("mlp", [1, 8, 8]) == (1, 8, 8)
 
@@ -385,10 +388,10 @@ def test_what_is_no_image_shape_is_refused(shape):
     ],
 )
 def test_a_wrong_option_is_refused(name, option, value):
-    with pytest.raises(ValueError, match=re.escape(f"model={name}: model.{option}={value} must be")):
+    with refused(f"model.{option}", value):
         build(name, **{option: value})
 
 
 def test_dropout_refuses_a_probability_of_one():
-    with pytest.raises(ValueError, match=r"in \[0, 1\), not 1"):
+    with refused("model.dropout", 1):
         Dropout(1)

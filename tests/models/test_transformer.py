@@ -1,17 +1,18 @@
 """The network for text: its sizes, and its logits as an independent implementation of GPT-2 computes them."""
 
 import math
-import re
 
 import pytest
 import torch
 from harness import configure
 from omegaconf import OmegaConf
+from refusals import refused
 
 from distsgd import models
 from distsgd.runner.config import conf_dir
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.problem import Problem
+
+pytestmark = pytest.mark.usefixtures("one_thread")
 
 SIZES = {  # model: tokens of a sample, vocabulary, parameters
     "gpt": (128, 256, 1_040_768),
@@ -71,7 +72,8 @@ def gpt2(weights, tokens, layers, heads):
 )
 def test_logits_are_those_of_an_independent_implementation(name, length, vocabulary):
     torch.manual_seed(0)
-    model = models.gpt((1024,), vocabulary, **options(name)).double()
+    narrow = {key: value // 8 for key, value in options(name).items() if key.endswith("width") and value}
+    model = models.gpt((1024,), vocabulary, **options(name) | narrow).double()
     for parameter in model.parameters():
         parameter.data += 0.05 * torch.randn_like(parameter)  # no bias is 0, no gain 1
     tokens = torch.randint(vocabulary, (2, length))
@@ -111,21 +113,15 @@ def test_begins_at_chance():
 
 
 @pytest.mark.parametrize(
-    ("typed", "said"),
+    ("typed", "key", "value", "facts"),
     [
-        (
-            "dataset=digits model=gpt",
-            "model=gpt takes text, and samples have the shape (1, 8, 8); use dataset=shakespeare",
-        ),
-        (
-            "dataset=shakespeare model=lenet",
-            "model=lenet takes images, and samples are 128 tokens of text; use model=gpt",
-        ),
-        ("dataset=shakespeare", "model=mlp takes images, and samples are 128 tokens of text; use model=gpt"),
-        ("dataset=shakespeare model=gpt model.heads=3", "model.width=128: must be a multiple of model.heads=3"),
-        ("dataset=shakespeare model=gpt model.layers=0", "model.layers=0: must be 1 or more"),
+        ("dataset=digits model=gpt", "model", "gpt", ("(1, 8, 8)", "dataset=shakespeare")),
+        ("dataset=shakespeare model=lenet", "model", "lenet", (128, "model=gpt")),
+        ("dataset=shakespeare", "model", "mlp", (128, "model=gpt")),
+        ("dataset=shakespeare model=gpt model.heads=3", "model.width", 128, "model.heads=3"),
+        ("dataset=shakespeare model=gpt model.layers=0", "model.layers", 0, "1 or more"),
     ],
 )
-def test_what_does_not_fit_is_refused(typed, said):
-    with pytest.raises(ConfigError, match=re.escape(said)):
+def test_what_does_not_fit_is_refused(typed, key, value, facts):
+    with refused(key, value, mentions=facts):
         configure(*typed.split())

@@ -13,12 +13,15 @@ import struct
 import numpy as np
 import pytest
 import torch
+from refusals import refused
 
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.data import load, prepare
 from distsgd.runner.data.cifar import BINARY, PYTHON, cifar10, cifar100
 from distsgd.runner.data.fashion_mnist import DEBIAN, FILES, UNPACKED, fashion_mnist
-from distsgd.runner.errors import ConfigError, DataError
+from distsgd.runner.errors import DataError
+
+pytestmark = pytest.mark.usefixtures("one_thread")
 
 
 def idx(shape, first):
@@ -79,11 +82,11 @@ def test_of_fashion_mnist_a_rank_reads_what_it_wants(broken):
         strict=True,
     ):
         assert torch.equal(ours, theirs)
-    with pytest.raises(DataError, match=f"{FILES[0]} is corrupt"):
+    with refused("dataset.root", mentions=(FILES[0], "corrupt"), kind=DataError):
         fashion_mnist(root=str(broken), train_samples=300)
-    with pytest.raises(ConfigError, match=f"{FILES[0]} is corrupt"):
+    with refused("dataset.root", mentions=(FILES[0], "corrupt")):
         on_rank()
-    with pytest.raises(ConfigError, match=r"dataset\.test_samples=10001: must be between 1 and 10000"):
+    with refused("dataset.test_samples", 10_001, mentions=[10_000]):
         on_rank(train_samples=300, test_samples=10_001)
 
 
@@ -97,8 +100,8 @@ def test_fashion_mnist_in_torchvision_layout_unpacked(fashion, tmp_path):
 
 
 def test_a_missing_root_is_refused(tmp_path):
-    with pytest.raises(
-        DataError, match=r"dataset\.root=.*nowhere: no fashion_mnist in any of .*raw.*Expected there: train-"
+    with refused(
+        "dataset.root", tmp_path / "nowhere", mentions=("fashion_mnist", "FashionMNIST/raw", *FILES), kind=DataError
     ):
         fashion_mnist(root=str(tmp_path / "nowhere"))
 
@@ -106,7 +109,7 @@ def test_a_missing_root_is_refused(tmp_path):
 def test_the_error_names_the_remedy(tmp_path):
     node = {"_target_": "runner.data.fashion_mnist.fashion_mnist", "root": str(tmp_path), "download": False}
     for function in (prepare, load):
-        with pytest.raises(ConfigError, match=r"apt-get install dataset-fashion-mnist.*dataset\.download=true"):
+        with refused("dataset.root", mentions=("apt-get install dataset-fashion-mnist", "dataset.download=true")):
             function(node)
 
 
@@ -115,7 +118,7 @@ def test_a_rank_takes_every_option_of_a_data_set(name, tmp_path):
     root = () if name in ("digits", "synthetic") else (f"dataset.root={tmp_path}",)
     [(config, _)] = compose([f"dataset={name}", *root])
     if root:
-        with pytest.raises(ConfigError, match=rf"dataset.root.*{tmp_path}"):
+        with refused("dataset.root", tmp_path):
             load(config["dataset"])
     else:
         assert load(config["dataset"]).train_size > 0
@@ -124,7 +127,7 @@ def test_a_rank_takes_every_option_of_a_data_set(name, tmp_path):
 @pytest.mark.parametrize("file", FILES)
 def test_an_incomplete_root_is_refused(broken, file):
     (broken / file).unlink()
-    with pytest.raises(DataError, match=rf"fashion_mnist is incomplete: .* lacks {file}"):
+    with refused("dataset.root", mentions=("incomplete", file), kind=DataError):
         fashion_mnist(root=str(broken))
 
 
@@ -163,13 +166,13 @@ def nothing(content):
 )
 def test_a_corrupt_file_is_refused(broken, file, damage):
     replace(broken / file, damage((broken / file).read_bytes()))
-    with pytest.raises(DataError, match=rf"dataset\.root: .*{file} is corrupt \(.+\); delete it and run `apt-get"):
+    with refused("dataset.root", mentions=(file, "corrupt", "apt-get"), kind=DataError):
         fashion_mnist(root=str(broken))
 
 
 def test_a_label_out_of_range_is_refused(broken):
     replace(broken / FILES[3], gzip.compress(idx((10_000,), b"\x0a"), compresslevel=1))
-    with pytest.raises(DataError, match="label 10 of"):
+    with refused("dataset.root", mentions="label 10", kind=DataError):
         fashion_mnist(root=str(broken))
 
 
@@ -271,7 +274,7 @@ def test_the_default_root(tmp_path, monkeypatch):
     monkeypatch.setenv("DISTSGD_DATA", str(folder))
     assert cifar100(test_samples=1).test_size == 1
     monkeypatch.delenv("DISTSGD_DATA")
-    with pytest.raises(DataError, match=r"dataset\.root=null: no cifar100 in any of"):
+    with refused("dataset.root", None, mentions="no cifar100", kind=DataError):
         cifar100()
     monkeypatch.chdir(tmp_path)
     assert cifar100(train_samples=1).train_size == 1
@@ -279,20 +282,20 @@ def test_the_default_root(tmp_path, monkeypatch):
 
 
 def test_cifar_missing_and_incomplete(tmp_path):
-    with pytest.raises(DataError, match=r"dataset\.root=.*no cifar10 in any of .*cifar-10-batches-py.*Expected there"):
+    with refused("dataset.root", tmp_path, mentions=("cifar-10-batches-py", "data_batch_1.bin"), kind=DataError):
         cifar10(root=str(tmp_path))
     folder = write(tmp_path, "cifar10", BINARY)
     (folder / "data_batch_3.bin").unlink()
-    with pytest.raises(DataError, match=r"cifar10 is incomplete: .*cifar-10-batches-bin lacks data_batch_3\.bin"):
+    with refused("dataset.root", mentions=("incomplete", folder, "data_batch_3.bin"), kind=DataError):
         cifar10(root=str(tmp_path))
 
 
 def test_cifar_truncated_and_mislabelled(tmp_path):
     folder = write(tmp_path, "cifar10", BINARY, last_label=10)
-    with pytest.raises(DataError, match=r"test_batch\.bin is corrupt \(labels 0\.\.10 instead of 0\.\.9\)"):
+    with refused("dataset.root", mentions=("test_batch.bin", "0..10", "0..9"), kind=DataError):
         cifar10(root=str(tmp_path))
     os.truncate(folder / "data_batch_2.bin", 9_999 * 3073)
-    with pytest.raises(DataError, match=r"data_batch_2\.bin is corrupt \(30726927 bytes instead of 30730000\)"):
+    with refused("dataset.root", mentions=("data_batch_2.bin", 30726927, 30730000), kind=DataError):
         cifar10(root=str(tmp_path))
 
 
@@ -307,20 +310,20 @@ class Attack:
 
 
 @pytest.mark.parametrize(
-    ("content", "message"),
+    ("content", "fact"),
     [
-        (lambda _: b"", r"train is corrupt \(EOFError"),
-        (lambda _: b"not a pickle", "train is corrupt"),
-        (lambda _: pickle.dumps([1, 2]), r"train is corrupt \(TypeError"),
-        (lambda _: pickle.dumps({"data": [0], "fine_labels": [0]}), "train is corrupt .*not 50000 of each"),
-        (lambda root: pickle.dumps(Attack(str(root / "owned"))), "a pickle asks for posix.mkdir"),
+        (lambda _: b"", "EOFError"),
+        (lambda _: b"not a pickle", "UnpicklingError"),
+        (lambda _: pickle.dumps([1, 2]), "TypeError"),
+        (lambda _: pickle.dumps({"data": [0], "fine_labels": [0]}), 50_000),
+        (lambda root: pickle.dumps(Attack(str(root / "owned"))), "posix.mkdir"),
     ],
     ids=["empty", "text", "other", "shape", "attack"],
 )
-def test_cifar_pickles_are_read_with_restriction(content, message, tmp_path):
+def test_cifar_pickles_are_read_with_restriction(content, fact, tmp_path):
     for file in PYTHON["cifar100"].files:
         (tmp_path / file).write_bytes(content(tmp_path))
-    with pytest.raises(DataError, match=message):
+    with refused("dataset.root", mentions=(tmp_path / "train", "corrupt", fact), kind=DataError):
         cifar100(root=str(tmp_path))
     assert not (tmp_path / "owned").exists()
 

@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 import torch
 from PIL import Image
+from refusals import refused
 
 from distsgd.runner.data import fashion_mnist as fashion
 from distsgd.runner.data.cifar import BINARY, PYTHON
@@ -144,5 +145,5 @@ def test_another_folder_of_images_has_another(folder, change):
 def test_an_image_that_is_a_link_to_nothing_is_named(folder):
     (folder / "train/dark/0.png").unlink()
     (folder / "train/dark/0.png").symlink_to("gone.png")
-    with pytest.raises(DataError, match=r"train/dark/0\.png cannot be read \(No such file or directory\)"):
+    with refused("dataset.root", mentions=("train/dark/0.png", "No such file"), kind=DataError):
         of(folder)

@@ -6,8 +6,9 @@ import numpy as np
 import pytest
 import torch
 from PIL import Image
+from refusals import refused
 
-from distsgd.runner.data import folders
+from distsgd.runner.data import files
 from distsgd.runner.data.folders import listed
 from distsgd.runner.data.imagenet import imagenet
 from distsgd.runner.data.sampling import GlobalBatches
@@ -16,7 +17,7 @@ from distsgd.runner.errors import DataError
 
 @pytest.fixture(autouse=True)
 def notes(monkeypatch):
-    monkeypatch.setattr(folders, "notes", told := {})
+    monkeypatch.setattr(files, "notes", told := {})
     return told
 
 
@@ -54,15 +55,15 @@ def test_parts_of_a_data_set_are_not_taken_for_classes(names, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("sizes", "share", "message"),
+    ("sizes", "share", "key", "fact"),
     [
-        ({"a": 1, "b": 2}, None, "a has only one image"),
-        ({"a": 2, "b": 2}, 10, "held_out=10: must be a share"),
-        ({"train/a": 1, "val/a": 1}, 0.2, "val is the held-out part; leave out"),
+        ({"a": 1, "b": 2}, None, "dataset.root", "one image"),
+        ({"a": 2, "b": 2}, 10, "dataset.held_out", "0 and 1"),
+        ({"train/a": 1, "val/a": 1}, 0.2, "dataset.root", "dataset.held_out=0.2"),
     ],
 )
-def test_a_share_that_cannot_be_held_out_is_refused(sizes, share, message, tmp_path):
-    with pytest.raises(ValueError, match=message):
+def test_a_share_that_cannot_be_held_out_is_refused(sizes, share, key, fact, tmp_path):
+    with refused(key, mentions=fact):
         imagenet(root=str(make(tmp_path, sizes)), held_out=share)
 
 

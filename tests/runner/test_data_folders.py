@@ -7,9 +7,10 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from refusals import refused
 from scipy.io import savemat
 
-from distsgd.runner.data import files, folders
+from distsgd.runner.data import files
 from distsgd.runner.data.folders import listed
 from distsgd.runner.errors import DataError
 
@@ -107,15 +108,16 @@ COPIES = (
 @pytest.mark.parametrize("name", [*COPIES, "dark (Ann's conflicted copy 2024-01-02)"])
 def test_a_copied_folder_is_no_class(name, root):
     in_both(lambda part: shutil.copytree(part / "dark", part / name))(root)
-    with pytest.raises(DataError, match=r"train/.* looks like a copy of dark, and would be a class of its own; delete"):
+    with refused(root / "train" / name, mentions=("copy", "dark"), kind=DataError):
         listed(root)
 
 
 def test_images_beside_the_folders_of_classes_are_told(root, monkeypatch):
-    monkeypatch.setattr(folders, "notes", told := {})
+    monkeypatch.setattr(files, "notes", told := {})
     shutil.copy(next((root / "train/dark").iterdir()), root / "train/loose.png")
     listed(root)
-    assert [*told] == [f"{root}/train: 1 images beside the folders of classes, such as loose.png, are left out"]
+    (note,) = told
+    assert all(fact in note for fact in (f"{root}/train:", "loose.png", "(1 "))
 
 
 def test_a_class_may_be_called_almost_like_another(root):
@@ -124,21 +126,21 @@ def test_a_class_may_be_called_almost_like_another(root):
 
 
 @pytest.mark.parametrize(
-    ("change", "message"),
+    ("change", "path", "facts"),
     [
-        (in_both(lambda part: (part / "odd").mkdir()), "train/odd has no image; fill or delete it"),
-        (lambda root: [f.unlink() for f in (root / "val/dark").iterdir()], "val/dark has no image"),
-        (lambda root: (root / "val/dark").rename(root / "val/black"), r"black is a class in only one .*, like dark"),
-        (lambda root: (root / "val").rename(root / "valid"), "val: No such file or directory, there are train, valid"),
-        (lambda root: (root / "train/odd").symlink_to(root / "gone"), "train/odd is a link to what is not there"),
-        (lambda root: (root / "train/dark/0.HEIC").touch(), r"0\.HEIC: images of this kind cannot be read; convert"),
-        (lambda root: shutil.rmtree(root / "train/dark"), "train has one class alone, light"),
+        (in_both(lambda part: (part / "odd").mkdir()), "train/odd", ("no images", "delete")),
+        (lambda root: [f.unlink() for f in (root / "val/dark").iterdir()], "val/dark", "no images"),
+        (lambda root: (root / "val/dark").rename(root / "val/black"), "val", ("val/ has black", "train/ has dark")),
+        (lambda root: (root / "val").rename(root / "valid"), ".", ("no val/", "train, valid")),
+        (lambda root: (root / "train/odd").symlink_to(root / "gone"), "train/odd", "link"),
+        (lambda root: (root / "train/dark/0.HEIC").touch(), "train/dark/0.HEIC", "JPEG"),
+        (lambda root: shutil.rmtree(root / "train/dark"), "train", ("one class", "light")),
     ],
     ids=["empty", "empty in val", "other name", "other part", "broken link", "kind", "one"],
 )
-def test_what_is_no_folder_of_classes_is_refused_with_what_to_do(change, message, root):
+def test_what_is_no_folder_of_classes_is_refused_with_what_to_do(change, path, facts, root):
     change(root)
-    with pytest.raises(DataError, match=message) as caught:
+    with refused(root / path, mentions=facts, kind=DataError) as caught:
         listed(root)
     assert len(str(caught.value).splitlines()) == 1
 
@@ -147,13 +149,21 @@ def test_what_is_no_folder_of_classes_is_refused_with_what_to_do(change, message
     "named", ["images/train", "images/train/dark", "."], ids=["too deep", "far too deep", "too high"]
 )
 def test_a_root_beside_the_right_one_is_told_which_is(named, root):
-    with pytest.raises(DataError, match=r"No such file or directory; did you mean dataset\.root=.*images\?$"):
+    with refused(root.parent / named, mentions=f"dataset.root={root}?", kind=DataError):
         listed(root.parent / named)
+
+
+@pytest.mark.parametrize(("image", "fact"), [("a.png", "no class folders"), ("cats/a.png", "only one class")])
+def test_images_without_two_class_folders_are_refused_with_the_layout(image, fact, tmp_path):
+    (tmp_path / image).parent.mkdir(exist_ok=True)
+    (tmp_path / image).touch()
+    with refused(tmp_path, mentions=(fact, "<class>/"), kind=DataError):
+        listed(tmp_path)
 
 
 def test_an_archive_in_place_of_the_folder_is_to_be_unpacked(root):
     packed = shutil.make_archive(root.parent / "packed", "zip", root)
-    with pytest.raises(DataError, match=r"packed\.zip is a file; unpack it, and set dataset\.root"):
+    with refused(packed, mentions=("unpack", "dataset.root"), kind=DataError):
         listed(Path(packed))
 
 
@@ -167,7 +177,7 @@ def test_a_folder_that_may_not_be_read_is_named(root, monkeypatch):
 
     in_both(lambda part: (part / "odd").mkdir())(root)
     monkeypatch.setattr(os, "scandir", refuse)
-    with pytest.raises(DataError, match=r"odd cannot be read \(Permission denied\)"):
+    with refused(root / "val/odd", mentions="Permission denied", kind=DataError):
         listed(root)
 
 
@@ -214,24 +224,24 @@ def test_validation_images_in_one_folder_are_sorted_by_the_published_list(publis
     assert found.val.labels.tolist() == LABELS["val"]
     assert [Path(found.val.path(n)).stem for n in range(4)] == [f"ILSVRC2012_val_{n:08d}" for n in range(1, 5)]
     (note,) = files.notes
-    assert "its images are sorted by" in note
+    assert f"labels are read from {root.parent}" in note
 
 
 def test_without_a_list_it_is_said_which_would_do(root):
     flat(root)
-    with pytest.raises(DataError, match=r"val has no folders of the classes .* Put LOC_val_solution\.csv .* meta\.mat"):
+    with refused(root / "val", mentions=("val/<class>/", "LOC_val_solution.csv", "meta.mat"), kind=DataError):
         listed(root)
 
 
 def test_an_image_that_is_not_in_the_list_is_named(root):
     tiny(root)
     (root / "val/images/new.JPEG").touch()
-    with pytest.raises(DataError, match=r"images/new\.JPEG is not in .*val_annotations\.txt"):
+    with refused(root / "val/images/new.JPEG", mentions="val_annotations.txt", kind=DataError):
         listed(root)
 
 
 def test_a_list_that_is_none_is_named(root):
     flat(root)
     (root / "LOC_val_solution.csv").write_text("ImageId\nILSVRC2012_val_00000001\n")
-    with pytest.raises(DataError, match=r"LOC_val_solution\.csv does not list classes as published"):
+    with refused(root / "LOC_val_solution.csv", kind=DataError):
         listed(root)

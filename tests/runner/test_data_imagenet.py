@@ -4,18 +4,21 @@ import multiprocessing
 import os
 import shutil
 import signal
-import subprocess
-import sys
 import time
+from multiprocessing import forkserver, resource_tracker
 from pathlib import Path
 
 import pytest
 import torch
 from PIL import Image
+from refusals import refused
 
 from distsgd.runner.data.imagenet import imagenet
 from distsgd.runner.data.sampling import GlobalBatches, QueuedBatches
 from distsgd.runner.errors import DataError
+from distsgd.runner.machine.halting import SIGNALS
+
+pytestmark = pytest.mark.usefixtures("one_thread")
 
 CLASSES = ("n01440764", "n01443537", "n01484850")
 
@@ -129,11 +132,11 @@ def test_loader_processes_change_nothing_and_end(tree):
 def test_batches_that_workers_take_from_one_another(tree):
     """In any order, by the same loader processes, none of which is left; the images are those of the draws."""
     alone, helped = open_tree(tree), open_tree(tree, processes=2)
-    claims = QueuedBatches(GlobalBatches(alone.train_labels, 0, 2, 3), 1)
-    read, expected = (data.batches(claims, 0, seed=0) for data in (helped, alone))
+    queue = QueuedBatches(GlobalBatches(alone.train_labels, 0, 2, 3), 1)
+    read, expected = (data.batches(queue, 0, seed=0) for data in (helped, alone))
     pids = set()
-    for claim in (0, 3, 4, 9, 2):
-        assert_equal([read(claim)], [expected(claim)])
+    for number in (0, 3, 4, 9, 2):
+        assert_equal([read(number)], [expected(number)])
         pids |= {process.pid for process in multiprocessing.active_children()}
     assert len(pids) == 2
     read.close()
@@ -184,7 +187,7 @@ def test_a_loader_process_that_is_killed_is_told(tree):
     batches = data.batches(GlobalBatches(data.train_labels, 0, 1, 4), 0, seed=0)
     batches(0)
     multiprocessing.active_children()[0].kill()
-    with pytest.raises(DataError, match=r"dataset\.loader_processes=2: a loader process was killed, .* use fewer"):
+    with refused("dataset.loader_processes", 2, mentions=("killed", "fewer"), kind=DataError):
         list(map(batches, range(1, 50)))
     batches.close()
     assert not multiprocessing.active_children()
@@ -204,54 +207,54 @@ def test_loader_processes_ignore_interrupts(tree):
     batches.close()
 
 
-TRAINING_PROCESS = """
-import multiprocessing, signal, sys
-from distsgd.runner.data.imagenet import imagenet
-from distsgd.runner.data.sampling import QueuedBatches, GlobalBatches
-from distsgd.runner.machine.halting import SIGNALS
-
-if __name__ == "__main__":
+def train(root, pipe):
+    """Act as a training process with its own session, fork server and resource tracker."""
+    os.setsid()
+    for inherited in (forkserver._forkserver, resource_tracker._resource_tracker):
+        type(inherited).__init__(inherited)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
     SIGNALS.watch(signal.SIGUSR2, signal.SIGTERM)
-    data = imagenet(root=sys.argv[1], crop=32, resize=36, loader_processes=1)
+    data = open_tree(root, processes=1)
     batches = data.batches(GlobalBatches(data.train_labels, 0, 1, 4), 0, seed=0)
     batches(0)
-    print(multiprocessing.active_children()[0].pid, flush=True)
-    sys.stdin.readline()
+    pipe.send(multiprocessing.active_children()[0].pid)
+    pipe.recv()
     for draw in range(1, 20):
         batches(draw)
-    print("has gone on", flush=True)
+    pipe.send("finished")
     batches.close()
-"""
 
 
 @pytest.fixture
-def training(tree, tmp_path):
-    """A process of its own, in a session of its own, with a loader whose id it has printed."""
-    script = tmp_path / "train.py"
-    script.write_text(TRAINING_PROCESS)
-    environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])}
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL, "text": True}
-    command = [sys.executable, script, tree]
-    with subprocess.Popen(command, **pipes, env=environment, start_new_session=True) as process:
-        yield process
-        process.kill()
+def training(tree):
+    """Yield a training process, a pipe to it, and the process id of its loader."""
+    ours, theirs = multiprocessing.Pipe()
+    process = multiprocessing.get_context("forkserver").Process(target=train, args=(tree, theirs))
+    process.start()
+    theirs.close()
+    yield process, ours, ours.recv()
+    process.kill()
+    process.join()
 
 
 @pytest.mark.multiproc
 def test_a_warning_to_all_processes_of_a_job_leaves_the_loaders_alone(training):
-    training.stdout.readline()
+    process, pipe, _ = training
     for number in (signal.SIGUSR2, signal.SIGTERM):
-        os.killpg(training.pid, number)
+        os.killpg(process.pid, number)
     time.sleep(0.5)
-    assert training.communicate("\n")[0] == "has gone on\n"
-    assert training.returncode == 0
+    pipe.send("continue")
+    assert pipe.recv() == "finished"
+    process.join(120)
+    assert process.exitcode == 0
 
 
 @pytest.mark.multiproc
 def test_loader_processes_end_when_their_training_process_is_killed(training):
-    loader = Path("/proc", training.stdout.readline().strip())
+    process, _, pid = training
+    loader = Path("/proc", str(pid))
     assert loader.exists()
-    training.kill()
+    process.kill()
     deadline = time.monotonic() + 10
     while loader.exists() and time.monotonic() < deadline:
         time.sleep(0.05)
@@ -263,26 +266,26 @@ def test_an_unreadable_image_is_named(tree, tmp_path):
     shutil.copytree(tree, root)
     broken = root / "val" / CLASSES[1] / f"{CLASSES[1]}_2.JPEG"
     broken.write_bytes(broken.read_bytes()[:200])
-    with pytest.raises(DataError, match=rf"dataset\.root: .*{broken.name} cannot be read as an image"):
+    with refused("dataset.root", mentions=(broken, "as an image"), kind=DataError):
         list(open_tree(root).test_batches(4))
 
 
 @pytest.mark.parametrize(
-    ("damage", "message"),
+    ("damage", "facts"),
     [
-        (lambda root: shutil.rmtree(root), "train: No such file"),
-        (lambda root: shutil.rmtree(root / "val"), "val: No such file"),
-        (lambda root: [shutil.rmtree(f) for f in (root / "train").iterdir()], "train has no class folders"),
-        (lambda root: shutil.rmtree(root / "val" / CLASSES[2]), f"{CLASSES[2]} is a class in only one of"),
+        (lambda root: shutil.rmtree(root), ("not exist", "train/<class>/")),
+        (lambda root: shutil.rmtree(root / "val"), ("no val/", "val/<class>/")),
+        (lambda root: [shutil.rmtree(f) for f in (root / "train").iterdir()], ("no class", "train/<class>/")),
+        (lambda root: shutil.rmtree(root / "val" / CLASSES[2]), f"only train/ has {CLASSES[2]}"),
         (lambda root: [f.unlink() for f in (root / "train" / CLASSES[0]).iterdir()], f"{CLASSES[0]} has no image"),
     ],
     ids=["root", "val", "empty", "class", "images"],
 )
-def test_a_wrong_tree_is_refused_before_images_are_listed(tree, tmp_path, damage, message):
+def test_a_wrong_tree_is_refused_before_images_are_listed(tree, tmp_path, damage, facts):
     root = tmp_path / "copy"
     shutil.copytree(tree, root)
     damage(root)
-    with pytest.raises(DataError, match=rf"dataset\.root=.*{message}.*expected train/<class>/"):
+    with refused("dataset.root", root, mentions=facts, kind=DataError):
         open_tree(root)
 
 
@@ -291,11 +294,11 @@ def test_a_class_without_images_is_refused_when_they_are_listed(tree, tmp_path):
     shutil.copytree(tree, root)
     for file in (root / "train" / CLASSES[1]).iterdir():
         file.unlink()
-    with pytest.raises(DataError, match=rf"dataset\.root=.*{CLASSES[1]}"):
+    with refused("dataset.root", root, mentions=CLASSES[1], kind=DataError):
         _ = open_tree(root).train_size
 
 
 @pytest.mark.parametrize(("key", "value"), [("crop", 0), ("resize", 31), ("loader_processes", -1)])
 def test_numbers_out_of_range_are_refused(tree, key, value):
-    with pytest.raises(ValueError, match=rf"dataset\.{key}={value}"):
+    with refused(f"dataset.{key}", value):
         imagenet(root=str(tree), **{"crop": 32, "resize": 36, "loader_processes": 0, key: value})

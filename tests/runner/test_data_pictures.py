@@ -3,8 +3,9 @@
 import numpy as np
 import pytest
 from PIL import Image
+from refusals import refused
 
-from distsgd.runner.data import pictures
+from distsgd.runner.data import files
 from distsgd.runner.data.pictures import TRIED_BYTES, read, try_some
 from distsgd.runner.errors import DataError
 
@@ -67,20 +68,20 @@ def test_all_others_are_as_torchvision_has_them(image, ending, options, tmp_path
 
 
 @pytest.mark.parametrize(
-    ("content", "message"),
+    ("content", "facts"),
     [
-        (b"", r"no format that Pillow knows\); replace or delete it"),
-        (b"<html>404</html>", "no format that Pillow knows"),
-        (GREY.astype(np.float32) / 255, r".* unknown what white is\); save it with 8 or 16 bits per pixel"),
-        (GREY.astype(np.int32) * 257, ".* unknown what white is"),
-        (np.zeros((14_000, 14_000), np.uint8), r"more than 178,956,970 pixels\); scale it down"),
+        (b"", ["format", "delete"]),
+        (b"<html>404</html>", ["format"]),
+        (GREY.astype(np.float32) / 255, ["white", "8 or 16 bits"]),
+        (GREY.astype(np.int32) * 257, ["white"]),
+        (b"P5 14000 14000 255\n", ["178,956,970 pixels", "scale"]),
     ],
     ids=["empty", "page", "0 to 1", "16 in 32", "huge"],
 )
-def test_what_cannot_be_read_is_named_in_a_line(content, message, tmp_path):
+def test_what_cannot_be_read_is_named_in_a_line(content, facts, tmp_path):
     path = tmp_path / "0.tif"
     path.write_bytes(content) if isinstance(content, bytes) else Image.fromarray(content).save(path)
-    with pytest.raises(DataError, match=rf"^dataset\.root: .*0\.tif cannot be read as an image \({message}") as caught:
+    with refused("dataset.root", mentions=(path, *facts), kind=DataError) as caught:
         read(str(path))
     assert len(str(caught.value).splitlines()) == 1
 
@@ -90,17 +91,17 @@ def test_a_damaged_file_is_named(ending, tmp_path):
     path = tmp_path / f"0{ending}"
     Image.fromarray(STREAM.integers(0, 256, (64, 64, 3), np.uint8)).save(path)
     path.write_bytes(path.read_bytes()[: path.stat().st_size // 2])
-    with pytest.raises(DataError, match=rf"0\{ending} cannot be read as an image"):
+    with refused("dataset.root", mentions=(path, "as an image"), kind=DataError):
         read(str(path))
 
 
 @pytest.mark.parametrize(("scale", "is_told"), [(1, True), (16, True), (257, False)])
 def test_dark_pictures_of_16_bits_alone_are_told(scale, is_told, tmp_path, monkeypatch):
     """They may have 12 bits, or 8, in files of 16."""
-    monkeypatch.setattr(pictures, "notes", told := {})
+    monkeypatch.setattr(files, "notes", told := {})
     Image.fromarray(GREY.astype(np.uint16) * scale).save(tmp_path / "0.png")
     try_some([str(tmp_path / "0.png")])
-    assert any(f"none tried is above {int(GREY.max()) * scale};" in each for each in told) is is_told
+    assert any(f" {int(GREY.max()) * scale};" in each for each in told) is is_told
 
 
 def test_of_many_files_some_are_tried(tmp_path):
@@ -111,7 +112,7 @@ def test_of_many_files_some_are_tried(tmp_path):
     paths[2].write_bytes(b"no image")
     names = [*map(str, paths)]
     try_some(names[:2])
-    with pytest.raises(DataError, match=r"2\.png cannot be read as an image"):
+    with refused("dataset.root", mentions=(paths[2], "as an image"), kind=DataError):
         try_some(names)
     with paths[1].open("ab") as file:
         file.truncate(TRIED_BYTES)

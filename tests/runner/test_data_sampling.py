@@ -4,6 +4,7 @@ import pytest
 import torch
 from hypothesis import given
 from hypothesis import strategies as st
+from refusals import refused
 
 from distsgd.runner.data import sampling
 from distsgd.runner.data.sampling import ByLabel, GlobalBatches, LabelSkew, ShardWithReplacement
@@ -124,13 +125,13 @@ def test_alpha_sets_the_skew():
 @pytest.mark.parametrize("build", SAMPLERS)
 def test_a_batch_larger_than_a_shard_is_refused(build):
     build(LABELS, 0, 8, 50)
-    with pytest.raises(ValueError, match=r"batch_size=51: 8 processes \(nodes x gpus_per_node\).*use batch_size=50 or"):
+    with refused("batch_size", 51, mentions=("8 processes", "gpus_per_node", "batch_size=50")):
         build(LABELS, 0, 8, 51)
-    with pytest.raises(ValueError, match="at most 400 processes fit"):
+    with refused("batch_size", 1, mentions="400 processes"):
         build(LABELS, 0, 401, 1)
 
 
 @pytest.mark.parametrize("alpha", [0, -1, float("nan"), float("inf")])
 def test_alpha_must_be_positive(alpha):
-    with pytest.raises(ValueError, match=r"sampling\.alpha=.*positive"):
+    with refused("sampling.alpha", alpha, mentions="positive"):
         LabelSkew(LABELS, 0, 2, 1, alpha=alpha)

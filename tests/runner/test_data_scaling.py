@@ -3,8 +3,9 @@
 import numpy as np
 import pytest
 import torch
+from refusals import refused
 
-from distsgd.runner.data import scaling
+from distsgd.runner.data import files, scaling
 from distsgd.runner.data.dataset import InMemory
 
 UNIT = torch.rand(60, 1, 4, 4, generator=torch.Generator().manual_seed(0))
@@ -14,7 +15,7 @@ TABLE = UNIT.view(-1, 3)
 
 @pytest.fixture(autouse=True)
 def notes(monkeypatch):
-    monkeypatch.setattr(scaling, "notes", told := {})
+    monkeypatch.setattr(files, "notes", told := {})
     return told
 
 
@@ -54,7 +55,7 @@ def test_mean_and_std_tell_the_scale(samples, mean, std, white, corrected, notes
 
 @pytest.mark.parametrize("samples", [ROWS * 90, (ROWS * 90).round(), ROWS * 200, (UNIT * 4000).int()])
 def test_white_is_asked_for_where_nothing_tells_it(samples):
-    with pytest.raises(ValueError, match=r"lie between .* pass white=255 .* white=1"):
+    with refused("dataset", mentions=(f"{samples.max():g}", "white=255", "white=1")):
         made(samples, mean=[0], std=[1])
     assert torch.equal(seen(made(samples, white=1, mean=[0], std=[1])), samples.float())
 
@@ -81,16 +82,16 @@ def test_a_table_is_not_taken_for_pixels_without_evidence():
 
 
 @pytest.mark.parametrize(
-    ("options", "message"),
+    ("options", "facts"),
     [
-        ({"mean": [0, 1]}, "one for each of the 3"),
-        ({"std": [1, 0, 1]}, r"std\[1\] is 0"),
-        ({"white": 0}, "must be above 0"),
-        ({"flip": True}, "leave them out for a table"),
-        ({"test": TABLE[:, :2]}, "test samples have 2"),
-        ({"test": TABLE.where(TABLE[7, 2] != TABLE, torch.nan)}, "test sample 7 has nan in column or channel 2"),
+        ({"mean": [0, 1]}, ("mean=", "3 channels")),
+        ({"std": [1, 0, 1]}, "std[1]"),
+        ({"white": 0}, "white=0"),
+        ({"flip": True}, ("flip", "table")),
+        ({"test": TABLE[:, :2]}, ("3 columns", "have 2")),
+        ({"test": TABLE.where(TABLE[7, 2] != TABLE, torch.nan)}, ("test sample 7", "nan", "channel 2")),
     ],
 )
-def test_a_wrong_table_is_refused(options, message):
-    with pytest.raises(ValueError, match=message):
+def test_a_wrong_table_is_refused(options, facts):
+    with refused("dataset", mentions=facts):
         made(TABLE, **options)

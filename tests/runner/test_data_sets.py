@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 import torch
 from omegaconf import OmegaConf
+from refusals import refused
 
 from distsgd.runner.build import locate
 from distsgd.runner.data import load, prepare
@@ -16,6 +17,8 @@ from distsgd.runner.data.sampling import GlobalBatches, Sampler
 from distsgd.runner.data.synthetic import synthetic
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.randomness import uniform
+
+pytestmark = pytest.mark.usefixtures("one_thread")
 
 CONF = Path(__file__).parents[2] / "conf"
 TOOLS = {"train_labels", "seed", "ranks", "batch_size"}
@@ -66,7 +69,7 @@ def test_only_the_first_samples():
     assert (part.train_size, part.test_size) == (100, 7)
     assert torch.equal(part.train_labels, whole.train_labels[:100])
     for wrong in (0, 1438):
-        with pytest.raises(ValueError, match=rf"dataset\.train_samples={wrong}: must be between 1 and 1437"):
+        with refused("dataset.train_samples", wrong, mentions=[1437]):
             digits(train_samples=wrong)
 
 
@@ -195,7 +198,7 @@ def test_synthetic_takes_any_shape(shape):
     [("shape", [3, 32]), ("shape", [3, 0, 32]), ("classes", 1), ("train_samples", 0), ("separation", -1.0)],
 )
 def test_synthetic_refuses(key, value):
-    with pytest.raises(ValueError, match=rf"dataset\.{key}="):
+    with refused(f"dataset.{key}", value):
         synthetic(**{key: value})
 
 

@@ -13,6 +13,7 @@ import torch
 from harness import configure
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from refusals import refused
 
 from distsgd.runner.data import byte_pairs, token_files
 from distsgd.runner.data.dataset import together
@@ -20,7 +21,7 @@ from distsgd.runner.data.documents import documents
 from distsgd.runner.data.sampling import GlobalBatches
 from distsgd.runner.data.text import END, decode, encode, shakespeare, text
 from distsgd.runner.data.tokens import Row, Tokens
-from distsgd.runner.errors import ConfigError, DataError
+from distsgd.runner.errors import DataError
 
 STORY = "Once upon a time there was a naïve café.\n\nIt had — “of course” — one guest.\n" * 20
 
@@ -72,7 +73,7 @@ def test_a_few_damaged_bytes_do_not_change_the_rest(tmp_path):
     path.write_bytes(b"plain " * 400_000 + b"haven\xb9t")  # as in Debian's dict-gcide
     assert [*documents(path)] == ["plain " * 400_000 + "haven¹t"]
     path.write_bytes("Příklad: Dvořák".encode("cp1250"))
-    with pytest.raises(DataError, match=r"book.txt:1: .*save the file as UTF-8"):
+    with refused("dataset.root", mentions=("book.txt:1", "UTF-8"), kind=DataError):
         [*documents(path)]
 
 
@@ -109,30 +110,29 @@ def test_a_folder_and_a_pattern(tmp_path):
 
 
 WRONG = {
-    "picture.png": (b"\x89PNG\r\n\x1a\n\0\0\0", "picture.png"),
-    "cut.gz": (gzip.compress(STORY.encode())[:-20], "cut.gz cannot be read"),
-    "lines.jsonl": (b'{"text": "a"}\n{"txt": "b"}\n', "lines.jsonl:2: is no JSON object with a text"),
-    "empty.txt": (b"", "there is no text in it"),
-    "short.txt": (b"short", "the training text has"),
-    "odd.bin": (b"abc", "odd number of bytes"),
-    "large.bin": (np.full(999, 60_000, dtype="<u2").tobytes(), "there is a token 60000"),
-    "only_val.bin": (np.zeros(999, dtype="<u2").tobytes(), "nothing is left to train"),
+    "picture.png": (b"\x89PNG\r\n\x1a\n\0\0\0", "root", "picture.png"),
+    "cut.gz": (gzip.compress(STORY.encode())[:-20], "root", "cut.gz cannot be read"),
+    "lines.jsonl": (b'{"text": "a"}\n{"txt": "b"}\n', "column", "lines.jsonl:2", "'txt'"),
+    "empty.txt": (b"", "root", "empty.txt", "no text"),
+    "short.txt": (b"short", "length", "training"),
+    "odd.bin": (b"abc", "root", "3 bytes", "16-bit"),
+    "large.bin": (np.full(999, 60_000, dtype="<u2").tobytes(), "vocabulary", 60_000),
+    "only_val.bin": (np.zeros(999, dtype="<u2").tobytes(), "root", "only_val.bin", "dataset.by_name=false"),
 }
 
 
 @pytest.mark.parametrize("name", WRONG)
 def test_what_is_no_text_is_named(name, tmp_path):
-    content, said = WRONG[name]
+    content, key, *facts = WRONG[name]
     (tmp_path / name).write_bytes(content)
-    with pytest.raises((ConfigError, DataError, ValueError)) as refused:
+    with refused(f"dataset.{key}", mentions=facts):
         text(root=str(tmp_path))
-    assert said in str(refused.value)
 
 
 def test_no_file_and_no_root():
-    with pytest.raises(ConfigError, match="name the text"):
+    with refused("dataset.root", None):
         configure("dataset=text", "model=gpt")
-    with pytest.raises(DataError, match="no file there"):
+    with refused("dataset.root", "nowhere/*.txt", kind=DataError):
         text(root="nowhere/*.txt")
 
 
@@ -150,7 +150,7 @@ def test_tokens_are_the_same_in_numbers_of_any_kind(kind, tmp_path):
 
 def test_an_array_that_is_no_row_of_tokens(tmp_path):
     np.save(tmp_path / "tokens.npy", np.ones((4, 4)))
-    with pytest.raises(DataError, match=r"tokens.npy has float64 \(4, 4\); tokens are one row of whole numbers"):
+    with refused("dataset.root", mentions=("tokens.npy", "float64 (4, 4)", "1-D"), kind=DataError):
         text(root=str(tmp_path))
 
 
@@ -163,7 +163,7 @@ def test_what_is_held_out_of_token_files(tmp_path, monkeypatch):
     monkeypatch.setattr(token_files, "MOST_EVALUATED", 200)
     assert text(root=str(tmp_path), length=10).test_size == 20
     assert text(root=str(tmp_path), length=10, test_samples=40).test_size == 40
-    with pytest.raises(ConfigError, match=r"held_out=0.3: .* has a file that is held out"):
+    with refused("dataset.held_out", 0.3, mentions="fineweb_val_000000.bin"):
         text(root=str(tmp_path), length=10, held_out=0.3)
 
 
@@ -190,7 +190,7 @@ def test_token_files_are_read_where_a_sample_lies(header, kind, tmp_path):
     assert torch.equal(x.reshape(-1)[1:], y.reshape(-1)[:-1])
     if header:
         (tmp_path / "train_0.bin").write_bytes(header + numbers[:4000].tobytes())
-        with pytest.raises(DataError, match="cut short: it has 4000 tokens, and should have 5000"):
+        with refused("dataset.root", mentions=("train_0.bin", 4000, 5000), kind=DataError):
             text(root=str(tmp_path), length=64)
 
 
@@ -241,7 +241,7 @@ def test_the_first_so_many_samples():
     few = Tokens(Row(np.arange(1000)), Row(np.arange(200)), length=16, classes=1000, train_samples=7, test_samples=3)
     assert (few.train_size, few.test_size) == (7, 3)
     assert torch.cat([x for x, _ in few.test_batches(2)]).shape == (3, 16)
-    with pytest.raises(ValueError, match=r"dataset\.test_samples=13: must be between 1 and 12"):
+    with refused("dataset.test_samples", 13, mentions=[12]):
         Tokens(Row(np.arange(1000)), Row(np.arange(200)), length=16, classes=1000, test_samples=13)
 
 
@@ -313,18 +313,19 @@ def test_a_tokenizer_that_was_made_to_cut_and_pad(kept, tmp_path):
     other.enable_truncation(5)
     other.enable_padding(length=50_000)
     other.save(str(tmp_path / "other.json"))
-    plain, same = (shakespeare(tokenizer=str(tmp_path / name)) for name in ("plain.json", "other.json"))
+    (root := tmp_path / "a.txt").write_text(STORY * 30)
+    plain, same = (text(root=str(root), tokenizer=str(tmp_path / name)) for name in ("plain.json", "other.json"))
     assert np.array_equal(tokens_of(same), tokens_of(plain))
 
 
 def test_a_tokenizer_that_is_none(kept, tmp_path):
     (tmp_path / "wrong.json").write_text("{}")
-    for options, said in (
-        ({"vocabulary": 99}, "vocabulary=99: must be 257 or more"),
-        ({"vocabulary": 999, "tokenizer": "mine.json"}, "leave one of them out"),
-        ({"tokenizer": str(tmp_path / "wrong.json")}, "is no tokenizer.json"),
-        ({"tokenizer": str(tmp_path / "nowhere.json")}, "cannot be read"),
+    for options, fact in (
+        ({"vocabulary": 99}, "257"),
+        ({"vocabulary": 999, "tokenizer": "mine.json"}, "dataset.tokenizer=mine.json"),
+        ({"tokenizer": str(tmp_path / "wrong.json")}, "valid tokenizer.json"),
+        ({"tokenizer": str(tmp_path / "nowhere.json")}, "No such file"),
     ):
-        with pytest.raises((ConfigError, DataError), match=said):
+        with refused(f"dataset.{next(iter(options))}", mentions=fact):
             shakespeare(**options)
     assert not kept.exists() or not [*kept.iterdir()]

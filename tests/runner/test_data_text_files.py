@@ -15,13 +15,14 @@ import torch
 from harness import configure
 from hypothesis import given
 from hypothesis import strategies as st
+from refusals import refused
 
 from distsgd.runner.data import records, text_files
 from distsgd.runner.data.documents import documents
 from distsgd.runner.data.files import notes
 from distsgd.runner.data.records import Reading
 from distsgd.runner.data.text import decode, shakespeare, text
-from distsgd.runner.errors import ConfigError, DataError
+from distsgd.runner.errors import DataError
 from distsgd.runner.identity import identity
 
 TEXTS = ["One, two; three.", 'She said "no".', "Two\nlines"]
@@ -128,43 +129,43 @@ def test_without_a_column_a_file_is_plain_text(tmp_path):
 
 
 REFUSED = {
-    "commas.csv": ("id,text\n1,a\n2,b, c\n", "commas.csv:3: the header has 2 cells and this row has 3"),
-    "short.csv": ('id,text\n1,"a\nb"\n2\n', "short.csv:4: the header has 2 cells and this row has 1"),
-    "broken.csv": ("id,text,label\n1,a\nb,good\n", "broken.csv:3: the header has 3 cells"),
-    "open.csv": ('id,text\n1,"a\n2,b\n', "open.csv:2: a quote is not closed"),
-    "closed_later.csv": ('id,text\n1,"a\n2,b\n3,c"\n', "closed_later.csv:2: a quote is not closed"),
-    "twice.csv": ("text,text\na,b\n", "twice.csv:1: two columns"),
-    "kind.csv": ("kind,body\ntext,a\nimage,b\n", "kind.csv:1: has no such column; it has 'kind', 'body'"),
-    "cut.json": (LINES[:-5], "cut.json:3: is not valid JSON"),
-    "number.json": ('[{"text": "a"}, {"text": 5}]', "number.json, record 2: 5 is not a string"),
-    "tags.json": ('{"story": "a", "tags": ["b"]}', "it has 'story', 'tags'"),
-    "splits.json": (json.dumps({"train": RECORDS, "test": RECORDS}), "it has 'train', 'test'"),
-    "cut.parquet": (USUAL["a.parquet"][:-9], "is a parquet file that cannot be read"),
-    "cut.jsonl.zst": (zstd(LINES)[:-9], "is a zstd file that cannot be read"),
-    "book.pdf": ("%PDF-1.4\n", "pdftotext"),
-    "book.docx": (b"PK\3\4\x14\0", "pandoc"),
-    "pointer.parquet": ("version https://git-lfs.github.com/spec/v1\n", "git lfs pull"),
+    "commas.csv": ("id,text\n1,a\n2,b, c\n", "root", ":3:", "2 cells", "has 3"),
+    "short.csv": ('id,text\n1,"a\nb"\n2\n', "root", ":4:", "2 cells", "has 1"),
+    "broken.csv": ("id,text,label\n1,a\nb,good\n", "root", ":3:", "3 cells"),
+    "open.csv": ('id,text\n1,"a\n2,b\n', "root", ":2:", "not closed"),
+    "closed_later.csv": ('id,text\n1,"a\n2,b\n3,c"\n', "root", ":2:", "not closed"),
+    "twice.csv": ("text,text\na,b\n", "column", ":1:", "duplicate"),
+    "kind.csv": ("kind,body\ntext,a\nimage,b\n", "column", ":1:", "'kind', 'body'"),
+    "cut.json": (LINES[:-5], "root", ":3:", "JSON"),
+    "number.json": ('[{"text": "a"}, {"text": 5}]', "column", "record 2: 5", "string"),
+    "tags.json": ('{"story": "a", "tags": ["b"]}', "column", "'story', 'tags'"),
+    "splits.json": (json.dumps({"train": RECORDS, "test": RECORDS}), "column", "'train', 'test'"),
+    "cut.parquet": (USUAL["a.parquet"][:-9], "root", "parquet file", "download"),
+    "cut.jsonl.zst": (zstd(LINES)[:-9], "root", "zstd file", "download"),
+    "book.pdf": ("%PDF-1.4\n", "root", "pdftotext"),
+    "book.docx": (b"PK\3\4\x14\0", "root", "pandoc"),
+    "pointer.parquet": ("version https://git-lfs.github.com/spec/v1\n", "root", "git lfs pull"),
 }
 
 
 @pytest.mark.parametrize("name", REFUSED)
 def test_what_could_be_misread_is_refused_with_its_place(name, tmp_path):
-    content, said = REFUSED[name]
-    with pytest.raises(DataError, match=re.escape(said)):
+    content, key, *facts = REFUSED[name]
+    with refused(f"dataset.{key}", mentions=(name, *facts), kind=DataError):
         [*documents(write(tmp_path / name, content))]
 
 
 @pytest.mark.parametrize(("kind", "command"), [("zip", "unzip"), ("gztar", "tar -xf")])
 def test_an_archive_is_refused_with_the_command_that_unpacks_it(kind, command, tmp_path):
     archive = shutil.make_archive(str(tmp_path / "all"), kind, write(tmp_path / "in/a.txt", "words").parent)
-    with pytest.raises(DataError, match=re.escape(f"`{command} {archive}`")):
+    with refused("dataset.root", mentions=f"`{command} {archive}`", kind=DataError):
         text(root=archive)
 
 
 @pytest.mark.parametrize(("name", "command"), [("a.parquet", "duckdb"), ("two_frames.jsonl.zst", "zstd -d")])
 def test_without_pyarrow_the_extra_and_a_converter_are_named(name, command, tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "pyarrow.parquet", None)
-    with pytest.raises(DataError, match=rf"distsgd\[text\].*{command}"):
+    with refused("dataset.root", mentions=("distsgd[text]", command), kind=DataError):
         [*documents(write(tmp_path / name, USUAL[name]))]
 
 
@@ -172,7 +173,7 @@ def test_another_column_can_be_named(tmp_path):
     forms = {"a.csv": table(name="story"), "a.json": LINES.replace("text", "story"), "a.parquet": parquet(story=TEXTS)}
     for name, content in forms.items():
         root = str(write(tmp_path / name, content))
-        with pytest.raises(DataError, match=r"'story'.*dataset.column=NAME"):
+        with refused("dataset.column", "text", mentions=("'story'", "dataset.column=NAME"), kind=DataError):
             text(root=root, length=2)
         data = text(root=root, length=2, column="story")
         assert decode(np.concatenate([data.train.some(), data.test.some()])) == TEXTS
@@ -271,12 +272,12 @@ def test_the_width_of_tokens_is_detected(name, kind, vocabulary, tmp_path):
 @pytest.mark.parametrize("content", ["A boat goes down the river.\n", "Лодка плывёт вниз по реке.\n"])
 def test_an_unclear_width_is_asked_for(content, tmp_path):
     root = str(write(tmp_path / "a.bin", content * 100))
-    with pytest.raises(ConfigError, match=r"set dataset\.token_bits=8 or"):
+    with refused("dataset.token_bits", None, mentions="dataset.token_bits=8"):
         text(root=root, length=4)
     data = text(root=root, length=4, token_bits=8)
     assert data.classes == 256
     assert data.train.some().tobytes().startswith(content.encode())
-    with pytest.raises(ConfigError, match="token_bits=12: must be 8, 16, 32 or 64"):
+    with refused("dataset.token_bits", 12, mentions=(8, 16, 32, 64)):
         text(root=root, token_bits=12)
 
 
@@ -286,7 +287,7 @@ def test_negative_tokens_are_refused(tmp_path):
     tokens.astype("<i4").tofile(tmp_path / "32.bin")
     tokens.tofile(tmp_path / "64.bin")
     for path in tmp_path.iterdir():
-        with pytest.raises(DataError, match="negative token, -100"):
+        with refused("dataset.root", mentions=("negative", -100), kind=DataError):
             text(root=str(path), length=4)
 
 
@@ -299,7 +300,7 @@ def test_the_evaluated_samples_are_spread_over_the_held_out_text(tmp_path):
         assert x[:, 0].tolist() == [0, 200, 400, 600, 800]
     assert re.fullmatch("evaluation uses 5 of 100 .* dataset.evaluated_samples=null uses all", [*notes][-1])
     assert text(root=str(tmp_path), length=10, evaluated_samples=5, test_samples=40).test_size == 40
-    with pytest.raises(ValueError, match="evaluated_samples=0: must be 1 or more"):
+    with refused("dataset.evaluated_samples", 0):
         text(root=str(tmp_path), evaluated_samples=0)
 
 

@@ -10,12 +10,13 @@ import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from refusals import refused
 from tokenizers import Tokenizer, models, normalizers, pre_tokenizers, trainers
 
 from distsgd.runner.data import byte_pairs
 from distsgd.runner.data.files import notes
 from distsgd.runner.data.fingerprint import of_content
-from distsgd.runner.errors import ConfigError, DataError
+from distsgd.runner.errors import DataError
 
 PROSE = "It's 12 o'clock,  and all is well.\n\n  The night is long; 夜は長い。 "
 
@@ -49,7 +50,7 @@ def test_the_largest_id_decides_the_number_of_tokens(last, corrections):
 
 
 def test_an_unknown_word_without_a_token_for_it_is_refused():
-    with pytest.raises(ConfigError, match=r"dataset\.tokenizer=words\.json: cannot encode .* unknown words"):
+    with refused("dataset.tokenizer", "words.json", mentions="unknown words"):
         encoded(["a z"], tokenizer=words({}))
 
 
@@ -142,7 +143,7 @@ def test_ctrl_c_does_not_wait_for_the_tokenizer(monkeypatch, cache):
 
 def test_an_unwritable_cache_is_refused_before_learning(cache, capsys):
     cache.parent.touch()
-    with pytest.raises(DataError, match=r"cache/tokens \(Not a directory\).*DISTSGD_CACHE"):
+    with refused("DISTSGD_CACHE", mentions=(cache, "Not a directory"), kind=DataError):
         encoded([PROSE], 270)
     assert not capsys.readouterr().err
 
@@ -152,7 +153,7 @@ def test_a_full_cache_is_named_and_left_empty(cache, monkeypatch):
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(np, "save", full)
-    with pytest.raises(DataError, match=r"No space left.*DISTSGD_CACHE"):
+    with refused("DISTSGD_CACHE", mentions="No space left", kind=DataError):
         encoded([PROSE], 270)
     assert not [*cache.iterdir()]
 

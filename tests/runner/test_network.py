@@ -1,18 +1,18 @@
 """Networks of others by their `_target_`: classes, functions, torchvision's; what is said of those that do not fit."""
 
-import re
-
 import pytest
 import torch
 from harness import configure
+from refusals import refused
 from torch import nn
 
 from distsgd.models.layers import Dropout, dropout_layers
 from distsgd.runner.configuration.factories import make_model
 from distsgd.runner.data import load
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.network import keeps_state, make_network
 from distsgd.runner.problem import Problem
+
+pytestmark = pytest.mark.usefixtures("one_thread")
 
 SHAPE = (3, 32, 32)
 TINY = "dataset=synthetic", "dataset.train_samples=64", "dataset.test_samples=16", "device=cpu"
@@ -171,29 +171,28 @@ made = nn.Linear(3, 3)
 
 
 @pytest.mark.parametrize(
-    ("target", "message"),
+    ("target", "facts"),
     [
-        ("nothing", r"makes a tuple, not a torch\.nn\.Module"),
-        ("wrong", r"KeyError: 'key', in .*test_network\.py:\d+"),
-        ("made", "is a network, made without a seed; name its class"),
-        ("Broken", r"does not take images .* 'Broken' object has no attribute 'missing', in .*test_network\.py:\d+\)"),
-        ("Idle", r"its logits do not depend on its parameter head\.weight; take it out, or freeze it"),
-        ("Two", r"gives a tuple for 2 images in training, and must give logits \(2, 10\)"),
-        ("Map", r"gives \(1, 10, 1, 1\) for 1 images, and must give logits \(1, 10\)"),
-        ("Plain +model.num_classes=3", "has 3 outputs, but dataset=synthetic has 10 classes"),
-        ("Plain +model.widht=3", "model.widht: Plain has no such setting; did you mean width"),
-        ("Plain dataset.shape=[1,8,8]", r"does not take images of shape \(1, 8, 8\) from dataset=synthetic"),
+        ("nothing", ("tuple", "torch.nn.Module")),
+        ("wrong", ("KeyError: 'key'", f"test_network.py:{wrong.__code__.co_firstlineno + 1}")),
+        ("made", ("seed", "class")),
+        ("Broken", (SHAPE, "'missing'", f"test_network.py:{Broken.forward.__code__.co_firstlineno + 1}")),
+        ("Idle", ("head.weight", "freeze")),
+        ("Two", ("tuple", "training", (2, 10))),
+        ("Map", ((1, 10, 1, 1), (1, 10))),
+        ("Plain +model.num_classes=3", ("3 outputs", "dataset=synthetic", "10 classes")),
+        ("Plain +model.widht=3", ("Plain", "did you mean width")),
+        ("Plain dataset.shape=[1,8,8]", ((1, 8, 8), "dataset=synthetic")),
     ],
 )
-def test_what_cannot_be_trained_is_refused_in_a_line(target, message):
-    with pytest.raises(ConfigError, match=message) as caught:
+def test_what_cannot_be_trained_is_refused_in_a_line(target, facts):
+    with refused("model.widht" if "widht" in target else "model._target_", mentions=facts) as caught:
         configure(*TINY, *f"model._target_={__name__}.{target}".split())
     assert len(str(caught.value).splitlines()) == 1
-    assert re.match(r"model(\._target_=|\.widht)", str(caught.value))
 
 
 def test_grey_images_for_a_network_that_wants_colours():
-    with pytest.raises(ConfigError, match=r"^model=x: takes images of 3 channels, those of dataset=y have 1 \(grey\)"):
+    with refused("model", "x", mentions=("3 channels", "dataset=y", "1 (grey)")):
         keeps_state({"_target_": "torchvision.models.squeezenet1_1"}, (1, 32, 32), 10, ("model=x", "dataset=y"))
 
 
