@@ -1,5 +1,6 @@
 """Optical Recognition of Handwritten Digits (Alpaydin and Kaynak 1998), which is built in. See digits.LICENSE."""
 
+from functools import cache
 from pathlib import Path
 
 import numpy as np
@@ -11,7 +12,7 @@ from distsgd.runner.data.fingerprint import of_nothing
 
 def digits(*, augment: bool = False, train_samples: int | None = None, test_samples: int | None = None) -> InMemory:
     """Load 10 classes of images (1, 8, 8). Every fifth image is for testing (360), the rest for training (1,437)."""
-    table = np.loadtxt(Path(__file__).with_name("digits.csv.gz"), delimiter=",", dtype=np.uint8)
+    table = _table().copy()
     images = torch.from_numpy(table[:, :64].reshape(-1, 1, 8, 8))
     labels = torch.from_numpy(table[:, 64].astype(np.int64))
     testing = torch.arange(len(labels)) % 5 == 0
@@ -25,3 +26,8 @@ def digits(*, augment: bool = False, train_samples: int | None = None, test_samp
         crop_padding=1 if augment else 0,
         fingerprint=of_nothing,
     )
+
+
+@cache  # parsing takes 9 ms
+def _table() -> np.ndarray:
+    return np.loadtxt(Path(__file__).with_name("digits.csv.gz"), delimiter=",", dtype=np.uint8)
