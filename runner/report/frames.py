@@ -242,7 +242,7 @@ def optimizers_note(frame: Frame) -> list[str]:
     used = defaultdict(set)
     for row in rows:
         target = ledger().get(f"optimizer/{row['optimizer']}", {}).get("_target_", row["optimizer"])
-        used[row["method"]].add(target.rpartition(".")[2])
+        used[row["method"]].add(str(target).rpartition(".")[2])
     if len({*map(frozenset, used.values())}) < 2:
         return []
     names = sorted(set().union(*used.values()))

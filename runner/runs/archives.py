@@ -48,8 +48,8 @@ def opened(archive: Path) -> dict[KeptPath, list[str]]:
         raise ConfigError(archive, ..., f"cannot be read as an archive of runs ({error})", "copy it again") from error
     found: dict[KeptPath, list[str]] = {}
     for name in _OPENED[place]:
-        folder, _, file = name.rpartition("/")
-        found.setdefault(KeptPath(place, folder), []).append(file)
+        folder, _, file_name = name.rpartition("/")
+        found.setdefault(KeptPath(place, folder), []).append(file_name)
     return found
 
 

@@ -90,7 +90,7 @@ class Run:
 
     def _results(self, summary: Row) -> Row:
         """Add the scores of the evaluated model, and the keys that older summaries lack."""
-        values = {"problem": "none" if self.timing_only else "supervised"} | summary
+        values: Row = {"problem": "none" if self.timing_only else "supervised"} | summary
         values["evaluated_model"] = values.get("evaluated_model") or "mean"
         if "diverged_at" not in summary and has_diverged(summary):
             diverged = list(takewhile(has_diverged, reversed(read_evaluations(self)[0]))) or [{}]

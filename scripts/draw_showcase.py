@@ -1,0 +1,76 @@
+"""Redraw the pages, tables and figures in results/showcase from its archived runs. This trains nothing.
+
+Run `python scripts/draw_showcase.py` for everything, or name the parts: `python scripts/draw_showcase.py sgp text`.
+"""
+
+import argparse
+from pathlib import Path
+
+from matplotlib.figure import Figure
+
+from distsgd.runner import experiments
+from distsgd.runner.commands.report import TITLES, page_of
+from distsgd.runner.report.figures import save
+from distsgd.runner.report.formats import Table, markdown
+from distsgd.runner.studies import catalogue
+from distsgd.runner.studies.presentation import figures_of, table_of
+from distsgd.runner.studies.study_runs import cells_of, found
+
+SHOWCASE = Path(__file__).parents[1] / "results/showcase"
+STUDIES = {"text": "text/methods", "communication": "communication/trade"}  # these belong to no paper
+SHORTER = {  # parts of their figures' file names
+    "cluster.inter.bandwidth=1.25e+8": "1gbit",
+    "cluster.inter.bandwidth=1.25e+7": "100mbit",
+    "trade-dataset=shakespeare": "text",
+    "trade-dataset=fashion_mnist": "images",
+    "1gbit-loss-bytes_sent-ends": "bytes_sent",
+    "1gbit-top1-bytes_sent-ends": "bytes_sent",
+    "loss-time-ends": "time",
+    "top1-time-ends": "time",
+}
+
+
+def export(name: str, table: Table, figures: list[tuple[str, Figure]]) -> None:
+    """Replace the files that the showcase has. To add a file, create it empty first."""
+    if (path := SHOWCASE / "tables" / f"{name}.md").exists():
+        path.write_text(markdown(table), encoding="utf-8")
+    for stem, figure in figures:
+        for long, short in SHORTER.items():
+            stem = stem.replace(long, short)
+        if (path := SHOWCASE / "figures" / f"{stem}.png").exists():
+            save(figure, path)
+
+
+def redraw(part: str) -> None:
+    if part in TITLES:
+        page = page_of(part, "virtual", SHOWCASE.parent, export)
+        (SHOWCASE / "reports" / f"{part}.html").write_text(page, encoding="utf-8")
+        return
+    study = catalogue.load(STUDIES[part])
+    runs, _ = found(cells_of(study, "virtual"), study.preset("virtual"), [SHOWCASE])
+    export(study.stem, table_of(study, runs), figures_of(study, "virtual", runs)[0])
+    if part == "text":
+        experiments.table(
+            "text/example_virtual",
+            by="method,workers",
+            values="loss,speedup_over_one,bytes_sent",
+            sort="loss",
+            output=SHOWCASE / "tables/text-example.md",
+            results_dir=SHOWCASE,
+        )
+
+
+def main() -> None:
+    known = [*TITLES, *STUDIES]
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("parts", nargs="*", default=known, help=f"any of {', '.join(known)}")
+    parts = parser.parse_args().parts
+    if unknown := set(parts) - set(known):
+        parser.error(f"there is no {min(unknown)!r}; choose from {', '.join(known)}")
+    for part in parts:
+        print(part, flush=True)
+        redraw(part)
+
+
+if __name__ == "__main__":
+    main()
