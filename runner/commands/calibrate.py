@@ -31,7 +31,10 @@ WARM_UP, TRIES = 5, 4
 
 def calibrate(
     name: Annotated[str, typer.Argument(help="Name of the new cluster. Use it later as cluster=NAME.")],
-    typed: Annotated[list[str] | None, typer.Argument(help="Settings as for run-experiment, such as nodes=8.")] = None,
+    typed: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[KEY=VALUE]...", help="Settings as for run-experiment, such as nodes=8."),
+    ] = None,
     directory: Annotated[Path, typer.Option(help="Output folder. Pass it to --config-dir later.")] = Path("calibrated"),
     steps: Annotated[int, typer.Option(help="Steps in each measuring run.", min=2 * WARM_UP)] = 40,
 ) -> None:

@@ -83,7 +83,10 @@ def _length(steps: str | None, samples: str | None, batch: str | None) -> float 
 
 
 def plan(
-    typed: Annotated[list[str] | None, Argument(help="Settings as for run-experiment, such as cluster=mine.")] = None,
+    typed: Annotated[
+        list[str] | None,
+        Argument(metavar="[KEY=VALUE]...", help="Settings as for run-experiment, such as cluster=mine."),
+    ] = None,
     nodes: Annotated[int, Option(help="Number of machines.", min=2, max=4096)] = 8,
     bandwidth: Annotated[str | None, Option(help="Link speed in bit/s: 1G, 100M. Default: the cluster's.")] = None,
     parameters: Annotated[str | None, Option(help="Model size: 30M, 7B. Or add model=... to measure it.")] = None,

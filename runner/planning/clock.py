@@ -67,7 +67,7 @@ class Asked:
         if self.interval is None:
             return _steady_step_s(config | {"cost": cost}, self.steps_between or 1)
         if busy_steps := getattr(self.algorithm, "busy_steps", None):  # skip the steps without traffic
-            period = min(self.interval, busy_steps)
+            period: int = min(self.interval, busy_steps)
             skipped_s = (self.interval - period) * self.gradient_s
         else:  # treat all local steps of an interval as one long step
             period, skipped_s = 1, 0.0

@@ -32,7 +32,7 @@ def test_buckets_become_ready_as_their_bytes_do():
 
 
 def taking(*seconds: float):
-    """One all-reduce after the other takes so long."""
+    """Return a function that gives these times to successive all-reduces."""
     each = iter(seconds)
     return lambda nbytes, begin_s: next(each)
 
@@ -62,7 +62,7 @@ def test_overlap_is_bounded_by_all_and_nothing(workers, nbytes, backward):
 
 
 def second(nbytes: float, begin_s: float) -> float:
-    """Every all-reduce takes one."""
+    """Let every all-reduce take one second."""
     return 1.0
 
 

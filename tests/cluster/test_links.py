@@ -27,7 +27,7 @@ def network(link: Link, nodes: int = 8, workers_per_node: int = 1, gpus_per_work
 
 
 def send(net: Network, messages: list[tuple[int, int]], nbytes: float, now: float = 0.0) -> list[float]:
-    """Post messages (source, target) of one size at the same time, in that order; when each has arrived."""
+    """Send the (source, target) messages together, and return their arrival times."""
     links = [net.link(source, target, now) for source, target in messages]
     heads = [net.leave(link, source, nbytes, now) for link, (source, _) in zip(links, messages, strict=True)]
     arrived = [0.0] * len(messages)
@@ -126,7 +126,7 @@ def plans(draw):
 
 
 def bytes_between(plan, bandwidth: float, begin: float, end: float) -> float:
-    """What the link carries: bandwidth x time, piece by piece."""
+    """Integrate the bandwidth over time."""
     times = sorted({begin, end, *(t for entry in plan for t in (entry["from_s"], entry["until_s"]) if begin < t < end)})
     total = 0.0
     for a, b in pairwise(times):
@@ -160,7 +160,7 @@ def test_a_ring_goes_on_at_the_pace_of_its_slowest_link_at_each_time(plan, nbyte
 
 
 def test_a_short_trouble_costs_no_more_than_it_lasts():
-    """8 s of a message; a second at a tenth of the pace costs 0.9 s, whenever it comes."""
+    """The message takes 8 s. One second at a tenth of the bandwidth adds 0.9 s."""
     for from_s in (0, 3, 6.5):
         trouble = {"link": [0, 1], "from_s": from_s, "until_s": from_s + 1, "bandwidth_factor": 0.1}
         net = network(Link(0.5, 1e6), changes=Failures([trouble]).link_changes(8))

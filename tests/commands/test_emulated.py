@@ -38,7 +38,7 @@ def received(process: int) -> dict[str, int]:
 
 
 def roles(process: subprocess.Popen[str]) -> dict[str, int]:
-    """The processes of a run on emulated hosts, by what they are."""
+    """Return the ids of a run's processes by role."""
     there = {pid: Path(f"/proc/{pid}") for pid in session(process.pid)}
     ranks = {pid for pid, path in there.items() if "rank-0" in str((path / "fd/1").readlink())}
     own = Path("/proc/self/ns/net").readlink()
@@ -48,7 +48,7 @@ def roles(process: subprocess.Popen[str]) -> dict[str, int]:
 
 
 def begin(folder: Path) -> subprocess.Popen[str]:
-    """Start a long run; come back when all of its processes train."""
+    """Start a long run, and wait until all its processes train."""
     process = start(*LONG, "launcher=emulated", cwd=folder)
 
     def training() -> bool:
@@ -148,7 +148,7 @@ def test_settings_that_cannot_be_emulated_are_refused(typed: str, fact: str, tmp
 
 
 def test_a_pause_and_a_slow_node_are_kept(tmp_path: Path) -> None:
-    """No step ends in less time than was asked for, and who waits for the slow one says so."""
+    """Steps take at least their configured time, and waiting is recorded as waiting."""
     plan = "failures.plan=[{worker: 1, pauses_at_s: 0.1, resumes_at_s: 0.6}, {link: [0, 1], from_s: 0.2, loss: 0.0, "
     plan += "bandwidth_factor: 0.5}]"
     typed = (

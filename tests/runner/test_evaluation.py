@@ -48,7 +48,7 @@ def evaluator(config: Config, parts: Parts, batch_norm: str = "own") -> Evaluato
 
 
 def evaluate_apart(config: Config, steps: int) -> Report:
-    """Every worker moves some steps away on its own, then each policy evaluates what they hold."""
+    """Train each worker alone for some steps, then evaluate with each BatchNorm policy."""
     parts = assemble(config, CPU)
     x = parts.problem.initial()
     for draw in range(steps):

@@ -1,4 +1,4 @@
-"""What stands for a message of the network whose time is told: as much as would travel of that."""
+"""Compressed messages are charged at the compression ratio of `cost.network`."""
 
 import math
 from importlib import import_module
@@ -21,7 +21,7 @@ METHODS = {"algorithm=decoupled_momentum": DeMo(), "algorithm=allreduce compress
 
 
 def sent(*typed):
-    """In messages, of how much of a vector a worker has sent, by step."""
+    """Return the fraction of a full vector that a worker sends per step."""
     config = configure(*SMALL, "nodes=2", "steps=3", "launcher=simulated", "gpus_per_node=1", *typed)
     simulation = Simulation(config, CPU)
     simulated(simulation)

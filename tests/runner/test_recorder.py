@@ -1,4 +1,4 @@
-"""What a recorder makes of a worker's counters: on a clock of the test's own, no process is started."""
+"""A recorder turns a fake worker's counters into totals."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ GOOD = {"top1_mean_model": 0.9, "loss_mean_model": 0.3, "consensus_distance": 0.
 
 
 class Worker(SimpleNamespace):
-    """One whose clock a test moves on."""
+    """A worker whose clock the test advances."""
 
     def __init__(self) -> None:
         clock = SimpleNamespace(time_s=0.0, suspended_s=0.0, now=lambda: self.clock.time_s)
@@ -30,7 +30,7 @@ class Worker(SimpleNamespace):
 
 @pytest.fixture
 def recorder(tmp_path: Path) -> Iterator[Callable[..., Recorder]]:
-    """Makes them."""
+    """Return a factory of recorders."""
     with ExitStack() as stack:
 
         def make(worker: Worker | None = None, clock: str = "wall") -> Recorder:

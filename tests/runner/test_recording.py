@@ -1,4 +1,4 @@
-"""What two real processes write down of one run: the rows, their sums, and what they leave out."""
+"""The rows, evaluations and summary of a run on two real processes agree with each other."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def train_in(config: Config, folder: str) -> None:
 
 
 class Recorded:
-    """A run, as its files tell it."""
+    """Trains a run and reads its files."""
 
     def __init__(self, folder: Path, *overrides: str) -> None:
         self.config = configure(*overrides)

@@ -1,4 +1,4 @@
-"""With evaluation.stop_diverged a run that has diverged ends early, in order, on every runtime; no other one does."""
+"""evaluation.stop_diverged ends diverged runs early on every runtime, and leaves other runs unchanged."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PER_EPOCH, PLANNED = 4, 12
 
 
 def composed(method: str, *overrides: str, decay: float = 1e30) -> Config:
-    """By default each step makes the iterate longer beyond all bounds, whatever the gradient."""
+    """Configure a run. The default weight decay makes its parameters overflow."""
     size = ("nodes=2", "gpus_per_node=1", "dataset.train_samples=64", "dataset.test_samples=40", "epochs=3")
     rate = ("optimizer.lr=0.1", f"optimizer.weight_decay={decay}")
     return configure(f"algorithm={method}", *SMALL, *size, *rate, "evaluation.every=1", *overrides)

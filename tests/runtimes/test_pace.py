@@ -1,4 +1,4 @@
-"""Local steps by speed: algorithm.base.by_speed."""
+"""With algorithm.base.by_speed, slower workers take fewer local steps."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_without_ends_of_blocks_it_is_refused():
 
 
 def test_what_is_learnt_by_speed_is_not_taken_from_another_cluster(tmp_path):
-    """Which steps a worker takes follows from the time: no run beside it knows them."""
+    """Timing decides which steps a worker takes, so another cluster's numbers do not apply."""
     typed = (
         *SMALL,
         "launcher=simulated",

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from virtual import CPU, timing
+from virtual import CPU, changed, timing
 
 from distsgd.algorithms.dpsgd import DPSGD
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
@@ -68,13 +68,16 @@ def compare(config):
 
 
 @pytest.mark.parametrize("method", METHODS)
-@pytest.mark.parametrize("more", [(), ("cluster.compute.slow={1: 1.3}", "cluster.inter.latency_s=0.003")])
+@pytest.mark.parametrize("more", [{}, {"cluster__compute__slow": {1: 1.3}, "cluster__inter__latency_s": 0.003}])
 def test_each_step_takes_what_it_takes(method, more):
-    compare(timing(1000, 4, f"algorithm={method.split()[0]}", *METHODS[method], *more))
+    config = timing(1000, 4, f"algorithm={method.split()[0]}", *METHODS[method])
+    config = changed(config, **more)
+    shorter = changed(config, problem__train_samples=4 * 301)
+    compare(shorter if repetition.find(shorter) else config)  # long cycles need a long run
 
 
 def test_a_backlog_that_grows_unseen_is_no_steady_pace():
-    """One link is a little too slow for what crosses it; nobody waits for that before hundreds of steps are over."""
+    """One link is slightly too slow, but its backlog only delays workers after hundreds of steps."""
     links = ("cluster.inter.bandwidth=1.0e8", "cluster.links=[{link: [0, 1], bandwidth: 9.0e7}]")
     config = timing(4000, 5, "algorithm=sgp", "algorithm.overlap=2", *links)
     if repetition.find(config) is not None:
@@ -99,8 +102,10 @@ UNEVEN = 0.1 * 2**0.5
     steps=st.integers(600, 900),
 )
 def test_of_any_cluster(nodes, slow, bandwidth, overlap, steps):
-    links = (f"cluster.inter.bandwidth={bandwidth * (1 + UNEVEN)}", f"cluster.compute.slow={{1: {slow + UNEVEN}}}")
-    config = timing.__wrapped__(steps, nodes, "algorithm=sgp", f"algorithm.overlap={overlap}", *links)
+    config = timing.__wrapped__(steps, nodes, "algorithm=sgp", f"algorithm.overlap={overlap}")
+    config = changed(
+        config, cluster__inter__bandwidth=bandwidth * (1 + UNEVEN), cluster__compute__slow={1: slow + UNEVEN}
+    )
     if repetition.find(config) is not None:
         compare(config)
 
