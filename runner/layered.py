@@ -1,12 +1,9 @@
-"""Optimisers that treat the layers of a network apart: weight decay of matrices alone, and Muon.
+"""Optimizers that need to know a network's layers: AdamW that decays only matrices, and Muon.
 
-All others see the parameters as one flat vector, which is faster, and the same where each element is treated alike.
+All other optimizers treat every element alike, so they see one flat vector, which is faster.
 """
 
-from __future__ import annotations
-
 import contextlib
-import inspect
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
@@ -14,29 +11,32 @@ import torch
 from torch import Tensor, nn
 
 from distsgd.algorithms import worker
-from distsgd.runner.errors import ConfigError
+from distsgd.errors import ConfigError
+from distsgd.runner.torch_shortcuts import bare_step, scale_all
+
+_adamw_step = bare_step(torch.optim.AdamW)
 
 
 class Layer(NamedTuple):
-    """One of the tensors that lie in a flat vector one after the other."""
+    """One parameter tensor. A flat vector holds these one after the other."""
 
     name: str
     shape: torch.Size
-    embeds: bool  # whether it is a table of embeddings, whose rows are no maps
+    embeds: bool  # whether it is an embedding table
 
     @property
     def is_map(self) -> bool:
-        """Whether it is a matrix that vectors are multiplied by."""
+        """Whether it is the weight matrix of a linear map."""
         return len(self.shape) == 2 and not self.embeds
 
     @property
     def decays(self) -> bool:
-        """Whether it has a weight decay: gains, biases and the like have none."""
+        """Whether weight decay applies. Gains and biases have none."""
         return len(self.shape) > 1
 
 
 def placed(layers: Iterable[Layer]) -> list[worker.Layer]:
-    """The same, as algorithms see them."""
+    """Return the layers with their slices of the flat vector, as algorithms see them."""
     found, begin = [], 0
     for layer in layers:
         end = begin + layer.shape.numel()
@@ -46,37 +46,28 @@ def placed(layers: Iterable[Layer]) -> list[worker.Layer]:
 
 
 class ByLayer:
-    """The layers that lie in the one flat parameter of an optimiser; None: one that is no matrix."""
+    """Splits flat vectors into layers. Without `layers`, the whole vector is a single one-dimensional layer."""
 
     def __init__(self, whole: Tensor, layers: Sequence[Layer] | None) -> None:
         self.layers = layers or [Layer("", whole.shape, embeds=False)]
         self.sizes = [layer.shape.numel() for layer in self.layers]
 
     def cut(self, vector: Tensor) -> list[Tensor]:
-        """A view of each, with its shape."""
+        """Return a view of each layer in its own shape."""
         return [piece.view(layer.shape) for piece, layer in zip(vector.split(self.sizes), self.layers, strict=True)]
 
     def decaying(self, vector: Tensor) -> list[Tensor]:
-        """Views of those that have a weight decay, flat."""
+        """Return flat views of the layers with weight decay."""
         return [piece for piece, layer in zip(vector.split(self.sizes), self.layers, strict=True) if layer.decays]
 
     def decayed(self, x: Tensor) -> Tensor:
-        """A flat vector with zeros where there is no weight decay."""
+        """Return x with zeros in the layers without weight decay."""
         pieces = zip(x.split(self.sizes), self.layers, strict=True)
         return torch.cat([piece if layer.decays else torch.zeros_like(piece) for piece, layer in pieces])
 
 
 class AdamW(torch.optim.AdamW):
-    """AdamW whose weight decay is that of matrices alone, as in the training of GPT-2's descendants.
-
-    Gains, biases and the like are left as they are. One step of the whole flat parameter, in place, once its matrices
-    have decayed.
-
-    Args:
-        params: the flat parameter, alone.
-        layers: what it is made of; None: one layer that is no matrix.
-        lr, weight_decay, betas, eps: of torch.optim.AdamW.
-    """
+    """AdamW on one flat parameter. It decays matrices but not gains and biases, as is usual for GPT models."""
 
     def __init__(
         self,
@@ -94,18 +85,13 @@ class AdamW(torch.optim.AdamW):
 
     @torch.no_grad()
     def step(self, closure: Any = None) -> None:  # type: ignore[override]
-        """One step along the flat parameter's gradient."""
         [group] = self.param_groups
         decay = group["weight_decay"]
         if decay and (matrices := self.by_layer.decaying(group["params"][0].data)):
-            torch._foreach_mul_(matrices, 1 - group["lr"] * decay)
+            scale_all(matrices, 1 - group["lr"] * decay)
         group["weight_decay"] = 0.0
         _adamw_step(self)
         group["weight_decay"] = decay
-
-
-_adamw_step = inspect.unwrap(torch.optim.AdamW.step)
-"""Without what torch wraps around it, which takes longer than a small step itself."""
 
 
 class ProductsInFloat32(torch.overrides.TorchFunctionMode):
@@ -126,25 +112,15 @@ class ProductsInFloat32(torch.overrides.TorchFunctionMode):
 
 
 def lacks_bfloat16(device: torch.device) -> bool:
-    """Whether this is an x86 CPU for which torch has no fast bfloat16 kernels."""
+    """Return whether this is an x86 CPU for which torch has no fast bfloat16 kernels."""
     return device.type == "cpu" and torch.backends.cpu.get_cpu_capability() == "AVX2"
 
 
 class Muon(torch.optim.Optimizer):
     """Muon for matrices, AdamW for embeddings and the rest. Jordan et al. 2024; Liu et al. 2025, arXiv:2502.16982.
 
-    Muon's steps are as long as AdamW's would be (section 2.2 there), so both have one learning rate.
-
-    Args:
-        params: the flat parameter, alone.
-        layers: what it is made of; None: one layer that is no matrix.
-        lr: of all layers.
-        weight_decay: of matrices and embeddings.
-        momentum, ns_steps: of torch.optim.Muon.
-        betas: of torch.optim.AdamW.
-
-    Raises:
-        ConfigError: this torch has no Muon.
+    Muon's steps are scaled to the size of AdamW's (Liu et al., section 2.2), so both share one learning rate.
+    `params` holds one flat parameter. conf/optimizer/muon.yaml explains the other arguments.
     """
 
     def __init__(
@@ -159,12 +135,11 @@ class Muon(torch.optim.Optimizer):
         betas: tuple[float, float] = (0.9, 0.95),
     ) -> None:
         if not hasattr(torch.optim, "Muon"):
-            raise ConfigError(f"optimizer=muon: torch {torch.__version__} has none; install 2.9 or later")
+            raise ConfigError("optimizer", "muon", f"torch {torch.__version__} has no Muon", "install 2.9 or later")
         [whole] = params
         self.by_layer = ByLayer(whole, layers)
         super().__init__([whole], {"lr": lr, "weight_decay": weight_decay})
-        with torch.no_grad():
-            self.pieces = [nn.Parameter(piece) for piece in self.by_layer.cut(whole.detach())]
+        self.pieces = [nn.Parameter(piece) for piece in self.by_layer.cut(whole.detach())]
         pieces = [*zip(self.by_layer.layers, self.pieces, strict=True)]
         maps = [piece for layer, piece in pieces if layer.is_map]
         rest = [
@@ -181,7 +156,6 @@ class Muon(torch.optim.Optimizer):
 
     @torch.no_grad()
     def step(self, closure: Any = None) -> None:  # type: ignore[override]
-        """One step of both along the flat parameter's gradient, in place."""
         [group] = self.param_groups
         [whole] = group["params"]
         xs, gs = self.by_layer.cut(whole.data), self.by_layer.cut(whole.grad)
@@ -194,12 +168,9 @@ class Muon(torch.optim.Optimizer):
                 optimizer.step()
 
     def state_dict(self) -> dict[str, Any]:
-        """What both remember."""
         return super().state_dict() | {"inner": [optimizer.state_dict() for optimizer in self.inner]}
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
-        """Take it up again."""
-        inner = state_dict["inner"]
         super().load_state_dict({key: value for key, value in state_dict.items() if key != "inner"})
-        for optimizer, saved in zip(self.inner, inner, strict=True):
+        for optimizer, saved in zip(self.inner, state_dict["inner"], strict=True):
             optimizer.load_state_dict(saved)

@@ -1,29 +1,23 @@
-"""Learning-rate schedules: the factor by which the learning rate is multiplied, as a function of the epoch.
+"""Learning-rate schedules. Each maps a step to the factor by which the learning rate is multiplied.
 
-Each is applied once per iteration. A closed form, not torch's chained recursions: the factor depends on the step
-alone, so a resumed run needs no schedule history, and the cost is one function call.
-Any class of `torch.optim.lr_scheduler` can be named as `_target_` instead; it is stepped once per iteration.
+The factor depends only on the step, so a resumed run needs no history, and a step costs one function call.
+`_target_` may also name a class of `torch.optim.lr_scheduler`, which is then stepped once per iteration.
 """
-
-from __future__ import annotations
 
 import bisect
 import inspect
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from distsgd.errors import require
 from distsgd.runner.build import build
-from distsgd.runner.errors import ConfigError
-
-if TYPE_CHECKING:
-    import torch
 
 
 @dataclass
 class Span:
-    """What a schedule is laid over."""
+    """What a schedule needs to know about the run."""
 
     epochs: float
     iterations_per_epoch: int
@@ -32,7 +26,7 @@ class Span:
 
 @dataclass
 class Constant:
-    """The learning rate as it is, after an optional linear warm-up from `start_factor`, over some epochs or steps."""
+    """A constant learning rate after an optional linear warm-up that starts at `start_factor`."""
 
     span: Span
     warmup_epochs: float = 0
@@ -41,15 +35,12 @@ class Constant:
 
     def __post_init__(self) -> None:
         if self.warmup_steps is not None:
-            if self.warmup_steps < 0:
-                raise ConfigError(f"schedule.warmup_steps={self.warmup_steps}: must be 0 or more")
+            require(self.warmup_steps >= 0, "schedule.warmup_steps", self.warmup_steps, "must be 0 or more")
             self.warmup_epochs = self.warmup_steps / self.span.iterations_per_epoch
-        if self.warmup_epochs < 0:
-            raise ConfigError(f"schedule.warmup_epochs={self.warmup_epochs}: must be 0 or more")
+        require(self.warmup_epochs >= 0, "schedule.warmup_epochs", self.warmup_epochs, "must be 0 or more")
         if self.start_factor is None:
             self.start_factor = min(1.0, self.span.reference_factor)
-        if not 0 <= self.start_factor <= 1:
-            raise ConfigError(f"schedule.start_factor={self.start_factor}: must be between 0 and 1")
+        require(0 <= self.start_factor <= 1, "schedule.start_factor", self.start_factor, "must be between 0 and 1")
 
     def __call__(self, step: int) -> float:
         epoch = step / self.span.iterations_per_epoch
@@ -59,13 +50,13 @@ class Constant:
         return self.decay(epoch)
 
     def decay(self, epoch: float) -> float:
-        """The factor once warm."""
+        """Return the factor after the warm-up."""
         return 1.0
 
 
 @dataclass
 class Steps(Constant):
-    """Linear warm-up, then x gamma at each milestone (an epoch): Goyal et al. 2017 and the SGP paper."""
+    """Linear warm-up, then a factor of gamma at each milestone epoch (Goyal et al. 2017 and the SGP paper)."""
 
     milestones: tuple[float, ...] = (30, 60, 80)
     gamma: float = 0.1
@@ -73,10 +64,9 @@ class Steps(Constant):
     def __post_init__(self) -> None:
         super().__post_init__()
         self.milestones = tuple(self.milestones)
-        if list(self.milestones) != sorted(self.milestones) or any(m < 0 for m in self.milestones):
-            raise ConfigError(f"schedule.milestones={list(self.milestones)}: must be epochs in increasing order")
-        if self.gamma <= 0:
-            raise ConfigError(f"schedule.gamma={self.gamma}: must be positive")
+        ascend = [0, *self.milestones] == sorted([0, *self.milestones])
+        require(ascend, "schedule.milestones", list(self.milestones), "must be epochs in increasing order")
+        require(self.gamma > 0, "schedule.gamma", self.gamma, "must be positive")
 
     def decay(self, epoch: float) -> float:
         return self.gamma ** bisect.bisect_right(self.milestones, epoch)
@@ -90,8 +80,7 @@ class Cosine(Constant):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        if not 0 <= self.final_factor <= 1:
-            raise ConfigError(f"schedule.final_factor={self.final_factor}: must be between 0 and 1")
+        require(0 <= self.final_factor <= 1, "schedule.final_factor", self.final_factor, "must be between 0 and 1")
 
     def decay(self, epoch: float) -> float:
         length = max(self.span.epochs - self.warmup_epochs, 1e-12)
@@ -100,41 +89,33 @@ class Cosine(Constant):
 
 
 class Factors:
-    """Sets an optimiser's learning rates to their initial ones times factor(step): torch's `LambdaLR`, but lighter."""
+    """Sets an optimizer's learning rates to their initial values times factor(step), like a lighter `LambdaLR`."""
 
-    def __init__(self, optimizer: torch.optim.Optimizer, factor: Callable[[int], float]) -> None:
-        self.optimizer, self.initial = optimizer, [group["lr"] for group in optimizer.param_groups]
-        self.factor, self.steps = factor, 0
-        self._set()
+    def __init__(self, optimizer: Any, factor: Callable[[int], float]) -> None:
+        self.optimizer, self.factor = optimizer, factor
+        self.initial = [group["lr"] for group in optimizer.param_groups]
+        self._go_to(0)
+
+    def _go_to(self, step: int) -> None:
+        self.steps, factor = step, self.factor(step)
+        for group, lr in zip(self.optimizer.param_groups, self.initial, strict=True):
+            group["lr"] = lr * factor
 
     def step(self) -> None:
-        self.steps += 1
-        self._set()
+        self._go_to(self.steps + 1)
 
     def state_dict(self) -> dict[str, int]:
         return {"steps": self.steps}
 
     def load_state_dict(self, saved: dict[str, int]) -> None:
-        self.steps = saved["steps"]
-        self._set()
-
-    def _set(self) -> None:
-        factor = self.factor(self.steps)
-        for group, lr in zip(self.optimizer.param_groups, self.initial, strict=True):
-            group["lr"] = lr * factor
+        self._go_to(saved["steps"])
 
 
 def scheduler(node: dict[str, Any], optimizer: Any, span: Span) -> Any:
-    """The scheduler that a `schedule` node describes, of torch's or of ours, to be stepped once per iteration.
-
-    Raises:
-        ConfigError: it refuses its settings, or wants to be told more than that a step was taken.
-    """
-    if str(node.get("_target_")).startswith("torch."):
-        made = build(node, "schedule", optimizer)
-        if any(p.default is p.empty for p in inspect.signature(made.step).parameters.values()):
-            raise ConfigError(
-                f"schedule._target_={node['_target_']}: a schedule here is a function of the step alone; choose another"
-            )
-        return made
-    return Factors(optimizer, build(node, "schedule", span))
+    """Build the scheduler that the `schedule` group describes. Step it once per iteration."""
+    if not str(node.get("_target_")).startswith("torch."):
+        return Factors(optimizer, build(node, "schedule", span))
+    built = build(node, "schedule", optimizer)
+    needs_more = any(p.default is p.empty for p in inspect.signature(built.step).parameters.values())
+    require(not needs_more, "schedule._target_", node["_target_"], "must depend on the step alone", "choose another")
+    return built

@@ -5,4 +5,4 @@ reference_lr: 0.05
 lr_decay: 0.0
 eps: 1.0e-10
 weight_decay: 0.0
-clip_norm: null            # norm to which a longer gradient is shortened; before it is sent, where there is a server
+clip_norm: null            # clip gradients to this norm (with a parameter server, before sending them)

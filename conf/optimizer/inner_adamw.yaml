@@ -1,4 +1,4 @@
-# AdamW as the inner optimiser of DiLoCo and NoLoCo, at a rate for small networks and short runs.
+# AdamW as the inner optimizer of DiLoCo and NoLoCo, with a learning rate for small networks and short runs.
 defaults:
   - adamw
 

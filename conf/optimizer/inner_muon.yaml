@@ -1,4 +1,4 @@
-# Muon as the inner optimiser of MuLoCo, at a rate for small networks and short runs.
+# Muon as the inner optimizer of MuLoCo, with a learning rate for small networks and short runs.
 defaults:
   - muon
 

@@ -2,8 +2,8 @@
 _target_: distsgd.runner.layered.Muon
 lr: 0.003                  # null: reference_lr x global batch / 256
 reference_lr: 0.003
-momentum: 0.95             # of Muon
-ns_steps: 5                # of the iteration by which a matrix is made orthogonal
-betas: [0.9, 0.95]         # of AdamW
-weight_decay: 0.1          # of matrices and embeddings
-clip_norm: 1.0             # norm to which a longer gradient is shortened; before it is sent, where there is a server
+momentum: 0.95             # for Muon
+ns_steps: 5                # Newton-Schulz iterations that orthogonalize each update
+betas: [0.9, 0.95]         # for AdamW
+weight_decay: 0.1          # for matrices and embeddings
+clip_norm: 1.0             # clip gradients to this norm (with a parameter server, before sending them)

@@ -1,4 +1,4 @@
-# SGD without momentum, at a rate for steps that are signs (DeMo).
+# SGD without momentum, with a learning rate for sign updates (DeMo).
 defaults:
   - plain_sgd
 

@@ -1,5 +1,5 @@
 # Constant learning rate after an optional linear warm-up.
 _target_: distsgd.runner.schedules.Constant
 warmup_epochs: 0
-warmup_steps: null         # iterations, in place of epochs
-start_factor: null         # warm-up starts at this share of lr; null: at reference_lr (or lr, if that is smaller)
+warmup_steps: null         # length of the warm-up in steps; replaces warmup_epochs
+start_factor: null         # warm-up starts at this fraction of lr; null: at reference_lr (or lr, if that is smaller)

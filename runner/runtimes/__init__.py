@@ -1,1 +1,1 @@
-"""Where algorithms run: each runtime answers what an algorithm awaits."""
+"""The runtimes run an algorithm, either on real processes or on a virtual cluster."""

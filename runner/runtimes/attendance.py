@@ -1,83 +1,72 @@
-"""Workers that leave and come back while the others go on: `failures.collective=continue`, on both runtimes.
+"""Lets training continue while some workers are away (`failures.collective=continue`), on both runtimes.
 
-Who meets asks first who is there, and takes the mean of those. A worker that is away passes over its mini-batches, and
-what it holds counts for nothing. It is back where all meet: with the end of that step it gets the iterate and all other
-vectors of one of the others, as a message, and begins the next step with a new local optimiser.
+Before each mean, the workers vote on who is present and then average over those. An absent worker skips its
+mini-batches, and its state is ignored. It still votes, which stands in for a service that monitors the workers.
 
-It leaves between two gradients. Its answer that it is away stands for what a service that watches the workers knows.
+A worker leaves between two gradients and rejoins after a step with a mean over all workers. It then receives all
+vectors of another worker in one message and resets its local optimizer.
 """
 
-from __future__ import annotations
-
 import itertools
-from collections.abc import AsyncGenerator, Iterator, Sequence
-from dataclasses import fields, is_dataclass
+from collections.abc import AsyncGenerator, Sequence
 from typing import Any, cast
 
 import torch
 from torch import Tensor
 
-from distsgd.algorithms.worker import Algorithm, Group, Payload, Vector, Worker
+from distsgd.algorithms.worker import Algorithm, Group, Handle, Vector, Worker
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.runtimes.base import Member
+from distsgd.runner.runtimes.encoding import instances_in
 from distsgd.runner.runtimes.gradients import StandIn
 from distsgd.runner.runtimes.handles import Composed
 from distsgd.runner.runtimes.vectors import as_it_is
 
-Span = tuple[float, float]
-"""From when until when, in seconds of training."""
-
 
 class Attendance:
-    """A worker of either runtime, as a method sees it whose workers come and go.
+    """Wraps a worker so that means skip absent workers. `absences[rank]` lists (from, until) in training seconds."""
 
-    Args:
-        absences: of each worker, by rank.
-    """
-
-    def __init__(self, worker: Member, absences: Sequence[Sequence[Span]]) -> None:
+    def __init__(self, worker: Member, absences: Sequence[Sequence[tuple[float, float]]]) -> None:
         self._member, self._worker, self._absences = worker, cast("Worker", worker), absences
-        self._returning: tuple[int, list[int]] | None = None  # who tells whom where training is
+        self._returning: tuple[int, list[int]] | None = None  # who sends its state, and to which ranks
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._member, name)
 
     async def run(self, algorithm: Algorithm) -> AsyncGenerator[Vector, None]:
-        """The algorithm's own run, with what comes after a step in which a worker is back."""
+        """Run the algorithm, and bring returning workers up to date between its steps."""
         async for x in algorithm.run(cast("Worker", self)):
             yield x
             if self._returning is not None:
                 (source, back), self._returning = self._returning, None
                 if back and self._member.draw < self._member.draws:
-                    await self._tell(source, back)
+                    await self._hand_over(source, back)
 
     def gradient(self, x: Vector, mean_over: Group | None = None) -> Composed[Vector]:
         return Composed(self._gradient(x, mean_over))
 
-    def all_reduce(
-        self, x: Vector, group: Group, since: Vector | float | None = None, of: str = ""
-    ) -> Composed[Vector]:
+    def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
         return Composed(self._mean(as_it_is(x), group))
 
     async def _gradient(self, x: Vector, group: Group | None) -> Vector:
-        there = None if group is None else await self._there(group)
-        if self._is_away() if there is None else self._member.rank not in there.ranks:  # the others rely on its vote
+        present = None if group is None else await self._vote(group)
+        if self._is_away() if present is None else self._member.rank not in present.ranks:  # its vote is binding
             self._member.next_batch()
             return torch.zeros_like(x)
-        return await self._worker.gradient(x, mean_over=there)
+        return await self._worker.gradient(x, mean_over=present)
 
     async def _mean(self, x: Vector, group: Group) -> Vector:
-        there = await self._there(group)
-        if group != self._member.everyone and there != group:  # a part of them cannot agree on a group of its own
+        present = await self._vote(group)
+        if group != self._member.everyone and present != group:  # only all workers together can form a new group
             share = torch.zeros_like(x) if self._member.is_away else x
             total = await self._worker.all_reduce(share, group) * len(group.ranks)
-            return torch.clone(x) if self._member.is_away else total / len(there.ranks)
-        if self._member.is_away or len(there.ranks) == 1:
+            return torch.clone(x) if self._member.is_away else total / len(present.ranks)
+        if self._member.is_away or len(present.ranks) == 1:
             return torch.clone(x)
-        return await self._worker.all_reduce(x, there)
+        return await self._worker.all_reduce(x, present)
 
     def _is_away(self) -> bool:
-        """Whether this worker is away, or back without knowing yet where training is."""
+        """Return whether this worker is absent, or is back but has not received the current state yet."""
         self._member.is_away |= self._is_gone(self._member.rank)
         return self._member.is_away
 
@@ -85,59 +74,39 @@ class Attendance:
         now = self._member.clock.now()
         return any(since_s <= now < until_s for since_s, until_s in self._absences[rank])
 
-    async def _there(self, group: Group) -> Group:
-        """Who of a group is there; all of its members ask."""
+    async def _vote(self, group: Group) -> Group:
+        """Return the members of a group that are present. All members must call this."""
         votes = torch.zeros(2, len(group.ranks))
-        if not self._is_away():  # who is away has nothing to wait for, and votes too soon to know who will be back
+        if not self._is_away():  # an absent worker runs ahead, so it votes too early to know who is back
             votes[0, group.ranks.index(self._member.rank)] = 1
             votes[1] = torch.tensor([not self._is_gone(rank) for rank in group.ranks])
-        there, expected = (await self._worker.all_reduce(votes.flatten(), group)).view(2, -1) > 0
-        ranks, back = (list(itertools.compress(group.ranks, which)) for which in (there, expected & ~there))
+        present, expected = (await self._worker.all_reduce(votes.flatten(), group)).view(2, -1) > 0
+        ranks, back = (list(itertools.compress(group.ranks, which)) for which in (present, expected & ~present))
         if group == self._member.everyone:
             if not ranks:
                 raise RunFailedError(
                     f"all {self._member.size} workers have been away since they last met, "
-                    f"{self._member.clock.now():.6g} s after the beginning, and none of them knows where training is; "
-                    "see failures.plan"
+                    f"{self._member.clock.now():.6g} s after the start, so none is up to date; see failures.plan"
                 )
             self._returning = ranks[0], back
             self._member.meet(Group(tuple(ranks)))
         return Group(tuple(ranks))
 
-    async def _tell(self, source: int, back: list[int]) -> None:
-        """One of those that are there tells those that are back all that its method and its network remember."""
+    async def _hand_over(self, source: int, back: list[int]) -> None:
+        """Send the vectors of the algorithm's state and the network's statistics to the returning workers."""
         rank, buffers = self._member.rank, self._member.buffers()
-        own = [*vectors_in(self._member.state), *(kept for each in buffers for kept in floating(each))]
+        if rank != source and rank not in back:
+            await self._worker.exchange({}, [], like=())  # keeps the exchange numbers equal on all workers
+            return
+        vectors = list({id(x): x for x in reversed(instances_in(self._member.state, Tensor | StandIn))}.values())
+        vectors += [buffer for each in buffers for buffer in each.values() if buffer.is_floating_point()]
+        own = (torch.cat([torch.flatten(vector) for vector in vectors]),)
         if rank == source:
-            told: Payload = (torch.cat([torch.flatten(vector) for vector in own]),)
-            await self._worker.exchange(dict.fromkeys(back, told), [], like=told)
-        elif rank in back:
-            like: Payload = (torch.cat([torch.flatten(vector) for vector in own]),)
-            [told] = (await self._worker.exchange({}, [source], like=like)).values()
-            if isinstance(told[0], Tensor):
-                for vector, news in zip(own, told[0].split([vector.numel() for vector in own]), strict=True):
-                    vector.copy_(news.view_as(vector))
-                self._member.set_buffers(buffers)
-            self._member.come_back()
-        else:
-            await self._worker.exchange({}, [], like=())  # all count their exchanges alike
-
-
-def floating(buffers: dict[str, Tensor]) -> Iterator[Tensor]:
-    """Statistics, not counts."""
-    return (buffer for buffer in buffers.values() if buffer.is_floating_point())
-
-
-def vectors_in(state: Any) -> Iterator[Tensor]:
-    """The vectors of a method's state, each once, in an order that is the same on all workers."""
-    seen: dict[int, Tensor] = {}
-    waiting = [state]
-    while waiting:
-        value = waiting.pop()
-        if isinstance(value, Tensor | StandIn):
-            seen.setdefault(id(value), value)  # type: ignore[arg-type]
-        elif is_dataclass(value):
-            waiting += [getattr(value, field.name) for field in fields(value)]
-        elif isinstance(value, dict | list | tuple):
-            waiting += value.values() if isinstance(value, dict) else value
-    yield from seen.values()
+            await self._worker.exchange(dict.fromkeys(back, own), [], like=own)
+            return
+        [(received,)] = (await self._worker.exchange({}, [source], like=own)).values()
+        if isinstance(received, Tensor):
+            for vector, part in zip(vectors, received.split([vector.numel() for vector in vectors]), strict=True):
+                vector.copy_(part.view_as(vector))
+            self._member.set_buffers(buffers)
+        self._member.come_back()

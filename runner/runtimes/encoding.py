@@ -1,10 +1,7 @@
-"""The state of an algorithm as plain containers of tensors and numbers, and back.
+"""Converts an algorithm's state to plain containers that `torch.load(weights_only=True)` can read, and back.
 
-What comes out can be read by `torch.load(weights_only=True)`. A handle is kept as its value: what is under way is
-waited for when it is saved, and there at once when it is restored.
+Saving a handle waits for its value. The restored handle has that value at once.
 """
-
-from __future__ import annotations
 
 import dataclasses
 import sys
@@ -15,16 +12,10 @@ from torch import Tensor
 from distsgd.runner.names import PACKAGE
 from distsgd.runner.runtimes.handles import Ready
 
-KIND = "kind"
-"""Marks a dictionary that stands for something else."""
+KIND = "kind"  # the key that says what an encoded dict stands for
 
 
 def encode(value: Any) -> Any:
-    """Plain containers.
-
-    Raises:
-        TypeError: it holds something that is neither data nor a handle.
-    """
     if value is None or isinstance(value, bool | int | float | str | Tensor):
         return value
     if isinstance(value, list):
@@ -33,10 +24,9 @@ def encode(value: Any) -> Any:
         return {KIND: "tuple", "items": [encode(each) for each in value]}
     if isinstance(value, dict):
         return {KIND: "dict", "items": [[encode(key), encode(each)] for key, each in value.items()]}
-    if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        of = type(value)
-        fields = {name: encode(each) for name, each in state_of(value).items()}
-        return {KIND: f"{of.__module__}:{of.__qualname__}", "fields": fields}
+    if dataclasses.is_dataclass(type(value)):
+        fields = {name: encode(each) for name, each in attributes(value).items()}
+        return {KIND: f"{type(value).__module__}:{type(value).__qualname__}", "fields": fields}
     if hasattr(value, "__await__"):
         return {KIND: "handle", "value": encode(_value_of(value))}
     raise TypeError(
@@ -45,24 +35,17 @@ def encode(value: Any) -> Any:
     )
 
 
-def state_of(value: Any) -> dict[str, Any]:
-    """All that a dataclass holds, also what it does not declare."""
-    declared = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
-    return declared | getattr(value, "__dict__", {})
-
-
 def _value_of(handle: Any) -> Any:
     steps = handle.__await__()
     try:
         request = next(steps)
         while True:
-            request = steps.send(request.wait())  # on real processes; all that is virtual is there
+            request = steps.send(request.wait())  # only real processes get here: virtual handles are complete
     except StopIteration as stop:
         return stop.value
 
 
 def decode(value: Any) -> Any:
-    """What was encoded."""
     if isinstance(value, list):
         return [decode(each) for each in value]
     if not isinstance(value, dict):
@@ -74,21 +57,42 @@ def decode(value: Any) -> Any:
         return {decode(key): decode(each) for key, each in value["items"]}
     if kind == "handle":
         return Ready(decode(value["value"]))
-    of, fields = _state_class(kind), {name: decode(each) for name, each in value["fields"].items()}
-    declared = {field.name for field in dataclasses.fields(of)}
-    state = of(**{name: each for name, each in fields.items() if name in declared})
-    for name in fields.keys() - declared:  # which a method has put there while it ran
-        setattr(state, name, fields[name])
-    return state
+    return from_attributes(_state_class(kind), {name: decode(each) for name, each in value["fields"].items()})
 
 
 def _state_class(kind: str) -> Any:
-    """The dataclass of that name, in a module that is loaded already: a checkpoint makes nothing else run."""
+    """Find a dataclass by name. Only loaded modules are searched, so a checkpoint cannot make other code run."""
     module, _, name = kind.partition(":")
-    for place in (module, f"{PACKAGE}.{module}"):  # the second one for a checkpoint of the first release
+    for place in (module, f"{PACKAGE}.{module}"):  # the first release stored names without the package
         found: Any = sys.modules.get(place)
         for part in name.split("."):
             found = getattr(found, part, None)
         if isinstance(found, type) and dataclasses.is_dataclass(found):
             return found
-    raise ValueError(f"the checkpoint holds a {kind}, which is no state of the configuration's algorithm")
+    raise ValueError(f"the checkpoint holds a {kind}, which is not a state of the configured algorithm")
+
+
+def attributes(state: Any) -> dict[str, Any]:
+    """Return a dataclass's fields, and any attributes that the algorithm has added."""
+    declared = {field.name: getattr(state, field.name) for field in dataclasses.fields(state)}
+    return declared | getattr(state, "__dict__", {})
+
+
+def from_attributes(kind: Any, values: dict[str, Any]) -> Any:
+    """Build a dataclass from the result of `attributes`."""
+    declared = {field.name for field in dataclasses.fields(kind)}
+    state = kind(**{name: each for name, each in values.items() if name in declared})
+    for name, each in values.items():
+        if name not in declared:
+            setattr(state, name, each)
+    return state
+
+
+def instances_in(state: Any, kind: Any) -> list[Any]:
+    """Return all values of a type in nested dataclasses and containers, in the same order on every worker."""
+    if isinstance(state, kind):
+        return [state]
+    if dataclasses.is_dataclass(type(state)):
+        state = [getattr(state, field.name) for field in dataclasses.fields(state)]
+    children = state.values() if isinstance(state, dict) else state if isinstance(state, list | tuple) else ()
+    return [found for child in children for found in instances_in(child, kind)]

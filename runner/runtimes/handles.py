@@ -1,6 +1,4 @@
-"""What a method awaits."""
-
-from __future__ import annotations
+"""Awaitable handles that work on both runtimes."""
 
 from collections.abc import Coroutine, Generator
 from typing import Any, Generic, TypeVar
@@ -11,10 +9,9 @@ T = TypeVar("T")
 
 
 class Composed(Generic[T]):
-    """A handle for what takes several waits, on either runtime. They begin when it is awaited.
+    """A handle for a coroutine, which starts when the handle is awaited.
 
-    Args:
-        last: what of it is under way already, and all that takes time.
+    If the coroutine only waits for one operation that has already started, `last` is that operation's handle.
     """
 
     def __init__(self, waits: Coroutine[Any, Any, T], last: Handle[Any] | None = None) -> None:
@@ -34,7 +31,7 @@ class Composed(Generic[T]):
 
 
 class Ready(Generic[T]):
-    """A handle whose value is there from the start, for either runtime."""
+    """A handle whose value is known from the start."""
 
     __slots__ = ("value",)
     arrived = True
@@ -44,4 +41,4 @@ class Ready(Generic[T]):
 
     def __await__(self) -> Generator[Any, Any, T]:
         return self.value
-        yield  # what makes this a generator
+        yield  # makes this a generator

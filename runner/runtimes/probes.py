@@ -1,9 +1,7 @@
-"""Methods that train nothing: after each gradient one operation, whose wait tells what the links do.
+"""Algorithms that measure the links: they train nothing and wait for one operation after each gradient.
 
-Nothing is done between asking and awaiting, so that whoever comes last waits for the operation alone.
+The operation is awaited at once, so the last worker to arrive waits exactly as long as the operation takes.
 """
-
-from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator
@@ -17,12 +15,7 @@ from distsgd.algorithms.worker import Handle, Vector, Worker
 
 @dataclass
 class Probe(ABC):
-    """
-    Args:
-        length: of the vector that is sent, in numbers.
-    """
-
-    length: int = 1
+    length: int = 1  # elements in the vector that is sent
     topology: ClassVar[Literal["none"]] = "none"
 
     async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
@@ -37,14 +30,14 @@ class Probe(ABC):
 
 
 class Exchanges(Probe):
-    """The vector to the next worker around a ring."""
+    """Sends the vector to the next worker on a ring."""
 
     def operation(self, worker: Worker, part: Vector) -> Handle[Any]:
         return worker.exchange({(worker.rank + 1) % worker.size: (part,)}, [(worker.rank - 1) % worker.size])
 
 
 class Reductions(Probe):
-    """Its mean."""
+    """Averages the vector over all workers."""
 
     def operation(self, worker: Worker, part: Vector) -> Handle[Any]:
         return worker.all_reduce(part, worker.everyone)

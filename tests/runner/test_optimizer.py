@@ -1,12 +1,14 @@
 """The local optimiser is torch's own, as a function of (x, g)."""
 
-from __future__ import annotations
+import inspect
+import runpy
 
 import pytest
 import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from distsgd.runner import optimizer, torch_shortcuts
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.optimizer import LocalOptimizer, clipped
 from distsgd.runner.schedules import Span
@@ -225,7 +227,7 @@ def test_heavy_ball_and_nesterov_are_linear_in_the_gradient(lr, momentum, weight
         ({"weight_decay": -1}, r"optimizer: Invalid weight_decay value: -1"),
         ({"clip_norm": 0}, r"optimizer\.clip_norm=0: must be a positive number"),
         ({"clip_norm": "1"}, r"optimizer\.clip_norm=1: must be a positive number"),
-        ({"clip_norm": True}, r"optimizer\.clip_norm=True: must be a positive number"),
+        ({"clip_norm": True}, r"optimizer\.clip_norm=true: must be a positive number"),
         ({"foreach": True, "fused": True}, r"optimizer: .*fused.*foreach"),
         ({"_target_": "torch.optim.SDG"}, r"optimizer\._target_=torch\.optim\.SDG: cannot be imported"),
         ({"_target_": "torch.optim.Adam", "betas": [0.9]}, r"optimizer: .*index out of range"),
@@ -236,3 +238,24 @@ def test_what_torch_refuses_names_the_optimizer(settings, message):
     node = {"_target_": "torch.optim.SGD", "lr": 0.1, **settings}
     with pytest.raises(ConfigError, match=message):
         LocalOptimizer(node, CONSTANT, torch.zeros(1), SPAN)
+
+
+@pytest.mark.parametrize("name", ["sgd", "dampened", "nesterov"])
+def test_sgd_gives_the_same_bits_without_the_private_kernel(name, monkeypatch):
+    gs = gradients()
+    expected = descended(NODES[name], gs[0], gs)
+    monkeypatch.setattr(torch_shortcuts, "SGD_SETTINGS", ())  # as if the kernel's signature had changed
+    assert torch.equal(descended(NODES[name], gs[0], gs), expected)
+
+
+def test_importing_and_using_our_optimizer_leaves_torch_unchanged(monkeypatch):
+    methods = [inspect.unwrap(each) for each in vars(torch.optim.Optimizer).values() if inspect.isfunction(each)]
+    for method in methods:
+        monkeypatch.delitem(vars(method), "__dynamo_disable", raising=False)
+    before = [dict(vars(method)) for method in methods]
+    for module in (torch_shortcuts, optimizer):
+        runpy.run_path(module.__file__)
+    local = LocalOptimizer(NODES["adam"], CONSTANT, torch.ones(3), SPAN)
+    local.descend(torch.ones(3), torch.ones(3), prepared=True)
+    local.load_state_dict(local.state_dict())
+    assert [vars(method) for method in methods] == before

@@ -1,7 +1,5 @@
 """Learning-rate factors: by hand at single points, and against torch's own schedulers where both define the same."""
 
-from __future__ import annotations
-
 import math
 
 import pytest
@@ -141,7 +139,7 @@ def test_any_scheduler_of_torch_steps_once_per_iteration():
     ("node", "message"),
     [
         ({"_target_": "runner.schedules.Steps", "warmup_epochs": -1}, r"schedule\.warmup_epochs=-1: must be 0 or more"),
-        ({"_target_": "runner.schedules.Steps", "milestones": [60, 30]}, r"milestones=\[60, 30\]: .* increasing order"),
+        ({"_target_": "runner.schedules.Steps", "milestones": [60, 30]}, r"milestones=\[60,30\]: .* increasing order"),
         ({"_target_": "runner.schedules.Steps", "gamma": 0}, r"schedule\.gamma=0: must be positive"),
         ({"_target_": "runner.schedules.Cosine", "final_factor": 2}, r"final_factor=2: must be between 0 and 1"),
         ({"_target_": "runner.schedules.Constant", "start_factor": -0.1}, r"start_factor=-0\.1: must be between"),

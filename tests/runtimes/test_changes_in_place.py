@@ -1,7 +1,5 @@
 """A method that changes its vectors in place gives the same numbers on real processes and on the virtual cluster."""
 
-from __future__ import annotations
-
 import json
 import math
 from functools import cache
@@ -14,8 +12,8 @@ import torch
 from harness import SMALL, configure, run_processes, trajectories
 from torch import Tensor
 
+from distsgd.runner import torch_shortcuts
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.runtimes import vectors
 from distsgd.runner.runtimes.vectors import as_it_is
 from distsgd.runner.schema import Config
 from distsgd.runner.training.simulated_run import simulate
@@ -142,8 +140,7 @@ def test_anchors_are_not_changed_by_a_method_that_is_derived_and_shrinks_in_plac
 def test_plain_copies_do_where_torch_has_no_lazy_ones(monkeypatch):
     config = method("Resent", *VIRTUAL)
     lazily = virtually(config)
-    monkeypatch.setattr(vectors, "_lazy_clone", Tensor.clone)
-    monkeypatch.setattr(vectors, "_is_lazy", lambda x: False)
+    monkeypatch.setattr(torch_shortcuts, "HAS_LAZY_COPIES", False)
     assert torch.equal(virtually(config), lazily)
 
 

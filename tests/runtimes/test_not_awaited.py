@@ -1,7 +1,5 @@
 """A method that calculates with what is under way, as if it were there, is told to await it."""
 
-from __future__ import annotations
-
 import pytest
 import torch
 
@@ -26,7 +24,7 @@ TYPES = (
 def test_it_is_told(kind: type) -> None:
     with pytest.raises(TypeError) as caught:
         torch.zeros(1) - type(kind.__name__, (), {})()
-    assert "has to be awaited: x = await worker.all_reduce" in process._told(caught.value)
+    assert "x = await worker.all_reduce" in process._told(caught.value)
 
 
 def test_other_errors_are_told_as_they_are() -> None:

@@ -1,1 +1,1 @@
-"""Workers that are processes, with torch.distributed between them."""
+"""Workers as real processes that communicate through torch.distributed. Start reading in `processes`."""

@@ -1,16 +1,14 @@
-"""Holding all asynchronous workers of a run where nothing is under way: the moment of which a checkpoint is made.
+"""Stops all asynchronous workers at a moment when no message is in flight, so that a checkpoint is consistent.
 
-Worker 0 calls it. Every worker then stands still between two of its steps, or where it waits for the others to leave;
-its loops over messages, and the servers, go on until all that was sent has been taken in and answered. That is so when
-two counts in a row, over all processes, find as many messages come as sent, the same number twice, and every loop
-waiting (Mattern's four counters; Distributed Computing 1987).
+Worker 0 requests the stop. Each worker then halts between two steps, or while it waits for the others to leave. Message
+loops and servers keep running until every message is answered. That is certain once two global counts in a row are
+equal, with all messages received and all loops idle (Mattern's four counters; Distributed Computing 1987).
 """
-
-from __future__ import annotations
 
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import dataclass
 
 import torch
 import torch.distributed as dist
@@ -22,80 +20,66 @@ from distsgd.runner.runtimes.real.messages import Post
 POLL_S = 0.002
 
 
+@dataclass
 class Cut:
-    """One process's part in it.
+    """One process's part in a consistent cut."""
 
-    Args:
-        hold_followers: has the other processes of this one's worker stand still too.
-        save: writes this process's part of a checkpoint; called while nothing moves. Returns what to raise on every
-            process, if training does not go on from here.
-    """
+    post: Post
+    clock: TrainingClock
+    hold_followers: Callable[[], None]  # stops the other processes of this worker
+    save: Callable[[], HaltedError | None]  # writes the checkpoint, and returns an error if training ends here
 
-    def __init__(
-        self,
-        post: Post,
-        clock: TrainingClock,
-        hold_followers: Callable[[], None],
-        save: Callable[[], HaltedError | None],
-    ) -> None:
-        self.post, self.clock, self.hold_followers, self.save = post, clock, hold_followers, save
+    def __post_init__(self) -> None:
         self.asked = False
         self._thread: threading.Thread | None = None
-        self._stands = threading.Event()
-        self._released = threading.Event()
-        if post.worker.is_server:
-            self._stands.set()
+        self._stopped, self._released = threading.Event(), threading.Event()
 
     def begin(self) -> None:
-        """Begin, because worker 0 has called."""
+        """Start the cut, at worker 0's request."""
         if self._thread is not None:
-            self._thread.join()  # of the time before: worker 0 may be at the next when this process is still letting go
-        if not self.post.worker.is_server:
-            self._stands.clear()
+            self._thread.join()  # worker 0 may request a cut while this process is still finishing the last one
+        self._stopped.clear()
         self._released.clear()
         self.asked = True
-        self._thread = self.post.thread("cut", self._watched)
+        self._thread = self.post.thread("cut", self._checkpoint)
         self._thread.start()
 
     def stand(self) -> None:
-        """Stand still until it is over, on a worker's own thread.
-
-        Raises:
-            HaltedError: training does not go on from here.
-        """
+        """Block the worker's own thread until the cut is over. Raise `HaltedError` if training ends here."""
         self.hold_followers()
-        self._stands.set()
+        self._stopped.set()
         self._released.wait()
         if self.post.failure is not None:
             raise self.post.failure
 
-    def _watched(self) -> None:
-        post = self.post
+    def _checkpoint(self) -> None:
         try:
-            self._stands.wait()
+            if not self.post.worker.is_server:
+                self._stopped.wait()
             with self.clock.paused():
-                settle(post.census)
-                with post.turn.lock:
+                wait_until_quiet(self.post.census)
+                with self.post.turn.lock:
                     halted = self.save()
+            if halted is not None:
+                self.post.fail(halted)
         except BaseException as error:
-            halted = error  # type: ignore[assignment]
-        if halted is not None:
-            with post.changed:
-                post.failure = post.failure or halted
-                post.changed.notify_all()
+            self.post.fail(error)
         self.asked = False
         self._released.set()
 
 
-def settle(census: Callable[[], tuple[int, int, int]]) -> None:
-    """Collective: until nothing moves in any process."""
+def wait_until_quiet(census: Callable[[], tuple[int, int, int]]) -> None:
+    """Wait until no message is in flight or being handled anywhere. All processes must call this."""
     before: list[int] | None = None
     while True:
         counts = torch.tensor(census())
         dist.all_reduce(counts)
         now = counts.tolist()
-        sent, come, busy = now
-        if busy == 0 and sent == come and now == before:
+        sent, received, busy = now
+        if busy == 0 and sent == received and now == before:
             return
         before = now
         time.sleep(POLL_S)
+
+
+settle = wait_until_quiet

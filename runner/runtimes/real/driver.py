@@ -1,10 +1,7 @@
-"""Driving an algorithm: a few lines in place of an event loop.
+"""Drives an algorithm on real processes, without an event loop.
 
-`await handle` inside an algorithm suspends it and hands `handle` to whoever drives it. On real processes the driver
-blocks in `handle.wait()` and resumes the algorithm with the value.
+`await handle` suspends the algorithm. The driver blocks in `handle.wait()` and resumes the algorithm with the value.
 """
-
-from __future__ import annotations
 
 import contextlib
 import threading
@@ -12,17 +9,16 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iter
 from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
-Y = TypeVar("Y")
 
 
 class Request(Generic[T]):
-    """A handle whose value is computed, or waited for, once, when it is awaited."""
+    """A handle that calls `wait` for its value when it is first awaited."""
 
     def __init__(self, wait: Callable[[], T]) -> None:
         self._wait: Callable[[], T] | None = wait
         self._value: T | None = None
 
-    def __await__(self) -> Generator[Request[T], T, T]:
+    def __await__(self) -> Generator[Any, T, T]:
         return (yield self)
 
     def wait(self) -> T:
@@ -36,7 +32,7 @@ class Request(Generic[T]):
 
 
 class Turn:
-    """Lets the tasks of one worker, each in a thread of its own, run one at a time: a turn lasts until an `await`."""
+    """Lets only one of a worker's threads run at a time. A thread's turn lasts until its next `await`."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -50,7 +46,7 @@ class Turn:
 
 
 def drive(awaitable: Awaitable[T], turn: Turn | None = None) -> T:
-    """Run an awaitable to its end, waiting for each request in turn. A `turn` is this task's before and after."""
+    """Run an awaitable to its end. If there is a `turn`, the caller must hold its lock."""
     steps: Generator[Any, Any, T] = awaitable.__await__()
     wait = Request.wait if turn is None else turn.waited_for
     try:
@@ -62,8 +58,8 @@ def drive(awaitable: Awaitable[T], turn: Turn | None = None) -> T:
         return value
 
 
-def iterates(run: AsyncGenerator[Y, None], turn: Turn | None = None) -> Iterator[Y]:
-    """What an async generator yields, as a plain iterator."""
+def iterates(run: AsyncGenerator[T, None], turn: Turn | None = None) -> Iterator[T]:
+    """Turn an async generator into a plain iterator."""
     with contextlib.nullcontext() if turn is None else turn.lock:
         while True:
             try:

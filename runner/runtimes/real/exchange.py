@@ -1,7 +1,5 @@
 """One neighbour exchange between real processes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from concurrent.futures import Future
 
@@ -10,13 +8,11 @@ import torch.distributed as dist
 from torch import Tensor
 
 from distsgd.algorithms.worker import Payload
-from distsgd.runner.runtimes.accounting import message_bytes
 from distsgd.runner.runtimes.real.driver import Request
 from distsgd.runner.runtimes.real.wire import Wire
-from distsgd.runner.runtimes.vectors import all_as_they_are
+from distsgd.runner.runtimes.vectors import snapshot
 
-MOST_PARTS = 8
-"""Vectors (and one set of scalars) in one message."""
+MOST_PARTS = 8  # tensors in one message
 
 
 def wait_for(works: list[dist.Work]) -> None:
@@ -25,7 +21,7 @@ def wait_for(works: list[dist.Work]) -> None:
 
 
 class Exchange(Request[dict[int, Payload]]):
-    """One neighbour exchange under way, posted as one group: see `Worker.exchange`."""
+    """The handle that `Worker.exchange` returns. All its sends and receives are posted as one batch."""
 
     def __init__(
         self,
@@ -40,32 +36,30 @@ class Exchange(Request[dict[int, Payload]]):
         self.wire = wire
         self.device = next((part.device for part in layout if isinstance(part, Tensor)), torch.device("cpu"))
         self.layout = [part.numel() if isinstance(part, Tensor) else None for part in layout]
-        # Often the same for all; gloo and NCCL read it at some time until the receiver has it.
-        packed = {id(payload): self._pack(all_as_they_are(payload)) for payload in outgoing.values()}
+        # Neighbours often share one payload. It needs a snapshot, because gloo and NCCL read it later.
+        packed = {id(payload): self._pack(snapshot(payload)) for payload in outgoing.values()}
         self.sent = {j: packed[id(payload)] for j, payload in outgoing.items()}
         example = self._pack(layout)
         self.received = {j: [torch.empty_like(part) for part in example] for j in incoming}
         self.watched: Future[None] | None = None
-        filling = wire.filling(example[: len(example) - (None in self.layout)])
+        padding = wire.padding(example[: len(example) - (None in self.layout)])
         operations = [
             dist.P2POp(operation, part, wire.mesh.peer(j), tag=sequence * MOST_PARTS + place)
-            # Receives first: gloo tells a sender that it may begin, else only after all that goes the other way.
+            # Post receives first. Otherwise gloo's go-ahead to a sender queues behind our own outgoing data.
             for operation, messages in ((dist.irecv, self.received), (dist.isend, self.sent))
             for j, parts in messages.items()
-            for place, part in enumerate([*parts, *filling])
+            for place, part in enumerate([*parts, *padding])
         ]
-        assert all(len(parts) < MOST_PARTS for parts in self.received.values()), "tags of two exchanges would meet"
+        assert all(len(parts) < MOST_PARTS for parts in self.received.values()), "tags of two exchanges would collide"
         works = dist.batch_isend_irecv(operations) if operations else []
-        receiving = sum(len(parts) + len(filling) for parts in self.received.values())
+        receiving = sum(len(parts) + len(padding) for parts in self.received.values())
         if not wire.mesh.host_staged:
-            receiving = len(works)  # NCCL's group is one work for both
+            receiving = len(works)  # NCCL returns one work for the whole batch
         self.receives, self.sends = works[:receiving], works[receiving:]
-        wire.split.bytes_sent += sum(
-            message_bytes(part.nbytes for part in [*parts, *filling]) for parts in self.sent.values()
-        )
+        wire.split.bytes_sent += sum(part.nbytes for parts in self.sent.values() for part in [*parts, *padding])
 
     def _pack(self, payload: Payload) -> list[Tensor]:
-        """What travels: this process's share of each vector, then the scalars as one float64 tensor."""
+        """Return the tensors to send: this process's share of each vector, then all scalars as float64."""
         home = self.wire.mesh.home(self.device)
         parts = [self.wire.share(part).to(home) for part in payload if isinstance(part, Tensor)]
         scalars = [part for part in payload if not isinstance(part, Tensor)]
@@ -88,13 +82,10 @@ class Exchange(Request[dict[int, Payload]]):
 
     @property
     def arrived(self) -> bool:
-        """Whether all messages are here. The processes of one worker agree on the answer: they must act alike."""
-        mesh = self.wire.mesh
         if self._wait is None:
             here = True
-        elif mesh.host_staged:
-            if self.watched is None:
-                self.watched = self.wire.watch(lambda: wait_for(self.receives))
+        elif self.wire.mesh.host_staged:
+            self.watched = self.watched or self.wire.watcher.submit(wait_for, self.receives)
             here = self.watched.done()
         else:
             here = all(work.is_completed() for work in self.receives)

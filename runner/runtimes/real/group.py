@@ -1,6 +1,4 @@
-"""The process group of a run: which backend, which network interface, how long to wait."""
-
-from __future__ import annotations
+"""Sets up a run's process group: the backend, the network interface and the timeout."""
 
 import contextlib
 import os
@@ -18,14 +16,15 @@ from distsgd.runner.schema import Config
 
 @contextlib.contextmanager
 def process_group(config: Config) -> Iterator[None]:
-    """Join this process, whose place torch's elastic launch has put into the environment, to those of its run."""
+    """Join the run's process group. The rank and the address come from the launcher's environment variables."""
+    config = Config.of(config)
     backend = "gloo" if config.backend == "gloo" else "cpu:gloo,cuda:nccl"
     timeout = timedelta(seconds=config.launcher.timeout_s)
-    several_machines = config.launcher.on_slurm or config["launcher"].get("rendezvous") is not None
+    several_machines = config.launcher.on_slurm or config.launcher.rendezvous is not None
     interfaces.settle_variables(several_machines=several_machines)
     store, rank, processes = next(rendezvous("env://", timeout=timeout))
     store.set_timeout(timeout)  # subgroups take their timeout from here
-    # gloo otherwise asks the resolver for this host's name, which hangs where it has none.
+    # gloo otherwise asks the resolver for this host's name, which hangs if the host has none.
     through = interface(store, rank, processes) if several_machines else interfaces.LOOPBACK
     os.environ.setdefault("GLOO_SOCKET_IFNAME", through)
     dist.init_process_group(backend, store=store, rank=rank, world_size=processes, timeout=timeout)
@@ -49,10 +48,9 @@ def prepare_nccl(device: torch.device) -> None:
 
 
 def interface(store: Any, rank: int, processes: int) -> str:
-    """The network interface by which this machine and those of the other processes reach each other.
+    """Return the network interface that connects this machine to the run's first machine.
 
-    It is the one towards the first machine. That itself may know its name as 127.0.1.1, as Debian writes it into
-    /etc/hosts; then the others say how they find it.
+    The first machine may resolve its own name to 127.0.1.1, as Debian does. It then learns its address from the others.
     """
     mine, first = interfaces.route(os.environ["MASTER_ADDR"], int(os.environ["MASTER_PORT"]))
     store.set(f"the first machine, seen by {rank}", first)

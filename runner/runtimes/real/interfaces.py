@@ -1,6 +1,4 @@
-"""The network interfaces of this machine: through which of them a run speaks. Nothing here sends anything."""
-
-from __future__ import annotations
+"""Finds this machine's network interfaces and routes, without sending anything."""
 
 import array
 import contextlib
@@ -15,21 +13,20 @@ from pathlib import Path
 from distsgd.runner.errors import RunFailedError
 
 LOOPBACK = "lo"
-SIOCGIFCONF, REQUEST = 0x8912, 40
-"""Linux: all IPv4 addresses, with the interfaces that have them; and the bytes that each takes."""
-MOST = 1024
+SIOCGIFCONF = 0x8912  # the Linux ioctl that lists all IPv4 addresses
+ENTRY_BYTES, MOST_ENTRIES = 40, 1024
 
 
 def addresses() -> dict[str, str]:
-    """The network interface that has each address."""
+    """Map each address of this machine to its network interface."""
     found = {}
-    room = array.array("B", bytes(MOST * REQUEST))
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asker:
-        answer = fcntl.ioctl(asker, SIOCGIFCONF, struct.pack("iL", len(room), room.buffer_info()[0]))
-    for at in range(0, struct.unpack("iL", answer)[0], REQUEST):
-        name = bytes(room[at : at + 16]).partition(b"\0")[0].decode()
-        found[socket.inet_ntoa(bytes(room[at + 20 : at + 24]))] = name.partition(":")[0]  # eth0:1 is eth0
-    with contextlib.suppress(OSError):  # where there is no IPv6
+    table = array.array("B", bytes(MOST_ENTRIES * ENTRY_BYTES))
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        answer = fcntl.ioctl(probe, SIOCGIFCONF, struct.pack("iL", len(table), table.buffer_info()[0]))
+    for at in range(0, struct.unpack("iL", answer)[0], ENTRY_BYTES):
+        name = bytes(table[at : at + 16]).partition(b"\0")[0].decode()
+        found[socket.inet_ntoa(bytes(table[at + 20 : at + 24]))] = name.partition(":")[0]  # eth0:1 is eth0
+    with contextlib.suppress(OSError):  # the machine may have no IPv6
         for line in Path("/proc/net/if_inet6").read_text(encoding="ascii").splitlines():
             number, *_, name = line.split()
             found[str(ipaddress.IPv6Address(int(number, 16)))] = name
@@ -37,26 +34,17 @@ def addresses() -> dict[str, str]:
 
 
 def route(host: str, port: int = 1) -> tuple[str, str]:
-    """The address from which this machine reaches a host, and that of the host.
-
-    Raises:
-        OSError: its name does not resolve, or no way leads there.
-    """
+    """Return the local address that reaches a host, and the host's address. Raise OSError if there is no route."""
     unreachable: OSError | None = None
-    for family, kind, _, _, there in socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_DGRAM):
+    for family, kind, _, _, remote in socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_DGRAM):
         with socket.socket(family, kind) as probe:
             try:
-                probe.connect(there)  # of a datagram socket: only looks for the way
+                probe.connect(remote)  # a datagram socket only looks up the route
             except OSError as error:
                 unreachable = error
                 continue
-            return _plain(probe.getsockname()[0]), _plain(str(there[0]))
+            return probe.getsockname()[0].partition("%")[0], str(remote[0]).partition("%")[0]  # without IPv6's %eth0
     raise unreachable or OSError(f"{host} has no address")
-
-
-def _plain(address: str) -> str:
-    """Without the interface that a local address of IPv6 may name."""
-    return address.partition("%")[0]
 
 
 def is_loopback(address: str) -> bool:
@@ -64,31 +52,28 @@ def is_loopback(address: str) -> bool:
 
 
 def settle_variables(*, several_machines: bool) -> None:
-    """GLOO_SOCKET_IFNAME and NCCL_SOCKET_IFNAME are heeded, unless they name an interface without an address.
+    """Deal with a GLOO_SOCKET_IFNAME or NCCL_SOCKET_IFNAME that names no usable interface.
 
-    On one machine such a name was meant for another program, and goes.
-
-    Raises:
-        RunFailedError: a run on several machines may need it.
+    On one machine, the variable was meant for another program and is unset. On several machines, the run fails.
     """
     for name, value in unfit().items():
         if value and several_machines:
-            there = ", ".join(sorted({*addresses().values()} - {LOOPBACK}))
+            usable = ", ".join(sorted({*addresses().values()} - {LOOPBACK}))
             raise RunFailedError(
-                f"{name}={value}: {platform.node()} has no such network interface; unset it, or name one of {there}"
+                f"{name}={value}: {platform.node()} has no such network interface; unset it, or name one of {usable}"
             )
         del os.environ[name]
 
 
 def unfit() -> dict[str, str]:
-    """The variables, of the two, that name no interface with an address on this machine."""
-    there = {*addresses().values()}
+    """Return those of the two variables that name no interface with an address on this machine."""
+    usable = {*addresses().values()}
     gloo, nccl = os.environ.get("GLOO_SOCKET_IFNAME"), os.environ.get("NCCL_SOCKET_IFNAME")
     found = {}
-    if gloo is not None and not {*gloo.split(",")} <= there:
+    if gloo is not None and not {*gloo.split(",")} <= usable:
         found["GLOO_SOCKET_IFNAME"] = gloo
-    if nccl and not nccl.startswith("^"):  # ^docker: all but these; =eth0: this one; eth: what begins so
+    if nccl and not nccl.startswith("^"):  # ^docker: all but these; =eth0: this one; eth: a prefix
         wanted = nccl.removeprefix("=").split(",")
-        if not any(name == word or (nccl[0] != "=" and name.startswith(word)) for name in there for word in wanted):
+        if not any(name == word or (nccl[0] != "=" and name.startswith(word)) for name in usable for word in wanted):
             found["NCCL_SOCKET_IFNAME"] = nccl
     return found

@@ -1,19 +1,16 @@
 """Asynchronous messages between real processes, over gloo.
 
-One thread of each process takes in whatever comes from anyone and sorts it; an algorithm's tasks wait for what they
-want among that. gloo can wait for a message but not ask whether it is there, so something has to wait for it all the
-time. A process has heard everything when all workers have said that they leave, itself among them: nothing overtakes on
-its way. That it has said so itself it hears from the next one, for only a message ends its waiting.
+Gloo can wait for a message but cannot poll, so one thread per process receives all messages and sorts them by channel.
+Messages never overtake each other, so that thread is done once every worker has announced that it leaves. Only a
+message can wake the thread, so the next worker echoes a worker's own announcement back to it.
 """
-
-from __future__ import annotations
 
 import threading
 import zlib
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, Self
 
 import torch
 import torch.distributed as dist
@@ -27,145 +24,110 @@ from distsgd.runner.runtimes.real.wire import Wire
 from distsgd.runner.runtimes.vectors import as_it_is
 
 HEADER = 16
-"""Numbers in a header: channel, how far the sender is, parts; their lengths, -1 for a scalar; the scalars."""
-
-FIRST_TAG = 1 << 30
-"""Of these messages; those of exchanges are below."""
-
-LEAVING, LEFT, HOLD = 0, -1, -2
-"""In place of a channel: a worker leaves; the answer of the next one; all are to stand still."""
+"""A header holds the channel, the sender's progress, the number of parts, their lengths (-1: a scalar), the scalars."""
+FIRST_TAG = 1 << 30  # exchanges use the tags below
+LEAVING, LEFT, HOLD = 0, -1, -2  # control channels: a worker leaves; the echo of that; stop for a checkpoint
 
 
 class Letter(NamedTuple):
-    """One message that has come."""
-
     sender: int
-    draw: int  # how far its sender was
+    draw: int  # the sender's progress
     payload: Payload
 
 
 class Hold(Protocol):
-    """How a process stands still when all do: see `runner.runtimes.real.consistent_cut`."""
+    """The interface of `consistent_cut.Cut`."""
 
     asked: bool
 
-    def begin(self) -> None:
-        """Begin, because worker 0 has called."""
-
-    def stand(self) -> None:
-        """Stand still until it is over, on a worker's own thread."""
+    def begin(self) -> None: ...
+    def stand(self) -> None: ...
 
 
 class Post:
-    """The asynchronous messages of one process.
+    """Sends and receives the asynchronous messages of one process. It waits at most `timeout_s` for a reply."""
 
-    Args:
-        group: all processes, with no limit of time.
-        timeout_s: how long to wait for an answer.
-        process_of: the process that speaks for a worker or server.
-        member_of: and back.
-        heard: called with how far the sender of a message was, by the task that loops over such, in its turn.
-    """
-
-    def __init__(
-        self,
-        worker: Member,
-        wire: Wire,
-        group: dist.ProcessGroup | None,
-        dtype: torch.dtype,
-        device: torch.device,
-        timeout_s: float,
-        process_of: Callable[[int], int],
-        member_of: Callable[[int], int],
-        heard: Callable[[int], None],
-    ) -> None:
+    def __init__(self, worker: Member, wire: Wire, dtype: torch.dtype, device: torch.device, timeout_s: float) -> None:
         self.worker, self.wire, self.dtype, self.device, self.timeout_s = worker, wire, dtype, device, timeout_s
-        self.group = group
-        self.process_of, self.member_of, self.heard = process_of, member_of, heard
-        self.changed = threading.Condition()
-        self.come: dict[int, deque[Letter]] = {}  # by channel
-        members = worker.size + len(worker.servers)
-        self.others = [member for member in range(members) if member != worker.rank]
-        self.leavers = worker.size if self.others else 0  # of whom that has not been heard yet
+        self.mesh, self.group = wire.mesh, wire.mesh.quiet
+        self.changed, self.turn = threading.Condition(), Turn()
+        self.come: dict[int, deque[Letter]] = defaultdict(deque)  # unread messages by channel
+        self.others = [member for member in (*range(worker.size), *worker.servers) if member != worker.rank]
+        self.active = worker.size if self.others else 0  # workers whose leaving has not been announced here
         self.failure: BaseException | None = None
-        self.turn = Turn()
         self.beside: list[threading.Thread] = []
         self.has_left = False
-        self.cut: Hold | None = None  # set by whoever wants checkpoints
-        self.sent = self.arrived = 0  # messages of algorithms
-        self.waiting = 0  # loops over messages that wait for one
-        self.looped: set[int] = set()  # their channels
-        # What is sent must be waited for too, if only to let go of it.
-        self.sending = ThreadPoolExecutor(1, thread_name_prefix="sending")
-        self.taking_in = self.thread("taking in", self._take_in)
-        self.taking_in.start()
-
-    # -- sending ---------------------------------------------------------------------------------------------------
+        self.cut: Hold | None = None  # set if the run writes checkpoints
+        self.sent = self.arrived = 0  # these do not count control messages
+        self.waiting = 0  # idle loops over messages
+        self.looped: set[int] = set()  # the channels that loops read
+        self.sending = ThreadPoolExecutor(1, "sending")  # waits for each send, so that its memory is freed
+        self.receiving = self.thread("receiving", self._receive_all)
+        self.receiving.start()
 
     def send(self, to: int, channel: str, payload: Payload) -> None:
         SUSPENSIONS.make_known()
-        self.wire.stand()
+        self.wire.sit_out_pause()
         self.worker.split.count_sent(self._send(to, number_of(channel), payload))
 
     def _send(self, to: int, channel: int, payload: Payload = ()) -> int:
-        """Send it; how many bytes of payload that are."""
-        vectors = [as_it_is(part.to("cpu")) for part in payload if isinstance(part, Tensor)]  # read when it is sent
+        """Send a message and return the bytes of its payload."""
+        vectors = [as_it_is(part.to("cpu")) for part in payload if isinstance(part, Tensor)]  # gloo reads it later
         scalars = [float(part) for part in payload if not isinstance(part, Tensor)]
         lengths = [part.numel() if isinstance(part, Tensor) else -1 for part in payload]
         numbers = [channel, self.worker.draw, len(lengths), *lengths, *scalars]
         if len(numbers) > HEADER:
             raise ValueError(f"a message of {len(vectors)} vectors and {len(scalars)} numbers has too many parts")
-        header = torch.zeros(HEADER, dtype=torch.float64)
-        header[: len(numbers)] = torch.tensor(numbers, dtype=torch.float64)
-        process = self.process_of(to)
-        vectors += self.wire.filling(vectors)
-        works = [
-            dist.isend(part, process, self.group, FIRST_TAG + place) for place, part in enumerate([header, *vectors])
-        ]
+        header = torch.tensor(numbers + [0] * (HEADER - len(numbers)), dtype=torch.float64)
+        process = self.mesh.process_of(to)
+        vectors += self.wire.padding(vectors)
+        works = [dist.isend(part, process, self.group, tag) for tag, part in enumerate([header, *vectors], FIRST_TAG)]
         self.sending.submit(lambda: [work.wait() for work in works if work is not None])
         with self.changed:
             self.sent += channel > 0
         return sum(vector.nbytes for vector in vectors) + 8 * len(scalars)
 
     def call_hold(self) -> None:
-        """Let all processes hold their workers."""
+        """Ask all processes to stop their workers for a checkpoint."""
         for member in self.others:
             self._send(member, HOLD)
         self._hold()
 
     def _hold(self) -> None:
-        assert self.cut is not None, "a process that can be held has its part in a cut"
+        assert self.cut is not None
         self.cut.begin()
         with self.changed:
             self.changed.notify_all()
 
-    # -- taking in -------------------------------------------------------------------------------------------------
-
     def thread(self, name: str, task: Callable[[], None]) -> threading.Thread:
-        """A thread, not yet started, that runs a task on this process's device. Its errors reach whoever waits."""
-        return threading.Thread(target=self._watched, args=(task,), name=name, daemon=True)
+        """Return an unstarted thread that runs a task on this process's device and passes its errors to `fail`."""
+        return threading.Thread(target=self._run_task, args=(task,), name=name, daemon=True)
 
-    def _watched(self, task: Callable[[], None]) -> None:
+    def _run_task(self, task: Callable[[], None]) -> None:
         try:
             if self.device.type == "cuda" and self.device.index is not None:
                 torch.cuda.set_device(self.device)  # every new thread starts on GPU 0
             task()
         except BaseException as error:
-            with self.changed:
-                self.failure = self.failure or error
-                self.changed.notify_all()
+            self.fail(error)
 
-    def _take_in(self) -> None:
-        while self.leavers:
+    def fail(self, error: BaseException) -> None:
+        """Raise an error in every thread that waits for a message. The first error wins."""
+        with self.changed:
+            self.failure = self.failure or error
+            self.changed.notify_all()
+
+    def _receive_all(self) -> None:
+        while self.active:
             header = torch.empty(HEADER, dtype=torch.float64)
             process = dist.recv(header, group=self.group, tag=FIRST_TAG)
             channel, draw, parts, *rest = header.tolist()
             if channel in (LEAVING, LEFT):
-                sender = self.member_of(process)
+                sender = self.mesh.member_of(process)
                 if channel == LEAVING and self.worker.rank == (sender + 1) % (len(self.others) + 1):
                     self._send(sender, LEFT)
                 with self.changed:
-                    self.leavers -= 1
+                    self.active -= 1
                     self.changed.notify_all()
                 continue
             if channel == HOLD:
@@ -173,34 +135,29 @@ class Post:
                 continue
             lengths, scalars = rest[: int(parts)], iter(rest[int(parts) :])
             vectors = [torch.empty(int(length), dtype=self.dtype) for length in lengths if length >= 0]
-            for place, vector in enumerate([*vectors, *self.wire.filling(vectors)], start=1):
+            for place, vector in enumerate([*vectors, *self.wire.padding(vectors)], start=1):
                 dist.recv(vector, process, self.group, FIRST_TAG + place)
             here = iter(vectors)
             payload = [next(scalars) if length < 0 else next(here).to(self.device) for length in lengths]
             with self.changed:
-                letters = self.come.setdefault(int(channel), deque())
-                letters.append(Letter(self.member_of(process), int(draw), tuple(payload)))
+                self.come[int(channel)].append(Letter(self.mesh.member_of(process), int(draw), tuple(payload)))
                 self.arrived += 1
                 self.changed.notify_all()
 
-    def _when(self, ready: Callable[[], bool], timeout_s: float | None = None) -> bool:
-        """Wait; `changed` is held before and after. Whether it was in time.
-
-        Raises:
-            Exception: what made another task of this process fail.
-        """
+    def _wait_for(self, ready: Callable[[], bool], timeout_s: float | None = None) -> bool:
+        """Wait for a condition while holding `changed`. Return False on timeout; raise if another thread failed."""
         in_time = self.changed.wait_for(lambda: ready() or self.failure is not None, timeout_s)
         if self.failure is not None:
             raise self.failure
         return in_time
 
     def has_come(self, source: int, channel: int) -> bool:
-        return any(letter.sender == source for letter in self.come.get(channel, ()))
+        return any(letter.sender == source for letter in self.come[channel])
 
     def take(self, source: int, channel: int) -> Payload:
-        """The next message of a sender, waited for."""
+        """Wait for a sender's next message."""
         with self.changed:
-            if not self._when(lambda: self.has_come(source, channel), self.timeout_s):
+            if not self._wait_for(lambda: self.has_come(source, channel), self.timeout_s):
                 raise TimeoutError(
                     f"worker {source} has not answered worker {self.worker.rank} for {self.timeout_s:g} s "
                     "(launcher.timeout_s)"
@@ -212,61 +169,51 @@ class Post:
             return letter.payload
 
     def next_of(self, channel: int) -> Letter | None:
-        """The next message of anybody, waited for; None when nothing can come any more."""
+        """Wait for the next message from anyone. Return None when no more can come."""
         with self.changed:
             self.looped.add(channel)
             self.waiting += 1
-            self._when(lambda: bool(self.come.get(channel)) or self.leavers == 0)
+            self._wait_for(lambda: bool(self.come[channel]) or self.active == 0)
             self.waiting -= 1
-            letters = self.come.get(channel)
-            return letters.popleft() if letters else None
+            return self.come[channel].popleft() if self.come[channel] else None
 
     def census(self) -> tuple[int, int, int]:
-        """(messages sent, messages that have come, loops over messages that are not waiting for one)."""
+        """Return the numbers of messages sent, of messages received, and of busy loops plus their unread messages."""
         loops = sum(thread.is_alive() for thread in self.beside) + self.worker.is_server
         with self.changed:
-            unread = sum(len(self.come.get(channel, ())) for channel in self.looped)
+            unread = sum(len(self.come[channel]) for channel in self.looped)
             return self.sent, self.arrived, loops - self.waiting + unread
 
-    # -- parting ---------------------------------------------------------------------------------------------------
-
     def run_beside(self, task: Callable[[], None]) -> None:
-        thread = self.thread("beside", task)
-        self.beside.append(thread)
-        thread.start()
+        self.beside.append(self.thread("beside", task))
+        self.beside[-1].start()
 
     def leave(self) -> None:
-        """Say so, wait for all others to say it, and for the tasks beside to end.
-
-        Worker 0 says it last, so that it can call a hold as long as anybody trains.
-        """
+        """Announce that this worker leaves, then wait for all other workers and for the side tasks."""
         if not self.has_left:
-            if self.worker.rank == 0:
-                self._become_last()
+            # Worker 0 leaves last, so that it can request a checkpoint as long as anyone trains.
+            while self.worker.rank == 0 and not self.has_left:
+                self._stand_by(lambda: self.active <= 1)
+                with self.turn.lock:  # keeps other threads from requesting one right now
+                    self.has_left = not self._is_held
             self.has_left = True
             for member in self.others if not self.worker.is_server else ():
                 self._send(member, LEAVING)
-        self._stand_by(lambda: self.leavers == 0)
-        for thread in (self.taking_in, *self.beside):
+        self._stand_by(lambda: self.active == 0)
+        for thread in (self.receiving, *self.beside):
             thread.join()
         if self.failure is not None:
             raise self.failure
-
-    def _become_last(self) -> None:
-        while not self.has_left:
-            self._stand_by(lambda: self.leavers <= 1)
-            with self.turn.lock:  # nobody calls a hold meanwhile
-                self.has_left = not self._is_held
 
     @property
     def _is_held(self) -> bool:
         return self.cut is not None and self.cut.asked
 
     def _stand_by(self, over: Callable[[], bool]) -> None:
-        """Wait for that, and stand still whenever all are to do so."""
+        """Wait for a condition, and take part in any checkpoint that is requested meanwhile."""
         while True:
             with self.changed:
-                self._when(lambda: self._is_held or over())
+                self._wait_for(lambda: self._is_held or over())
                 if not self._is_held:
                     return
             assert self.cut is not None
@@ -277,7 +224,7 @@ class Post:
 
 
 class Receipt(Request[Payload | None]):
-    """One message of a sender: see `Worker.receive`."""
+    """The handle that `Worker.receive` returns."""
 
     def __init__(self, post: Post, source: int, channel: str) -> None:
         self.post, self.source, self.channel = post, source, number_of(channel)
@@ -285,29 +232,27 @@ class Receipt(Request[Payload | None]):
 
     @property
     def arrived(self) -> bool:
-        if self._wait is None:
-            return True
         with self.post.changed:
-            return self.post.has_come(self.source, self.channel)
+            return self._wait is None or self.post.has_come(self.source, self.channel)
 
 
 class Letters:
-    """All messages of a channel: see `Worker.messages`."""
+    """The iterator that `Worker.messages` returns."""
 
     def __init__(self, post: Post, channel: str) -> None:
         self.post, self.channel = post, number_of(channel)
 
-    def __aiter__(self) -> Letters:
+    def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> tuple[int, Payload]:
         letter = await Request(lambda: self.post.next_of(self.channel))
         if letter is None:
             raise StopAsyncIteration
-        self.post.heard(letter.draw)
+        self.post.worker.hear(letter.draw)
         return letter.sender, letter.payload
 
 
 def number_of(channel: str) -> int:
-    """The number that stands for a channel in a header."""
+    """Return the number that represents a channel in a header."""
     return 1 + zlib.crc32(channel.encode())

@@ -1,10 +1,9 @@
-"""The runtime of real processes: torch.distributed, one process per GPU (per worker on a CPU).
+"""The worker on real processes: one process per GPU, or per worker on a CPU.
 
-A worker of several processes (a node of several GPUs) runs the algorithm in each of them on equal iterates: its
-gradient is the mean over them, and each carries its own share of every message, gathered inside the node.
+If a worker has several processes, each runs the algorithm on the same iterates. Their gradients are averaged. Each
+process sends its share of every message, and the receivers put the shares together inside their node.
+In an `asynchronous` run, only a worker's first process runs the algorithm. The others follow it and compute gradients.
 """
-
-from __future__ import annotations
 
 import inspect
 from collections import deque
@@ -18,7 +17,7 @@ from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.algorithms.topology import Graph
-from distsgd.algorithms.worker import Group, Handle, Layer, Payload, Vector
+from distsgd.algorithms.worker import Group, Layer, Payload, Vector
 from distsgd.runner.layered import placed
 from distsgd.runner.machine.clock import Mark, TrainingClock
 from distsgd.runner.machine.suspension import SUSPENSIONS
@@ -26,28 +25,25 @@ from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.problem import Problem
 from distsgd.runner.runtimes.accounting import all_reduce_bytes
 from distsgd.runner.runtimes.base import BatchQueue, Member, Saved
-from distsgd.runner.runtimes.handles import Composed
 from distsgd.runner.runtimes.real.driver import Request, drive
 from distsgd.runner.runtimes.real.exchange import Exchange, wait_for
 from distsgd.runner.runtimes.real.mesh import Mesh, new_group
 from distsgd.runner.runtimes.real.messages import Letters, Post, Receipt
 from distsgd.runner.runtimes.real.modelled import Modelled
 from distsgd.runner.runtimes.real.wire import Wire
-from distsgd.runner.runtimes.vectors import as_it_is, refuse_changed, version
+from distsgd.runner.runtimes.vectors import as_it_is, refuse_changed
+from distsgd.runner.torch_shortcuts import version
 
 Batches = Callable[[int], tuple[Tensor, Tensor]]
 
-# BatchNorm buffers are each worker's own; torch renamed the switch, and warns of the old name, in 2.15.
+# Each worker keeps its own BatchNorm buffers. Torch 2.15 renamed this switch and warns about the old name.
 _ddp_settings = inspect.signature(DistributedDataParallel).parameters
 OWN_BUFFERS: dict[str, Any] = {
     "forward_sync_buffers" if "forward_sync_buffers" in _ddp_settings else "broadcast_buffers": False
 }
 
-HOLD = -2
-"""In place of the number of a mini-batch."""
-
-MOST_UNSENT = 4
-"""Exchanges whose sending may lag behind: a worker that far ahead of a receiver waits for it."""
+DONE, HOLD = -1, -2  # orders to followers: training is over; stop for a checkpoint
+MOST_UNSENT = 4  # a worker that is more exchanges ahead of a receiver waits for it
 
 
 class GradientRequest(Request[Vector]):
@@ -64,18 +60,18 @@ class GradientRequest(Request[Vector]):
 
 
 class MeanRequest(Request[Vector]):
-    """The mean of a vector over a group, under way from now on."""
+    """The mean of a vector over a group. The all-reduce starts at once."""
 
-    def __init__(self, worker: ProcessWorker, x: Vector, group: Group) -> None:
+    def __init__(self, worker: "ProcessWorker", x: Vector, group: Group) -> None:
         wire, workers, length, device = worker.wire, len(group.ranks), x.numel(), x.device
         share = wire.share(x).clone().to(worker.mesh.home(device))
-        wire.stand()
-        parts = [share, *wire.filling([share])]
+        wire.sit_out_pause()
+        parts = [share, *wire.padding([share])]
         under_way = [dist.all_reduce(part, group=worker.mesh.across(group), async_op=True) for part in parts]
         works = [work for work in under_way if work is not None]
         worker.split.bytes_sent += sum(all_reduce_bytes(part.nbytes, workers) for part in parts)
 
-        def mean() -> Vector:  # without `self`: who forgets to await it is told as soon as it is dropped
+        def mean() -> Vector:  # must not refer to `self`, so that __del__ runs as soon as the handle is dropped
             wait_for(works)
             share.div_(workers)
             return wire.gathered(share, length).to(device)
@@ -92,23 +88,17 @@ class MeanRequest(Request[Vector]):
         return (yield self)
 
     def __del__(self) -> None:
-        self.worker.has_forgotten |= not self.is_awaited
+        self.worker.dropped_a_mean |= not self.is_awaited
 
 
 class ProcessWorker(Member):
-    """`algorithms.worker.Worker` on this process.
+    """A worker or server on this process.
 
-    Args:
-        batches: the mini-batch of each draw, a pure function; with `claims`, of each claim.
-        draws: how many mini-batches this worker has in all.
-        clock: the training clock.
-        asynchronous: whether the method sends messages that nobody has agreed upon. Such a worker's first process
-            runs the method, and the others compute gradients for it.
-        timeout_s: how long an asynchronous worker waits for an answer.
-        modelled: what gradients and messages are to take, where they stand for others.
+    `claims` is its `batch_queue`. `batches` maps a draw, or a number from that queue, to a mini-batch.
     """
 
     clock: TrainingClock
+    optimizer: LocalOptimizer
     counters = ("draw", "exchanges")
 
     def __init__(
@@ -130,27 +120,19 @@ class ProcessWorker(Member):
         modelled: Modelled | None = None,
     ) -> None:
         everyone = Group(tuple(range(mesh.workers)))
-        super().__init__(mesh.worker, everyone, per_node, mesh.servers, per_epoch, seed, graph, claims)
-        self.mesh, self.problem, self.batches, self.draws = mesh, problem, batches, draws
-        self.optimizer: LocalOptimizer = optimizer
-        self.clock = clock
+        super().__init__(
+            mesh.worker, everyone, per_node, mesh.servers, per_epoch, draws, seed, graph, optimizer, claims, clock
+        )
+        self.mesh, self.problem, self.batches = mesh, problem, batches
         self.wire, self.modelled = Wire(mesh, clock, self.split, modelled), modelled
-        self.post: Post | None = None
-        if asynchronous and mesh.lane == 0:
-            where = mesh.process_of, mesh.member_of
-            self.post = Post(self, self.wire, mesh.quiet, problem.dtype, problem.device, timeout_s, *where, self.hear)
-        self.leads = asynchronous and mesh.per_worker > 1 and not mesh.is_server
-        self.is_over = False  # there is no point in more work
-        self.exchanges = 0
+        has_post = asynchronous and mesh.lane == 0
+        self.post = Post(self, self.wire, problem.dtype, problem.device, timeout_s) if has_post else None
+        self.leads = has_post and mesh.per_worker > 1 and not mesh.is_server
+        self.is_over = False  # set to end training early
         self.outbox: deque[list[dist.Work]] = deque()
         self.loss = torch.zeros(())
         self._reducer: tuple[Group | None, DistributedDataParallel] | None = None
         self._backward_done: Mark | None = None
-
-    @property
-    def lr(self) -> float:
-        """The learning rate of the next step."""
-        return self.optimizer.lr
 
     @cached_property
     def layers(self) -> Sequence[Layer]:
@@ -169,11 +151,10 @@ class ProcessWorker(Member):
         return self.own_part(self.problem.initial())
 
     def save(self) -> Saved:
-        # Torch's reducer sums its first gradients in another order than all later ones. Whoever goes on from here
-        # has a new one; so has this run.
+        # DDP sums its first gradient in a different order. A resumed run has a new DDP, so this run needs one too.
         self._reducer = None
         waited_s = self.split.wait_s
-        saved = super().save()  # which waits for what is under way, while the clock stands still
+        saved = super().save()  # waits for pending handles, which must not count as waiting time
         saved["split"]["wait_s"] = self.split.wait_s = waited_s
         return saved
 
@@ -186,7 +167,7 @@ class ProcessWorker(Member):
 
     def has_work(self) -> Request[bool]:
         return Request(
-            lambda: not self.is_over and (self.draw < self.draws if self.claims is None else self.has_claim())
+            lambda: not self.is_over and (self.draw < self.draws if self.batch_queue is None else self.reserve_batch())
         )
 
     def meet(self, there: Group) -> None:
@@ -198,17 +179,13 @@ class ProcessWorker(Member):
 
     # -- computing -------------------------------------------------------------------------------------------------
 
-    def gradient(self, x: Vector, mean_over: Group | None = None) -> Handle[Vector]:
-        if mean_over is not None and self.compresses(mean_over):
-            return Composed(self.mean_gradient(self.gradient(x), mean_over))
-        at = self.given(x)
-        return GradientRequest(at, lambda: self._gradient(at, mean_over))
+    def gradient_at(self, x: Vector, mean_over: Group | None) -> GradientRequest:
+        return GradientRequest(x, lambda: self._gradient(x, mean_over))
 
     def _gradient(self, x: Vector, mean_over: Group | None) -> Vector:
         slot, draw = self.next_batch()
-        number = draw if self.claims is None else draw * self.size + slot
-        if self.leads:
-            self._tell_followers(x, number)
+        number = draw if self.batch_queue is None else draw * self.size + slot
+        self._order_followers(number, x)
         return self._gradient_of(x, number, mean_over)
 
     def _gradient_of(self, x: Vector, number: int, mean_over: Group | None) -> Vector:
@@ -216,32 +193,31 @@ class ProcessWorker(Member):
         batch = self.batches(number)
         loaded_s = self.clock.now()
         reducer = self._reducer_for(mean_over)
-        draw, slot = (number, self.rank) if self.claims is None else divmod(number, self.size)
+        draw, slot = (number, self.rank) if self.batch_queue is None else divmod(number, self.size)
         if self.modelled is not None:
             beside = None if mean_over is None or reducer is None else self.mesh.across(mean_over)
-            self.modelled.begin(self.gradients if self.claims is not None else draw, started_s, reducer, beside)
+            self.modelled.begin(self.gradients if self.batch_queue is not None else draw, started_s, reducer, beside)
         self.loss, g = self.problem.gradient(x, batch, (slot, self.mesh.lane, draw), reducer, self._note_reduced)
         self.split.data_s += loaded_s - started_s
         if self.modelled is not None:
             self.split.wait_s += self.modelled.end()
         if reducer is not None:
             ranks = self.mesh.per_worker * (1 if mean_over is None else len(mean_over.ranks))
-            sent = [g, *(self.wire.filling([g]) if mean_over is not None else ())]
+            sent = [g, *(self.wire.padding([g]) if mean_over is not None else ())]
             self.split.count_sent(sum(all_reduce_bytes(part.nbytes, ranks) for part in sent))
         return g
 
     def _note_reduced(self) -> None:
-        """What the reducer still waited for once the backward pass was over is communication that nothing hid."""
+        """Count the time that DDP took after the backward pass as waiting, because nothing overlapped it."""
         if self.modelled is not None:
             self.modelled.reduced()
         if self._backward_done is not None:
             self.split.wait_s += self.clock.waited_s(self._backward_done.elapsed_s() / self.clock.slower)
 
     def _reducer_for(self, group: Group | None) -> DistributedDataParallel | None:
-        """Torch's DDP over the processes whose gradients are averaged: its native reducer, without a Python hook.
+        """Return torch's DDP for the processes whose gradients are averaged, or None for a single process.
 
-        One lives at a time, because two on one model would both answer its backward pass; a method that changes its
-        group does so once, at a switch, and pays for a new one there.
+        Only one may exist at a time, because each hooks into the backward pass. Changing the group builds a new one.
         """
         if self.mesh.per_worker == 1 and (group is None or len(group.ranks) == 1):
             self._reducer = None
@@ -260,11 +236,7 @@ class ProcessWorker(Member):
             members = [w * self.mesh.per_worker + lane for w in group.ranks for lane in range(self.mesh.per_worker)]
             processes = self.mesh.groups.get(tuple(members)) or new_group(members)
         reducer = DistributedDataParallel(
-            self.problem.forward,
-            process_group=processes,
-            gradient_as_bucket_view=True,
-            init_sync=False,
-            **OWN_BUFFERS,
+            self.problem.forward, process_group=processes, gradient_as_bucket_view=True, init_sync=False, **OWN_BUFFERS
         )
         if self._backward_done is None:
             self._backward_done = Mark(self.problem.device)
@@ -279,7 +251,7 @@ class ProcessWorker(Member):
     ) -> Exchange:
         self.exchanges += 1
         SUSPENSIONS.make_known()
-        self.wire.stand()
+        self.wire.sit_out_pause()
         exchange = Exchange(self.wire, outgoing, incoming, like, self.exchanges)
         self.outbox.append(exchange.sends)
         if len(self.outbox) > MOST_UNSENT:
@@ -301,7 +273,7 @@ class ProcessWorker(Member):
         return Letters(self._posted, channel)
 
     def beside(self, task: Coroutine[Any, Any, None]) -> None:
-        post, self.has_company = self._posted, True
+        post, self.has_side_tasks = self._posted, True
 
         def run() -> None:
             with post.turn.lock:
@@ -314,50 +286,42 @@ class ProcessWorker(Member):
 
     @property
     def _posted(self) -> Post:
-        assert self.post is not None, "a method that sends messages of this kind declares that it is not synchronous"
+        assert self.post is not None, "an algorithm that uses send or receive must set synchronous = False"
         return self.post
 
-    def _tell_followers(self, x: Vector | None, number: int = -1) -> None:
-        """Tell the other processes of this worker to compute a gradient; without x, that there is none left."""
-        inside, source = self.mesh.inside, self.mesh.process_of(self.rank)
-        dist.broadcast(torch.tensor([number]), source, group=self.mesh.orders)
-        if x is not None:
-            self.mesh.broadcast(x.to("cpu", copy=True), source, inside)
+    def _order_followers(self, number: int, x: Vector | None = None) -> None:
+        """Send this worker's other processes an order: a mini-batch number and x, or DONE or HOLD."""
+        if self.leads:
+            dist.broadcast(torch.tensor([number]), self.mesh.rank, group=self.mesh.orders)
+            if x is not None:
+                self.mesh.broadcast(x.to("cpu", copy=True), self.mesh.rank, self.mesh.inside)
 
     def follow(self) -> Iterator[bool]:
-        """Compute gradients for the first process of this worker until it has no more.
-
-        Yields whether all workers are held now, instead of having computed one.
-        """
+        """Carry out the orders of this worker's first process. Yield False after a gradient, and True for HOLD."""
         inside, source = self.mesh.inside, self.mesh.process_of(self.rank)
         number = torch.zeros(1, dtype=torch.int64)
         x = self.problem.initial().to("cpu")
         while True:
             dist.broadcast(number, source, group=self.mesh.orders)
-            if number == HOLD:
-                yield True
-                continue
-            if number < 0:
+            if (order := int(number)) == DONE:
                 return
-            x = self.mesh.broadcast(x, source, inside)
-            self.draw = int(number) // (self.size if self.claims is not None else 1) + 1
-            self.optimizer.go_to(self.draw - 1)  # for the record
-            self._gradient_of(x.to(self.problem.device), int(number), None)
-            yield False
+            if order != HOLD:
+                x = self.mesh.broadcast(x, source, inside)
+                self.draw = order // (self.size if self.batch_queue is not None else 1) + 1
+                self.optimizer.go_to(self.draw - 1)  # so that the recorded learning rate is right
+                self._gradient_of(x.to(self.problem.device), order, None)
+            yield order == HOLD
 
     def release_followers(self) -> None:
-        if self.leads and self.mesh.lane == 0:
-            self._tell_followers(None)
+        self._order_followers(DONE)
 
     def hold_followers(self) -> None:
-        """Let them know that all workers are held now: see `runner.runtimes.real.consistent_cut`."""
-        if self.leads and self.mesh.lane == 0:
-            self._tell_followers(None, HOLD)
+        self._order_followers(HOLD)
 
     def close(self) -> None:
         if self.post is not None:
             self.post.close()
         while self.outbox:
             wait_for(self.outbox.popleft())
-        self.wire.close()
+        self.wire.watcher.shutdown()
         self._reducer = None

@@ -1,9 +1,7 @@
-"""What one process sends and receives for its worker: its share of each vector, counted and timed."""
-
-from __future__ import annotations
+"""Splits a worker's vectors among its processes, and counts their bytes and waiting time."""
 
 from collections.abc import Callable, Iterable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
 import torch
@@ -20,35 +18,30 @@ S = TypeVar("S")
 
 
 class Wire:
-    """
-    Args:
-        clock: the training clock; `split` is filled in along with it.
-        modelled: where messages stand for larger ones.
-    """
-
     def __init__(self, mesh: Mesh, clock: TrainingClock, split: Split, modelled: Modelled | None = None) -> None:
         self.mesh, self.clock, self.split, self.modelled = mesh, clock, split, modelled
-        self._watcher: ThreadPoolExecutor | None = None
+        # gloo reports a message only to someone who waits for it. This thread does so; it starts on first use.
+        self.watcher = ThreadPoolExecutor(1, "arrivals")
 
     def share(self, x: Vector) -> Tensor:
-        """The part of a vector that this process carries for its worker, all parts padded to one length."""
+        """Return the part of a vector that this process sends. All parts are padded to the same length."""
         if self.mesh.per_worker == 1:
             return x
         length = -(-x.numel() // self.mesh.per_worker)
         padded = torch.nn.functional.pad(x, (0, length * self.mesh.per_worker - x.numel()))
         return padded.narrow(0, self.mesh.lane * length, length)
 
-    def filling(self, parts: Iterable[Tensor]) -> list[Tensor]:
-        """What travels beside these, in one message, because they stand for larger ones."""
-        return [] if self.modelled is None else self.modelled.filling(sum(part.nbytes for part in parts))
+    def padding(self, parts: Iterable[Tensor]) -> list[Tensor]:
+        """Return the zeros that bring a message to its modelled size."""
+        return [] if self.modelled is None else self.modelled.padding(sum(part.nbytes for part in parts))
 
-    def stand(self) -> None:
-        """Stand still before something is sent, where that is planned."""
+    def sit_out_pause(self) -> None:
+        """Wait for the end of a planned pause. Call this before sending."""
         if self.modelled is not None:
-            self.split.wait_s += self.modelled.stand()
+            self.split.wait_s += self.modelled.sit_out_pause()
 
     def gathered(self, share: Tensor, length: int) -> Vector:
-        """The whole vector of which each process of this worker has its share."""
+        """Assemble a vector from the shares of this worker's processes."""
         if self.mesh.per_worker == 1:
             return share
         whole = torch.empty(share.numel() * self.mesh.per_worker, dtype=share.dtype, device=share.device)
@@ -57,7 +50,7 @@ class Wire:
         return whole[:length]
 
     def agreed(self, here: bool) -> bool:
-        """Whether something has come to all processes of this worker: they must act alike."""
+        """Return whether something has arrived at all of this worker's processes, which must act alike."""
         if self.mesh.inside is None:
             return here
         votes = torch.tensor([int(here)])
@@ -65,18 +58,8 @@ class Wire:
         return bool(votes.item())
 
     def timed(self, wait: Callable[[], S]) -> S:
-        """What is waited for, with the time that this takes entered as such."""
+        """Call `wait` and count its duration as waiting time."""
         started_s = self.clock.now()
         value = wait()
         self.split.wait_s += self.clock.waited_s(self.clock.now() - started_s)
         return value
-
-    def watch(self, wait: Callable[[], None]) -> Future[None]:
-        """Wait in a thread: gloo does not tell that a message has arrived before it is waited for."""
-        if self._watcher is None:
-            self._watcher = ThreadPoolExecutor(max_workers=1, thread_name_prefix="arrivals")
-        return self._watcher.submit(wait)
-
-    def close(self) -> None:
-        if self._watcher is not None:
-            self._watcher.shutdown()

@@ -1,1 +1,1 @@
-"""Virtual workers in one process, on a clock of their own."""
+"""The virtual cluster: all workers run in one process, on a simulated clock. Start reading in `simulator`."""

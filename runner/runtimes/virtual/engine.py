@@ -1,7 +1,7 @@
 """Virtual time: an event heap, and the coroutines that wait for its events.
 
-Events happen in the order of (time, sequence of posting), so a run is a pure function of what it is given. A coroutine
-that awaits a `Pending` is parked until that is done; everything else it does takes no virtual time.
+Events happen in order of time, and ties in the order of posting, so a run is deterministic. A coroutine that awaits a
+`Pending` is parked until that completes. Everything else that it does takes no virtual time.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 class Pending(Generic[T]):
-    """Something under way; at most one task waits for it."""
+    """An operation in progress. At most one task waits for it."""
 
     __slots__ = ("done", "task", "value")
 
@@ -38,7 +38,6 @@ class Pending(Generic[T]):
         return self.value
 
     def complete(self, value: T) -> None:
-        """End what is under way: whoever waits for it goes on."""
         self.done, self.value = True, value
         self.wake()
 
@@ -48,19 +47,17 @@ class Pending(Generic[T]):
             task.advance()
 
     def stood_still(self, since_s: float) -> None:
-        """The worker that waits for it goes on after a pause: what it has to do for it itself falls due later."""
+        """Postpone the operation, because the waiting worker was paused from `since_s` until now."""
 
     def describe(self) -> str:
-        """What a task waits for, for people: "worker 3 waits for ..."."""
+        """Complete the sentence "worker 3 waits for ..." of a deadlock report."""
         return "an event"
 
 
 class Task:
-    """One coroutine of one worker: an algorithm's `run`.
+    """Drives an algorithm's `run` on one worker and calls `yielded` with each iterate.
 
-    Args:
-        yielded: called with each iterate; virtual time stands still meanwhile.
-        awaited: the coroutine that `run` awaits, if it has been given one.
+    If `run` only wraps a coroutine, pass that as `awaited`, so that it is closed even if it never starts.
     """
 
     __slots__ = ("_awaited", "_is_due", "_run", "_step", "_yielded", "engine", "name", "paused_s", "waits_for")
@@ -77,8 +74,8 @@ class Task:
         self._run, self._yielded = run, yielded
         self._step = run.__anext__().__await__()
         self.waits_for: Pending[Any] | None = None
-        self.paused_s: float | None = None  # since when it stands still
-        self._is_due = False  # what it waits for has come during a pause
+        self.paused_s: float | None = None  # when the current pause began
+        self._is_due = False  # it was woken during the pause
 
     def advance(self) -> None:
         """Run until the coroutine waits for something, or ends."""
@@ -107,7 +104,6 @@ class Task:
         self.paused_s = self.engine.now
 
     def resume(self) -> None:
-        """Go on after a pause."""
         assert self.paused_s is not None, f"{self.name} is not paused"
         since_s, self.paused_s = self.paused_s, None
         if self._is_due:
@@ -117,7 +113,7 @@ class Task:
             self.waits_for.stood_still(since_s)
 
     def close(self) -> None:
-        """End it where it stands."""
+        """Kill the task."""
         if self.waits_for is not None:
             self.waits_for.task = None
         with contextlib.suppress(GeneratorExit, StopIteration, StopAsyncIteration):
@@ -126,13 +122,13 @@ class Task:
         self.engine.end(self)
 
     def forsake(self) -> None:
-        """It will not go on. Of a coroutine that has not even begun Python would complain."""
+        """Close a coroutine that never started, so that Python does not warn about it."""
         if self._awaited is not None and inspect.getcoroutinestate(self._awaited) == inspect.CORO_CREATED:
             self._awaited.close()
 
 
 class VirtualClock:
-    """An engine's time, asked for as that of a real run is."""
+    """Shows an engine's time through the interface of the real training clock."""
 
     suspended_s = 0.0
 
@@ -144,7 +140,7 @@ class VirtualClock:
 
 
 class Engine:
-    """The heap and the clock."""
+    """The event heap and the current virtual time in seconds."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -159,17 +155,15 @@ class Engine:
         self._posted += 1
 
     def start(self, task: Task) -> None:
-        """Let a task begin, now."""
         self.tasks[task] = None
         self.at(self.now, lambda _: task.advance() if task in self.tasks else None)
 
     def hold(self, task: Task) -> None:
-        """Let a task stand still between two steps, until `release`."""
+        """Pause a task between two steps, until `release`."""
         task.pause()
         self.held.append(task)
 
     def release(self) -> None:
-        """Let those that are held go on, all now."""
         held, self.held = self.held, []
         for task in held:
             task.resume()
@@ -178,23 +172,18 @@ class Engine:
         self.tasks.pop(task, None)
 
     def stop(self) -> None:
-        """Let `run` end here, at the end of a step; no task goes on."""
+        """End `run` early. Call this at the end of a step."""
         self.close()
         for task in self.tasks:
             task.pause()
         self.tasks.clear()
 
     def close(self) -> None:
-        """Nothing goes on, whether all has ended or not."""
         for task in self.tasks:
             task.forsake()
 
     def run(self) -> None:
-        """Until all tasks have ended; or, while some are `held`, until nothing more happens without them.
-
-        Raises:
-            DeadlockError: they cannot.
-        """
+        """Process events until all tasks have ended, or until nothing can happen without the `held` tasks."""
         events, pop = self._events, heapq.heappop
         while self.tasks:
             if not events:

@@ -1,18 +1,14 @@
-"""Carrying out a plan of failures on the virtual cluster.
+"""Carries out a failure plan on the virtual cluster.
 
-A worker that dies takes nothing back: what it has sent arrives. What reaches it while it is dead is lost. The others
-stop waiting for what it has not sent `detection_s` later, and their exchanges come without it; a collective waits for
-`timeout_s` and then fails the run. What a method makes of that is the method's business.
+Messages that a worker sent before it died still arrive. Messages that reach it while it is dead are lost. After
+`detection_s`, the others' exchanges complete without it. A collective waits for `timeout_s` and then fails the run.
 
-A worker that returns takes up the step and the message numbers of a living one, so that the messages of both sides
-match again. The numbers that it skips so are never sent, and those that it had got to before are not sent to it again:
-nobody waits for either. The means that were under way there it takes part in too.
+A returning worker adopts the step and the exchange number of a living one, and joins that worker's pending means.
+Nobody waits for the exchanges that it skips, and it does not wait for those that it repeats.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, fields, is_dataclass, replace
+from dataclasses import dataclass, is_dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -21,7 +17,7 @@ from torch import Tensor
 from distsgd.algorithms.worker import Vector
 from distsgd.runner.cluster.failures import Failures, Happening
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.runtimes.encoding import state_of
+from distsgd.runner.runtimes.encoding import attributes, from_attributes, instances_in
 from distsgd.runner.runtimes.gradients import Buffers
 from distsgd.runner.runtimes.handles import Ready
 from distsgd.runner.runtimes.vectors import as_it_is
@@ -30,94 +26,85 @@ from distsgd.runner.runtimes.virtual.simulator import Cluster, VirtualWorker
 
 
 @dataclass
-class Standing:
-    """Where a worker stood at its last yield."""
+class Snapshot:
+    """A worker's state at its last yield."""
 
     iterate: Vector
     buffers: list[Buffers]
-    state: Any = None  # a copy, without the messages that were under way
+    state: Any = None  # a copy, without pending messages
     draw: int = 0
     exchanges: int = 0
 
 
+@dataclass
 class Mishaps:
-    """The plan at work.
+    """Kills, pauses and restarts workers at the planned times."""
 
-    Args:
-        start: lets a worker begin its algorithm.
-        changed: called when a worker has died or returned.
-        take_place: of a method that knows how, `Stepwise.replace`: puts an iterate into a copy of a living worker's
-            state. For others a fresh state takes that one's whole numbers.
-    """
+    cluster: Cluster
+    failures: Failures
+    plan: list[Happening]
+    start: Callable[[VirtualWorker], None]  # starts a worker's algorithm
+    changed: Callable[[], None]  # called after a death or a return
+    take_place: Callable[[Any, Vector], None] | None = None  # the algorithm's `Stepwise.replace`, if it has one
 
-    def __init__(
-        self,
-        cluster: Cluster,
-        failures: Failures,
-        plan: list[Happening],
-        start: Callable[[VirtualWorker], None],
-        changed: Callable[[], None],
-        take_place: Callable[[Any, Vector], None] | None = None,
-    ) -> None:
-        self.take_place = take_place
-        self.cluster, self.engine, self.failures = cluster, cluster.engine, failures
-        self.start, self.changed = start, changed
-        self.dead: dict[int, float] = {}  # rank -> since when
-        self.initial: list[Standing] = []
-        self.skipped: dict[int, list[range]] = {}  # numbers of exchanges that a worker was not there for
-        self.had: dict[int, int] = {}  # the number that a worker had got to when it died
-        if plan:
-            cluster.begun = self._begun
-            kept = cluster.source.buffers_of
-            self.initial = [Standing(worker.x0, kept(worker.processes)) for worker in cluster.workers]
-            for worker in cluster.workers:
+    def __post_init__(self) -> None:
+        self.engine, workers = self.cluster.engine, self.cluster.workers
+        self.dead: dict[int, float] = {}  # rank -> time of death
+        self.skipped: dict[int, list[range]] = {}  # rank -> numbers of the exchanges that it missed
+        self.reached: dict[int, int] = {}  # rank -> its highest exchange number before a death
+        self.initial = [Snapshot(worker.x0, worker.buffers()) for worker in workers if self.plan]
+        self.latest = dict(enumerate(self.initial))
+        if self.plan:
+            self.cluster.on_collective = self._watch
+            for worker in workers:
                 worker.never_comes = partial(self._never_comes, worker.rank)
-        self.standing = dict(enumerate(self.initial))
-        for each in plan:
-            action = {"dies": self._die, "returns": self._return, "pauses": self._pause, "resumes": self._resume}
-            self.engine.at(each.time_s, action[each.what], cluster.workers[each.worker])
+        actions = {"dies": self._die, "returns": self._return, "pauses": self._pause, "resumes": self._resume}
+        for each in self.plan:
+            self.engine.at(each.time_s, actions[each.what], workers[each.worker])
 
     def yielded(self, worker: VirtualWorker, x: Vector) -> None:
-        """Remember where a worker stands, for those that may have to start from there."""
-        buffers = self.cluster.source.buffers_of(worker.processes)
+        """Remember a worker's state, because a returning worker may start from it."""
         state = copied(worker.state)
-        self.standing[worker.rank] = Standing(as_it_is(x), buffers, state, worker.draw, worker.exchanges)
+        self.latest[worker.rank] = Snapshot(as_it_is(x), worker.buffers(), state, worker.draw, worker.exchanges)
+
+    def _collectives(self) -> list[Collective]:
+        return [collective for pending in self.cluster.collectives.values() for collective in pending]
 
     def _pause(self, worker: VirtualWorker) -> None:
         if worker.task is not None:
-            for task in (worker.task, *worker.companions):
+            for task in (worker.task, *worker.side_tasks):
                 task.pause()
 
     def _resume(self, worker: VirtualWorker) -> None:
         if worker.task is None:
             return
         since_s, waits_for = worker.task.paused_s, worker.task.waits_for
-        for collective in [each for under_way in self.cluster.collectives.values() for each in under_way]:
+        for collective in self._collectives():
             if since_s is not None and collective.joined.get(worker.rank, waits_for) is not waits_for:
-                collective.stood_still(worker.rank, since_s)  # in the background
-        for task in (*worker.companions, worker.task):  # it may be about to end, once they have done their part
+                collective.stood_still(worker.rank, since_s)  # a mean that runs in the background
+        for task in (*worker.side_tasks, worker.task):  # side tasks first, because the main task may end at once
             task.resume()
 
     def _die(self, worker: VirtualWorker) -> None:
         if worker.task is None or worker.task not in self.engine.tasks:
             return  # it has finished
-        for task in (worker.task, *worker.companions):
+        for task in (worker.task, *worker.side_tasks):
             task.close()
-        for mean in means_in(worker.state):
-            mean.is_awaited = True  # as nobody can any more
+        for mean in instances_in(worker.state, Reduction):
+            mean.is_awaited = True  # the algorithm did not forget it
         worker.task = None
-        worker.companions.clear()
+        worker.side_tasks.clear()
         worker.expected.clear()
         worker.letters.clear()
         self.cluster.source.forget(worker.processes)
         self.dead[worker.rank] = self.engine.now
         if all(worker.task is None for worker in self.cluster.workers):
             raise RunFailedError(f"worker {worker.rank} died at {self.engine.now:.6g} s, and no worker is left")
-        self.had[worker.rank] = max(worker.exchanges, self.had.get(worker.rank, 0))
-        for collective in [each for under_way in self.cluster.collectives.values() for each in under_way]:
+        self.reached[worker.rank] = max(worker.exchanges, self.reached.get(worker.rank, 0))
+        for collective in self._collectives():
             if worker.rank in collective.group.ranks:
                 collective.leave(worker.rank)
-                self._give_time(collective, worker.rank)
+                self._start_timeout(collective, worker.rank)
         self.engine.at(self.engine.now + self.failures.detection_s, self._detected, (worker, self.engine.now))
         self.changed()
 
@@ -128,15 +115,15 @@ class Mishaps:
             self._release(worker.rank, lambda number: number > worker.exchanges)
 
     def _release(self, source: int, never_sent: Callable[[int], bool]) -> None:
-        """Nobody waits any longer for those messages of a worker."""
+        """Stop all waiting for the messages that `source` will never send."""
         for worker in self.cluster.workers:
             for sender, number in list(worker.expected):
                 if sender == source and never_sent(number):
                     worker.expected.pop((sender, number)).take(sender, None, self.engine.now)
 
     def _never_comes(self, target: int, source: int, number: int) -> bool:
-        if number <= self.had.get(target, 0):
-            return True  # it came to the target's former life, or was lost while that was dead
+        if number <= self.reached.get(target, 0):
+            return True  # it arrived before the target died, or was lost while the target was dead
         died_s = self.dead.get(source)
         detected = died_s is not None and self.engine.now >= died_s + self.failures.detection_s
         if detected and number > self.cluster.workers[source].exchanges:
@@ -148,60 +135,54 @@ class Mishaps:
             return
         hops = range(1, worker.size)
         living = (rank for hop in hops if (rank := (worker.rank + hop) % worker.size) not in self.dead)
-        there = self.standing[next(living)]
-        if there.draw >= worker.draws:
-            return  # too late: that one has finished
-        own, first = self.standing[worker.rank], self.initial[worker.rank]
-        source = {"neighbour": there, "checkpoint": own, "initial": first}[self.failures.return_state]
-
-        def begin_again(state: Any) -> Any:
-            x = as_it_is(source.iterate)
-            try:
-                if there.state is None:  # nobody has taken a step yet
-                    if self.take_place is None:
-                        return replace(state, x=x)
-                    self.take_place(state, x)
-                    return state
-                if self.take_place is not None:
-                    taken = copied(there.state, also_in(worker, there.state))
-                    self.take_place(taken, x)
-                    return taken
-                counters = {name: each for name, each in vars(there.state).items() if type(each) is int}
-                return replace(state, x=x, **counters)
-            except TypeError as error:
-                raise RunFailedError(
-                    f"worker {worker.rank} cannot return with a {type(state).__qualname__}: its state must be a "
-                    f"dataclass with the iterate in `x`, see Worker.restore ({error})"
-                ) from error
-
-        worker.begin_again = begin_again
+        peer = self.latest[next(living)]
+        if peer.draw >= worker.draws:
+            return  # too late: the neighbour has finished
+        own, first = self.latest[worker.rank], self.initial[worker.rank]
+        source = {"neighbour": peer, "checkpoint": own, "initial": first}[self.failures.return_state]
+        worker.begin_again = partial(self._returning_state, worker, peer.state, source.iterate)
         self.cluster.farewells.note_return(worker.rank)
-        self.cluster.source.set_buffers(worker.processes, source.buffers)
+        worker.set_buffers(source.buffers)
         worker.split.wait_s += self.engine.now - self.dead.pop(worker.rank)
-        missed = range(worker.exchanges + 1, there.exchanges + 1)
+        missed = range(worker.exchanges + 1, peer.exchanges + 1)
         self.skipped.setdefault(worker.rank, []).append(missed)
-        worker.draw, worker.exchanges = there.draw, there.exchanges
-        worker.mailbox = {key: (None, at) for key, (_, at) in worker.mailbox.items() if key[1] > there.exchanges}
+        worker.draw, worker.exchanges = peer.draw, peer.exchanges
+        worker.mailbox = {key: (None, at) for key, (_, at) in worker.mailbox.items() if key[1] > peer.exchanges}
         if worker.optimizer is not None:
-            worker.optimizer.begin_again(there.draw)
-        self.standing[worker.rank] = replace(there, iterate=source.iterate, buffers=source.buffers)
-        worker.has_forgotten = False
+            worker.optimizer.begin_again(peer.draw)
+        self.latest[worker.rank] = replace(peer, iterate=source.iterate, buffers=source.buffers)
+        worker.dropped_a_mean = False
         self._release(worker.rank, missed.__contains__)
         self.start(worker)
         self.changed()
 
-    def _begun(self, collective: Collective) -> None:
+    def _returning_state(self, worker: VirtualWorker, living: Any, iterate: Vector, fresh: Any) -> Any:
+        """Build a returning worker's state from that of a living worker, which is None before its first step."""
+        try:
+            if self.take_place is None:
+                values = {} if living is None else vars(living)
+                counters = {name: value for name, value in values.items() if type(value) is int}
+                return replace(fresh, x=as_it_is(iterate), **counters)
+            state = fresh if living is None else copied(living, join_means(worker, living))
+            self.take_place(state, as_it_is(iterate))
+        except TypeError as error:
+            raise RunFailedError(
+                f"worker {worker.rank} cannot return with a {type(fresh).__qualname__}: its state must be a "
+                f"dataclass with the iterate in `x`, see Worker.restore ({error})"
+            ) from error
+        return state
+
+    def _watch(self, collective: Collective) -> None:
         for rank in collective.group.ranks:
             if rank in self.dead:
-                self._give_time(collective, rank)
+                self._start_timeout(collective, rank)
 
-    def _give_time(self, collective: Collective, rank: int) -> None:
+    def _start_timeout(self, collective: Collective, rank: int) -> None:
         self.engine.at(self.engine.now + self.failures.timeout_s, self._time_out, (collective, rank, self.dead[rank]))
 
     def _time_out(self, wait: tuple[Collective, int, float]) -> None:
         collective, rank, died_s = wait
-        under_way = collective in self.cluster.collectives.get((collective.kind, collective.group), ())
-        if under_way and collective.joined and self.dead.get(rank) == died_s:
+        if collective in self._collectives() and collective.joined and self.dead.get(rank) == died_s:
             raise RunFailedError(
                 f"worker {rank} died at {died_s:.6g} s: a {collective.kind} over {len(collective.group.ranks)} workers "
                 f"waited for it in vain, failures.timeout_s={self.failures.timeout_s:g}, until {self.engine.now:.6g} s "
@@ -209,38 +190,23 @@ class Mishaps:
             )
 
 
-def also_in(worker: VirtualWorker, state: Any) -> dict[int, Any]:
-    """For the means that were under way in another worker's state, by their ids, what a worker has in their place."""
-    under_way = sorted(means_in(state), key=lambda mean: mean.begun_s)
-    for mean in under_way:
-        if worker.rank not in mean.group.ranks:
-            raise RunFailedError(
-                f"worker {worker.rank} cannot return: the worker whose state it takes has a mean under way of a group "
-                "that it is not in; let the method await such means before it goes on"
-            )
-    return {id(it): Ready(it.value) if it.done else Reduction(worker, it.x, it.group) for it in under_way}
+def join_means(worker: VirtualWorker, state: Any) -> dict[Reduction, Any]:
+    """Let a worker join the means in another worker's state. Return its own handle for each."""
+    means = sorted(instances_in(state, Reduction), key=lambda mean: mean.begun_s)
+    if any(worker.rank not in mean.group.ranks for mean in means):
+        raise RunFailedError(
+            f"worker {worker.rank} cannot return: the state that it copies holds a pending mean of another group; "
+            "let the method await such means within the step"
+        )
+    return {mean: Ready(mean.value) if mean.done else Reduction(worker, mean.x, mean.group) for mean in means}
 
 
-def means_in(state: Any) -> list[Reduction]:
-    """The means that a state holds, in their order."""
+def copied(state: Any, means: Mapping[Reduction, Any] | None = None) -> Any:
+    """Copy a state without its pending messages. If `means` is given, it replaces the pending means."""
     if isinstance(state, Reduction):
-        return [state]
-    if is_dataclass(state) and not isinstance(state, type):
-        state = [getattr(state, each.name) for each in fields(state)]
-    inner = state.values() if isinstance(state, dict) else state if isinstance(state, list | tuple) else ()
-    return [mean for each in inner for mean in means_in(each)]
-
-
-def copied(state: Any, means: Mapping[int, Any] | None = None) -> Any:
-    """A copy of a state as it is, without messages under way; means under way are those of the copy, if given."""
-    if isinstance(state, Reduction):
-        return state if means is None else means[id(state)]
-    if is_dataclass(state) and not isinstance(state, type):
-        held = {name: copied(value, means) for name, value in state_of(state).items()}
-        copy = replace(state, **{each.name: held.pop(each.name) for each in fields(state)})
-        for name, value in held.items():
-            setattr(copy, name, value)
-        return copy
+        return state if means is None else means[state]
+    if is_dataclass(type(state)):
+        return from_attributes(type(state), {name: copied(each, means) for name, each in attributes(state).items()})
     if isinstance(state, list):
         return [copied(each, means) for each in state if not _holds_message(each)]
     if isinstance(state, dict):

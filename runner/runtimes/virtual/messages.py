@@ -1,43 +1,29 @@
-"""Asynchronous messages on the virtual cluster, and how asynchronous workers share their work and part.
+"""Asynchronous messages on the virtual cluster, and how an asynchronous run ends.
 
-A worker leaves when it will send nothing more unasked. When all have left, and no message is under way, nothing can
-come any more: the loops over messages end, and with them the tasks beside, the servers, and the waiting for all this.
+A worker "leaves" when it will only send replies from then on. Once all workers have left and no message is in flight,
+nothing more can arrive. The loops over messages then end, and with them the side tasks and the servers.
 """
 
 from __future__ import annotations
 
-from collections import Counter, deque
-from collections.abc import Generator, Sequence
+from collections import Counter, defaultdict, deque
+from collections.abc import Generator
 from dataclasses import dataclass
 from typing import Any
 
 from distsgd.algorithms.worker import Payload
 from distsgd.runner.runtimes.base import Member
-from distsgd.runner.runtimes.virtual.engine import Engine, Pending, Task
+from distsgd.runner.runtimes.virtual.engine import Pending
 
 
-class Correspondent(Member):
-    """A worker or server, as one that sends and receives."""
-
-    engine: Engine
-    task: Task | None
-    letters: Mail
-    farewells: Farewells
-    mailed: int
-
-
+@dataclass
 class LocalBatchQueue:
-    """Mini-batches that the workers take from one another: whoever is faster does more.
+    """The `BatchQueue` of the virtual cluster."""
 
-    Args:
-        total: of all workers.
-    """
-
-    def __init__(self, total: int) -> None:
-        self.total, self.taken = total, 0
+    total: int
+    taken: int = 0
 
     def take(self) -> int | None:
-        """The number of the next one; None when all are taken."""
         if self.taken == self.total:
             return None
         self.taken += 1
@@ -46,135 +32,119 @@ class LocalBatchQueue:
 
 @dataclass(slots=True)
 class Letter:
-    """One asynchronous message.
+    """One asynchronous message."""
 
-    Args:
-        draw: how far its sender was.
-        vectors: in it, in whole vectors (d,).
-        lives: of its sender and its receiver, when it left: see `Mail`.
-        losses: how often it was lost and sent again.
-        number: among those from its sender to that life of its receiver on this channel.
-    """
-
-    source: Correspondent
+    source: int
     target: int
     channel: str
-    draw: int
+    draw: int  # the sender's progress
     payload: Payload
     nbytes: int
-    vectors: float
-    lives: tuple[int, int]
-    number: int
-    losses: int = 0
+    iterates: float  # the size of its vectors, in iterates
+    lives: tuple[int, int]  # `Mail.life` of the sender and the receiver when it was sent
+    number: int  # its position among the sender's messages on this channel to that life of the receiver
+    losses: int = 0  # how often it was lost and sent again
 
 
 class Mail:
-    """The asynchronous messages of one worker or server: those that have come, and who waits for which.
+    """The inbox of one worker or server. It delivers a sender's messages on each channel in the order of sending.
 
-    A message that was lost and sent again, or that a link slower than now carries, holds up those that left after it.
-    What a worker has sent before its death arrives; but once it is back, all is lost that is still under way or unread
-    from or to its former life, so that nobody takes the answer to a question of that life for one to a later question.
+    Messages that a worker sent before it died still arrive. When it returns, all unread messages from or to its former
+    life are dropped, so that nobody mistakes an old reply for the answer to a new question.
     """
 
-    def __init__(self, worker: Correspondent) -> None:
-        self.worker = worker
-        self.life = 0  # a death and a return each begin another
+    def __init__(self, worker: Member, farewells: Farewells) -> None:
+        self.worker, self.farewells = worker, farewells
+        self.life = 0  # each death and each return adds 1, so it is odd while the worker is dead
         self.sent: Counter[tuple[int, int, str]] = Counter()  # by receiver, its life, and channel
         self.taken: Counter[tuple[int, str]] = Counter()  # by sender and channel, in this life
-        self.early: dict[tuple[int, str, int], Letter] = {}
-        self.come: dict[str, deque[tuple[int, Payload]]] = {}  # by channel: (sender, message)
-        self.receiving: dict[tuple[int, str], deque[Receive]] = {}
+        self.early: dict[tuple[int, str, int], Letter] = {}  # letters that overtook an earlier one
+        self.come: dict[str, deque[tuple[int, Payload]]] = defaultdict(deque)  # channel -> unread (sender, message)
+        self.receiving: dict[tuple[int, str], deque[Receive]] = defaultdict(deque)
         self.loops: dict[str, Messages] = {}
 
+    def write(self, target: int, channel: str, payload: Payload, nbytes: int, iterates: float) -> Letter:
+        """Number an outgoing message and count it as in flight."""
+        lives = self.life, self.farewells.inboxes[target].life
+        number = self.sent[target, lives[1], channel]
+        self.sent[target, lives[1], channel] = number + 1
+        self.farewells.under_way += 1
+        return Letter(self.worker.rank, target, channel, self.worker.draw, payload, nbytes, iterates, lives, number)
+
     def receive(self, source: int, channel: str) -> Receive:
-        receive = Receive(self.worker, source, channel)
-        waiting = self.receiving.setdefault((source, channel), deque())
-        if not waiting:  # or those before have the first right
-            for letter in self.come.get(channel, ()):
-                if letter[0] == source:
-                    self.come[channel].remove(letter)
-                    receive.complete(letter[1])
+        receive, waiting = Receive(self.worker, source, channel), self.receiving[source, channel]
+        if not waiting:  # earlier calls are served first
+            for index, (sender, payload) in enumerate(self.come[channel]):
+                if sender == source:
+                    del self.come[channel][index]
+                    receive.complete(payload)
                     return receive
         waiting.append(receive)
-        if source in self.worker.farewells.gone:
-            self.gone(source)
+        if source in self.farewells.dead:
+            self.give_up_on(source)
         return receive
 
-    def messages(self, channel: str) -> Messages:
-        if channel not in self.loops:
-            self.loops[channel] = Messages(self.worker, channel)
-        return self.loops[channel]
-
-    def next_number(self, target: Mail, channel: str) -> int:
-        """The number of the next message on a channel to another one's present life."""
-        way = target.worker.rank, target.life, channel
-        self.sent[way] += 1
-        return self.sent[way] - 1
-
     def take(self, letter: Letter) -> None:
-        """Take in a message; its turn comes after those that left before it."""
-        source, channel, farewells = letter.source.rank, letter.channel, self.worker.farewells
+        """Accept a letter, and deliver all letters whose turn has come."""
+        source, channel = letter.source, letter.channel
         if letter.lives[1] != self.life:
-            farewells.arrived()
+            self.farewells.arrived()
             return
         self.early[source, channel, letter.number] = letter
-        while (next_one := self.early.pop((source, channel, self.taken[source, channel]), None)) is not None:
+        while due := self.early.pop((source, channel, self.taken[source, channel]), None):
             self.taken[source, channel] += 1
-            self._take(next_one)
-            farewells.arrived()
+            self._deliver(due)
+            self.farewells.arrived()
 
-    def _take(self, letter: Letter) -> None:
-        source, channel, worker = letter.source.rank, letter.channel, self.worker
-        of_former_life = letter.lives[0] != letter.source.letters.life and letter.source.task is not None
-        if worker.task is None or of_former_life:  # the dead take nothing in
+    def _deliver(self, letter: Letter) -> None:
+        sender = self.farewells.inboxes[letter.source]
+        is_dead, sender_has_returned = self.life % 2, sender.life != letter.lives[0] and sender.life % 2 == 0
+        if is_dead or sender_has_returned:
             return
-        worker.hear(letter.draw)
-        waiting = self.receiving.get((source, channel))
-        if waiting:
+        self.worker.hear(letter.draw)
+        if waiting := self.receiving.get((letter.source, letter.channel)):
             waiting.popleft().complete(letter.payload)
         else:
-            self.come.setdefault(channel, deque()).append((source, letter.payload))
-            if channel in self.loops:
-                self.loops[channel].wake()
+            self.come[letter.channel].append((letter.source, letter.payload))
+            if letter.channel in self.loops:
+                self.loops[letter.channel].wake()
 
-    def gone(self, source: int) -> None:
-        """A sender has died, or is back: what it has not sent, or what is lost, is not waited for."""
-        farewells = self.worker.farewells
-        sent, is_back = farewells.members[source].letters.sent, source not in farewells.gone
+    def give_up_on(self, source: int) -> None:
+        """Answer None to each `receive` whose message will never come, because its sender died or restarted."""
+        sent, is_back = self.farewells.inboxes[source].sent, source not in self.farewells.dead
         for (sender, channel), waiting in list(self.receiving.items()):
             if sender == source:
-                way = self.worker.rank, self.life, channel
-                under_way = 0 if is_back else sent[way] - self.taken[source, channel]
-                unsent = [waiting.pop() for _ in range(len(waiting) - under_way)]
+                in_flight = 0 if is_back else sent[self.worker.rank, self.life, channel] - self.taken[source, channel]
+                unsent = [waiting.pop() for _ in range(len(waiting) - in_flight)]
                 for receive in reversed(unsent):
                     receive.complete(None)
 
     def clear(self) -> None:
-        """Another life begins."""
+        """Empty the inbox at a death or a return."""
         self.life += 1
-        held_up = len(self.early)
-        for letters in (self.taken, self.early, self.come, self.receiving, self.loops):
-            letters.clear()
-        for _ in range(held_up):
-            self.worker.farewells.arrived()
+        dropped = len(self.early)
+        for table in (self.taken, self.early, self.come, self.receiving, self.loops):
+            table.clear()
+        for _ in range(dropped):
+            self.farewells.arrived()
 
 
 class Receive(Pending[Payload | None]):
-    """One message under way: see `Worker.receive`."""
+    """The handle that `Worker.receive` returns."""
 
     __slots__ = ("channel", "source", "worker")
 
-    def __init__(self, worker: Correspondent, source: int, channel: str) -> None:
+    def __init__(self, worker: Member, source: int, channel: str) -> None:
         super().__init__()
         self.worker, self.source, self.channel = worker, source, channel
 
-    def __await__(self) -> Generator[Pending[Payload | None], None, Payload | None]:
+    def __await__(self) -> Generator[Any, None, Payload | None]:
         if not self.done:
-            begun_s = self.worker.engine.now
+            begun_s = self.worker.clock.now()
             try:
                 yield self
-            finally:  # also where the worker dies meanwhile
-                self.worker.split.wait_s += self.worker.engine.now - begun_s
+            finally:  # the wait also counts if the worker dies
+                self.worker.split.wait_s += self.worker.clock.now() - begun_s
         return self.value
 
     def describe(self) -> str:
@@ -182,26 +152,24 @@ class Receive(Pending[Payload | None]):
 
 
 class Messages(Pending[None]):
-    """All messages of a channel: see `Worker.messages`. One task loops over them."""
+    """The iterator that `Worker.messages` returns. It is woken for each message and never completes."""
 
-    __slots__ = ("channel", "worker")
-
-    def __init__(self, worker: Correspondent, channel: str) -> None:
+    def __init__(self, mail: Mail, channel: str) -> None:
         super().__init__()
-        self.worker, self.channel = worker, channel
+        self.mail, self.channel = mail, channel
 
     def __aiter__(self) -> Messages:
         return self
 
     async def __anext__(self) -> tuple[int, Payload]:
-        come = self.worker.letters.come.setdefault(self.channel, deque())
-        while not come:
-            if self.worker.farewells.all_said:
+        unread = self.mail.come[self.channel]
+        while not unread:
+            if self.mail.farewells.is_over:
                 raise StopAsyncIteration
             await self
-        return come.popleft()
+        return unread.popleft()
 
-    def __await__(self) -> Generator[Pending[None], None, None]:
+    def __await__(self) -> Generator[Any, None, None]:
         yield self
 
     def describe(self) -> str:
@@ -209,82 +177,65 @@ class Messages(Pending[None]):
 
 
 class Leave(Pending[None]):
-    """A worker's leaving: see `Worker.leave`."""
+    """The handle that `Worker.leave` returns."""
 
-    __slots__ = ("worker",)
-
-    def __init__(self, worker: Correspondent) -> None:
+    def __init__(self, worker: Member, farewells: Farewells) -> None:
         super().__init__()
-        self.worker = worker
+        self.worker, self.farewells = worker, farewells
 
-    def __await__(self) -> Generator[Pending[Any], None, None]:
-        farewells = self.worker.farewells
-        if farewells.all_said:
-            return
-        begun_s = self.worker.engine.now
-        farewells.say(self)
-        if not self.done:
-            yield self
-        self.worker.split.wait_s += self.worker.engine.now - begun_s
+    def __await__(self) -> Generator[Any, None, None]:
+        if not self.farewells.is_over:
+            begun_s = self.worker.clock.now()
+            self.farewells.leaving[self.worker.rank] = self
+            self.farewells.end_if_quiet()
+            yield from super().__await__()
+            self.worker.split.wait_s += self.worker.clock.now() - begun_s
 
     def describe(self) -> str:
-        missing = self.worker.farewells.missing()
-        return "the others to leave: " + (", ".join(map(str, missing[:8])) or "messages are under way")
+        return "the others to leave: " + (", ".join(map(str, self.farewells.missing()[:8])) or "messages are in flight")
 
 
 class Farewells:
-    """Who has left, and what is still under way.
+    """Detects the end of an asynchronous run: all workers have left or died, and no message is in flight."""
 
-    Args:
-        workers: and with servers, `members`, by rank.
-    """
-
-    def __init__(self, workers: Sequence[Correspondent], members: Sequence[Correspondent]) -> None:
-        self.workers, self.members = workers, members
-        self.under_way = 0
+    def __init__(self) -> None:
+        self.inboxes: list[Mail] = []  # by rank, servers included
+        self.under_way = 0  # messages in flight
         self.leaving: dict[int, Leave] = {}
-        self.gone: dict[int, None] = {}  # the dead, once that is known
-        self.all_said = False
+        self.dead: set[int] = set()  # only deaths that have been detected
+        self.is_over = False
 
     def missing(self) -> list[int]:
-        return [w.rank for w in self.workers if w.rank not in self.leaving and w.rank not in self.gone]
-
-    def say(self, leave: Leave) -> None:
-        self.leaving[leave.worker.rank] = leave
-        self.look()
+        workers = self.inboxes[0].worker.everyone.ranks
+        return [rank for rank in workers if rank not in self.leaving and rank not in self.dead]
 
     def arrived(self) -> None:
-        """Note that a message is under way no more."""
         self.under_way -= 1
-        self.look()
+        self.end_if_quiet()
 
-    def look(self) -> None:
-        """Whether that was the last there was to wait for."""
-        # What is under way first: it alone costs nothing to ask, and is asked after every message.
-        if self.under_way or self.all_said or not self.leaving or self.missing():
+    def end_if_quiet(self) -> None:
+        if self.under_way or self.is_over or not self.leaving or self.missing():  # the cheapest test comes first
             return
-        self.all_said = True
-        for worker in self.members:
-            for loop in list(worker.letters.loops.values()):
+        self.is_over = True
+        for mail in self.inboxes:
+            for loop in list(mail.loops.values()):
                 loop.wake()
         for leave in self.leaving.values():
             leave.complete(None)
 
     def note_death(self, rank: int) -> None:
-        """The others know that a worker is dead."""
-        self.gone[rank] = None
-        for worker in self.members:
-            worker.letters.gone(rank)
-        self.look()
+        self.dead.add(rank)
+        for mail in self.inboxes:
+            mail.give_up_on(rank)
+        self.end_if_quiet()
 
     def note_return(self, rank: int) -> None:
-        """A worker is back: whatever it has missed, or not sent, it will not make up for."""
-        self.gone.pop(rank, None)
+        self.dead.discard(rank)
         self.leaving.pop(rank, None)
-        self.members[rank].letters.clear()
-        for worker in self.members:
-            worker.letters.gone(rank)
-            for unread in worker.letters.come.values():
-                kept = [letter for letter in unread if letter[0] != rank]
+        self.inboxes[rank].clear()
+        for mail in self.inboxes:
+            mail.give_up_on(rank)
+            for unread in mail.come.values():
+                kept = [message for message in unread if message[0] != rank]
                 unread.clear()
                 unread.extend(kept)
