@@ -1,6 +1,4 @@
-"""A worker raises, is killed or leaves: the run has failed, the first rank to fail is named, nobody stays behind."""
-
-from __future__ import annotations
+"""When a worker raises, is killed or exits, the run fails, names that rank and leaves no process behind."""
 
 import errno
 import os
@@ -50,7 +48,7 @@ HOW = ["raises", "killed", "leaves", "pretends", "exits", "never"]
 
 @pytest.fixture(scope="module")
 def broken(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Done]:
-    """A sweep over the ways in which rank 1 may end, the last a good one. (`finish` sees that no process is left.)"""
+    """Run a sweep over the ways in which rank 1 can end. Only the last run succeeds."""
     folder = tmp_path_factory.mktemp("broken")
     (folder / "breaks.py").write_text(BREAKS)
     (folder / "conf/algorithm").mkdir(parents=True)
@@ -60,7 +58,7 @@ def broken(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Done]:
 
 
 def told(broken: tuple[Path, Done], how: str) -> tuple[Path, str, list[str]]:
-    """Of one way to end: the run's folder, the reason in its state, and what the terminal said."""
+    """Return a failed run's folder, the reason in its state, and the lines printed about it."""
     folder, done = broken
     [run] = [run for run in runs(folder) if OmegaConf.load(run / "config.yaml").algorithm.how == how]
     state = content(run / "state.json")
@@ -139,7 +137,7 @@ def test_a_disk_that_fills_up_is_named_where_no_process_could(
 def test_one_whose_image_cannot_be_read_says_so_in_a_line_and_leaves_no_loader_behind(
     typed: str, tmp_path: Path
 ) -> None:
-    """Read on demand, and read ahead. Of many images every other one is looked at before a run begins."""
+    """Covers loading on demand and prefetching. The check before the run opens only every other image."""
     for part, count in (("train", 900), ("val", 100)):
         for label in ("a", "b"):
             folder = tmp_path / "images" / part / label

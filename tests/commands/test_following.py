@@ -1,6 +1,4 @@
-"""Following a run of real processes as people do: status, logs, wait, cancel; then running it again from its folder."""
-
-from __future__ import annotations
+"""Tests status, logs, wait, cancel and resubmit on a run with real processes."""
 
 import json
 import os
@@ -26,7 +24,8 @@ def status(folder: Path) -> dict[str, Any]:
 
 def test_a_run_is_followed_to_its_end(tmp_path: Path) -> None:
     process = start(*LONG, cwd=tmp_path)
-    until(lambda: list(tmp_path.glob("results/runs/sgp/*/evaluations.jsonl")), "it has been evaluated")
+    evaluations = "results/runs/sgp/*/evaluations.jsonl"
+    until(lambda: any(path.stat().st_size for path in tmp_path.glob(evaluations)), "it has been evaluated")
     run = the_run(tmp_path)
     row = status(tmp_path)
     assert (row["status"], row["epochs"], row["job"]) == ("running", 100_000, None)
@@ -57,7 +56,7 @@ def test_a_run_is_followed_to_its_end(tmp_path: Path) -> None:
 
 
 def test_a_stopped_run_is_run_again_as_it_was_configured(tmp_path: Path) -> None:
-    """From its own folder: neither the command line nor the YAML files count any more."""
+    """The configuration comes from the run's folder, not from the command line or the YAML files."""
     done = type_in(*SMALL, "algorithm=dpsgd", "nodes=2", cwd=tmp_path)
     assert done.status == 0, done.stderr
     run = the_run(tmp_path)

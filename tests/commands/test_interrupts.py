@@ -1,7 +1,5 @@
 """Ctrl-C and other signals end everything and leave the run marked; two launchers do not run the same run at once."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal
@@ -27,7 +25,7 @@ def slow(shape, classes):
 
 
 def start_training(folder: Path) -> subprocess.Popen[str]:
-    """Start the sweep; come back when both processes of its first run train."""
+    """Start the sweep, and wait until both processes of its first run are training."""
     process = start(*SWEEP, cwd=folder)
 
     def training() -> bool:
@@ -39,7 +37,7 @@ def start_training(folder: Path) -> subprocess.Popen[str]:
 
 
 def check_interrupted(done: Done, folder: Path, name: str) -> None:
-    """Everything has ended (`finish` has seen to that), in silence, and the run says why."""
+    """Check that the command ended without errors, and that the run's state names the signal."""
     assert done.status == 128 + signal.Signals[name]
     assert done.stderr == ""
     assert done.lines[-1].endswith(f"stopped by {name}; the same command runs it again")
@@ -50,7 +48,7 @@ def check_interrupted(done: Done, folder: Path, name: str) -> None:
 
 
 def listed(folder: Path) -> list[tuple[str, str]]:
-    """What `experiments list` says of each run: its status, and the reason up to the first semicolon."""
+    """Return each run's status and the start of its reason, from `experiments list`."""
     done = type_in("list", "--format", "json", cwd=folder, command="experiments")
     assert done.status == 0
     return [(row["status"], row.get("reason", "").partition(";")[0]) for row in json.loads(done.stdout)["rows"]]

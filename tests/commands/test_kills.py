@@ -1,4 +1,4 @@
-"""A run that is killed, or stopped by a signal, goes on from its last checkpoint, and comes to the same end."""
+"""A run that is killed or signalled resumes from its last checkpoint and reaches the same result."""
 
 import contextlib
 import os
@@ -47,7 +47,7 @@ def pid_of(rank: int, process: subprocess.Popen[str], run: Path) -> int:
 
 
 def kill_again_and_again(typed: tuple[str, ...], folder: Path, kills: int) -> None:
-    """Start it, and kill all of it at some moment after another checkpoint or two; at last let it end."""
+    """Start a run and kill it at a random step, `kills` times. Then let it finish."""
     chance = random.Random(len(typed))
     for _ in range(kills):
         process, mark = start(*typed, cwd=folder), reached(folder)

@@ -1,55 +1,60 @@
-"""What a run shows while it trains: a bar on a terminal, plain lines elsewhere; and TensorBoard's event files."""
-
-from __future__ import annotations
+"""A run shows a bar on a terminal and plain lines elsewhere. It can also write TensorBoard's event files."""
 
 import importlib.util
+import multiprocessing
 import os
 import pty
 import re
-import subprocess
+import select
+import sys
 from pathlib import Path
 
 import pytest
-from commandline import BIN, Done, content, environment, rows, the_run
+from commandline import BIN, Done, _become, content, environment, rows, the_run, usual_path
+from rank_pool import serve
 
 pytestmark = pytest.mark.multiproc
 
 RUN = ("algorithm=sgp", "nodes=2", "device=cpu", "epochs=40", "evaluation.every=10", "model.hidden=[64]")
 
 
+def become_command(arguments: list[str], cwd: Path, variables: dict[str, str], path: list[str]) -> None:
+    """Run a command in this forked process. `cwd`/1 and `cwd`/2 are links to its terminal."""
+    for number in (1, 2):
+        os.dup2(os.open(cwd / str(number), os.O_RDWR), number)
+    # The inherited streams remember that they were seekable files.
+    sys.stdout = sys.__stdout__ = os.fdopen(1, "w", closefd=False)
+    sys.stderr = sys.__stderr__ = os.fdopen(2, "w", closefd=False)
+    _become(arguments, str(cwd), variables, str(cwd), path)
+
+
 def on_a_terminal(*arguments: str, cwd: Path) -> tuple[int, str]:
-    """Type a command on a pseudo-terminal; its exit status and all that it drew, without colours and movements."""
+    """Run a command on a pseudo-terminal. Return its exit status and its output without escape codes."""
     master, slave = pty.openpty()
-    process = subprocess.Popen(
-        [str(BIN / "run-experiment"), *arguments],
-        cwd=cwd,
-        env=environment(TERM="xterm-256color", COLUMNS="160"),
-        stdin=slave,
-        stdout=slave,
-        stderr=slave,
-        start_new_session=True,
+    for stream in "12":
+        (cwd / stream).symlink_to(os.ttyname(slave))
+    serve()
+    typed, variables = [str(BIN / "run-experiment"), *arguments], environment(TERM="xterm-256color", COLUMNS="160")
+    process = multiprocessing.get_context("forkserver").Process(
+        target=become_command, args=(typed, cwd, variables, usual_path())
     )
-    os.close(slave)
+    process.start()
     drawn = b""
-    while True:
-        try:
-            piece = os.read(master, 1 << 16)
-        except OSError:  # the last one on the other side has gone
-            break
-        if not piece:
-            break
-        drawn += piece
+    while master in select.select([master, process.sentinel], [], [])[0]:
+        drawn += os.read(master, 1 << 16)
+    process.join()
+    os.close(slave)
     os.close(master)
     text = re.sub(r"\x1b\[[0-9;?]*[A-Za-z]", "", drawn.decode())
-    return process.wait(), text
+    return process.exitcode, text
 
 
 def test_a_bar_on_a_terminal(tmp_path: Path) -> None:
     board = ("tensorboard=true",) if importlib.util.find_spec("tensorboard") else ()
     status, drawn = on_a_terminal(*RUN, *board, cwd=tmp_path)
-    assert status == 0
+    assert status == 0, drawn
     frames = re.split(r"[\r\n]+", drawn)
-    # Where an evaluation is under way the bar has no top-1, and the last one may be the end of what is drawn.
+    # The bar has no top-1 during an evaluation, which may be the last frame.
     [*_, shown] = [frame for frame in frames if "samples/s" in frame and "top-1" in frame]
     assert re.search(
         r"sgp 2 nodes seed 0 .* \d:\d\d:\d\d left epoch \d+\.\d/40  loss \S+  top-1 \d+\.\d %  [\d,]+ samples/s",
@@ -89,7 +94,7 @@ VIRTUAL = ("algorithm=sgp", "nodes=4", "gpus_per_node=2", "launcher=simulated", 
 
 def test_a_bar_of_a_virtual_run(tmp_path: Path) -> None:
     status, drawn = on_a_terminal(*VIRTUAL, "epochs=40", "evaluation.every=10", "model.hidden=[16]", cwd=tmp_path)
-    assert status == 0
+    assert status == 0, drawn
     shown = [frame for frame in re.split(r"[\r\n]+", drawn) if "wall time left" in frame]
     words = r"\d:\d\d:\d\d wall time left epoch \d+\.\d/40  loss \S+  top-1 \d+\.\d %  virtual time \d\S* s"
     assert re.search(rf"sgp 4 nodes x 2 seed 0 .* {words}", shown[-1]), shown[-1]
@@ -101,7 +106,7 @@ def test_a_bar_of_a_run_for_the_time_only(tmp_path: Path) -> None:
     typed = (*VIRTUAL, "problem=none", "cost=resnet50_v100", samples, "epochs=200")
     uneven = "cluster.compute.distribution=lognormal"  # or the whole run would be over at once
     status, drawn = on_a_terminal(*typed, uneven, cwd=tmp_path)
-    assert status == 0
+    assert status == 0, drawn
     assert re.search(r"wall time left epoch \d+\.\d/200  virtual time \d\S* (s|min)", drawn)
     assert "loss" not in drawn
     assert "top-1" not in drawn

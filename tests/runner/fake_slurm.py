@@ -1,6 +1,4 @@
-"""SLURM's commands as shell scripts over plain files: a test says what they answer, and sees what they were asked."""
-
-from __future__ import annotations
+"""Fakes SLURM's commands with shell scripts. A test sets their answers and reads their arguments."""
 
 import os
 from pathlib import Path
@@ -48,11 +46,7 @@ SCONTROL = "echo 'ClusterName             = here'\n"
 
 
 class FakeSlurm:
-    """One cluster, `here`, that answers with an empty queue, and whatever others a test names.
-
-    Args:
-        folder: empty; it goes in front of PATH.
-    """
+    """Puts the fake commands into `folder`, at the front of PATH. The default cluster, `here`, has an empty queue."""
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.folder = folder
@@ -85,6 +79,6 @@ class FakeSlurm:
         (self.folder / f"{command}.{cluster}").write_text("".join(f"{line}\n" for line in lines))
 
     def asked(self, command: str) -> list[str]:
-        """What a command was called with, each time."""
+        """Return the arguments of each call of a command."""
         lines = (self.folder / "asked").read_text().splitlines()
         return [line.partition(" ")[2] for line in lines if line.partition(" ")[0] == command]

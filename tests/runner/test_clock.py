@@ -1,6 +1,4 @@
-"""The training clock and the split of its time, on a clock of the test's own and on real processes."""
-
-from __future__ import annotations
+"""Tests the training clock and its waiting times, with fake time and on real processes."""
 
 import time
 from typing import Any

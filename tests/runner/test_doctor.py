@@ -1,4 +1,4 @@
-"""`experiments doctor`: what it checks for real here, and what it says where something is missing."""
+"""Tests `experiments doctor` on this machine, and with parts missing."""
 
 import os
 import socket
@@ -14,7 +14,7 @@ from distsgd.runner.commands.findings import Finding
 
 @pytest.fixture
 def bin_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A PATH on which there is nothing but what a test writes."""
+    """Replace PATH with one empty folder."""
     folder = tmp_path / "bin"
     folder.mkdir()
     monkeypatch.setenv("PATH", str(folder))
@@ -27,7 +27,7 @@ def command(path: Path, text: str) -> None:
 
 
 def levels(findings: Iterator[Finding]) -> dict[str, str]:
-    """By the first word of what was found."""
+    """Return each finding's level, by its first word."""
     return {finding.what.split(":")[0].split()[0]: finding.level for finding in findings}
 
 

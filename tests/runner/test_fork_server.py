@@ -1,4 +1,4 @@
-"""The server that ranks are forked from is a copy of the launching process; what a rank starts is no copy of it."""
+"""The fork server is a copy of the launcher, but the processes that a rank starts are new interpreters."""
 
 import subprocess
 import sys

@@ -1,6 +1,4 @@
-"""A run's files where there is no room: /dev/full takes nothing, as a full disk does."""
-
-from __future__ import annotations
+"""Tests writing a run's files on a full disk. /dev/full stands in for the disk."""
 
 import contextlib
 import os
@@ -52,7 +50,7 @@ def test_what_was_there_stays(tmp_path):
 
 
 def test_a_state_can_be_written_all_the_same(tmp_path):
-    """In the block that it has."""
+    """state.json is overwritten in place, which needs no new disk block."""
     RunFolder(tmp_path).write_state("running", "long ago" * 20)
     fill(next_to(tmp_path / "state.json"))
     RunFolder(tmp_path).write_state("failed", "no room\nTraceback ..." + "x" * 10_000)
@@ -61,7 +59,7 @@ def test_a_state_can_be_written_all_the_same(tmp_path):
 
 
 def test_a_checkpoint_says_it_in_these_words_too(tmp_path):
-    """And not in torch's, of an archive that has not the length it should have."""
+    """Torch's own error would only mention an archive of the wrong length."""
     path = tmp_path / "checkpoints/step-00000007/rank-00000.pt"
     fill(next_to(path))
     with pytest.raises(UnwritableError, match=NO_ROOM):

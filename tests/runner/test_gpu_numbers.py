@@ -1,4 +1,4 @@
-"""experiments doctor --gpu, with CPUs in the place of GPUs: what is compared, and what is told."""
+"""Tests `experiments doctor --gpu`, with CPUs standing in for GPUs."""
 
 from types import SimpleNamespace
 

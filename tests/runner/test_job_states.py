@@ -1,4 +1,4 @@
-"""A run is over when SLURM, or the run itself, has said so: until then nothing begins in its folder a second time."""
+"""A job counts as ended only when SLURM or its own output says so. Until then, the run is not started again."""
 
 import os
 from pathlib import Path
@@ -129,7 +129,7 @@ def test_filters_of_the_shell_hide_no_job(tmp_path: Path, slurm: FakeSlurm, monk
 def test_a_job_is_looked_for_on_its_own_cluster(
     tmp_path: Path, slurm: FakeSlurm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Where its number may be another job's."""
+    """Another cluster may have a different job with the same id."""
     here, there = of_cluster(submitted(tmp_path), "here"), of_cluster(submitted(tmp_path / "more"), "there")
     slurm.say("squeue", "4|FAILED|None|n1|1:00")
     slurm.say("squeue", RUNNING, cluster="there")

@@ -1,4 +1,4 @@
-"""What SLURM says of jobs, as its version 22.05 has said it, and what that makes of runs whose job is over."""
+"""Tests how the state of a run follows from SLURM's output. The samples come from SLURM 22.05."""
 
 import json
 import time
@@ -93,7 +93,7 @@ def submitted(results_dir: Path, job: str = "4", status: str = "running", **keys
 
 
 def say(results_dir: Path, text: str, task: int = 0, job: str = "4") -> None:
-    """What srun and the batch script have said."""
+    """Append text to the error output of a job's task."""
     with (results_dir / f"runs/.slurm/x/{job}_{task}_log.err").open("a") as file:
         file.write(text)
 

@@ -1,4 +1,4 @@
-"""Cores and memory as containers and schedulers give them."""
+"""Tests the limits on cores and memory that containers and schedulers set."""
 
 import os
 from pathlib import Path

@@ -1,6 +1,4 @@
-"""What progress shows of a run's rows, whichever clock they are on."""
-
-from __future__ import annotations
+"""Tests the progress line of real and simulated runs."""
 
 import itertools
 

@@ -1,4 +1,4 @@
-"""A job that has been warned of its time limit is queued again: by its batch script, else by its first task."""
+"""At its time limit, a job is requeued by its batch script, or else by rank 0."""
 
 import signal
 import subprocess
@@ -19,12 +19,12 @@ HALTED = HaltedError(7, signal.SIGUSR2)
 
 
 class LeftError(Exception):
-    """Instead of the end of a process."""
+    """Raised where the process would exit."""
 
 
 @pytest.fixture
 def slurm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeSlurm:
-    """Around the last cell of an array, whose own id is that of the array."""
+    """Fake the environment of an array's last job, whose id equals that of the array."""
     (tmp_path / "bin").mkdir()
     for name, value in {"JOB_ID": "4", "ARRAY_JOB_ID": "4", "ARRAY_TASK_ID": "1", "JOB_NODELIST": "n1"}.items():
         monkeypatch.setenv(f"SLURM_{name}", value)
@@ -44,7 +44,7 @@ def leave(folder: Path, rank: int = 0) -> None:
 
 
 def end(*script: str) -> subprocess.CompletedProcess[str]:
-    """The end of the batch script, after its tasks have done so."""
+    """Run these shell lines in place of srun, then the end of the batch script."""
     return subprocess.run(["bash", "-c", "\n".join([*script, *TEARDOWN])], check=False, capture_output=True, text=True)
 
 

@@ -1,4 +1,4 @@
-"""What a SLURM job is asked for: settings, the script that sbatch gets, what is refused. None of it needs a SLURM."""
+"""Tests SLURM settings, their refusals and the batch script. These tests need no SLURM."""
 
 import os
 import re

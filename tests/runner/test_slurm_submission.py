@@ -1,4 +1,4 @@
-"""What sbatch is handed, from which environment, and what becomes of a sweep of which it does not take all."""
+"""Tests submitting to a fake SLURM: the environment of sbatch, and sweeps that hit a limit."""
 
 import json
 import subprocess
@@ -21,7 +21,7 @@ def slurm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeSlurm:
 
 
 def submit(capsys: pytest.CaptureFixture[str], *overrides: str, seeds: int = 1) -> tuple[int, list[str]]:
-    """The exit status, and what is said."""
+    """Submit a sweep, and return the exit status and the printed lines."""
     plain = ("launcher=slurm", "nodes=2", "gpus_per_node=1", "device=cpu", "model.hidden=[8]")
     config = configure(*plain, *overrides, results_dir="results")
     cells = [(json.loads(json.dumps(config)) | {"seed": seed}, [f"seed={seed}"]) for seed in range(seeds)]
@@ -29,7 +29,7 @@ def submit(capsys: pytest.CaptureFixture[str], *overrides: str, seeds: int = 1) 
 
 
 def jobs() -> dict[str, str]:
-    """By run."""
+    """Return the job id of each run."""
     found = {path.parent.name: read_json(path) for path in Path("results/runs").glob("*/*/job.json")}
     return {name: str(job["job"]) for name, job in found.items() if job}
 

@@ -1,6 +1,4 @@
-"""The copy of the code that a job runs: all of the program, and what the user has brought along."""
-
-from __future__ import annotations
+"""A job's snapshot holds all of distsgd and the user's own modules."""
 
 import importlib
 import subprocess

@@ -25,7 +25,7 @@ FULL = "rank 1: OSError: full"
 
 @pytest.fixture
 def results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A run in every state, of three nodes' sizes."""
+    """Create a finished, a running, a failed and an interrupted run."""
     monkeypatch.chdir(tmp_path)
     results = tmp_path / "results"
     write_run(results, identity="aa0000000001", seed=0)
@@ -47,7 +47,7 @@ def results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def rows(folder: Path, count: int, epochs: float, clock: str = "wall") -> None:
-    """What its rank 0 has written so far, the last line not complete."""
+    """Write the rows of rank 0, with an incomplete last line."""
     (folder / "evaluations.jsonl").unlink()
     with (folder / "rank-00000.jsonl").open("w") as file:
         for step in range(1, count + 1):

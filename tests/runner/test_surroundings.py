@@ -1,4 +1,4 @@
-"""`experiments doctor`: what a machine, a container or a job allows, and what others have left."""
+"""Tests how `experiments doctor` checks resource limits, environment variables and the network."""
 
 import errno
 import locale

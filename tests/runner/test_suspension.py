@@ -1,6 +1,4 @@
-"""Time for which a process of a run was stopped is no training, neither its own nor that of those that wait for it."""
-
-from __future__ import annotations
+"""A suspension counts as training time neither for the suspended process nor for those that wait for it."""
 
 import json
 import os
@@ -25,7 +23,7 @@ STOP_S = 3
 
 
 class Clocks:
-    """This machine's, moved by a test."""
+    """Replaces the system's clocks with one that the test advances."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 100.0
@@ -34,7 +32,7 @@ class Clocks:
 
 
 class Store(dict):
-    """What a store offers, for one process."""
+    """Stands in for torch's store within one process."""
 
     def add(self, key: str, amount: int) -> int:
         self[key] = self.get(key, 0) + amount
@@ -65,7 +63,7 @@ def test_a_stop_is_left_out_and_a_busy_time_is_not(clocks):
     before = one.awake_s()
     stop(one, clocks, 50)
     assert one.awake_s() == pytest.approx(before + BEAT_S)
-    clocks.now += 3 * LEAST_S  # something kept the interpreter for itself
+    clocks.now += 3 * LEAST_S  # another thread held the GIL
     one.beat(continued=False)
     assert one.awake_s() == pytest.approx(before + BEAT_S + 3 * LEAST_S)
     one.beat(continued=True)  # as a scheduler sends it before it ends a job
@@ -114,7 +112,7 @@ def stopped_midway(config: Config, folder: str) -> None:
 @pytest.mark.multiproc
 def test_a_stopped_process_of_a_run(tmp_path):
     config = configure("algorithm=sgp", "nodes=2", *SMALL, "dataset.train_samples=320", "epochs=1")
-    run_processes(stopped_midway, 2, config, str(tmp_path))
+    run_processes(stopped_midway, 2, config, str(tmp_path), fresh=True)
     summary = json.loads((tmp_path / "summary.json").read_text())
     assert summary["suspended_s"] > STOP_S - LEAST_S
     for rank in (0, 1):

@@ -1,4 +1,4 @@
-"""Variables that other programs have left in the environment keep no run from its way, or are named."""
+"""Environment variables that would crash a run are removed, or named in the error."""
 
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Processes of virtual runs, started from many threads at once."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -15,7 +13,7 @@ pytestmark = pytest.mark.multiproc
 
 
 def test_each_ends_with_its_own_exit_status(tmp_path: Path) -> None:
-    """Of a folder that is not there, each fails with 1; a status that another thread had read would be 255."""
+    """Each process exits with 1 because its folder is missing. A status lost to another thread would be 255."""
     local.warm_up()
     side_by_side = SideBySide()
 

@@ -47,7 +47,7 @@ def experiments(*arguments: str, cwd: Path) -> Done:
 
 
 def status(folder: Path, *which: str) -> dict[str, dict[str, Any]]:
-    """By identity."""
+    """Return the rows of `experiments status`, by identity."""
     rows = json.loads(experiments("status", "--json", *which, cwd=folder).stdout)["rows"]
     return {row["identity"]: row for row in rows}
 
@@ -65,9 +65,9 @@ def job_of(run: Path) -> str:
 
 @pytest.fixture(scope="module")
 def broken(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, Done, Done]]:
-    """An array over the ways in which rank 1 may end, what submitting it printed and what waiting for its end did.
+    """Submit an array of failing runs. Yield the folder, and the output of submitting and of `experiments wait`.
 
-    Nothing breaks before the command that waits has told of all runs: else it might find them broken.
+    No run fails before `wait` has printed a line about every run.
     """
     folder = tmp_path_factory.mktemp("broken")
     (folder / "breaks.py").write_text(BREAKS)

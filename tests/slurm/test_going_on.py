@@ -1,6 +1,4 @@
-"""A job that is warned, requeued, or loses a node goes on from its checkpoint, and comes to the same end."""
-
-from __future__ import annotations
+"""A job that is signalled, requeued or loses a node resumes from its checkpoint and reaches the same result."""
 
 import subprocess
 import sys
@@ -32,7 +30,7 @@ def requeue(run: Path) -> None:
 
 
 def preempt(run: Path) -> None:
-    """A job of a partition that comes first takes its nodes."""
+    """Take all nodes with a job of higher priority."""
     command = ["sbatch", "--parsable", "--nodes=4", "--exclusive", "--time=5", "--output=/dev/null", "--wrap=sleep 3"]
     subprocess.run(command, check=True, capture_output=True)
 
@@ -59,7 +57,7 @@ def until(true: Callable[[], bool], run: Path) -> None:
 
 
 def disturbed(method: tuple[str, ...], happens: Callable[[Path], None], folder: Path, *more: str) -> Path:
-    """The run, finished, to which that has happened after its first checkpoint."""
+    """Submit a run, disturb it after its first checkpoint, and return its folder once it has finished."""
     done = type_in(*RUN, *ON_SLURM, *method, *more, cwd=folder)
     assert done.status == 0, done.stderr
     run = the_run(folder)

@@ -1,6 +1,4 @@
-"""What SLURM runs is what the local launcher runs, and stands in the same table."""
-
-from __future__ import annotations
+"""SLURM and the local launcher compute the same numbers, and their runs appear in one table."""
 
 import json
 from pathlib import Path

@@ -1,6 +1,4 @@
-"""What `run-experiment` hands to a real SLURM, what SLURM makes of it, and what is refused before anything is made."""
-
-from __future__ import annotations
+"""Tests submitting to a real SLURM, and the refusals that come before any file is written."""
 
 import json
 import shlex
@@ -102,7 +100,7 @@ def test_submitted_and_returned(slurm: Path) -> None:
 
 
 def test_what_waits_is_not_reached_by_edits(slurm: Path) -> None:
-    """Neither of the YAML, nor, with a snapshot, of the code: a user's own algorithm from the current directory."""
+    """A queued job ignores edits to YAML files. With a snapshot, it also ignores edits to the user's code."""
     code = "from dataclasses import dataclass\nfrom algorithms.local_sgd import LocalSGD\nimport helper\n\n\n"
     code += "@dataclass\nclass Mine(LocalSGD):\n    period: int = helper.PERIOD\n"
     (slurm / "mine.py").write_text(code)
@@ -172,10 +170,7 @@ def test_servers_on_a_node_of_their_own(slurm: Path) -> None:
 
 
 def test_a_sweep_takes_nothing_along_from_the_job_it_is_typed_in(slurm: Path) -> None:
-    """Not its memory, which srun would refuse, nor a port, which cells on the same nodes would share.
-
-    A site's rule that jobs begin with an environment of their own holds.
-    """
+    """The new jobs inherit neither the outer job's memory nor its port. A site's SBATCH_EXPORT still applies."""
     outer = ("salloc", "--quiet", "--ntasks=1", "--mem-per-cpu=1500M")
     typed = ("-m", *ON_SLURM, "nodes=2", "gpus_per_node=1", "seed=0,1")
     variables = environment(SBATCH_EXPORT="NONE", MASTER_PORT="29500", OF_THE_SHELL="1")
@@ -261,7 +256,7 @@ def test_of_a_sweep_all_or_none_is_submitted(here: Here, slurm: Path) -> None:
 
 
 def test_refused_after_all(here: Here, slurm: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A limit that only sbatch itself knows of: the run has failed, with its words; typed again, it is submitted."""
+    """If sbatch rejects a job that passed the check, the run fails with its message and can be submitted again."""
     with monkeypatch.context() as unchecked:
         unchecked.setattr(sbatch, "check", lambda *_: "")
         done = here(*ALONE, "launcher.partition=nope", HELD)
@@ -287,7 +282,7 @@ def test_two_submitters_submit_once(slurm: Path) -> None:
 
 
 def test_a_submission_that_was_killed_is_made_again(here: Here, slurm: Path) -> None:
-    """After the folder is made and before job.json: it says queued, nobody holds it, and there is no job."""
+    """The submitter died before writing job.json, so the run is queued but has no job."""
     assert here(*ALONE, HELD).status == 0
     run = the_run(slurm)
     subprocess.run(["scancel", job(run)], check=True)
