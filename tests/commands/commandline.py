@@ -3,8 +3,6 @@
 By default a command is forked from a server that has already imported torch, which saves about three seconds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import json

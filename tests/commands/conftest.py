@@ -1,7 +1,5 @@
 """Fixtures for command tests: one shared sweep, and `run-experiment` called inside the test process."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import Callable, Iterator

@@ -1,6 +1,4 @@
-"""Where the command is typed makes no difference to the code that runs, and the code there is found all the same."""
-
-from __future__ import annotations
+"""The working directory does not change which distsgd runs, but the user's own code there is still found."""
 
 import shutil
 from pathlib import Path
@@ -16,7 +14,7 @@ IMPORTED = 'from pathlib import Path\nPath(__file__).with_name("imported").touch
 
 
 def test_inside_another_checkout(tmp_path: Path) -> None:
-    """Its packages bear the same names."""
+    """The other checkout has packages with the same names as ours."""
     packages = [tmp_path / name for name in ("runner", "algorithms", "models")]
     for package in packages:
         package.mkdir()
@@ -32,9 +30,9 @@ def test_inside_another_checkout(tmp_path: Path) -> None:
 
 
 def test_in_a_project_whose_modules_have_the_names_of_ours(tmp_path: Path) -> None:
-    """They come first, also where the rest of a package is looked for in ours; built-in options stay as they are.
+    """The user's modules win over ours, and the built-in options keep working.
 
-    In new processes: what others have loaded could hide what is wrong.
+    The commands start in new interpreters, because preloaded modules could hide a wrong import.
     """
     for package in ("algorithms", "models"):
         (tmp_path / package).mkdir()

@@ -1,6 +1,4 @@
-"""Every kind of run tells the progress line when it evaluates."""
-
-from __future__ import annotations
+"""Every kind of run notifies the progress display while it evaluates."""
 
 from pathlib import Path
 

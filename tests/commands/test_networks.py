@@ -1,6 +1,4 @@
-"""Two machines, each a private network and a hosts file of its own, meet where names and addresses are unusual."""
-
-from __future__ import annotations
+"""Two machines connect despite unusual names and addresses. Each is a network namespace with its own hosts file."""
 
 import functools
 import subprocess
@@ -37,7 +35,7 @@ JOIN = "wait $a && wait $b"
 
 @functools.cache
 def why_not() -> str | None:
-    """What keeps this machine from making private networks."""
+    """Return why this machine cannot create network namespaces, or None if it can."""
     done = subprocess.run([*PRIVATE, "sh", "-c", TWO_MACHINES], capture_output=True, text=True)
     return done.stderr.strip() if done.returncode else None
 
@@ -57,10 +55,11 @@ def test_two_machines_meet(addresses: str, first: str, hosts: tuple[str, str], t
     for host, lines in zip("ab", hosts, strict=True):
         (tmp_path / f"hosts-{host}").write_text(f"{lines}\n")
     script = [TWO_MACHINES, addresses, TYPED.format(host="a", rank=0), TYPED.format(host="b", rank=1), JOIN]
-    typed = [str(BIN / "run-experiment"), *SMALL, "nodes=2", "launcher=local", f"launcher.rendezvous={first}:29555"]
+    run = (*SMALL, "algorithm=local_sgd", "nodes=2")  # allreduce would take 2 s longer to import
+    typed = [str(BIN / "run-experiment"), *run, "launcher=local", f"launcher.rendezvous={first}:29555"]
     done = subprocess.run(
         [*PRIVATE, "sh", "-c", "\n".join(script), "-", *typed], cwd=tmp_path, env=environment(), timeout=PATIENCE_S
     )
-    told = [(tmp_path / f"{host}.txt").read_text() for host in "ab"]
-    assert done.returncode == 0, told
+    output = [(tmp_path / f"{host}.txt").read_text() for host in "ab"]
+    assert done.returncode == 0, output
     assert content(the_run(tmp_path) / "summary.json")["workers"] == 2

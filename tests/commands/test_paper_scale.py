@@ -1,6 +1,4 @@
-"""The papers' own settings: they compose for SLURM, and first iterations run, on made-up data of the real shapes."""
-
-from __future__ import annotations
+"""The papers' settings compose for SLURM, and their first steps run on synthetic data of the real shapes."""
 
 import re
 import sys
@@ -37,7 +35,7 @@ SHORT = {
         "model=resnet18_cifar",
     ],
 }
-"""What makes it short, beside a small mini-batch and a few images."""
+"""Overrides that shorten each study."""
 
 
 @pytest.mark.parametrize("study", STUDIES)

@@ -1,6 +1,4 @@
-"""What a run leaves behind: see DESIGN.md and runner/runs/results.py."""
-
-from __future__ import annotations
+"""Check the files in a finished run's folder."""
 
 import itertools
 from pathlib import Path

@@ -1,6 +1,4 @@
-"""A parameter server runs beside the workers, and takes the place of none."""
-
-from __future__ import annotations
+"""Parameter servers get their own processes and do not reduce the number of workers."""
 
 import json
 from pathlib import Path

@@ -1,6 +1,4 @@
-"""One run on several machines without a scheduler: the same command on each (here: two launchers on this machine)."""
-
-from __future__ import annotations
+"""One run can span several machines without a scheduler. Two launchers on this machine stand in for them."""
 
 import signal
 import socket
@@ -31,13 +29,13 @@ def on_node(rank: int, rendezvous: str) -> tuple[str, str]:
 
 
 def scores(run: Path) -> list[dict[str, Any]]:
-    """What was evaluated, without the times."""
+    """Return a run's evaluations without their times."""
     return [{key: value for key, value in row.items() if key != "time_s"} for row in rows(run / "evaluations.jsonl")]
 
 
 @pytest.fixture(scope="module")
 def both(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, list[Done]]:
-    """The run of two launchers; node 1's began first."""
+    """Run with two launchers, starting node 1 first."""
     folder, rendezvous = tmp_path_factory.mktemp("both"), f"127.0.0.1:{free_port()}"
     launchers = [start(*RUN, *on_node(rank, rendezvous), cwd=folder) for rank in (1, 0)]
     return folder, [finish(launcher) for launcher in reversed(launchers)]
@@ -100,5 +98,5 @@ def test_a_node_that_nobody_joins_can_be_interrupted_and_gives_up(tmp_path: Path
 
     impatient = here(*RUN, *on_node(1, rendezvous), "launcher.timeout_s=1")
     assert impatient.status == 1
-    assert "node 0 has not come within launcher.timeout_s=1" in impatient.stdout
-    assert content(the_run(tmp_path) / "state.json")["status"] == "interrupted"  # it is node 0's to write
+    assert any("node 0" in line and "launcher.timeout_s=1" in line for line in impatient.lines)
+    assert content(the_run(tmp_path) / "state.json")["status"] == "interrupted"  # only node 0 writes the state

@@ -1,6 +1,4 @@
-"""A sweep's virtual runs go side by side; each is what it would be alone, and a failing or stopped one is told of."""
-
-from __future__ import annotations
+"""A sweep's simulations run in parallel. That changes no result, and failed or stopped runs are reported."""
 
 import os
 import signal
@@ -17,8 +15,8 @@ LONG = ("-m", "launcher=simulated", "model.hidden=[16]", "nodes=2", "gpus_per_no
 Here = Callable[..., Done]
 
 
-def told(folder: Path) -> dict[str, bytes]:
-    """By run and file, what each run has written about its course."""
+def recorded(folder: Path) -> dict[str, bytes]:
+    """Return the contents of each run's metric files."""
     names = ("evaluations.jsonl", "summary.json", "rank-00000.jsonl")
     return {f"{run.name}/{name}": (run / name).read_bytes() for run in folder.glob("runs/*/*") for name in names}
 
@@ -28,7 +26,7 @@ def test_runs_are_the_same_one_at_a_time_and_three(tmp_path: Path, here: Here) -
     for at_once in (1, 3):
         done = here(*SWEEP, f"launcher.at_once={at_once}", f"results_dir={at_once}")
         assert (done.status, done.stderr) == (0, "")
-        found.append(told(tmp_path / str(at_once)))
+        found.append(recorded(tmp_path / str(at_once)))
         ended = [line.partition(" ")[0] for line in done.lines if " per epoch  " in line]
         assert sorted(ended) == ["[1/4]", "[2/4]", "[3/4]", "[4/4]"]
     assert found[0] == found[1]
@@ -92,7 +90,7 @@ def test_a_summary_that_cannot_be_read_is_made_again(tmp_path: Path, here: Here)
     [run] = runs(tmp_path)
     whole = (run / "summary.json").read_bytes()
     (run / "summary.json").write_bytes(whole[:100])
-    assert "cannot be read, it is set aside and the run made again" in here(*line).stdout
+    assert "summary.json cannot be read" in here(*line).stdout
     assert (run / "summary.json").read_bytes() == whole
     [earlier] = run.parent.glob(".earlier/*")
     assert (earlier / "summary.json").read_bytes() == whole[:100]

@@ -1,6 +1,4 @@
-"""What answers at once: help, printed configurations, completion, lists and tables. None of it may import torch."""
-
-from __future__ import annotations
+"""Help, --cfg, completion, lists and tables must start quickly, so they must not import torch."""
 
 import subprocess
 from collections.abc import Callable
@@ -15,12 +13,12 @@ Quick = Callable[..., Done]
 
 @pytest.fixture
 def quick(tmp_path: Path) -> Quick:
-    """Types a command that would end at once if it imported torch, in an empty folder unless told otherwise."""
+    """Return a function that runs a command and fails if the command imports torch."""
     (tmp_path / "no_torch").mkdir()
     (tmp_path / "no_torch/torch.py").write_text("import os\nos._exit(99)\n")
 
     def quick(*arguments: str, command: str = "run-experiment", cwd: Path = tmp_path, **more: str) -> Done:
-        without = {"PYTHONPATH": str(tmp_path / "no_torch")}
+        without = {"PYTHONPATH": f"{tmp_path}/no_torch:{Path(__file__).parents[2]}"}
         done = type_in(*arguments, command=command, cwd=cwd, new=True, **without, **more)
         assert (done.status, done.stderr) == (0, "")
         return done
@@ -37,8 +35,7 @@ def test_help_names_groups_keys_and_own_options(tmp_path: Path, quick: Quick) ->
     plain = quick("--help").stdout
     for known in (
         "algorithm=sgp nodes=4",
-        "adpsgd, allreduce, allreduce_then_diloco, allreduce_then_noloco",
-        "allreduce_then_sgp, async_local_sgd, async_lsgd, async_sgd",
+        ", ".join(sorted(method.removeprefix("algorithm=") for method in METHODS)),
         "one_peer_exponential",
         "fashion_mnist",
         "rerun=true",
@@ -57,7 +54,7 @@ def test_cfg_prints_the_whole_configuration(quick: Quick) -> None:
     assert isinstance(config, DictConfig)
     assert (config.algorithm.overlap, config.nodes, config.model.hidden) == (2, 3, [8, 8])
     assert config.optimizer._target_ == "torch.optim.Adam"
-    assert config.topology._target_ == "distsgd.algorithms.topologies.one_peer_exponential"  # what sgp brings along
+    assert config.topology._target_ == "distsgd.algorithms.topologies.one_peer_exponential"  # sgp's default
     assert {"epochs", "batch_size", "seed", "device", "launcher", "results_dir"} <= set(config)
     flag_first = quick("--cfg", "job", *typed).stdout
     assert OmegaConf.create(flag_first) == config
@@ -79,6 +76,9 @@ def test_completion(line: str, completions: set[str], quick: Quick) -> None:
     line = f"run-experiment {line}"
     done = quick("-sc", "query=bash", COMP_LINE=line, COMP_POINT=str(len(line)))
     assert set(done.stdout.split()) == completions
+
+
+def test_completion_can_be_installed(quick: Quick) -> None:
     assert "complete -o nospace" in quick("-sc", "install=bash").stdout
 
 
@@ -96,7 +96,7 @@ def test_experiments(arguments: list[str], shown: list[str], quick: Quick, swept
 @pytest.mark.parametrize(
     ("code", "absent"),
     [
-        ("import distsgd.runner.launchers.slurm_task", "torch"),  # a task of a job listens to SLURM first
+        ("import distsgd.runner.launchers.slurm_task", "torch"),  # a SLURM task sets up signal handlers first
         (
             """
 import torch
@@ -116,7 +116,7 @@ local.load_state_dict(local.state_dict())
             "torchvision",
         ),
     ],
-    ids=["listening", "optimisers", "networks"],
+    ids=["listening", "optimizers", "networks"],
 )
 def test_what_takes_long_to_load_is_left_out(code: str, absent: str) -> None:
     code += f"\nimport sys; sys.exit({absent!r} in sys.modules)"

@@ -1,7 +1,5 @@
 """The wheel holds all that a run needs, and trains away from the checkout."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import zipfile

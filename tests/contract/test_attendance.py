@@ -1,6 +1,4 @@
-"""Workers that come and go while the others train on: failures.collective=continue."""
-
-from __future__ import annotations
+"""With failures.collective=continue, workers can leave and return while the others keep training."""
 
 import pytest
 import torch
@@ -21,7 +19,7 @@ STEPS = 30
 
 
 class ByStep(Attendance):
-    """Workers that leave and come back at given steps: at the same ones on both runtimes, whatever the time."""
+    """Makes workers leave and return at fixed steps, so that both runtimes see the same absences."""
 
     def _is_gone(self, rank):
         return any(since <= self._member.draw < until for since, until in ABSENCES.get(rank, ()))
@@ -39,7 +37,7 @@ def test_where_nobody_leaves_nothing_changes(option):
 
 
 def attended(configs):
-    """In a process of a group: the iterates of each run."""
+    """Return this rank's iterates for each run."""
     found = []
     for config in configs:
         parts = assemble(config, CPU)
@@ -51,7 +49,7 @@ def attended(configs):
 
 @pytest.mark.multiproc
 def test_both_runtimes_go_on_alike(monkeypatch):
-    """Bit for bit: what is there, and from its return on also what was away."""
+    """The worker that stays agrees bit for bit throughout. The absent worker agrees after it returns."""
     monkeypatch.setattr(simulation, "Attendance", ByStep)
     size = ("nodes=2", "epochs=1", "dataset.train_samples=480")
     real = run_processes(attended, 2, [configure(*SMALL, *typed, *size) for typed in map(typed_for, GO_ON)])
@@ -65,7 +63,7 @@ def test_both_runtimes_go_on_alike(monkeypatch):
 
 
 def test_the_mean_is_of_those_that_are_there(monkeypatch):
-    """Of two workers one never comes: the other trains as if it were alone on its part of the data."""
+    """One of two workers is always absent, so the other trains alone on its share of the data."""
     monkeypatch.setattr(simulation, "Attendance", ByStep)
     monkeypatch.setitem(ABSENCES, 1, [(0, 1000)])
     size = (*VIRTUAL, "nodes=2", "epochs=1", "algorithm.worker=gpu")
@@ -75,7 +73,7 @@ def test_the_mean_is_of_those_that_are_there(monkeypatch):
 
 
 def test_evaluations_leave_out_who_is_away(monkeypatch, tmp_path):
-    """Two workers at one point, and one that stands elsewhere: only where it is away are they together."""
+    """The absent worker has different parameters, so the consensus distance is zero only if it is left out."""
     monkeypatch.setattr(simulation, "Attendance", ByStep)
     monkeypatch.setitem(ABSENCES, 1, [(0, 1000)])
     config = configure(

@@ -1,14 +1,12 @@
-"""A checkpoint holds a method's whole state: what goes on from one is what would have gone on without it."""
-
-from __future__ import annotations
+"""A checkpoint holds a method's whole state, so a resumed run matches an uninterrupted one."""
 
 import io
-from pathlib import Path
 from typing import Any
 
 import pytest
 import torch
 from harness import SMALL, configure, run_processes
+from methods import CPU, OPTIONS, exact
 from torch import Tensor
 
 from distsgd.runner.build import locate
@@ -17,29 +15,19 @@ from distsgd.runner.schema import Config
 from distsgd.runner.training.components import assemble
 from distsgd.runner.training.simulation import Simulation
 
-OPTIONS = sorted(path.stem for path in (Path(__file__).parents[2] / "conf/algorithm").glob("*.yaml"))
 COMPRESSED = ["allreduce compression=top_k", "allreduce compression=power_sgd", "k_avg compression=sign"]
 SETTINGS = (*SMALL, "epochs=1", "dataset.train_samples=640", "optimizer.weight_decay=0.01")
 HELD_AT = 11  # of 20 steps: inside a block of every method's default period
-CPU = torch.device("cpu")
-
-
-def exact(option: str) -> tuple[str, ...]:
-    """What makes a method a function of its messages, and not of when they arrive."""
-    merges = ("algorithm.merge", "algorithm.base.merge", "algorithm.then.merge")
-    keys = configure(*f"algorithm={option}".split(), "launcher=simulated", *SETTINGS)["algorithm"]
-    flat = {f"algorithm.{k}.{j}" if isinstance(v, dict) else f"algorithm.{k}" for k, v in keys.items()
-            for j in (v if isinstance(v, dict) else [""])}  # fmt: skip
-    return tuple(f"{key}=exact" for key in merges if key in flat)
 
 
 def configured(option: str, *overrides: str) -> Config:
+    """Return a configuration whose result does not depend on when messages arrive."""
     switch = ("algorithm.epoch=0.3",) if option.startswith(("post_local_sgd", "allreduce_then")) else ()
-    return configure(*f"algorithm={option}".split(), "nodes=4", *SETTINGS, *switch, *exact(option), *overrides)
+    return exact(configure(*f"algorithm={option}".split(), "nodes=4", *SETTINGS, *switch, *overrides))
 
 
-def passed_on(saved: Any) -> Any:
-    """As a file gives it back, to those who trust no pickle."""
+def through_a_file(saved: Any) -> Any:
+    """Save and reload a state with `weights_only=True`, as a checkpoint does."""
     file = io.BytesIO()
     torch.save(saved, file)
     file.seek(0)
@@ -47,7 +35,7 @@ def passed_on(saved: Any) -> Any:
 
 
 class Watched:
-    """A simulation, and (time, worker, iterate) of every step and every update of a server."""
+    """Runs a simulation and records (time, rank, iterate) after every worker step and server update."""
 
     def __init__(self, config: Config) -> None:
         self.simulation = Simulation(config, CPU)
@@ -63,23 +51,15 @@ class Watched:
         return {rank: x for _, rank, x in self.seen}
 
 
-@pytest.fixture
-def one_thread():
-    threads = torch.get_num_threads()
-    torch.set_num_threads(1)
-    yield
-    torch.set_num_threads(threads)
-
-
 @pytest.mark.parametrize("option", [*OPTIONS, *COMPRESSED])
-def test_going_on_from_a_checkpoint_is_going_on(option: str, one_thread: None) -> None:
+def test_resuming_from_a_checkpoint_changes_nothing(option: str, one_thread: None) -> None:
     stragglers = ("cluster.compute.distribution=lognormal", "cluster.compute.sigma=0.5")
     config = configured(option, "launcher=simulated", "gpus_per_node=1", *stragglers)
     through = Watched(config)
     through.simulation.hold_at = HELD_AT
     through.start()
     through.simulation.go_on()
-    saved, so_far = passed_on(through.simulation.save()), len(through.seen)
+    saved, so_far = through_a_file(through.simulation.save()), len(through.seen)
     through.simulation.release()
     through.simulation.go_on()
 
@@ -93,7 +73,7 @@ def test_going_on_from_a_checkpoint_is_going_on(option: str, one_thread: None) -
         assert (time_s, rank) == (time_again_s, rank_again)
         assert torch.equal(x, x_again)
 
-    if make_algorithm(config).synchronous:  # then holding it changed nothing either
+    if make_algorithm(config).synchronous:  # then pausing for the checkpoint changed nothing either
         plain = Watched(config)
         plain.start()
         plain.simulation.go_on()
@@ -102,14 +82,14 @@ def test_going_on_from_a_checkpoint_is_going_on(option: str, one_thread: None) -
 
 
 def continued(configs: dict[str, Config]) -> dict[str, Tensor]:
-    """In a process of a group: of each run, the iterates after a checkpoint, and those from the checkpoint on."""
+    """Return this rank's iterates after the checkpoint step, both uninterrupted and resumed."""
     results = {}
     for name, config in configs.items():
         parts = assemble(config, CPU)
         iterates = parts.iterates()
         for _ in range(HELD_AT):
             next(iterates)
-        saved = passed_on(parts.worker.save())
+        saved = through_a_file(parts.worker.save())
         results[f"{name} through"] = torch.stack([x.clone() for x in iterates])
         parts.worker.close()
         parts = assemble(config, CPU)

@@ -1,6 +1,4 @@
-"""The contract of every method on real gloo processes: the same conduct, the same optimum, and nothing left behind."""
-
-from __future__ import annotations
+"""On real processes, every method follows the contract, reaches the optimum and leaves no thread behind."""
 
 from pathlib import Path
 from typing import Any
@@ -20,28 +18,28 @@ pytestmark = pytest.mark.multiproc
 
 
 def real(config: Config, **values: Any) -> Config:
-    """A virtual run's configuration for processes."""
+    """Convert a simulator configuration into one for real processes."""
     return changed(config, launcher={"kind": "local"}, backend="gloo", **values)
 
 
 @pytest.mark.parametrize("nodes", [2, pytest.param(4, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("option", OPTIONS)
 def test_conduct_optimum_and_bytes(option, nodes):
-    # The optimum with equal shares: of a shared budget it is for the machine to say how far each worker comes.
+    # Use equal budgets. With a shared budget, the OS scheduler would decide how many steps each worker takes.
     own = [convex(option, optimizer) for optimizer in optimizers(option)]
     equal = {"algorithm__budget": "equal"} if "budget" in own[0]["algorithm"] else {}
-    # Four times the steps where models come late: how late, and so how far they hold back, is the machine's affair.
+    # Asynchronous methods get four times the steps, because their staleness depends on the machine's load.
     epochs = (12 if make_algorithm(own[0]).synchronous else 48) * nodes
     configs = [real(config, nodes=nodes, epochs=epochs, **equal) for config in own]
     again = [exact(real(own[-1], nodes=nodes, epochs=4, seed=seed)) for seed in (0, 0, 1)]
     by_process = run_processes(on_processes, nodes + servers(configs[0]), [*configs, *again])
-    runs = [[told[run] for told in by_process] for run in range(len(configs) + len(again))]
-    for config, told in zip([*configs, *again], runs, strict=True):
-        check_conduct(config, told)
-        assert all(each["threads"] == [] and each["unread"] == 0 for each in told)
-    for config, told in zip(configs, runs, strict=False):
-        assert gap(config, told) <= GAP
-    first, same, other = ([each["x"] for each in told] for told in runs[-3:])
+    runs = [[results[run] for results in by_process] for run in range(len(configs) + len(again))]
+    for config, results in zip([*configs, *again], runs, strict=True):
+        check_conduct(config, results)
+        assert all(each["threads"] == [] and each["unread"] == 0 for each in results)
+    for config, results in zip(configs, runs, strict=False):
+        assert gap(config, results) <= GAP
+    first, same, other = ([each["x"] for each in results] for results in runs[-3:])
     if make_algorithm(configs[0]).synchronous:
         assert all(map(torch.equal, first, same))
     assert not any(map(torch.equal, first, other))

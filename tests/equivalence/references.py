@@ -1,6 +1,4 @@
-"""Methods written as matrices, in this one process: what the tests compare the real ones with."""
-
-from __future__ import annotations
+"""Building blocks for the matrix forms of methods, which the tests compare with our implementations."""
 
 import torch
 from torch import Tensor
@@ -17,7 +15,7 @@ from distsgd.runner.schema import Config
 
 
 class Reference:
-    """Gradients and optimisers of all workers, one after the other; everything else is a matrix product."""
+    """Computes the gradients and optimizer steps of all workers in one process. Each worker is one column of X."""
 
     def __init__(self, config: Config) -> None:
         dataset = load(config["dataset"]).to(dtype=torch.float64)
@@ -50,7 +48,7 @@ class Reference:
         return torch.stack([g for _, g in answers], 1)
 
     def clipped(self, G: Tensor) -> Tensor:
-        """The columns that are longer than `clip_norm` shortened to it."""
+        """Scale down the columns whose norm exceeds `clip_norm`."""
         return G if self.longest is None else G * (self.longest / (G.norm(dim=0) + 1e-6)).clamp(max=1)
 
     def descended(self, X: Tensor, G: Tensor) -> Tensor:

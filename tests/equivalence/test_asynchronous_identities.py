@@ -1,6 +1,4 @@
-"""What asynchronous methods are where nothing is late, or nothing is exchanged."""
-
-from __future__ import annotations
+"""Asynchronous methods reduce to simpler methods when no message is delayed, or none is sent."""
 
 import pytest
 import torch
@@ -79,7 +77,7 @@ def test_easgd_that_pulls_nobody_is_everyone_alone_on_processes():
 
 @pytest.mark.parametrize("optimizer", OPTIMIZERS)
 def test_grouping_sgd_at_its_corners(optimizer):
-    """All in one group are synchronous SGD, and each alone is asynchronous SGD."""
+    """One group of all workers is synchronous SGD. Groups of one worker are asynchronous SGD."""
     same = (*FAST, *of(4), *OPTIMIZERS[optimizer])
     grouping = ("algorithm=grouping_sgd", "algorithm.budget=equal")
     together = simulated_run(*grouping, "algorithm.groups=[[2,0,1,3]]", *same, steps=STEPS)

@@ -1,10 +1,8 @@
-"""What each asynchronous method conserves, on the virtual cluster at every moment and on gloo processes at the end.
+"""Check what each asynchronous method conserves: after every simulated event, and at the end of a real run.
 
-An `Audit` sits between a method and its worker, and counts what the local optimiser has added to its iterate, which
-gradients it has computed and applied, and what it has sent and merged.
+An `Audit` sits between a method and its worker. It adds up the optimizer's updates, the gradients that were computed
+and applied, and the messages that were sent and merged.
 """
-
-from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from functools import cache
@@ -50,14 +48,14 @@ def composed(method: str, nodes: int, *overrides: str) -> Config:
 
 
 def tiny(method: str, nodes: int, shards: int, seed: int = 0, launcher: str = "local") -> Config:
-    """A run of STEPS steps per worker; with a centre on so many servers."""
+    """Return a run of STEPS steps per worker, with `shards` parameter servers."""
     config = composed(method, nodes, f"launcher={launcher}")
     server = {"shards": max(shards, 1), "placement": "own" if shards > 1 else "beside_0"}
     return {**config, "seed": seed, "server": server, "servers": shards}
 
 
 class Noted:
-    """A handle whose value is noted when it is there."""
+    """Wraps a handle and passes its value to a callback when it arrives."""
 
     def __init__(self, handle: Any, note: Callable[[Any], None]) -> None:
         self.handle, self.note = handle, note
@@ -74,11 +72,11 @@ class Noted:
 
 
 class Audit:
-    """The books of one worker or server, of either runtime."""
+    """Keeps the totals of one worker or server, on either runtime."""
 
     def __init__(self, worker: Any) -> None:
         self.worker = worker
-        self.drift: Any = 0  # what the optimiser has added to the iterate
+        self.drift: Any = 0  # what the optimizer has added to the iterate
         self.computed: Any = 0  # the sum of its gradients, each with the decay at where it was taken
         self.applied: Any = 0  # the sum of what it has descended along
         self.descended: Tensor | None = None
@@ -117,7 +115,7 @@ class Audit:
         return Noted(handle, lambda answer: self.answers.append(answer[0])) if channel == "model" else handle
 
     def check_pulled(self, x: Tensor, rounds: int) -> None:
-        """After a step of pull gossip: the mean of its own model and of those that it was sent."""
+        """Check that a step of pull gossip ends at the mean of the worker's own model and the received ones."""
         if self.answers:
             own = (1 + rounds - len(self.answers)) * self.descended
             torch.testing.assert_close(x, sum(self.answers, own) / (rounds + 1), rtol=1e-12, atol=1e-15)
@@ -126,7 +124,7 @@ class Audit:
         self.answers.clear()
 
     def watch_merging(self, algorithm: Any) -> None:
-        """Of push gossip: remember what is merged, and check with which weights."""
+        """Record the models that push gossip merges, and check their weights."""
         merge, self.merges = algorithm.merge, True
 
         def noting(worker: Any, s: Any, c: int) -> None:
@@ -156,7 +154,7 @@ class Audit:
 
 
 def start_of(members: int) -> Tensor:
-    """(members, d) float64: where each begins, far from one another."""
+    """Return starting points that are far apart, of shape (members, d)."""
     return torch.randn(members, 1210, generator=torch.Generator().manual_seed(members), dtype=torch.float64)
 
 
@@ -169,7 +167,7 @@ def close(a: Any, b: Any) -> None:
 
 
 def check(method: str, everyone: list[dict[str, Any]], servers: int, start: Tensor) -> None:
-    """The balance at the end of a run, from the tallies of all members."""
+    """Check the conserved sums at the end of a run."""
     workers, centre = everyone[: len(everyone) - servers], everyone[len(everyone) - servers :]
     assert all(member["oldest"] >= 0 for member in everyone)
     total = sum(worker["x"] for worker in workers)
@@ -206,7 +204,7 @@ class Ledger:
         self.most_under_way = 0
 
     def served(self, server: Any, c: Tensor) -> None:
-        """An exchange with a centre: who is answered last has still to subtract what that has gained."""
+        """Record the centre's change, which the worker that was just answered still has to subtract."""
         to, channel, _ = self.audits[server.rank].sent[-1] if self.audits[server.rank].sent else (0, "", None)
         if channel == "centre":
             e = torch.zeros_like(self.start[0])
@@ -223,7 +221,7 @@ class Ledger:
         self.balance()
 
     def balance(self) -> None:
-        """What all hold is where they began, what the optimisers have added, and what is half exchanged."""
+        """Check that the iterates sum to the starting points plus optimizer updates plus unfinished exchanges."""
         self.most_under_way = max(self.most_under_way, len(self.under_way))
         if any(member.state is None for member in self.simulation.members):
             return
@@ -234,7 +232,7 @@ class Ledger:
         close(total, self.start[: len(self.workers) + bool(self.servers)].sum(0) + drift + sum(self.under_way.values()))
 
     def watch_averaging(self, algorithm: Any) -> None:
-        """Of AD-PSGD: a passive worker's reply is half an average, until the active one has taken it."""
+        """Count an AD-PSGD average as unfinished until the active worker has received the reply."""
         take = algorithm.take
         for audit in self.audits:
             send = audit.worker.send
@@ -259,19 +257,19 @@ times = st.floats(0.01, 3)
 
 @st.composite
 def clusters(draw: st.DrawFn, nodes: int) -> tuple[dict[str, Any], list[list[float]]]:
-    """Links that differ, lose messages and are slow against 0.01 to 3 s of computing; seconds of each gradient."""
+    """Draw slow, uneven and lossy links, and the seconds that each gradient takes."""
     link = {"latency_s": draw(st.floats(1e-4, 2)), "bandwidth": draw(st.floats(1e5, 1e7)), "efficiency": 1.0}
     link["loss"] = draw(st.sampled_from([0.0, 0.2]))
     differs = st.tuples(st.integers(0, nodes - 1), st.integers(0, nodes - 1), st.floats(1e-5, 5))
     drawn = {(a, b): latency for a, b, latency in draw(st.lists(differs, max_size=3)) if a != b}
-    # One that is as the others are is refused.
+    # A link override that equals the default would be refused.
     links = [{"link": [*ends], "latency_s": s} for ends, s in drawn.items() if s != link["latency_s"]]
     seconds = draw(st.lists(st.lists(times, min_size=3, max_size=3), min_size=nodes, max_size=nodes))
     return {"inter": link, "links": links}, seconds
 
 
 def virtual(method: str, config: Config, cluster: dict[str, Any], seconds: list[list[float]]) -> Ledger:
-    """A run on a virtual cluster, its balance looked at whenever something has changed."""
+    """Simulate a run and check the conserved sums after every change."""
     config = {**config, "cluster": {**config["cluster"], **cluster}}
     simulation = Simulation(config, torch.device("cpu"))
     simulation.cluster.seconds_of = lambda worker, draw: seconds[worker][draw % 3]
@@ -323,7 +321,7 @@ def test_on_any_virtual_cluster(method: str, data: st.DataObject) -> None:
 
 
 def test_the_balance_has_seen_exchanges_half_done_and_gradients_in_between() -> None:
-    """What the tests above are worth: answers take longer than a gradient, so several are under way at once."""
+    """Show that the checks above do meet several unfinished exchanges at once."""
     slow = {"inter": {"latency_s": 1.5, "bandwidth": 1e7, "efficiency": 1.0, "loss": 0.0}}
     for method in ("adpsgd", "easgd"):
         nodes = nodes_of(method)
@@ -336,8 +334,8 @@ def test_the_balance_has_seen_exchanges_half_done_and_gradients_in_between() -> 
 
 
 def audited(cases: list[tuple[str, Config]], start: Tensor) -> list[dict[str, Any]]:
-    """In a process of a group: run each configuration; the tallies of this process."""
-    told = []
+    """Run each configuration and return this rank's totals."""
+    results = []
     for method, config in cases:
         parts = assemble(config, torch.device("cpu"))
         worker, mesh = parts.worker, parts.mesh
@@ -351,9 +349,9 @@ def audited(cases: list[tuple[str, Config]], start: Tensor) -> list[dict[str, An
                 audit.check_pulled(x, parts.algorithm.rounds)  # type: ignore[attr-defined]
         worker.leave().wait()
         worker.close()
-        told.append(audit.tallies())
+        results.append(audit.tallies())
         dist.barrier()
-    return told
+    return results
 
 
 @pytest.mark.multiproc
@@ -363,6 +361,6 @@ def test_on_four_processes_whatever_the_seed(shards: int) -> None:
     nodes = 4 - shards
     cases = [(name, tiny(name, nodes, shards, seed)) for name in names for seed in range(3)]
     start = start_of(nodes + bool(shards))
-    told = run_processes(audited, 4, cases, start)
+    results = run_processes(audited, 4, cases, start)
     for place, (name, _) in enumerate(cases):
-        check(name, [process[place] for process in told], shards, start)
+        check(name, [process[place] for process in results], shards, start)

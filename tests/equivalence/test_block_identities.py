@@ -1,10 +1,8 @@
-"""Identities between methods that work in blocks of local steps, and between a method and another name of it.
+"""Methods that take blocks of local steps equal each other for certain settings.
 
-On the simulator, which computes what processes do (test_runtimes_agree), in float64: bit for bit where both sides do
-the same sums, else to 1e-9. A few of them on real processes, where torch's own averagers are a third party.
+The tests run in the simulator in float64. They compare bit for bit if both sides add in the same order, and to 1e-9
+otherwise. A few also run on real processes and compare with torch's own model averagers.
 """
-
-from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Sequence
@@ -36,7 +34,7 @@ EVERY, PLAIN = tuple(OPTIMIZERS), ("plain",)
 
 
 class Method:
-    """A file of conf/algorithm, other settings of it, and what else is typed."""
+    """An option in conf/algorithm, with command-line overrides and changed settings."""
 
     def __init__(self, name: str, *overrides: str, **settings: Any) -> None:
         self.name, self.overrides, self.settings = name, overrides, settings
@@ -99,7 +97,7 @@ RESET = Method("local_sgd", period=6, momentum="reset")
 ALONE = Method("local_sgd", period=1000)  # its first average comes after the end
 PEERS = "topology.phases.1.epoch=1"
 IDENTITIES = {
-    # Hier-AVG at its corners. K2 that is no multiple of K1: the count of local steps begins again.
+    # Special cases of Hier-AVG. If K1 does not divide K2, each global average restarts the count of local steps.
     "hier_avg S=1": Identity(hier_avg(2, 6, 1), SIX, exact=True, optimizers=EVERY),
     "hier_avg K1=K2": Identity(hier_avg(6, 6, 2), SIX, exact=True, optimizers=EVERY),
     "hier_avg S=P": Identity(hier_avg(3, 6, 4), THREE, exact=True, optimizers=EVERY),
@@ -168,7 +166,7 @@ def configured(method: Method, workers: int, constant: bool, optimizer: str, *ov
 
 @cache
 def iterates(method: Method, workers: int, constant: bool, optimizer: str) -> Tensor:
-    """On the simulator, (workers, STEPS, d)."""
+    """Return the simulated iterates, of shape (workers, STEPS, d)."""
     config = configured(method, workers, constant, optimizer, "launcher=simulated")
     return simulated(Simulation(config, torch.device("cpu")), STEPS)
 
@@ -235,10 +233,9 @@ def test_what_the_identities_leave_out_differs():
 
 
 def with_averager_of_torch(config: Config, periods: dict[int, int]) -> Tensor:
-    """In a process of a group: local steps and torch's averager of parameters, no code of ours between them.
+    """Return this rank's iterates using only torch's optimizer and model averager.
 
-    Args:
-        periods: steps between averages -> processes that average; one alone is of all.
+    `periods` maps the steps between averages to the group size. A single entry averages all processes.
     """
     parts = assemble(config, torch.device("cpu"))
     parameter = torch.nn.Parameter(parts.problem.initial())
@@ -272,7 +269,7 @@ ON_PROCESSES = {
 
 
 def of_all(configs: list[Config]) -> dict[str, Any]:
-    """In a process of a group: every method, and torch's averagers."""
+    """Run every method and torch's averagers on this rank."""
     return {
         "ours": [each["iterates"] for each in trajectories(configs)],
         "periodic": with_averager_of_torch(configs[0], {6: 4}),

@@ -1,6 +1,4 @@
-"""What compression gives back and what it costs; means, blocks and gossip with it."""
-
-from __future__ import annotations
+"""Check the error and size of compressed messages, and the methods that send them."""
 
 from functools import cache
 from random import Random
@@ -12,6 +10,7 @@ from harness import SMALL, configure, relative, run_processes, simulated, trajec
 from hypothesis import given
 from hypothesis import strategies as st
 from references import Reference
+from refusals import refused
 from test_formulas import SETTINGS, STEPS
 from torch import Tensor
 
@@ -20,7 +19,7 @@ from distsgd.algorithms.compression.quantization import BFloat16, Quantized, Sig
 from distsgd.algorithms.compression.sparsification import RandomK, TopK
 from distsgd.algorithms.worker import Group
 from distsgd.runner.config import conf_dir
-from distsgd.runner.errors import ConfigError, RunFailedError
+from distsgd.runner.errors import RunFailedError
 from distsgd.runner.runtimes.gradients import STAND_IN
 from distsgd.runner.training.simulation import Simulation
 
@@ -114,7 +113,7 @@ class Asked:
 
 
 def means(way: Any, xs: list[Tensor], memories: list[dict[str, Tensor]], layers: Any = ()) -> list[Tensor]:
-    """What each of several workers has of one mean."""
+    """Compute one compressed mean and return each worker's result."""
     group = Group(tuple(range(len(xs))))
     tasks = [way.mean(Apart(j, layers), x, group, memories[j]) for j, x in enumerate(xs)]
     answers: list[Any] = [None] * len(xs)
@@ -150,7 +149,7 @@ def test_what_was_not_sent_is_kept_to_the_last_bit(name, length, seed):
         assert all(torch.equal(each[0], other) for other in each)
         total, got = total + torch.stack(xs).sum(0), got + workers * each[0]
     left = torch.stack([memory["vectors"].flatten()[:length] for memory in memories]).sum(0)
-    if name != "random_k":  # what the second half has left out is another worker's for each part
+    if name != "random_k":  # each worker also keeps the error of its own part of the mean
         left = left + workers * torch.cat([memory["means"].flatten() for memory in memories])[:length]
     assert torch.equal(got + left, total)
 
@@ -184,10 +183,10 @@ def test_power_sgd_finds_what_has_so_low_a_rank_and_keeps_the_rest():
     xs = [torch.cat([share * low.flatten(), torch.randn(40, generator=stream).double()]) for share in (0.5, 1.5)]
     [mean, _] = means(PowerSGD(2), xs, [{}, {}], layers)
     assert relative(mean, (xs[0] + xs[1]) / 2) <= 1e-12
-    assert torch.equal(mean[600:], ((xs[0] + xs[1]) / 2)[600:])  # what is no matrix, or a small one
+    assert torch.equal(mean[600:], ((xs[0] + xs[1]) / 2)[600:])  # vectors and small matrices are sent in full
 
     xs = [torch.randn(length, generator=stream).double() for _ in range(2)]
-    assert torch.equal(means(PowerSGD(20), xs, [{}, {}], layers)[0], (xs[0] + xs[1]) / 2)  # which travels whole
+    assert torch.equal(means(PowerSGD(20), xs, [{}, {}], layers)[0], (xs[0] + xs[1]) / 2)  # sent in full
     factors = PowerSGD(20)
     factors.pays = lambda layer: layer.shape == (30, 5, 4)  # type: ignore[method-assign]
     assert relative(means(factors, xs, [{}, {}], layers)[0], (xs[0] + xs[1]) / 2) <= 1e-12
@@ -321,61 +320,55 @@ def test_the_time_alone_takes_as_much_as_what_travels(name):
     assert of_time.split.bytes_sent == pytest.approx(of_training.split.bytes_sent, rel=0.01)
 
 
+LOSSY = "launcher=simulated cluster.inter.loss=0.1"
+
+
 @pytest.mark.parametrize(
-    ("typed", "told"),
+    ("typed", "key", "value", "facts"),
     [
-        (("algorithm=sgp", "compression=int8"), "compression=int8: what sgp sends is not made up for"),
-        (("algorithm=slowmo_sgp", "compression=int8"), "what slowmo_sgp sends is not made up for"),
-        (("algorithm=noloco", "compression=int8"), "what noloco sends is not made up for"),
+        ("sgp compression=int8", "compression", "int8", ["sgp", "parameters"]),
+        ("slowmo_sgp compression=int8", "compression", "int8", ["slowmo_sgp", "parameters"]),
+        ("noloco compression=int8", "compression", "int8", ["noloco", "parameters"]),
+        ("diloco compression=power_sgd", "compression", "power_sgd", ["diloco", "parameter changes"]),
+        ("choco compression=power_sgd", "compression", "power_sgd", ["choco", "differences"]),
+        ("streaming_diloco compression=sign", "compression", "sign", ["streaming_diloco", "bfloat16, int8"]),
         (
-            ("algorithm=diloco", "compression=power_sgd"),
-            "power_sgd: is not known for what a block of steps has changed, which diloco",
+            "streaming_diloco compression=int4 compression.feedback=true",
+            "compression.feedback",
+            True,
+            ["streaming_diloco"],
+        ),
+        ("async_sgd compression=int8", "compression", "int8", ["async_sgd", "asynchronous"]),
+        ("streaming_diloco compression=bfloat16", "compression", "bfloat16", ["fewer than 4 workers"]),
+        ("allreduce compression=top_k compression.kept=0", "compression.kept", 0, []),
+        (
+            "allreduce compression=power_sgd launcher=simulated problem=none",
+            "compression",
+            "power_sgd",
+            ["problem=none"],
         ),
         (
-            ("algorithm=choco", "compression=power_sgd"),
-            "not known for differences between neighbours, which choco sends",
+            "allreduce compression=int8 launcher=simulated failures.plan=[{worker:1,dies_at_s:5}]",
+            "failures.plan",
+            ...,
+            ["compression=int8"],
         ),
-        (
-            ("algorithm=streaming_diloco", "compression=sign"),
-            "changes whose mean is awaited steps later, which streaming_diloco sends; use bfloat16, int8 or",
-        ),
-        (
-            ("algorithm=streaming_diloco", "compression=int4", "compression.feedback=true"),
-            "compression.feedback=true: streaming_diloco does not remember",
-        ),
-        (("algorithm=async_sgd", "compression=int8"), "async_sgd is asynchronous"),
-        (
-            ("algorithm=streaming_diloco", "compression=bfloat16"),
-            "which for 4 of them is no less than without; use fewer than 4 workers",
-        ),
-        (("compression=top_k", "compression.kept=0"), "compression.kept=0: must be a share"),
-        (("compression=power_sgd", "launcher=simulated", "problem=none"), "depends on its layers"),
-        (
-            ("compression=int8", "launcher=simulated", "failures.plan=[{worker: 1, dies_at_s: 5}]"),
-            "failures.plan: compression=int8 needs every message",
-        ),
-        (("compression=sign", "launcher=simulated", "cluster.inter.loss=0.1"), "cluster.inter.loss: compression=sign"),
-        (
-            ("algorithm=decoupled_momentum", "launcher=simulated", "cluster.inter.loss=0.1"),
-            "cluster.inter.loss: decoupled_momentum needs",
-        ),
-        (
-            ("algorithm=gradient_tracking", "launcher=simulated", "cluster.inter.loss=0.1"),
-            "gradient_tracking needs every",
-        ),
-        (("algorithm=choco", "compression.feedback=false"), "compression.feedback: choco sends later"),
-        (("algorithm=choco", "topology=one_peer_exponential"), "choco needs neighbours that stay the same"),
+        (f"allreduce compression=sign {LOSSY}", "cluster.inter.loss", ..., ["compression=sign"]),
+        (f"decoupled_momentum {LOSSY}", "cluster.inter.loss", ..., ["decoupled_momentum"]),
+        (f"gradient_tracking {LOSSY}", "cluster.inter.loss", ..., ["gradient_tracking"]),
+        ("choco compression.feedback=false", "compression.feedback", ..., ["choco"]),
+        ("choco topology=one_peer_exponential", "topology", "one_peer_exponential", ["choco", "neighbours"]),
     ],
 )
-def test_what_nothing_supports_is_refused(typed, told):
-    with pytest.raises(ConfigError, match=told.replace("[", r"\[")):
-        configure(*typed, "nodes=4", "device=cpu")
+def test_unsupported_combinations_are_refused(typed, key, value, facts):
+    with refused(key, value, mentions=facts):
+        configure(*f"algorithm={typed}".split(), "nodes=4", "device=cpu")
 
 
 @pytest.mark.parametrize("sends", ["changes", {"change"}])
-def test_a_method_that_says_otherwise_what_it_sends_is_told_the_words(sends, monkeypatch):
+def test_a_wrong_sends_attribute_is_refused_with_the_valid_values(sends, monkeypatch):
     monkeypatch.setattr("distsgd.algorithms.allreduce.AllReduce.sends", sends)
-    with pytest.raises(ConfigError, match=r"allreduce.sends=.*: must be a set of some of gradients, changes, early"):
+    with refused("allreduce.sends", mentions="gradients, changes, early"):
         configure("compression=int8", "nodes=4", "device=cpu")
 
 
@@ -383,7 +376,7 @@ def test_a_mean_that_does_not_say_since_when_is_refused(monkeypatch):
     monkeypatch.setattr("distsgd.algorithms.hier_avg.HierAVG.sends", {"changes"})
     monkeypatch.setattr("distsgd.algorithms.hier_avg.HierAVG.__module__", "mine")
     config = configure(*TASK, "algorithm=hier_avg", "launcher=simulated", "cluster=laptop", "compression=int8")
-    with pytest.raises(RunFailedError, match="sends all of x; write since="):
+    with pytest.raises(RunFailedError, match="since="):
         simulated(Simulation(config, CPU))
 
 

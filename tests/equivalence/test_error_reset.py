@@ -1,13 +1,13 @@
-"""Error reset against its formula, and against the method that it becomes without compression."""
+"""Error reset matches its formula, and becomes local SGD without compression."""
 
 import pytest
 import torch
 from harness import configure, relative, simulated
 from references import Reference
+from refusals import refused
 from test_formulas import SETTINGS, STEPS
 
 from distsgd.algorithms.compression.sparsification import RandomK
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.training.simulation import Simulation
 
 pytestmark = pytest.mark.usefixtures("one_thread")
@@ -43,5 +43,5 @@ def test_workers_share_one_model_and_each_sees_its_own_unsent_steps(compression)
 
 
 def test_power_sgd_is_refused():
-    with pytest.raises(ConfigError, match="compression=power_sgd"):
+    with refused("compression", "power_sgd"):
         configure("algorithm=error_reset", "compression=power_sgd")

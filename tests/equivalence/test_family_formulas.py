@@ -1,6 +1,4 @@
-"""Gossip and its descendants, and methods whose blocks overlap or grow, against their formulas, as in test_formulas."""
-
-from __future__ import annotations
+"""Gossip methods, and methods with overlapping or growing blocks, match their formulas. See test_formulas."""
 
 import itertools
 import math
@@ -42,7 +40,7 @@ def gradient_tracking(r: Reference) -> Tensor:
     for k in range(STEPS):
         G, W = r.gradients(X, k), r.mixing(k).T
         Y = Y + G - before
-        assert torch.allclose(Y.mean(1), G.mean(1))  # what it is for
+        assert torch.allclose(Y.mean(1), G.mean(1))  # Y tracks the mean gradient
         X, Y, before = r.descended(X, Y) @ W, Y @ W, G
         iterates.append(X)
     return torch.stack(iterates)
@@ -113,7 +111,7 @@ def async_local_sgd(r: Reference, H: int, c: float) -> Tensor:
 
 
 def async_lsgd(r: Reference, tau: int, pull: float, pull_all: float, S: int) -> Tensor:
-    """All are as fast, and go by the losses from the time before; so until some have waited for an answer."""
+    """All workers are equally fast, and choose leaders by the previous round's losses."""
     X, told, iterates = r.X, [], []
     for k in range(STEPS):
         X = r.stepped(X, X, k)
@@ -227,7 +225,7 @@ def test_streaming_diloco_equals_its_formula(fragments, overlap, keep, way):
 
 @given(st.lists(st.sampled_from(["wte", "h.0.a", "h.0.b.c", "h.1.a", "norm", "head.0", "1"]), min_size=1, max_size=9))
 def test_fragments_hold_each_place_once(modules):
-    """However deep the names of a network, and in whatever order its layers come."""
+    """This holds for any nesting and order of layers."""
     names = [f"body.{module}.weight" for module in modules]
     layers = [Layer(name, (5,), slice(5 * i, 5 * i + 5)) for i, name in enumerate(names)]
     for fragments in (1, 2, 3):
@@ -248,7 +246,7 @@ def test_sparta_equals_its_formula():
 
 
 def fast_part(m: Tensor, kept: int) -> dict[tuple[int, int], tuple[Tensor, Tensor]]:
-    """Of a chunk (a, b): its largest waves, and how large they are."""
+    """Return the largest DCT coefficients of a chunk, each with its basis matrix."""
     a, b = m.shape
     rows, columns = (torch.arange(length, dtype=torch.float64) + 0.5 for length in (a, b))
     waves = {}

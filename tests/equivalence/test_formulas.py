@@ -1,9 +1,7 @@
-"""Methods that average now and then against their formulas, X of shape (d, n), independently of how they are composed.
+"""Methods that average periodically match their formulas. X has shape (d, n), one column per worker.
 
-On the simulator, in float64; test_runtimes_agree holds the processes to it.
+The tests run in the simulator in float64. test_runtimes_agree shows that real processes compute the same.
 """
-
-from __future__ import annotations
 
 from collections.abc import Callable
 
@@ -38,7 +36,7 @@ def everywhere(x: Tensor, n: int) -> Tensor:
 
 
 def in_groups(X: Tensor, S: int) -> Tensor:
-    """Each group's mean in place of its members."""
+    """Replace each column with the mean of its group."""
     return torch.cat([everywhere(part.mean(1), S) for part in X.split(S, dim=1)], 1)
 
 
@@ -55,7 +53,7 @@ def hier_avg(r: Reference, K1: int, K2: int, S: int) -> Tensor:
 
 
 def sasgd(r: Reference, T: int, lr: float, lr_p: float) -> Tensor:
-    """Gradients at the local point, each with its decay, without what else the optimiser makes of them."""
+    """SASGD sums the local gradients with weight decay, but without the optimizer's momentum or scaling."""
     x, iterates = r.X, []
     X, gs = x, torch.zeros_like(x)
     for k in range(STEPS):
@@ -141,7 +139,7 @@ def diloco(
     kept: Callable[[int], list[bool]] | None = None,
     here: Callable[[int], int] | None = None,
 ) -> Tensor:
-    """With torch's own optimisers for the outer step; `kept` says whose outer gradients count, `here` who is there."""
+    """Use a torch optimizer for the outer step. `kept` selects outer gradients; `here` counts present workers."""
     X, iterates = r.X.clone(), []
     theta = torch.nn.Parameter(X[:, 0].clone())
     outer = optimizer(theta)
@@ -159,7 +157,7 @@ def diloco(
 
 
 def slowmo(r: Reference, tau: int, alpha: float, beta: float, lr: float) -> Tensor:
-    """Its base optimiser begins anew with each block."""
+    """SlowMo resets the base optimizer after each block."""
     X, iterates = r.X, []
     x0, u = X[:, 0], torch.zeros_like(X[:, 0])
     for k in range(STEPS):

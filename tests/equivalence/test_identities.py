@@ -2,8 +2,6 @@
 steps, and in float32 by single steps from the same state to 1e-6.
 """
 
-from __future__ import annotations
-
 import pytest
 import torch
 from harness import DOUBLE, HEAVY_BALL, SMALL, relative, run

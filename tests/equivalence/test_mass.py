@@ -1,6 +1,4 @@
-"""SlowMo over push-sum loses nothing: a block ends at the mean of the numerators, with all that was on its way."""
-
-from __future__ import annotations
+"""SlowMo over push-sum ends each block at the exact mean, including the messages that were still in flight."""
 
 from typing import Any
 
@@ -19,7 +17,7 @@ SLOW_LINKS = ("cluster.inter.latency_s=0.012", "cluster.compute.slow={1: 1.7}") 
 
 
 def still(overlap: int, merge: str, topology: str, workers: int, steps: int, *more: str) -> Config:
-    """Nothing but mixing, for so many steps."""
+    """Return a run that only mixes: its learning rate is almost zero."""
     base = (f"algorithm.base.overlap={overlap}", f"algorithm.base.merge={merge}", f"topology={topology}")
     size = (f"nodes={workers}", "gpus_per_node=1", f"dataset.train_samples={steps * workers * 8}")
     return configure(*SLOWMO, *base, *size, *SMALL, *DOUBLE, *STILL, *more)
@@ -49,7 +47,7 @@ def test_a_block_ends_at_the_mean_of_where_it_began(overlap, merge, topology):
 
 
 def moved(config: Config, begun: Tensor) -> dict[str, Any]:
-    """In a process of a group: the iterates of a worker that begins somewhere else."""
+    """Return this rank's iterates from a given starting point."""
     parts = assemble(config, torch.device("cpu"))
     worker = parts.worker
     worker.initial = lambda: begun[worker.rank, : parts.problem.dimension].clone()  # type: ignore[method-assign]

@@ -7,8 +7,6 @@ G       its columns no longer than clip_norm
 overlap=tau, merge=exact: what leaves at step k is added at step k + tau
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

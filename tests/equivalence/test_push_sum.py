@@ -1,6 +1,4 @@
-"""Push-sum on real processes: nothing is lost, and the weights undo what an irregular graph does to the mean."""
-
-from __future__ import annotations
+"""Push-sum on real processes conserves its sums, and its weights remove the bias of an irregular graph."""
 
 from typing import Any
 
@@ -21,7 +19,7 @@ STILL = ("optimizer.lr=1e-300", "optimizer.weight_decay=0", "schedule=constant",
 
 
 def mix(config: Config, graph: Topology, steps: int, start: torch.Tensor) -> dict[str, Any]:
-    """Start from a worker's own vector and take so many steps; what it holds then, and what is on its way to it."""
+    """Mix from a given starting point. Return this rank's x and w, including messages still in flight to it."""
     parts = assemble(config, torch.device("cpu"))
     worker = parts.worker
     worker._graph = graph

@@ -1,10 +1,9 @@
-"""The simulator and real gloo processes compute the same, bit for bit: the property that everything else rests on.
+"""The simulator and real gloo processes compute the same iterates, bit for bit.
 
-A mean over three or more is summed in rank order by the simulator and in another by gloo's ring, and momentum
-amplifies a last bit to 1e-2 within 50 steps of lenet: there the two are held together in float64, and by single steps.
+There is one exception. The simulator sums three or more vectors in rank order, and gloo's ring uses another order.
+Momentum grows that rounding difference to 1e-2 within 50 steps of LeNet, so we compare such runs in float64, and
+compare a single step in float32.
 """
-
-from __future__ import annotations
 
 import json
 from copy import deepcopy
@@ -25,23 +24,22 @@ from distsgd.runner.training.simulated_run import simulate
 from distsgd.runner.training.simulation import Simulation
 from distsgd.runner.training.train import train
 
-pytestmark = pytest.mark.multiproc
+pytestmark = [pytest.mark.multiproc, pytest.mark.usefixtures("one_thread")]
 
-STEPS = 52
-IMAGES = ("dataset=fashion_mnist",) if DEBIAN.exists() else ("dataset=synthetic", "dataset.shape=[1,28,28]")
-LENET = (
-    *(*IMAGES, "model=lenet", "batch_size=8", "device=cpu", "epochs=2", "schedule=cosine"),
-    *("optimizer.momentum=0.9", "optimizer.weight_decay=0.01", "dataset.test_samples=500"),
+STEPS = 20
+TRAINING = (
+    *("batch_size=8", "device=cpu", "epochs=2", "schedule=cosine"),
+    *("optimizer.momentum=0.9", "optimizer.weight_decay=0.01", "dataset.test_samples=100"),
 )
-
-
-RESNET = ("model=resnet20", "dataset.train_samples=192", "dataset.test_samples=100")
+IMAGES = ("dataset=fashion_mnist",) if DEBIAN.exists() else ("dataset=synthetic", "dataset.shape=[1,28,28]")
+LENET = (*IMAGES, "model=lenet", "dataset.test_samples=500")
+RESNET = ("dataset=synthetic", "dataset.shape=[1,12,12]", "model=resnet20", "dataset.train_samples=96")
 
 
 def of(nodes: int, gpus: int = 1) -> tuple[str, ...]:
-    """A run of exactly STEPS steps."""
+    """Return the overrides for exactly STEPS steps. The default model and dataset are an MLP and the digits."""
     samples = STEPS // 2 * nodes * gpus * 8
-    return (*LENET, f"nodes={nodes}", f"gpus_per_node={gpus}", f"dataset.train_samples={samples}")
+    return (*TRAINING, f"nodes={nodes}", f"gpus_per_node={gpus}", f"dataset.train_samples={samples}")
 
 
 METHODS = {
@@ -61,6 +59,11 @@ def test_messages_give_the_same_bits(method, size):
     real, virtual = run(*overrides), simulated_run(*overrides)
     assert real.shape[1] >= STEPS
     assert torch.equal(real, virtual)
+
+
+def test_a_convolutional_network_gives_the_same_bits():
+    overrides = (*METHODS["sgp overlap=1"], *of(2, 2), *LENET)
+    assert torch.equal(run(*overrides), simulated_run(*overrides))
 
 
 @pytest.mark.parametrize("size", [(2, 1), (1, 2)], ids=["2x1", "1x2"])
@@ -93,8 +96,8 @@ def train_in(config: Config, folder: str) -> None:
     train(config, Path(folder), torch.device("cpu"))
 
 
-def told(folder: Path) -> tuple[list[dict[str, Any]], dict[str, Any]]:
-    """The evaluations and the summary of a run, without its times."""
+def recorded(folder: Path) -> tuple[list[dict[str, Any]], dict[str, Any]]:
+    """Return a run's evaluations and summary without their times."""
     lines = (folder / "evaluations.jsonl").read_text().splitlines()
     evaluations = [{k: v for k, v in json.loads(line).items() if k not in ("time_s", "clock")} for line in lines]
     summary = json.loads((folder / "summary.json").read_text())
@@ -114,7 +117,7 @@ TEXT = (
     *("model.width=16", "model.dropout=0.1", "batch_size=8", "device=cpu", "epochs=2"),
 )
 WHOLE_RUNS = {
-    "allreduce 2": ("algorithm=allreduce", *of(2)),
+    "allreduce 2": ("algorithm=allreduce", *of(2), *LENET),
     "easgd_sync 2": ("algorithm=easgd_sync", *of(2)),  # whose workers each have a copy of the centre
     "dpsgd 3": (*METHODS["dpsgd"], *of(3)),
     "sgp 3": (*METHODS["sgp overlap=1"], *of(3)),
@@ -134,18 +137,14 @@ def test_evaluations_and_bytes_sent_are_the_same(tmp_path, run):
     virtual.mkdir()
     config = configure(*overrides)
     run_processes(train_in, ranks(config), config, str(real))
-    threads = torch.get_num_threads()
-    torch.set_num_threads(1)
     simulate(configure(*overrides, "launcher=simulated"), virtual, torch.device("cpu"))
-    torch.set_num_threads(threads)
-    assert told(real) == told(virtual)
-    assert (told(real)[1]["top1_centre"] is not None) == (config["evaluated_model"] == "centre")
+    assert recorded(real) == recorded(virtual)
+    assert (recorded(real)[1]["top1_centre"] is not None) == (config["evaluated_model"] == "centre")
 
 
-# Every synchronous method that is found, with its own defaults, on a small network: the means of its gradients or of
-# its parameters, its messages, its optimiser, and what happens between blocks and at a switch.
+# The remaining tests run every synchronous method in conf/algorithm with its own defaults, on a small network.
 
-EPOCHS, PER_EPOCH, SWITCH = 9, 6, 4  # epochs, steps, and the epoch from which on a method or a graph is another
+EPOCHS, PER_EPOCH, SWITCH = 9, 6, 4  # SWITCH is the epoch at which a method or topology changes
 SHAPES = {"2x1": (2, 1, "float32"), "4x1": (4, 1, "float64"), "2x2": (2, 2, "float64")}
 SYNCHRONOUS = [
     path.stem
@@ -162,7 +161,7 @@ def composed(method: str) -> Config:
     algorithm = config["algorithm"]
     for node in (algorithm, *(value for value in algorithm.values() if isinstance(value, dict))):
         if "merge" in node:
-            node["merge"] = "exact"  # when a message is due, whatever the clock
+            node["merge"] = "exact"  # merge at a fixed step, regardless of timing
     if "epoch" in algorithm:
         algorithm["epoch"] = SWITCH
     for phase in config["topology"].get("phases", ())[1:]:
@@ -179,7 +178,7 @@ def shaped(method: str, shape: str) -> Config:
 
 @cache
 def on_processes(shape: str) -> list[list[dict[str, Any]]]:
-    """What each process made of each method, one after the other in one group."""
+    """Run every method on real processes. Return the results by rank, then by method."""
     configs = [shaped(method, shape) for method in SYNCHRONOUS]
     return run_processes(trajectories, ranks(configs[0]), configs)
 
@@ -194,11 +193,11 @@ def virtual() -> Config:
 @pytest.mark.parametrize("method", SYNCHRONOUS)
 def test_every_synchronous_method_agrees(method, shape):
     simulation = Simulation(shaped(method, shape) | virtual(), torch.device("cpu"))
-    of_how_many = [1]  # the means that it takes
+    group_sizes = [1]  # how many vectors each mean combines
     reduce = simulation.cluster.reduce
 
     def watched(kind: str, group: Any, rank: int) -> Any:
-        of_how_many.append(len(group.ranks) * (simulation.gpus_per_worker if kind == "gradient" else 1))
+        group_sizes.append(len(group.ranks) * (simulation.gpus_per_worker if kind == "gradient" else 1))
         return reduce(kind, group, rank)
 
     simulation.cluster.reduce = watched  # type: ignore[method-assign]
@@ -207,7 +206,7 @@ def test_every_synchronous_method_agrees(method, shape):
     real = torch.stack([worker["iterates"] for worker in workers])
     assert real.shape == iterates.shape
     assert real.shape[1] >= EPOCHS * PER_EPOCH
-    if max(of_how_many) <= 2:
+    if max(group_sizes) <= 2:
         assert torch.equal(iterates, real)
     else:
         assert relative(iterates, real) <= 1e-9

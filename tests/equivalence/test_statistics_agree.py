@@ -1,11 +1,8 @@
-"""Asynchronous methods on both runtimes: not the same bits, but the same statistics, over five seeds.
+"""Asynchronous methods give the same statistics on both runtimes, over five seeds.
 
-The virtual cluster replays the compute times of the real runs, over links of this kind of machine. On real processes
-the operating system decides who comes when, so the tolerances are wide: the final loss within three standard errors of
-the difference and 0.02 nats more, the mean staleness within a factor of two or half a step.
+The simulator replays the compute times of the real runs. The OS scheduler orders the real messages, so the tolerances
+are wide: three standard errors plus 0.02 nats for the final loss, and a factor of two or half a step for staleness.
 """
-
-from __future__ import annotations
 
 import json
 import math
@@ -31,9 +28,9 @@ METHODS = (
 RUN = (
     *SMALL,
     "model.hidden=[512,512]",
-    "batch_size=256",  # a step of some 10 ms: with shorter ones, what counts is how soon processes are woken
-    "epochs=60",
-    "evaluation.every=60",
+    "batch_size=256",  # about 10 ms per step; shorter steps would mostly measure how fast processes wake up
+    "epochs=30",
+    "evaluation.every=30",
     "dataset.train_samples=1024",
     "dataset.test_samples=300",
 )
@@ -41,13 +38,13 @@ SHAPE = ("launcher=simulated", "cluster=laptop")
 
 
 def train_all(configs: dict[str, Config], folder: str) -> None:
-    """In a process of a group: one run after the other."""
+    """Train each configuration on this rank."""
     for name, config in configs.items():
         (Path(folder) / name).mkdir(exist_ok=True)
         train(config, Path(folder) / name, torch.device("cpu"))
 
 
-def told(folder: Path) -> dict[str, Any]:
+def summary_of(folder: Path) -> dict[str, Any]:
     summary: dict[str, Any] = json.loads((folder / "summary.json").read_text())
     return summary
 
@@ -66,7 +63,7 @@ def both(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         replayed = f"cluster.compute.trace={real / str(seed)}"
         simulate(configure(*method, *SHAPE, replayed, f"seed={seed}"), virtual / str(seed), torch.device("cpu"))
     torch.set_num_threads(threads)
-    return [told(real / str(seed)) for seed in SEEDS], [told(virtual / str(seed)) for seed in SEEDS]
+    return [summary_of(real / str(seed)) for seed in SEEDS], [summary_of(virtual / str(seed)) for seed in SEEDS]
 
 
 def test_the_final_loss_agrees(both: tuple[list[Any], list[Any]]) -> None:

@@ -1,10 +1,6 @@
-"""Asynchronous runs as a whole: who does how much, what is evaluated and recorded, and the schedule's pace."""
-
-from __future__ import annotations
+"""Check how asynchronous runs share the work, follow the schedule, and record their results."""
 
 import json
-import subprocess
-import sys
 from collections import Counter
 from functools import cache
 from itertools import chain
@@ -15,6 +11,7 @@ from typing import Any
 import pytest
 import torch
 import torch.distributed as dist
+from commandline import rows, type_in
 from harness import SMALL, configure, run_processes
 
 from distsgd.runner.config import ranks, servers
@@ -48,7 +45,7 @@ def of(method: str, nodes: int, budget: str, launcher: str = "local", gpus: int 
 
 
 def watched(config: Config, seconds: list[float]) -> tuple[Simulation, list[Any], list[Any]]:
-    """A simulated run; (rank, slot, draw) of each gradient, and (member, draw, rate) after each step or update."""
+    """Simulate a run. Record (rank, slot, draw) per gradient and (member, draw, lr) per step or server update."""
     simulation = Simulation(config, CPU)
     asked: list[Any] = []
     steps: list[Any] = []
@@ -109,7 +106,7 @@ def test_a_claim_has_the_samples_of_the_share_that_it_stands_for(gpus: int) -> N
 
 
 def claimed(config: Config) -> list[Any]:
-    """In a process of a group: the numbers of the mini-batches that it has computed, by claim or by draw."""
+    """Return the numbers of the mini-batches that this rank computes."""
     parts = assemble(config, CPU)
     worker, numbers = parts.worker, []
     batches = worker.batches
@@ -135,14 +132,14 @@ def claimed(config: Config) -> list[Any]:
 @pytest.mark.parametrize("budget", ["shared", "equal"])
 def test_processes_take_each_mini_batch_once(budget: str, gpus: int) -> None:
     config = of("gossip_push", 4 // gpus, budget, gpus=gpus)
-    told = run_processes(claimed, 4, config)
+    by_rank = run_processes(claimed, 4, config)
     for lane in range(gpus):
-        numbers = [numbers for _, own, numbers in told if own == lane]
+        numbers = [numbers for _, own, numbers in by_rank if own == lane]
         if budget == "equal":
             assert numbers == [list(range(EPOCHS * STEPS))] * (4 // gpus)
         else:
             assert sorted(chain(*numbers)) == list(range(EPOCHS * STEPS * 4 // gpus))
-        assert numbers == [numbers for _, own, numbers in told if own == 0]  # a node's processes go together
+        assert numbers == [numbers for _, own, numbers in by_rank if own == 0]  # a node's processes go together
 
 
 # The schedule -------------------------------------------------------------------------------------------------------
@@ -160,7 +157,7 @@ def rates(config: Config) -> list[float]:
 
 @pytest.mark.parametrize("method", ["gossip_push", "easgd", "downpour"])
 def test_the_rate_follows_the_progress_of_all(method: str) -> None:
-    """A slow worker takes few steps, each at the rate where training as a whole has got to; a server likewise."""
+    """Slow workers and servers use the learning rate that matches the progress of the whole run."""
     config = of(method, 4, "shared", "simulated")
     expected = rates(config)
     assert len(set(expected)) == len(expected)
@@ -185,19 +182,15 @@ def test_with_equal_shares_a_worker_keeps_its_own_pace() -> None:
 # What is recorded ---------------------------------------------------------------------------------------------------
 
 
-def rows(path: Path) -> list[dict[str, Any]]:
-    return [json.loads(line) for line in path.read_text().splitlines()]
-
-
 def train_all(configs: list[Config], folders: list[str]) -> None:
     for config, folder in zip(configs, folders, strict=True):
         train(config, Path(folder), CPU)
 
 
-Told = tuple[list[dict[str, Any]], dict[str, Any], list[list[dict[str, Any]]]]
+Records = tuple[list[dict[str, Any]], dict[str, Any], list[list[dict[str, Any]]]]
 
 
-def told(folder: Path) -> Told:
+def records(folder: Path) -> Records:
     """Evaluations, summary, and the rows of each process."""
     ranks = [rows(path) for path in sorted(folder.glob("rank-*.jsonl"))]
     return rows(folder / "evaluations.jsonl"), json.loads((folder / "summary.json").read_text()), ranks
@@ -212,14 +205,14 @@ CASES: list[Case] = [
 
 
 def configuration(case: Case, launcher: str) -> Config:
-    """Of four processes in all."""
+    """Return the configuration of a case, sized for four processes including servers."""
     method, budget, gpus = case
     return of(method, (4 - CENTRED.get(method, 0)) // gpus, budget, launcher, gpus)
 
 
 @pytest.fixture(scope="module")
-def real(tmp_path_factory: pytest.TempPathFactory) -> dict[Case, Told]:
-    """All cases on four processes; those of one shape, whose process groups are alike, one after the other."""
+def real(tmp_path_factory: pytest.TempPathFactory) -> dict[Case, Records]:
+    """Run all cases on four processes. Cases with the same layout share a process group."""
     shapes: dict[tuple[int, int], list[Case]] = {}
     for case in CASES:
         config = configuration(case, "local")
@@ -230,24 +223,24 @@ def real(tmp_path_factory: pytest.TempPathFactory) -> dict[Case, Told]:
         folders = {case: tmp_path_factory.mktemp("real") for case in cases}
         configs = [configuration(case, "local") for case in cases]
         run_processes(train_all, 4, configs, [str(folder) for folder in folders.values()])
-        found |= {case: told(folder) for case, folder in folders.items()}
+        found |= {case: records(folder) for case, folder in folders.items()}
     return found
 
 
 @pytest.fixture(scope="module")
-def virtual(tmp_path_factory: pytest.TempPathFactory) -> dict[Case, Told]:
+def virtual(tmp_path_factory: pytest.TempPathFactory) -> dict[Case, Records]:
     found = {}
     for case in CASES:
         folder = tmp_path_factory.mktemp("virtual")
         simulate(configuration(case, "simulated"), folder, CPU)
-        found[case] = told(folder)
+        found[case] = records(folder)
     return found
 
 
 @pytest.mark.multiproc
 @pytest.mark.parametrize("case", CASES[:-1], ids=str)
 def test_each_epoch_is_evaluated_as_that_of_a_synchronous_method_is(
-    case: Case, real: dict[Case, Told], virtual: dict[Case, Told]
+    case: Case, real: dict[Case, Records], virtual: dict[Case, Records]
 ) -> None:
     for runs in (real, virtual):
         evaluations, summary, _ = runs[case]
@@ -271,16 +264,16 @@ def test_each_epoch_is_evaluated_as_that_of_a_synchronous_method_is(
 @pytest.mark.multiproc
 @pytest.mark.parametrize("case", [case for case in CASES[:-1] if case[1] == "equal" and case[0] != "adpsgd"], ids=str)
 def test_bytes_sent_are_those_of_the_virtual_cluster(
-    case: Case, real: dict[Case, Told], virtual: dict[Case, Told]
+    case: Case, real: dict[Case, Records], virtual: dict[Case, Records]
 ) -> None:
-    """How many averages AD-PSGD begins depends on how fast they are; all else is settled by the configuration."""
+    """AD-PSGD is left out, because its number of averages depends on timing."""
     sent = real[case][1]["bytes_sent"]
     assert sent == virtual[case][1]["bytes_sent"] > 0
 
 
 @pytest.mark.multiproc
 @pytest.mark.parametrize("case", [case for case in CASES[:-1] if case[1] == "shared"], ids=str)
-def test_rows_tell_the_rate_where_training_has_got_to(case: Case, real: dict[Case, Told]) -> None:
+def test_rows_tell_the_rate_where_training_has_got_to(case: Case, real: dict[Case, Records]) -> None:
     expected = rates(configuration(case, "local"))
     _, _, processes = real[case]
     leaders = processes[:: case[2]]
@@ -291,11 +284,11 @@ def test_rows_tell_the_rate_where_training_has_got_to(case: Case, real: dict[Cas
 
 
 def test_an_epoch_that_a_slow_worker_never_reaches_is_evaluated_too(tmp_path: Path) -> None:
-    """It is still at its first mini-batch when the others have taken all there are."""
+    """The slow worker is still on its first mini-batch when the others have used up the budget."""
     config = of("gossip_push", 4, "shared", "simulated")
     compute = {**config["cluster"]["compute"], "slow": {3: 1000.0}}
     simulate({**config, "cluster": {**config["cluster"], "compute": compute}}, tmp_path, CPU)
-    evaluations, _, _ = told(tmp_path)
+    evaluations, _, _ = records(tmp_path)
     assert [row["epoch"] for row in evaluations] == [1.0, 2.0, 3.0]
 
 
@@ -320,10 +313,9 @@ def test_a_task_beside_that_fails_fails_the_run_with_its_traceback(tmp_path: Pat
     (tmp_path / "breaks.py").write_text(BREAKS)
     (tmp_path / "conf/algorithm").mkdir(parents=True)
     (tmp_path / "conf/algorithm/breaks.yaml").write_text("_target_: breaks.Breaks\nbudget: equal\n")
-    command = [str(Path(sys.executable).parent / "run-experiment"), "algorithm=breaks", "--config-dir", "conf"]
     own = ("device=cpu", "epochs=3", "model.hidden=[16]", "nodes=3", "launcher=local")
-    done = subprocess.run([*command, *own], cwd=tmp_path, capture_output=True, text=True, timeout=120)
-    assert done.returncode == 1
+    done = type_in("algorithm=breaks", "--config-dir", "conf", *own, cwd=tmp_path)
+    assert done.status == 1
     [run] = (tmp_path / "results/runs/breaks").glob("*")
     state = json.loads((run / "state.json").read_text())
     assert state["status"] == "failed"
