@@ -1,11 +1,13 @@
-# make install make .venv with distsgd and its tools in it
-# make demo    race three methods on 4 local processes, then four on 32 virtual nodes of 8 GPUs, and draw the results
-# make test    the test suite, without what is marked slow; make test MARKS=slow: that
-# make check   lint, types, tests: what CI runs
+# make install  create .venv and install distsgd and its development tools
+# make demo     compare three methods on 4 local processes and four on up to 32 simulated nodes, and plot the results
+# make test     run the tests, except the slow ones; `make test MARKS=slow` runs those
+# make check    run the linter, the type checker and all tests, as CI does
 
 BIN := .venv/bin
 INSTALLED := .venv/.installed
 MARKS := not slow
+# Test files that run at once. Many tests only wait for a process or a timer, so 2 would leave 2 cores partly idle.
+JOBS := 3
 
 .PHONY: install demo test lint types check clean
 
@@ -22,7 +24,7 @@ demo: $(INSTALLED)
 install: $(INSTALLED)
 
 test: $(INSTALLED)
-	@$(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder -m "$(MARKS)"
+	@$(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder -m "$(MARKS)"
 
 lint: $(INSTALLED)
 	@$(BIN)/ruff check .

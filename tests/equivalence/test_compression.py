@@ -368,7 +368,7 @@ def test_unsupported_combinations_are_refused(typed, key, value, facts):
 @pytest.mark.parametrize("sends", ["changes", {"change"}])
 def test_a_wrong_sends_attribute_is_refused_with_the_valid_values(sends, monkeypatch):
     monkeypatch.setattr("distsgd.algorithms.allreduce.AllReduce.sends", sends)
-    with refused("allreduce.sends", mentions="gradients, changes, early"):
+    with refused("compression", "int8", mentions=["allreduce.sends=", "gradients, changes, early"]):
         configure("compression=int8", "nodes=4", "device=cpu")
 
 
