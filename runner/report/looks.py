@@ -133,7 +133,7 @@ _SPEAKS_FOR_ITSELF = ("method", "algorithm", "variant", "group", "experiment", "
 
 def _words(key: str, value: Any) -> str:
     if key == "time_as_for":
-        return f"time as for {value}" if value else "time of what was trained"
+        return f"time modelled for {value}" if value else "time of the trained model"
     if value is None:
         return "" if key in frames.OF_VIRTUAL_RUNS else f"no {header_of(key)}"  # the clock already marks a real run
     if key == "evaluated_model":

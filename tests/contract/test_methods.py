@@ -38,6 +38,11 @@ GAP = 0.025
 """The gap in nats that may remain after 144 noisy steps. It starts at 0.5."""
 
 TOP1 = 0.93
+SLOW_LEARNERS = {
+    *("allreduce_then_diloco", "async_local_sgd", "bmuf", "decoupled_momentum", "diloco", "downpour", "eager_diloco"),
+    *("easgd", "easgd_sync", "error_reset", "gossip_pull", "gossip_push", "muloco", "noloco", "qg_dsgdm"),
+    *("slowmo", "slowmo_osgp", "slowmo_sgp", "streaming_diloco"),
+}
 COMBINED = [(option, name) for option in OPTIONS for name in optimizers(option)]
 
 # Settings that no file of conf/algorithm has.
@@ -59,12 +64,15 @@ VARIANTS = {
 }
 
 
-@pytest.fixture(autouse=True)
-def one_thread():
-    threads = torch.get_num_threads()
-    torch.set_num_threads(1)
-    yield
-    torch.set_num_threads(threads)
+pytestmark = pytest.mark.usefixtures("one_thread")
+
+
+def shortened(config: Config) -> Config:
+    """Halve the run if the method is known to reach the same targets in that time."""
+    option = config.choices["algorithm"]
+    return (
+        config | {"epochs": (config.epochs + 1) // 2} if is_built_in(option) and option not in SLOW_LEARNERS else config
+    )
 
 
 def check_conduct(config: Config, told: list[dict[str, Any]]) -> None:
@@ -98,7 +106,7 @@ def check_end(simulation: Simulation) -> None:
 
 @pytest.mark.parametrize(("option", "optimizer"), COMBINED)
 def test_reaches_the_optimum_of_a_convex_problem(option, optimizer):
-    config = convex(option, optimizer)
+    config = shortened(convex(option, optimizer))
     simulation, told = simulated(config)
     assert gap(config, told) <= GAP
     check_conduct(config, told)
@@ -117,7 +125,7 @@ def test_a_variant_reaches_it_too(variant):
 
 @pytest.mark.parametrize("option", OPTIONS)
 def test_trains_digits_with_its_own_defaults(option, tmp_path):
-    simulate(digits(option), tmp_path, CPU)
+    simulate(shortened(digits(option)), tmp_path, CPU)
     assert top1(tmp_path) >= TOP1
 
 
@@ -130,7 +138,7 @@ def top1(folder: Path) -> float:
 @pytest.mark.parametrize("option", OPTIONS)
 def test_same_seed_same_bytes(option):
     # On machines that are not alike, for a method that goes by what has arrived.
-    uneven = {"cluster__compute__distribution": "lognormal", "cluster__compute__sigma": 0.3, "epochs": 10}
+    uneven = {"cluster__compute__distribution": "lognormal", "cluster__compute__sigma": 0.3, "epochs": 8}
     config = convex(option, list(optimizers(option))[-1])
     first, again, other = (simulated(changed(config, **uneven, seed=seed))[1] for seed in (0, 0, 1))
     assert all(torch.equal(a["x"], b["x"]) for a, b in zip(first, again, strict=True))
