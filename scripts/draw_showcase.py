@@ -16,7 +16,7 @@ from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.presentation import figures_of, table_of
 from distsgd.runner.studies.study_runs import cells_of, found
 
-SHOWCASE = Path(__file__).parents[1] / "results/showcase"
+SHOWCASE = Path("results/showcase")  # relative, because the pages print it
 STUDIES = {"text": "text/methods", "communication": "communication/trade"}  # these belong to no paper
 SHORTER = {  # parts of their figures' file names
     "cluster.inter.bandwidth=1.25e+8": "1gbit",

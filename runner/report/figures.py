@@ -6,7 +6,6 @@ import textwrap
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.errors import ConfigError, require
@@ -197,7 +196,8 @@ def _x_values(x: str, frame: Frame, keys: Sequence[str], curves: Sequence[Curve]
         return [getattr(curve, "time_s" if x == "time" else x) for curve in curves]
     total, groups = SO_FAR[x][0], grouped(records(frame), keys)
     frames.check_values("--x", [total], frame)
-    return [curve.epoch * fmean((run[total] or 0) / run["epochs"] for run in groups[curve.key]) for curve in curves]
+    per_epoch = {line: [(run[total] or 0) / run["epochs"] for run in runs] for line, runs in groups.items()}
+    return [curve.epoch * (sum(per_epoch[curve.key]) / len(per_epoch[curve.key])) for curve in curves]
 
 
 def _final_scores(frame: Frame, keys: Sequence[str], quantity: Quantity, x: str) -> "Figure":

@@ -1,6 +1,7 @@
 """Read the config.yaml of many runs quickly. It is the only description of a run that has not finished."""
 
 import contextlib
+import copy
 import json
 import re
 from functools import lru_cache
@@ -51,7 +52,10 @@ def _entries(path: Path, key_pattern: str) -> dict[str, Any]:
 
 def whole(path: Path) -> Config:
     """Return the configuration, or raise ValueError if it cannot be read."""
-    return Config(_parse(_content(path)))
+    content = _content(path)
+    if re.sub(_ENTRY % rb"\w+", b"", content):  # text outside the entries may make the file invalid
+        return Config(_parse(content))
+    return Config(copy.deepcopy(_entries(path, r"\w+")))  # runs share the cached entries
 
 
 def part(path: Path, key: str) -> dict[str, Any]:

@@ -48,7 +48,7 @@ def test_runs_for_the_time_only(tmp_path: Path, here: Callable[..., Done]) -> No
     timing = ("problem=none", "cost=resnet50_v100", "launcher=simulated", "epochs=1", "problem.train_samples=100000")
     done = here("-m", "algorithm=allreduce,sgp", "nodes=8,64", *timing)
     assert done.status == 0
-    assert re.search(r"cluster=10gbe.*ResNet-50 on V100.*(no accuracy|nothing)", done.stdout)
+    assert re.search(r"cluster=10gbe.*ResNet-50 on V100.*no accuracy", done.stdout)
     table = type_in("table", cwd=tmp_path, command="experiments")
     assert "Times and bytes are modelled for ResNet-50 on V100 (cluster 10gbe); nothing was trained." in table.stdout
     assert "top-1" not in table.stdout

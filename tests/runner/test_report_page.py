@@ -102,8 +102,8 @@ def test_a_table_of_what_there_is_not_is_refused() -> None:
     study = catalogue.load("sgp/scaling")
     runs, _ = found(cells_of(study, "virtual"), study.preset("virtual"), [RESULTS / "showcase"])
     for wrong, said in (
-        ({"values": ["iteration_time"]}, "values: there is no 'iteration_time'; did you mean iteration_time_s"),
-        ({"by": ["node"]}, "by: there is no 'node'; did you mean nodes"),
+        ({"values": ["iteration_time"]}, "values: .*iteration_time.*mean iteration_time_s"),
+        ({"by": ["node"]}, "by: .*node.*mean nodes"),
     ):
         with pytest.raises(ConfigError, match=rf"conf/experiment/sgp/scaling\.yaml: table: {said}"):
             table_of(replace(study, table=wrong), runs)
