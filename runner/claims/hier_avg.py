@@ -27,8 +27,7 @@ AGAINST_K_AVG: Named = {"Hier-AVG": _hier_avg(4, 32, 4), "K-AVG": K_AVG}
 
 
 def _iteration_s(evidence: Evidence, method: Conditions, assumption: str) -> Values:
-    wanted = {"problem": "none"} | IDEAL_CLUSTER | TIMED[assumption] | method
-    return evidence.measured("iteration_time_s", **wanted)
+    return evidence.measured("iteration_time_s", problem="none", **IDEAL_CLUSTER | TIMED[assumption] | method)
 
 
 def _higher(values: dict[str, Values], part: str, assumption: str = "") -> Answer:

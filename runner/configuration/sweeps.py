@@ -3,7 +3,6 @@
 Hydra merges the YAML files once for each combination of options. A cell is a copy of the result with its values set.
 """
 
-import copy
 import itertools
 import pickle
 import re
@@ -37,13 +36,15 @@ class Template:
     `examples` has one finished cell for each set of overrides that differ only in numbers, as OmegaConf and pickled.
     """
 
-    merged: DictConfig
+    merged: bytes  # a pickled DictConfig, because unpickling is faster than deepcopy
     choices: dict[str, str | None]
     examples: dict[tuple[str, ...], tuple[DictConfig, bytes]] = field(default_factory=dict)
 
     def with_values(self, values: list[Override], typed: list[str]) -> Composed:
-        numbers = [each for each in values if _is_independent_number(each, values)]
-        pattern = tuple(each.get_key_element() if each in numbers else str(each.input_line) for each in values)
+        parents = tuple(f"{each.key_or_group}." for each in values)  # a typed mapping may overwrite a number in it
+        numbers = [each for each in values if _is_number(each) and not each.key_or_group.startswith(parents)]
+        keys = {each.input_line: each.get_key_element() for each in numbers}
+        pattern = tuple(keys.get(each.input_line, str(each.input_line)) for each in values)
         if pattern in self.examples:
             example, pickled = self.examples[pattern]
             _set_values(example, numbers)  # checks and converts their types
@@ -52,7 +53,7 @@ class Template:
                 group, _, name = each.key_or_group.rpartition(".")
                 (select(config, group) if group else config)[name] = OmegaConf.select(example, each.key_or_group)
             return config
-        example = copy.deepcopy(self.merged)
+        example = pickle.loads(self.merged)
         _set_values(example, values)
         config = to_composed(example, self.choices, typed)
         interpolates = "${" in repr(OmegaConf.to_container(example, resolve=False))
@@ -66,6 +67,7 @@ class Composer:
 
     def __init__(self, loader: Any, alike: dict[tuple[str, ...], Template]) -> None:
         self.loader, self.alike = loader, alike
+        self._model_optimizer: str | None = None  # the default optimizer of the last template's model
         self._is_group = cache(lambda key: any(source.is_group(key) for source in loader.get_sources()))
 
     def line(self, overrides: list[str]) -> Iterator[ComposedCell]:
@@ -93,7 +95,8 @@ class Composer:
         return [adapted for word in words if (adapted := own_code.applicable(word, built_in, defaults))]
 
     def _cell(self, words: Sequence[str]) -> ComposedCell:
-        options = tuple(sorted(word for word in words if not self._is_plain(_parse(word))))
+        by_group = sorted(words, key=lambda word: _parse(word).key_or_group.partition(".")[0])  # more cache hits
+        options = tuple(word for word in by_group if not self._is_plain(_parse(word)))
         if options not in self.alike:
             if len(self.alike) >= MAX_TEMPLATES:
                 self.alike.clear()
@@ -111,20 +114,28 @@ class Composer:
         return not self._is_group(override.key_or_group) or isinstance(override.value(), dict)
 
     def _template(self, options: list[str]) -> Template:
-        merged = self.loader.load_configuration("config", options, RunMode.RUN)
-        optimizer = models.traits(merged.model.get("_target_")).optimizer if OmegaConf.is_dict(merged.model) else None
-        if optimizer and self._optimizer_is_open(options):
-            merged = self.loader.load_configuration("config", [*options, f"optimizer={optimizer}"], RunMode.RUN)
+        """Merge the files. The model's default optimizer is only known afterwards, so a wrong guess merges twice."""
+        guess = self._with_optimizer(options)
+        merged = self.loader.load_configuration("config", guess, RunMode.RUN)
+        target = merged.model.get("_target_") if OmegaConf.is_dict(merged.model) else None
+        if (optimizer := models.traits(target).optimizer) != self._model_optimizer:
+            self._model_optimizer = optimizer
+            if (correct := self._with_optimizer(options)) != guess:
+                merged = self.loader.load_configuration("config", correct, RunMode.RUN)
         with open_dict(merged):
-            return Template(merged, dict(merged.pop("hydra").runtime.choices))
+            choices = dict(merged.pop("hydra").runtime.choices)
+        return Template(pickle.dumps(merged), choices)
 
-    def _optimizer_is_open(self, options: list[str]) -> bool:
-        """Return whether the model may choose the optimizer: neither the user, a preset nor the method insists."""
+    def _with_optimizer(self, options: list[str]) -> list[str]:
+        """Add the model's default optimizer, unless the user or a preset chose one, or the method needs its own."""
+        if self._model_optimizer is None:
+            return options
         overrides = self.loader.compute_defaults_list("config", options, RunMode.RUN).overrides
-        if (choice := overrides.override_metadata.get("optimizer")) is None:
-            return True
-        by_method = str(choice.containing_config_path).startswith("algorithm/")
-        return by_method and overrides.override_choices["optimizer"] not in ESSENTIAL_OPTIMIZERS
+        if choice := overrides.override_metadata.get("optimizer"):
+            by_method = str(choice.containing_config_path).startswith("algorithm/")
+            if not by_method or overrides.override_choices["optimizer"] in ESSENTIAL_OPTIMIZERS:
+                return options
+        return [*options, f"optimizer={self._model_optimizer}"]
 
 
 def to_composed(merged: DictConfig, choices: dict[str, str | None], overrides: list[str]) -> Composed:
@@ -159,8 +170,6 @@ def _set_values(config: DictConfig, overrides: list[Override]) -> None:
         OmegaConf.update(config, key, value, merge=True, force_add=word.startswith("+"))
 
 
-def _is_independent_number(override: Override, values: list[Override]) -> bool:
-    """Return whether an override is a number that no other one overwrites. 2024_123 is a name, not a number."""
-    if not isinstance(override.value(), int | float) or "_" in str(override.input_line).partition("=")[2]:
-        return False
-    return sum(f"{override.key_or_group}.".startswith(f"{each.key_or_group}.") for each in values) == 1
+def _is_number(override: Override) -> bool:
+    is_name = "_" in str(override.input_line).partition("=")[2]  # such as 2024_123
+    return isinstance(override.value(), int | float) and not is_name

@@ -70,8 +70,7 @@ def check(study: Study) -> None:
         check_names(f"table: {key}", _names_in(study.table, key), known)
     if study.target is None and (need_one := TO_A_TARGET & {*study.table.get("values", [])}):
         raise file_error(study.name, f"table: values: {min(need_one)}: needs a target", "add one, such as target: 0.8")
-    axes = ["epoch", "time", *figures.SO_FAR, "nodes", "staleness"]
-    allowed = {"x": axes, "y": [*figures.QUANTITIES], "by": [*frames.SETTINGS], "published": ["slowmo"]}
+    allowed = {"x": [*figures.X_AXES], "y": [*figures.QUANTITIES], "by": [*frames.SETTINGS], "published": ["slowmo"]}
     for figure in study.figures:
         for key, known in allowed.items():
             check_names(f"figures: {key}", _names_in(figure, key), known)

@@ -145,8 +145,8 @@ VIRTUAL = {
     ],
     "problem.batched=true": ["problem.batched=true", "launcher=simulated"],
     "problem=none": ["problem=none", "launcher=simulated"],
-    "cluster=10gbe": ["cluster=10gbe", "launcher=simulated", "leave cluster out"],
-    "cost=resnet50_v100": ["cost=resnet50_v100", "launcher=simulated", "leave cost out"],
+    "cluster=10gbe": ["cluster=10gbe", "launcher=simulated", "leave it out"],
+    "cost=resnet50_v100": ["cost=resnet50_v100", "launcher=simulated", "leave it out"],
     "cost.message_bytes=100": ["cost.message_bytes", "launcher=simulated"],
     "'failures.plan=[{worker: 1, dies_at_s: 1}]'": ["failures.plan", "launcher=simulated", "leave it out"],
 }

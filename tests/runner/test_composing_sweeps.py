@@ -1,7 +1,5 @@
 """Cells of a sweep are what each would be if it had been composed alone."""
 
-from __future__ import annotations
-
 import pytest
 
 from distsgd.runner.configuration import sweeps
@@ -51,3 +49,9 @@ def test_a_line_of_a_study_is_what_hydra_makes_of_each_cell(study: str) -> None:
 def test_a_line_that_cannot_be_composed_is_named() -> None:
     with pytest.raises(ConfigError, match="nodez"):
         compose_all([["-m", "nodes=2"], ["-m", "nodez=2"]])
+
+
+def test_the_default_optimizer_of_one_model_does_not_reach_the_next() -> None:
+    cells = compose(["-m", "model=gpt,mlp", "algorithm=diloco,muloco,sgp"])
+    optimizers = [config.choices["optimizer"] for config, _ in cells]
+    assert optimizers == ["adamw_matrices", "inner_muon", "adamw_matrices", "inner_adamw", "inner_muon", "sgd"]
