@@ -26,7 +26,6 @@ from distsgd.runner.machine.resources import cores
 
 SMALL_IMAGES, SMALL_BYTES = 5000, 32e6  # reading a dataset this small is faster than starting loader processes
 HASHED_IMAGES = 1000
-TrainingBatches = Stream
 
 
 def imagenet(

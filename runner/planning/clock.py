@@ -2,6 +2,7 @@
 
 import math
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 
 import torch
@@ -38,7 +39,10 @@ class Asked:
     def __post_init__(self) -> None:
         self.config = Config.of(self.config)
         self.algorithm = make_algorithm(self.config)
-        self.gradient_s = float(make.compute(self.config).seconds or 0.0)
+
+    @cached_property
+    def gradient_s(self) -> float:
+        return float(make.compute(self.config).seconds or 0.0)
 
     @property
     def steps_between(self) -> int | None:

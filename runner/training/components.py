@@ -16,7 +16,7 @@ from distsgd.runner.configuration.factories import make_algorithm, make_model, m
 from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.configuration.provenance import load_checked
 from distsgd.runner.data.dataset import Batches, Dataset
-from distsgd.runner.data.imagenet import TrainingBatches
+from distsgd.runner.data.loading import Stream
 from distsgd.runner.data.sampling import QueuedBatches, Sampler
 from distsgd.runner.machine.clock import TrainingClock
 from distsgd.runner.problem import Problem, make_problem
@@ -89,7 +89,7 @@ def assemble(config: Config, device: torch.device) -> Parts:
     sampler = make_sampler(config, dataset)
     shared = config.shares_work
     batches = dataset.batches(QueuedBatches(sampler, mesh.per_worker) if shared else sampler, mesh.rank, config.seed)
-    if isinstance(batches, TrainingBatches) and not mesh.is_server:
+    if isinstance(batches, Stream) and not mesh.is_server:
         batches.start()  # start loading before the clock runs
     per_epoch = sampler.iterations_per_epoch
     algorithm = make_algorithm(config)
