@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 import torch
 from harness import configure, run, simulated_run
+from refusals import refused
 from torch import nn
 
 from distsgd import models
 from distsgd.runner.configuration.compose import compose
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.layered import Layer, ProductsInFloat32
 from distsgd.runner.main import announcements
 from distsgd.runner.optimizer import LocalOptimizer
@@ -96,7 +96,7 @@ def test_both_runtimes_give_the_same_bits(optimizer: str) -> None:
 
 
 def test_a_server_with_a_part_of_a_layer() -> None:
-    with pytest.raises(ConfigError, match=r"server\.shards=2: optimizer=adamw_matrices treats layers apart"):
+    with refused("server.shards", 2, mentions="optimizer=adamw_matrices"):
         configure("algorithm=downpour", "server.shards=2", "optimizer=adamw_matrices", "device=cpu")
 
 
@@ -120,12 +120,15 @@ def test_gpt_brings_its_optimiser_along(tmp_path: Path) -> None:
 def test_an_optimiser_of_images_is_pointed_out_for_a_network_of_ones_own() -> None:
     own = (*(each for each in TEXT if not each.startswith("model")), "model=lenet")
     own += ("model._target_=distsgd.models.transformer.gpt", "+model.width=16")
-    said = "optimizer=sgd: is for images, and learns little from text; add optimizer=adamw_matrices"
-    assert said in announcements([configure(*own)])
-    assert said not in announcements([configure(*own, "optimizer.lr=0.3")])
-    assert said not in announcements([configure("device=cpu")])
-    preset = configure(*own) | {"choices": {**configure(*own)["choices"], "optimizer": "muon"}}
-    assert not [line for line in announcements([preset]) if "is for images" in line]
+
+    def advised_against(config) -> list[str]:
+        return [line.partition(":")[0] for line in announcements([config]) if "optimizer=adamw_matrices" in line]
+
+    config = configure(*own)
+    assert advised_against(config) == ["optimizer=sgd"]
+    assert not advised_against(configure(*own, "optimizer.lr=0.3"))
+    assert not advised_against(configure("device=cpu"))
+    assert not advised_against(config | {"choices": {**config.choices, "optimizer": "muon"}})
 
 
 def test_how_long_a_run_is() -> None:
@@ -140,19 +143,19 @@ def test_how_long_a_run_is() -> None:
     assert configure(*preset, "epochs=2")["steps"] is None
     assert configure(*preset, "tokens=1e5")["steps"] is None
     assert configure(*preset)["steps"] == 320
-    for typed, said in (
-        (("steps=3", "epochs=2"), "epochs=2 and steps=3: each says how long a run is; keep one of them"),
-        (("steps=3", "tokens=9"), "steps=3 and tokens=9: each says"),
-        (("steps=3", "schedule.warmup_steps=3"), "schedule.warmup_steps=3: the run has 3 steps; use fewer"),
-        (("schedule.warmup_steps=-1",), "schedule.warmup_steps=-1: must be 0 or more"),
-        (("schedule.warmup_steps=1", "schedule.warmup_epochs=1"), "say the same thing; keep one of them"),
-        (("evaluation.every_steps=1", "evaluation.every=1"), "say the same thing; keep one of them"),
-        (("steps=0",), "steps=0: must be a whole number, 1 or more"),
-        (("steps=2.5",), "steps=2.5: must be a whole number"),
+    for typed, key, value, fact in (
+        (("steps=3", "epochs=2"), "epochs", 2, "steps=3"),
+        (("steps=3", "tokens=9"), "steps", 3, "tokens=9"),
+        (("steps=3", "schedule.warmup_steps=3"), "schedule.warmup_steps", 3, "3 steps"),
+        (("schedule.warmup_steps=-1",), "schedule.warmup_steps", -1, "0 or more"),
+        (("schedule.warmup_steps=1", "schedule.warmup_epochs=1"), "schedule.warmup_epochs", ..., "warmup_steps"),
+        (("evaluation.every_steps=1", "evaluation.every=1"), "evaluation.every", ..., "evaluation.every_steps"),
+        (("steps=0",), "steps", 0, "1 or more"),
+        (("steps=2.5",), "steps", 2.5, "whole number"),
     ):
-        with pytest.raises(ConfigError, match=said):
+        with refused(key, value, mentions=fact):
             configure(*TEXT, *typed)
-    with pytest.raises(ConfigError, match="tokens=100: is for text"):
+    with refused("tokens", 100, mentions="text"):
         configure("tokens=100", "device=cpu")
 
 

@@ -7,9 +7,9 @@ import pytest
 import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from refusals import refused
 
 from distsgd.runner import optimizer, torch_shortcuts
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.optimizer import LocalOptimizer, clipped
 from distsgd.runner.schedules import Span
 
@@ -218,25 +218,23 @@ def test_heavy_ball_and_nesterov_are_linear_in_the_gradient(lr, momentum, weight
 
 
 @pytest.mark.parametrize(
-    ("settings", "message"),
+    ("settings", "key", "value", "facts"),
     [
-        ({"momentun": 0.9}, r"optimizer\.momentun: SGD has no such setting; did you mean momentum\?"),
-        ({"nesterov": True}, r"optimizer: Nesterov momentum requires a momentum"),
-        ({"nesterov": "yes"}, r"optimizer\.nesterov='yes': must be true or false"),
-        ({"momentum": "high"}, r"optimizer\.momentum='high': must be a number"),
-        ({"weight_decay": -1}, r"optimizer: Invalid weight_decay value: -1"),
-        ({"clip_norm": 0}, r"optimizer\.clip_norm=0: must be a positive number"),
-        ({"clip_norm": "1"}, r"optimizer\.clip_norm=1: must be a positive number"),
-        ({"clip_norm": True}, r"optimizer\.clip_norm=true: must be a positive number"),
-        ({"foreach": True, "fused": True}, r"optimizer: .*fused.*foreach"),
-        ({"_target_": "torch.optim.SDG"}, r"optimizer\._target_=torch\.optim\.SDG: cannot be imported"),
-        ({"_target_": "torch.optim.Adam", "betas": [0.9]}, r"optimizer: .*index out of range"),
+        ({"momentun": 0.9}, "optimizer.momentun", ..., ("SGD", "momentum?")),
+        ({"nesterov": True}, "optimizer", ..., "Nesterov momentum"),
+        ({"nesterov": "yes"}, "optimizer.nesterov", "'yes'", "true or false"),
+        ({"momentum": "high"}, "optimizer.momentum", "'high'", "number"),
+        ({"weight_decay": -1}, "optimizer", ..., ("weight_decay", -1)),
+        *(({"clip_norm": norm}, "optimizer.clip_norm", norm, "positive") for norm in (0, "1", True)),
+        ({"foreach": True, "fused": True}, "optimizer", ..., ("fused", "foreach")),
+        ({"_target_": "torch.optim.SDG"}, "optimizer._target_", "torch.optim.SDG", "import"),
+        ({"_target_": "torch.optim.Adam", "betas": [0.9]}, "optimizer", ..., "index out of range"),
     ],
     ids=lambda value: "-".join(value) if isinstance(value, dict) else "",
 )
-def test_what_torch_refuses_names_the_optimizer(settings, message):
+def test_what_torch_refuses_names_the_optimizer(settings, key, value, facts):
     node = {"_target_": "torch.optim.SGD", "lr": 0.1, **settings}
-    with pytest.raises(ConfigError, match=message):
+    with refused(key, value, mentions=facts):
         LocalOptimizer(node, CONSTANT, torch.zeros(1), SPAN)
 
 

@@ -7,10 +7,10 @@ import torch
 from harness import configure
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from refusals import refused
 from torch.optim import lr_scheduler
 
 from distsgd.runner.config import known_lr, scaled_lr
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.schedules import Constant, Cosine, Span, Steps, scheduler
 
 
@@ -136,21 +136,21 @@ def test_any_scheduler_of_torch_steps_once_per_iteration():
 
 
 @pytest.mark.parametrize(
-    ("node", "message"),
+    ("target", "key", "value", "fact"),
     [
-        ({"_target_": "runner.schedules.Steps", "warmup_epochs": -1}, r"schedule\.warmup_epochs=-1: must be 0 or more"),
-        ({"_target_": "runner.schedules.Steps", "milestones": [60, 30]}, r"milestones=\[60,30\]: .* increasing order"),
-        ({"_target_": "runner.schedules.Steps", "gamma": 0}, r"schedule\.gamma=0: must be positive"),
-        ({"_target_": "runner.schedules.Cosine", "final_factor": 2}, r"final_factor=2: must be between 0 and 1"),
-        ({"_target_": "runner.schedules.Constant", "start_factor": -0.1}, r"start_factor=-0\.1: must be between"),
-        ({"_target_": "runner.schedules.Constant", "warmup": 1}, r"schedule\.warmup: .* did you mean warmup_epochs"),
-        ({"_target_": "torch.optim.lr_scheduler.StepLR", "step": 3}, r"schedule\.step: .* did you mean step_size"),
-        ({"_target_": "torch.optim.lr_scheduler.ReduceLROnPlateau"}, r"_target_=torch.*Plateau: .*the step alone"),
+        ("runner.schedules.Steps", "warmup_epochs", -1, "0 or more"),
+        ("runner.schedules.Steps", "milestones", [60, 30], "increasing"),
+        ("runner.schedules.Steps", "gamma", 0, "positive"),
+        ("runner.schedules.Cosine", "final_factor", 2, "0 and 1"),
+        ("runner.schedules.Constant", "start_factor", -0.1, "0 and 1"),
+        ("runner.schedules.Constant", "warmup", ..., "mean warmup_epochs"),
+        ("torch.optim.lr_scheduler.StepLR", "step", ..., "mean step_size"),
+        (None, "_target_", "torch.optim.lr_scheduler.ReduceLROnPlateau", "step"),
     ],
-    ids=lambda value: "-".join(map(str, value.values())) if isinstance(value, dict) else "",
 )
-def test_what_cannot_be_is_refused(node, message):
-    with pytest.raises(ConfigError, match=message):
+def test_what_cannot_be_is_refused(target, key, value, fact):
+    node = {"_target_": target, key: 1 if value is ... else value}
+    with refused(f"schedule.{key}", value, mentions=fact):
         scheduler(node, sgd(), span())
 
 
@@ -170,7 +170,7 @@ class TestLinearScaling:
         assert scaled_lr({"nodes": 4, "gpus_per_node": 1, "batch_size": 32, "optimizer": optimizer}) == 0.3
 
     def test_neither_is_refused(self):
-        with pytest.raises(ConfigError, match=r"optimizer\.lr=null: set it, or set optimizer\.reference_lr"):
+        with refused("optimizer.lr", None, mentions="optimizer.reference_lr"):
             configure("optimizer.lr=null", "optimizer.reference_lr=null")
 
 

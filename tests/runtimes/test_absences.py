@@ -10,11 +10,12 @@ import json
 
 import pytest
 from harness import SMALL, configure
+from refusals import refused
 from virtual import CPU, play, timing
 
 from distsgd.algorithms.allreduce import AllReduce
 from distsgd.algorithms.stepwise import LocalSteps
-from distsgd.runner.errors import ConfigError, RunFailedError
+from distsgd.runner.errors import RunFailedError
 from distsgd.runner.training.simulated_run import simulate
 
 CONTINUE = "failures.collective=continue"
@@ -31,13 +32,13 @@ def test_nobody_waits_for_one_that_is_away():
 
 def test_all_must_not_be_away():
     plan = "failures.plan=[{worker: 0, dies_at_s: 3}, {worker: 1, dies_at_s: 4.5, returns_at_s: 7}]"
-    with pytest.raises(RunFailedError, match=r"all 2 workers have been away since they last met, [456].\d+ s after"):
+    with pytest.raises(RunFailedError, match=r"all 2 workers .* [456]\.\d+ s "):
         play(timing(10, 2, "algorithm=allreduce", CONTINUE, plan))
 
 
 @pytest.mark.parametrize("option", ["sgp", "noloco", "streaming_diloco"])
 def test_methods_that_need_each_worker_are_refused(option):
-    with pytest.raises(ConfigError, match=f"failures.collective=continue: {option} cannot do without a worker"):
+    with refused("failures.collective", "continue", mentions=option):
         configure(*VIRTUAL, f"algorithm={option}", "nodes=4", CONTINUE)
 
 
@@ -56,16 +57,16 @@ class Sure(AllReduce):
 def test_a_class_of_ones_own_says_itself_that_it_goes_on():
     typed = (*VIRTUAL, "algorithm=allreduce", CONTINUE)
     configure(*typed, f"algorithm._target_={__name__}.Sure")
-    with pytest.raises(ConfigError, match="Chatty cannot do without a worker"):
+    with refused("failures.collective", "continue", mentions="Chatty"):
         configure(*typed, f"algorithm._target_={__name__}.Chatty")
-    with pytest.raises(ConfigError, match="local_sgd cannot do without a worker with these settings"):
+    with refused("failures.collective", "continue", mentions=("local_sgd", "settings")):
         configure(*VIRTUAL, "algorithm=local_sgd", CONTINUE, f"algorithm.base._target_={__name__}.ChattyBase")
 
 
 def test_what_does_not_go_with_it_is_refused():
-    with pytest.raises(ConfigError, match=r"failures.return_state=initial: with failures.collective=continue"):
+    with refused("failures.return_state", "initial", mentions=CONTINUE):
         configure(*VIRTUAL, "algorithm=allreduce", CONTINUE, "failures.return_state=initial")
-    with pytest.raises(ConfigError, match=r"failures.collective=continue: compression=int8 cannot do without"):
+    with refused("failures.collective", "continue", mentions="compression=int8"):
         configure(*VIRTUAL, "algorithm=allreduce", CONTINUE, "compression=int8")
 
 

@@ -123,9 +123,9 @@ def test_a_run_ends_with_what_was_yielded(tmp_path):
 
 @pytest.mark.parametrize("option", ["bmuf", "diloco", "eager_diloco", "noloco", "qsr", "slowmo", "streaming_diloco"])
 def test_where_a_block_began_is_not_changed_by_a_base_that_steps_in_place(option):
+    config = configure(f"algorithm={option}", *SMALL, *VIRTUAL, "nodes=2", "gpus_per_node=1", "steps=20")
     told = []
     for base in ("BareStep", "BareStepInPlace"):
-        config = configure(f"algorithm={option}", *SMALL, *VIRTUAL, "nodes=2", "gpus_per_node=1", "steps=20")
         base = {"_target_": f"in_place.{base}"}
         told.append(virtually({**config, "algorithm": {**config["algorithm"], "base": base}}))
     assert torch.equal(*told)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import cache
 
 import pytest
 import torch
@@ -67,13 +68,15 @@ def points(x0: torch.Tensor) -> dict[tuple[int, int], torch.Tensor]:
     }
 
 
+@cache
 def alone(name: str, dtype: torch.dtype = torch.float32) -> dict[tuple[int, int], tuple[torch.Tensor, torch.Tensor]]:
     """Each rank on its own, as on a real process: (loss, gradient) by (rank, draw)."""
     found = {}
     for rank in range(RANKS):
         own = problem(name, dtype)
+        xs = points(own.x0)
         for draw in range(DRAWS):
-            x = points(own.x0)[rank, draw].to(dtype)
+            x = xs[rank, draw].to(dtype)
             loss, g = own.gradient(x, batches(dtype)[rank](draw), (rank, 0, draw))
             found[rank, draw] = loss.clone(), g.clone()
     return found
@@ -162,7 +165,7 @@ def test_one_that_waits_alone_has_the_bits_of_a_real_process(name, replicas):
         assert torch.equal(own_g, g)
 
 
-RUN = ("launcher=simulated", *SMALL, *DOUBLE, "nodes=4", "gpus_per_node=2", "epochs=1", "algorithm=sgp")
+RUN = ("launcher=simulated", *SMALL, *DOUBLE, "nodes=4", "gpus_per_node=2", "steps=10", "algorithm=sgp")
 
 
 def test_a_batched_run_agrees_with_a_plain_one():

@@ -24,8 +24,10 @@ TYPES = (
 def test_it_is_told(kind: type) -> None:
     with pytest.raises(TypeError) as caught:
         torch.zeros(1) - type(kind.__name__, (), {})()
-    assert "x = await worker.all_reduce" in process._told(caught.value)
+    assert "x = await worker.all_reduce" in process.describe_error(caught.value)
 
 
 def test_other_errors_are_told_as_they_are() -> None:
-    assert process._told(TypeError("'int' object is not callable")) == "TypeError: 'int' object is not callable"
+    assert (
+        process.describe_error(TypeError("'int' object is not callable")) == "TypeError: 'int' object is not callable"
+    )

@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 import torch
 from harness import configure
+from refusals import refused
 from torch import nn
 from virtual import play
 
@@ -15,7 +16,6 @@ from distsgd.algorithms.stepwise import State, Stepwise
 from distsgd.algorithms.worker import Worker
 from distsgd.runner.data import prepare
 from distsgd.runner.data.dataset import InMemory
-from distsgd.runner.errors import ConfigError
 from distsgd.runner.network import make_network
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.schedules import Span
@@ -70,7 +70,7 @@ class Counting(nn.Sequential):
 
 def test_what_virtual_workers_would_share_is_refused() -> None:
     typed = (f"model._target_={HERE}.Counting", *RUN)
-    with pytest.raises(ConfigError, match=r"Counting: changes its attribute calls while it trains, .*launcher=local"):
+    with refused("model._target_", f"{HERE}.Counting", mentions=("calls", "launcher=local")):
         configure(*typed)
     configure(*typed, "launcher=local")
 
@@ -133,5 +133,5 @@ def test_arrays_and_small_labels_are_taken() -> None:
 
 
 def test_what_is_no_data_set_is_named_with_what_is() -> None:
-    with pytest.raises(ConfigError, match=r"makes a TensorDataset; have it return distsgd\.runner\.data"):
+    with refused("dataset._target_", mentions=("TensorDataset", "distsgd.runner.data")):
         prepare({"_target_": "torch.utils.data.TensorDataset"})

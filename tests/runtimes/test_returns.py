@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+
 import pytest
 import torch
 from harness import SMALL, configure
@@ -20,8 +22,9 @@ SETTINGS = {
 }
 
 
-@pytest.mark.parametrize("returns", [9.7, 11.5, 13.0])
-@pytest.mark.parametrize("dies", [0.5, 8.5, 9.5, 12.5])
+@pytest.mark.parametrize(
+    ("dies", "returns"), [(0.5, 0.6), *itertools.product([8.5, 9.5], [9.7, 11.5, 13.0]), (12.5, 12.6), (12.5, 13.0)]
+)
 @pytest.mark.parametrize(
     "method",
     [("streaming_diloco",), ("streaming_diloco", "algorithm.fragments=5", "algorithm.overlap=4"), ("eager_diloco",)],
@@ -29,9 +32,7 @@ SETTINGS = {
 def test_who_returns_takes_part_in_the_means_that_are_under_way(
     method: tuple[str, ...], dies: float, returns: float
 ) -> None:
-    death = (
-        f"failures.plan=[{{worker: 3, dies_at_s: {dies}, returns_at_s: {max(returns if dies > 1 else 0, dies + 0.1)}}}]"
-    )
+    death = f"failures.plan=[{{worker: 3, dies_at_s: {dies}, returns_at_s: {returns}}}]"
     played = play(configure(f"algorithm={method[0]}", *method[1:], *RUN, death))
     assert [worker.draw for worker in played.workers] == [24] * 4
     last = [each[-1] for each in played.iterates]

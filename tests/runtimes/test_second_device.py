@@ -9,7 +9,7 @@ import torch
 from harness import SMALL, configure, run_processes, trajectory
 from second_device import on_second_device
 
-from distsgd.runner.config import conf_dir, ranks, servers
+from distsgd.runner.config import conf_dir
 from distsgd.runner.schema import Config
 
 pytestmark = pytest.mark.multiproc
@@ -20,6 +20,8 @@ COMPRESSED = [
     *(("choco", f"compression={name}") for name in ("sign", "random_k")),
     ("diloco", "compression=int4"),
 ]
+
+ASYNCHRONOUS = [name for name in METHODS if "\nbudget:" in (conf_dir() / f"algorithm/{name}.yaml").read_text()]
 
 
 def small(method: str, *typed: str) -> Config:
@@ -51,7 +53,7 @@ def agree(configs: list[Config], processes: int = 2, host_staged: Sequence[bool]
 
 @pytest.mark.slow
 def test_synchronous_methods():
-    agree([config for config in map(small, METHODS) if not config["asynchronous"]], host_staged=[False])
+    agree([small(name) for name in METHODS if name not in ASYNCHRONOUS], host_staged=[False])
 
 
 def test_compressed_messages():
@@ -68,9 +70,9 @@ def of_one_worker(configs: list[Config]) -> list[torch.Tensor]:
 
 def test_asynchronous_methods():
     by_processes: dict[int, list[Config]] = {}
-    for config in map(small, METHODS):
-        if config["asynchronous"]:
-            by_processes.setdefault(ranks(config) + servers(config), []).append(config)
+    for name in ASYNCHRONOUS:
+        config = small(name, "algorithm.budget=equal")  # or one worker may take all mini-batches
+        by_processes.setdefault(config.processes, []).append(config)
     assert by_processes
     for processes, configs in by_processes.items():
         for told in run_processes(of_one_worker, processes, configs):
