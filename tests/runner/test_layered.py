@@ -1,4 +1,4 @@
-"""Optimisers that treat layers apart take, on the flat vector, the steps that torch's take on a network."""
+"""Layer-aware optimizers take the same steps on the flat vector as torch's take on a network."""
 
 from __future__ import annotations
 

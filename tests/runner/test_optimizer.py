@@ -1,4 +1,4 @@
-"""The local optimiser is torch's own, as a function of (x, g)."""
+"""LocalOptimizer takes torch's steps, as a function of (x, g)."""
 
 import inspect
 import runpy
@@ -44,7 +44,7 @@ def descended(node, x, gs, schedule=STEPS):
 
 @each_optimizer
 def test_descends_as_torch_does(node):
-    """On a parameter that torch steps in place, with the learning rates of the schedule written out."""
+    """The reference is torch stepping in place, with the schedule written out by hand."""
     gs = gradients()
     x = torch.ones_like(gs[0])
     parameter = torch.nn.Parameter(x.clone())
@@ -108,7 +108,7 @@ def test_the_fused_step_is_the_default_where_there_is_one():
 
 
 class AddsInPlace(torch.optim.SGD):
-    """Of a user: the weight decay goes into the gradient itself, as in optimisers of some years ago."""
+    """A user's optimizer that adds the weight decay to the gradient in place, as older optimizers do."""
 
     @torch.no_grad()
     def step(self, closure=None):
@@ -126,7 +126,7 @@ def test_an_optimiser_of_ones_own_may_change_its_gradient():
 
 
 class Lion(torch.optim.Optimizer):
-    """Of a user, with a decay of its own: x <- (1 - lr lambda) x - lr sign(m)."""
+    """A user's optimizer with decoupled decay: x <- (1 - lr lambda) x - lr sign(m)."""
 
     def __init__(self, params, lr=0.01, momentum=0.9, weight_decay=0.0):
         super().__init__(params, {"lr": lr, "momentum": momentum, "weight_decay": weight_decay})
@@ -150,7 +150,7 @@ DECOUPLED = {"adamw": NODES["adamw"], "lion": {"_target_": f"{__name__}.Lion", "
 
 @pytest.mark.parametrize("name", [*COUPLED, *DECOUPLED])
 def test_a_prepared_gradient_takes_the_step_of_a_bare_one(name):
-    """Its weight decay and its clipping are there once, wherever they are."""
+    """Weight decay and clipping are each applied exactly once."""
     node = (COUPLED | DECOUPLED)[name] | {"clip_norm": 8.0}
     gs = gradients()
     x = y = torch.ones_like(gs[0])
@@ -176,7 +176,7 @@ def test_clips_as_torch_does(longest):
 
 
 def test_a_gradient_that_is_short_enough_keeps_its_bits():
-    """One of its own and a row of many, as `problem.batched` computes them."""
+    """This also holds for a row of a matrix, which is what `problem.batched` returns."""
     gs = gradients().float()
     node = NODES["nesterov"]
     assert torch.equal(descended(node | {"clip_norm": 1e9}, gs[0], gs), descended(node, gs[0], gs))

@@ -1,4 +1,4 @@
-"""A method whose means are under way while it computes."""
+"""Algorithms that overlap their means with computation."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from distsgd.algorithms.worker import Vector, Worker
 
 @dataclass
 class Ahead:
-    """Each step begins the means of so many parts of x, and computes a gradient before it awaits them, the last first.
+    """Starts a mean for each part of x, computes a gradient, and then awaits the means in reverse order.
 
     Args:
         messages: all of x goes round the workers as well.
@@ -47,7 +47,7 @@ class Ahead:
 
 @dataclass
 class Beside:
-    """One step: while the mean of a part of x is under way, all of x goes to the other worker, or a gradient to both.
+    """Takes one step, in which a message or a gradient shares the links with the mean of a part of x.
 
     What is awaited first is yielded first: the mean beside a message, the gradient beside a mean.
     """

@@ -1,4 +1,4 @@
-"""Methods as people write them who change their vectors in place, wherever that gives right numbers on one process."""
+"""Algorithms that change their vectors in place, as users might write them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class State:
 
 @dataclass
 class InPlace:
-    """What a step has to say is the subclasses' business; this one remembers something of its own, too."""
+    """Subclasses define the step. The algorithm object also keeps some state itself."""
 
     steps_taken: int = 0
 
@@ -42,7 +42,7 @@ class InPlace:
             yield s.x
 
     async def step(self, worker: Worker, s: State) -> None:
-        """Steps of SGD by hand, pulled back to where all began."""
+        """Takes SGD steps by hand, with a pull towards the starting point."""
         g = await worker.gradient(s.x)
         g += DECAY * s.x
         s.x -= worker.lr / self.steps_taken * g
@@ -76,7 +76,7 @@ class MeanModel(InPlace):
 
 
 class Neighbours(InPlace):
-    """Mixes in what comes, in place, while what it has sent may still be under way."""
+    """Mixes in received vectors in place, while its own message may still be in flight."""
 
     async def step(self, worker: Worker, s: State) -> None:
         others = [rank for rank in range(worker.size) if rank != worker.rank]
@@ -87,7 +87,7 @@ class Neighbours(InPlace):
 
 
 class Overlapped(InPlace):
-    """Takes in what was sent a step ago."""
+    """Merges the message of the previous step."""
 
     async def step(self, worker: Worker, s: State) -> None:
         peer = worker.size - 1 - worker.rank
@@ -133,7 +133,7 @@ class Resent(InPlace):
 
 
 class AfterItsEnd(InPlace):
-    """Changes what it has yielded, and what a mean is asked of."""
+    """Changes a vector after yielding it, and after passing it to all_reduce."""
 
     async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
         s = worker.restore(State(worker.initial(), worker.initial()))
@@ -148,7 +148,7 @@ class AfterItsEnd(InPlace):
 
 
 class Served(InPlace):
-    """A server that changes the centre right after it has sent it, and hears of its workers in turn."""
+    """A server that changes the centre right after sending it, and serves its workers in turn."""
 
     synchronous = False
 

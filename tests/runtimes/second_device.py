@@ -1,4 +1,4 @@
-"""A second device on a machine that has none: tensors of a class of their own, which do not mix with others.
+"""Fakes a second device with a tensor subclass that refuses to mix with ordinary tensors.
 
 What is `There` says that it is on `DEVICE`. Calls that would fail between a GPU and the host fail here too, and what
 leaves a process must be where its backend can fetch it. The memory is the host's, so all numbers are too.
@@ -22,7 +22,7 @@ from distsgd.runner.problem import Problem
 
 CPU, DEVICE = torch.device("cpu"), torch.device("privateuseone", 0)
 OF_DEVICE, OF_IS_CPU = Tensor.device.__get__, Tensor.is_cpu.__get__
-ANY_INDEX = (Tensor.__getitem__, Tensor.__setitem__)  # a GPU takes the host's
+ANY_INDEX = (Tensor.__getitem__, Tensor.__setitem__)  # a GPU tensor accepts indices on the host
 
 
 class There(Tensor):
@@ -44,7 +44,7 @@ def on_host(argument: Any) -> Any:
 
 
 class SecondDevice(TorchFunctionMode):
-    """Answers for it, in the thread that enters this."""
+    """Fakes the second device in the thread that enters this mode."""
 
     def __torch_function__(self, function: Any, types: Any, arguments: Any = (), more: Any = None) -> Any:
         with torch._C.DisableTorchFunction():
@@ -97,7 +97,7 @@ class ProblemThere(Problem):
 
 
 def watched(method: Callable[..., Any], of_host_alone: bool) -> Callable[..., Any]:
-    """A method of torch's process groups, for tensors that its backend can fetch."""
+    """Wrap a process group's method to check that the backend can read its tensors."""
 
     def call(group: Any, *arguments: Any, **more: Any) -> Any:
         places = {isinstance(each, There) for each in tree_leaves(arguments) if isinstance(each, Tensor)}
@@ -112,7 +112,7 @@ MESSAGES: Sequence[str] = ("send", "recv", "recv_anysource", "allreduce", "allga
 
 
 def on_second_device(call: Callable[..., Any], *arguments: Any, host_staged: bool) -> Any:
-    """What the call returns where all problems are on the second device.
+    """Return the result of a call during which all problems are on the second device.
 
     Args:
         host_staged: messages go through the host's memory, as with gloo; else they leave from the device, as with NCCL.

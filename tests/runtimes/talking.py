@@ -1,4 +1,4 @@
-"""A method that says what a test tells it to, on the virtual cluster."""
+"""Runs scripted workers on the virtual cluster."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Talk:
 
 
 def talk(config: Config, script: Script, server: Script | None = None, seconds: list[float] | None = None) -> Any:
-    """Let all workers, and servers, follow their scripts; the cluster afterwards.
+    """Run the scripts on all workers and servers, and return the cluster.
 
     Args:
         seconds: of all gradients of a worker.

@@ -1,4 +1,4 @@
-"""Workers that are away with failures.collective=continue: what the others take, and for what it is not.
+"""Absent workers with failures.collective=continue: the timing, and the settings that are refused.
 
 Compute takes 1 s and a vector 0.1 s, as in test_virtual_clock.py.
 """
@@ -71,7 +71,7 @@ def test_what_does_not_go_with_it_is_refused():
 
 
 def test_who_is_back_takes_part_again_after_the_next_meeting():
-    """Blocks of 4 steps, 1 s each: back at 9.5 s, worker 1 is told where training is when the third one ends."""
+    """Blocks have 4 steps of 1 s. Worker 1 is back at 9.5 s and gets the state at the end of the third block."""
     plan = "failures.plan=[{worker: 1, dies_at_s: 2.5, returns_at_s: 9.5}]"
     played = play(timing(20, 3, "algorithm=local_sgd", "algorithm.period=4", CONTINUE, plan))
     trained = [draw for _, rank, draw, _ in played.asked if rank == 1]
@@ -79,7 +79,7 @@ def test_who_is_back_takes_part_again_after_the_next_meeting():
 
 
 def test_what_a_worker_skips_is_no_step_of_its(tmp_path):
-    """Worker 0, whose rows and times others look at, is away to the end."""
+    """Worker 0, whose rows and times are reported, never returns."""
     plan = "failures.plan=[{worker: 0, dies_at_s: 2.5}]"
     config = timing(40, 3, "algorithm=local_sgd", "algorithm.period=40", "record_every=1", CONTINUE, plan)
     simulate(config, tmp_path, CPU)
@@ -90,7 +90,7 @@ def test_what_a_worker_skips_is_no_step_of_its(tmp_path):
 
 
 def test_who_is_back_has_the_others_statistics_too():
-    """BatchNorm's, by which the mean model is scored."""
+    """The mean model is evaluated with these BatchNorm statistics."""
     plan = "failures.plan=[{worker: 1, dies_at_s: 0.001, returns_at_s: 0.02}]"
     size = ("dataset=digits", "model=resnet20", "batch_size=8", "device=cpu", "dataset.train_samples=96", "nodes=2")
     typed = (*size, "epochs=1", "algorithm=allreduce", "algorithm.worker=gpu", "launcher=simulated", "cluster=laptop")

@@ -23,7 +23,7 @@ def ahead(config: Config, **settings: Any) -> Config:
 @pytest.mark.parametrize("parts", [1, 4])
 @pytest.mark.parametrize(("mean_s", "step_s"), [(0.5, 1.0), (1.0, 1.0), (1.5, 1.5)])
 def test_computing_hides_the_means_that_are_under_way(mean_s, step_s, parts):
-    """Several at a time take as long as all of x in one."""
+    """The means of all parts together take as long as one mean of x."""
     config = timing(STEPS, 2, f"cost.message_bytes={mean_s * 1e9:.0f}")
     played = play(ahead(config, parts=parts))
     assert played.times == [[pytest.approx(step_s * (step + 1)) for step in range(STEPS)]] * 2
@@ -40,7 +40,7 @@ def test_messages_and_means_share_the_links():
 
 @pytest.mark.parametrize(("part", "mean_s", "message_s"), [(0.25, 1.0, 5.0), (0.5, 3.0, 6.0), (1.0, 7.0, 8.0)])
 def test_what_passes_a_mean_shares_the_links_with_it(part, mean_s, message_s):
-    """After 1 s of computing 4 s of messages begin beside what is left of the mean."""
+    """After 1 s of computing, a transfer of 4 s starts to share the links with the rest of the mean."""
     config = timing(1, 2, "cost.message_bytes=4000000000")
     for sends, times in (("message", [mean_s, message_s]), ("gradient", [message_s, message_s])):
         played = play({**config, "algorithm": {"_target_": "ahead.Beside", "part": part, "sends": sends}})
@@ -55,7 +55,7 @@ OVER_SGP = (*STREAMING, "algorithm.base._target_=distsgd.algorithms.sgp.SGP", "c
     "links", [("topology=star",), ("topology=one_peer_exponential",), ("cluster.core_bandwidth=1e9",)]
 )
 def test_what_overlaps_takes_no_longer_than_one_after_the_other(links):
-    """Also where all send to one, and where a switch is too slow for all."""
+    """This also holds if all send to one worker, and if the switch is the bottleneck."""
     typed = (*OVER_SGP, "topology=one_peer_exponential", *links)
     waiting, overlapping = (play(timing(16, 8, *typed, f"algorithm.overlap={steps}")).end_s for steps in (0, 3))
     assert 0.8 * waiting < overlapping <= waiting

@@ -82,7 +82,7 @@ def test_evaluations_and_returns_find_vectors_as_they_were(tmp_path, failures):
 
 
 def refusal(name: str, *overrides: str) -> str:
-    """How a run of one process or a virtual one ends."""
+    """Return the error message of a real or virtual run."""
     config = method(name, *overrides)
     try:
         virtually(config) if overrides else trajectories([config])
@@ -158,7 +158,7 @@ def test_what_comes_from_a_checkpoint_may_be_changed_too(tmp_path):
     torch.save(torch.ones(3), tmp_path / "x.pt")
     x = torch.load(tmp_path / "x.pt")
     kept = as_it_is(x)
-    kept.mul_(2)  # with lazy copies of such memory the second change has ended Python
+    kept.mul_(2)  # with a lazy copy of such memory, the second change would crash Python
     x.add_(3)
     assert (x.tolist(), kept.tolist()) == ([4, 4, 4], [2, 2, 2])
 

@@ -15,7 +15,7 @@ from distsgd.runner.runtimes.virtual.engine import Engine, Pending, Task, Virtua
 
 
 class Alarm(Pending[float]):
-    """Goes off so many seconds after it was made."""
+    """Completes after the given number of seconds."""
 
     def __init__(self, engine: Engine, seconds: float) -> None:
         super().__init__()
@@ -140,7 +140,7 @@ def test_a_pause_holds_back_what_came_meanwhile():
 
 
 def test_a_pause_between_two_events_changes_nothing_by_itself():
-    """Whether what is waited for is late then is the business of what is waited for."""
+    """The awaited operation decides whether a pause delays it."""
     engine, times, told = Engine(), [], []
 
     class Told(Alarm):

@@ -1,4 +1,4 @@
-"""Where virtual workers' gradients come from: one by one they are those of a real process, together nearly so."""
+"""Virtual workers get the gradients of a real process: exactly from the pool, and up to rounding in batches."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def replicas(request):
 
 @pytest.mark.parametrize("name", NETWORKS)
 def test_the_pool_gives_the_bits_of_a_process(name, replicas):
-    """Whatever is asked for side by side, BatchNorm's statistics and dropout's masks are each rank's own."""
+    """Each rank keeps its own BatchNorm statistics and dropout masks when gradients run in parallel."""
     expected, whole = alone(name), problem(name)
     pool = Pool(replicas(whole), batches())
     x = points(whole.x0)
@@ -217,4 +217,4 @@ AS_IN_FILE = (
     *("cluster.inter.latency_s=5.0e-5", "cluster.inter.bandwidth=1.25e9", "cluster.intra.latency_s=1.0e-5"),
     *("cost.overlap_backward=true", "cost.message_bytes=102228128", "cost.seconds_per_gradient=0.271"),
 )
-"""What `timing` sets otherwise."""
+"""These undo the overrides of `timing`."""

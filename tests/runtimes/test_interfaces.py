@@ -1,4 +1,4 @@
-"""Through which network interface a run speaks, on machines as they are configured."""
+"""A run chooses the right network interface on differently configured machines."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_ipv6_is_a_way_too(typed):
 
 
 def test_the_address_that_can_be_reached_is_taken(monkeypatch):
-    """A name may have one for IPv4 too, where there is IPv6 alone."""
+    """A name may also resolve to an IPv4 address on a network that only has IPv6."""
     nowhere = (socket.AF_INET, socket.SOCK_DGRAM, 17, "", ("127.0.0.1", -1))
     here = (socket.AF_INET, socket.SOCK_DGRAM, 17, "", ("127.0.0.1", 1))
 
@@ -46,14 +46,14 @@ def test_the_address_that_can_be_reached_is_taken(monkeypatch):
 
 
 def chosen(seen: list[tuple[str, str]], monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """What the processes of a run take, of which each has an address and sees the first machine at another."""
+    """Return each process's interface, given its own address and the address it sees for the first machine."""
     store, ways = dist.HashStore(), {}
     monkeypatch.setenv("MASTER_ADDR", "node-a")
     monkeypatch.setenv("MASTER_PORT", "29500")
     monkeypatch.setattr(interfaces, "addresses", lambda: {"10.0.0.1": "eth1", "10.0.0.2": "eth7", "127.0.0.1": "lo"})
 
     class Store:
-        """Knows who asks, for `route` has no other way to tell."""
+        """The two methods of a store that `interface` uses."""
 
         set, multi_get = store.set, store.multi_get
 

@@ -1,4 +1,4 @@
-"""Asynchronous messages on the virtual cluster: their order, their time, and the parting of the workers.
+"""Asynchronous messages on the virtual cluster: their order, their timing, and the end of a run.
 
 Compute takes 1 s, a vector 0.1 s, and latency is 0, as in test_virtual_clock.py, unless a test says otherwise.
 """

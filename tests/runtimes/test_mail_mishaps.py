@@ -33,7 +33,7 @@ def test_a_worker_that_dies_is_not_waited_for(method, budget, detection):
     steps = [len(times) for rank, times in enumerate(played.times) if rank != 1]
     if budget == "equal":
         assert all(draw >= 40 for draw in steps)
-        # One pause of the detection at most, and the answers under way.
+        # At most one detection delay, plus the replies in flight.
         assert played.end_s < 1.15 * play(config).end_s + detection
     else:  # the others do its share, but for the mini-batch that died with it
         done = sum(worker.gradients for worker in played.workers)
@@ -59,7 +59,7 @@ def test_who_asks_the_dead_is_told_at_once():
 
 
 def test_a_worker_that_returns_leaves_once_more():
-    """It had left, died waiting for the others, and comes back behind: nobody goes before it has caught up."""
+    """A worker leaves, dies, and returns at an earlier step. The others wait until it has caught up."""
     config = timing(10, 3, *METHODS["gossip_pull"], "algorithm.budget=equal", "cluster.compute.slow={1: 2.0}")
     plan = [{"worker": 0, "dies_at_s": 14, "returns_at_s": 15}]
     played = play(changed(config, failures__plan=plan))
@@ -171,7 +171,7 @@ def test_what_dies_before_it_has_begun_leaves_nothing_behind():
 
 
 def test_adpsgd_meets_all_its_peers_however_long_an_average_takes():
-    """A message of 0.75 s: an average takes two of the steps that the graph's slots are counted in elsewhere."""
+    """A message takes 0.75 s, so an average lasts two steps. Choosing peers by step would skip half of them."""
     config = timing(40, 4, "algorithm=adpsgd", "algorithm.budget=equal")
     for bandwidth in (1.0e9, 1.0e8 / 0.75):
         workers = play(changed(config, cluster__inter__bandwidth=bandwidth)).workers

@@ -179,7 +179,7 @@ def test_a_node_of_several_workers_returns():
 
 
 def test_whoever_returned_a_moment_ago_is_taken_where_it_stands():
-    """Worker 1 takes worker 2, which has not finished a step since its own return, at worker 3's step."""
+    """Worker 1 copies worker 2, which has just returned itself and is still at worker 3's step."""
     plan = [{"worker": 2, "dies_at_s": 3, "returns_at_s": 20.5}, {"worker": 1, "dies_at_s": 3, "returns_at_s": 20.6}]
     played = suffer(timing(30, 4, *SGP), *plan)
     draws = {rank: draw for time_s, rank, draw, _ in played.asked if time_s in (20.5, 20.6)}
@@ -195,7 +195,7 @@ def test_a_return_after_the_others_have_finished_is_too_late():
 
 
 def test_a_return_within_a_moment_asks_nobody_for_what_it_has_had():
-    """It falls back behind exchanges whose messages it has had: those come without, and nobody waits for ever."""
+    """The worker repeats exchanges whose messages it already had. They complete empty, so nobody waits for ever."""
     config = timing(8, 4, *SGP, "algorithm.overlap=2", "algorithm.merge=exact")
     slow = changed(config, cluster__compute__slow={2: 3.0})  # the next rank, far behind
     played = suffer(slow, {"worker": 1, "dies_at_s": 4.2, "returns_at_s": 4.20001})
@@ -207,7 +207,7 @@ def test_a_return_within_a_moment_asks_nobody_for_what_it_has_had():
 
 @pytest.mark.parametrize(("pauses", "resumes"), [(0.0, 2.5), (0.2, 0.7), (0.5, 3.0)])
 def test_a_pause_delays_what_is_being_computed(pauses, resumes):
-    """Whether it ends before the gradient would have, or after."""
+    """The pause may end before or after the gradient would have finished."""
     played = suffer(timing(1, 2, *SGP), {"worker": 0, "pauses_at_s": pauses, "resumes_at_s": resumes})
     late = resumes - pauses
     assert played.times == [[pytest.approx(1.0 + late)], [pytest.approx(1.1 + late)]]

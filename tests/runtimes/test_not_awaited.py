@@ -1,4 +1,4 @@
-"""A method that calculates with what is under way, as if it were there, is told to await it."""
+"""An algorithm that uses a handle as a vector gets the hint to await it."""
 
 import pytest
 import torch

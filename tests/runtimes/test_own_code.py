@@ -1,4 +1,4 @@
-"""Code of one's own that draws random numbers, counts, or takes its steps itself gives the numbers that it should."""
+"""A user's code gives the right numbers if it draws random numbers, keeps counters, or takes its own steps."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_a_split_that_is_drawn_is_the_same_in_each_process() -> None:
 
 
 class Drawn(nn.Linear):
-    """Starts where Python's and NumPy's generators say."""
+    """Draws its initial weights from Python's and NumPy's generators."""
 
     def __init__(self) -> None:
         super().__init__(1, 2)

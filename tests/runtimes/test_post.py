@@ -1,4 +1,4 @@
-"""Asynchronous messages between real gloo processes: their order, their content, and the parting of the workers."""
+"""Asynchronous messages between real gloo processes: their order, their content, and the end of a run."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Talk:
 
 
 def talks(cases: list[tuple[Config, str]]) -> list[Any]:
-    """In a process of a group: follow the scripts, one after the other; what each has noted."""
+    """Run the scripts in this process, one after the other, and return their notes."""
     noted = []
     for config, name in cases:
         parts = assemble(config, torch.device("cpu"))
@@ -98,7 +98,7 @@ def check_in_order(noted: list[Any]) -> None:
 
 
 async def late_question(worker: Any, notes: list[Any]) -> None:
-    """All but worker 0 leave at once; that one asks them, and each other worker too once it has been asked."""
+    """All workers but worker 0 leave at once. They must still answer its questions."""
 
     async def answering() -> None:
         async for j, (question,) in worker.messages("question", like=(0.0,)):
@@ -139,7 +139,7 @@ def check_arrival(noted: list[Any]) -> None:
 
 
 async def failing(worker: Any, notes: list[Any]) -> None:
-    """Worker 1's task beside breaks while the worker waits for something else."""
+    """Worker 1's side task fails while the worker waits for something else."""
 
     async def breaking() -> None:
         async for _ in worker.messages("a", like=(0.0,)):

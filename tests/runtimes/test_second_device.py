@@ -1,4 +1,4 @@
-"""Every method with its vectors on a device of their own: the host's numbers, and nothing that mixes the two."""
+"""Every method gives the same numbers on a second device, and never mixes tensors of two devices."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def small(method: str, *typed: str) -> Config:
     config = configure(f"algorithm={method}", *SMALL, "nodes=2", "launcher=local", "steps=9", *typed)
     for node in (config["algorithm"], config["algorithm"].get("base")):
         if node and "merge" in node:
-            node["merge"] = "exact"  # not as the machine has it
+            node["merge"] = "exact"  # independent of this machine's timing
     return config
 
 
@@ -37,7 +37,7 @@ def iterates(config: Config) -> torch.Tensor:
 
 
 def in_places(configs: list[Config], host_staged: list[bool]) -> list[list[torch.Tensor]]:
-    """On the host; on a device whose messages go through the host, or that sends them itself."""
+    """Run each configuration on the host, and on a second device with and without staging through the host."""
 
     def there(config: Config, staged: bool) -> torch.Tensor:
         return on_second_device(iterates, config if staged else {**config, "backend": "nccl"}, host_staged=staged)

@@ -1,4 +1,4 @@
-"""What the virtual clock says of whole methods, against arithmetic by hand.
+"""Compares the virtual times of whole methods with calculations by hand.
 
 Compute takes C seconds, a vector V bytes, a link B bytes per second, so that a vector takes V / B; SGP's messages also
 hold the push-sum weight. Latency is 0 unless a test says otherwise.
@@ -43,7 +43,7 @@ def test_a_message_takes_latency_and_its_bytes(latency, bandwidth, efficiency):
 
 @pytest.mark.parametrize("n", [2, 5, 8])
 def test_messages_to_one_receiver_come_one_after_the_other(n):
-    """A star's hub gets n - 1 messages, and sends n - 1: a parameter server's contention, modelled nowhere."""
+    """A star's hub receives and sends n - 1 messages, so contention arises without being modelled."""
     star = ("algorithm=dpsgd", WAITING, "topology=star", "topology.weights=metropolis")
     played = play(timing(1, n, *star, "cluster.inter.latency_s=0.01"))
     ends = [times[0] for times in played.times]
@@ -126,7 +126,7 @@ def test_overlapped_sgp_hides_the_shorter_of_the_two(compute, message):
 @settings(max_examples=20)
 @given(st.floats(0.01, 1), st.floats(0, 1), st.integers(2, 8))
 def test_buckets_are_reduced_during_the_backward_pass(message, backward, n):
-    """An independent recursion over DDP's buckets; the two ends of the scale beside it."""
+    """Compare with an independent recursion over DDP's buckets, and with the two extreme cases."""
     values = {"cost__message_bytes": round(message * B), "cost__backward_share": backward}
     with_overlap = play(changed(timing(1, n, *ALLREDUCE), **values, cost__overlap_backward=True)).end_s
     without = play(changed(timing(1, n, *ALLREDUCE), **values)).end_s
@@ -173,7 +173,7 @@ def test_a_delay_reaches_everybody_at_once_under_allreduce(k):
 
 @pytest.mark.parametrize("k", [0, 3, 4])
 def test_a_delay_spreads_hop_by_hop_under_sgp(k):
-    """By step k + h it has reached exactly those to whom messages of steps k to k + h lead."""
+    """By step k + h, a delay has reached exactly the workers that the messages of steps k to k + h lead to."""
     n, rank = 16, 5
     config = timing(9, n, *SGP, FREE)
     late = delayed(hiccup(config, rank, k, 0.5), play(config).times)
@@ -288,14 +288,14 @@ def test_a_reduction_finds_the_links_as_they_are_when_it_runs(from_s, until_s, e
 
 
 def test_a_message_goes_on_at_the_pace_of_each_time():
-    """8 s of a message; a second at a tenth of the pace costs 0.9 s of them."""
+    """A message takes 8 s. One second at a tenth of the bandwidth adds 0.9 s."""
     trouble = "failures.plan=[{link: [0, 1], from_s: 3, until_s: 4, bandwidth_factor: 0.1}]"
     played = play(timing(1, 2, *SGP, "cost.message_bytes=8e9", trouble))
     assert played.times == [[pytest.approx(9.0)], [pytest.approx(9.9)]]
 
 
 def test_by_rendezvous_a_message_leaves_when_its_receiver_asks():
-    """Worker 0 computes for 2 s, the other for 1: what that has sent crosses the link only afterwards."""
+    """Worker 0 computes for 2 s and worker 1 for 1 s. Worker 1's message leaves only when worker 0 asks."""
     typed = (*("algorithm=dpsgd", "algorithm.order=adapt_then_combine"), "cluster.compute.slow={0: 2.0}")
     eager, by_rendezvous = (
         play(timing(3, 2, *typed, *more)).times[0] for more in ((), ("cluster.protocol=rendezvous",))

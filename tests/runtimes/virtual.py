@@ -1,4 +1,4 @@
-"""Runs on the virtual cluster, watched: when each worker finished each step, without gradients unless asked for."""
+"""Runs the virtual cluster and records when each worker finished each step."""
 
 from __future__ import annotations
 
