@@ -11,16 +11,18 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 from multiprocessing.connection import Connection
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.links import Link
 from distsgd.runner.emulation import cabling, namespaces
 from distsgd.runner.emulation.cabling import Named
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.machine.clock import TrainingClock
 from distsgd.runner.machine.lifeline import die_with, die_with_parent
 from distsgd.runner.schema import Config
+
+if TYPE_CHECKING:  # the clock imports torch, which the launcher must not load
+    from distsgd.runner.machine.clock import TrainingClock
 
 PORT = 29500  # the run's store listens here; the port is always free in the switch's private network
 TIMEOUT_S, POLL_S = 60.0, 0.005
@@ -97,7 +99,7 @@ def _switch(pipe: Connection, hosts: int, usual: Link, named: Named, places: Seq
     signal.pause()
 
 
-def announce_link_changes(config: Config, clock: TrainingClock, store: Any) -> None:
+def announce_link_changes(config: Config, clock: "TrainingClock", store: Any) -> None:
     """Start a thread on rank 0 that notifies the switch when a link change is due. It needs its own `store` client."""
     times = cabling.change_times(make.network(config).named)
 

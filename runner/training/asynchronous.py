@@ -16,7 +16,7 @@ from distsgd.runner.machine.halting import POLL_S, SIGNALS
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runtimes.gradients import copied
-from distsgd.runner.runtimes.real.consistent_cut import Cut, settle
+from distsgd.runner.runtimes.real.consistent_cut import Cut, wait_until_quiet
 from distsgd.runner.runtimes.real.messages import Post
 from distsgd.runner.runtimes.vectors import as_it_is
 from distsgd.runner.training.checkpointing import Checkpointer
@@ -84,7 +84,7 @@ class AsynchronousTraining:
         for is_checkpoint in self.parts.worker.follow():
             if is_checkpoint:
                 with self.parts.clock.paused():
-                    settle(lambda: (0, 0, 0))
+                    wait_until_quiet(lambda: (0, 0, 0))
                     halted = self._save()
                 if halted is not None:
                     raise halted

@@ -86,9 +86,6 @@ def describe_error(error: BaseException) -> str:
     return text
 
 
-_told = describe_error
-
-
 def _kill_loaders() -> None:
     """Kill the data loaders. A rank that stops early would otherwise wait for them forever."""
     for loader in multiprocessing.active_children():

@@ -79,7 +79,7 @@ class Simulation:
         ]
         for each in members:
             each.compress(compression, self.algorithm)
-        self.cluster.settle(members[: self.size], members[self.size :])
+        self.cluster.set_members(members[: self.size], members[self.size :])
 
     def _make_source(self, device: torch.device) -> Source:
         config = self.config

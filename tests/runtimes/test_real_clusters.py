@@ -102,13 +102,13 @@ def test_all_ranks_use_nccl_once_before_any_exchange(on_nccl: Any, monkeypatch: 
 def test_threads_of_an_asynchronous_worker_use_its_gpu(monkeypatch: pytest.MonkeyPatch) -> None:
     current, seen = threading.local(), set()
     monkeypatch.setattr(torch.cuda, "set_device", lambda device: setattr(current, "gpu", device.index))
-    monkeypatch.setattr(consistent_cut, "settle", lambda _: None)
+    monkeypatch.setattr(consistent_cut, "wait_until_quiet", lambda _: None)
 
     def note() -> None:
         seen.add((threading.current_thread().name, getattr(current, "gpu", 0)))
 
     worker = MagicMock(rank=0, size=1, servers=(), is_server=False)
-    post = Post(worker, MagicMock(), None, torch.float32, torch.device("cuda", 3), 1, int, int, print)
+    post = Post(worker, MagicMock(), torch.float32, torch.device("cuda", 3), 1)
     cut = consistent_cut.Cut(post, TrainingClock(note), lambda: None, note)
     cut.begin()
     cut.stand()
