@@ -100,11 +100,11 @@ def usual_path() -> list[str]:
 
 def _become(arguments: list[str], cwd: str, variables: dict[str, str], output: str, path: list[str]) -> None:
     """Run the command in this newly forked process, as if a terminal had started it."""
-    os.setsid()
     for stream, file in enumerate((os.devnull, f"{output}/1", f"{output}/2")):
         opened = os.open(file, os.O_RDWR | os.O_CREAT | os.O_APPEND)
         os.dup2(opened, stream)
         os.close(opened)
+    os.setsid()  # A test may kill the command from here on, so the output files must already exist.
     os.environ.clear()
     os.environ.update(variables)
     os.chdir(cwd)
