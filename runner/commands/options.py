@@ -41,7 +41,7 @@ def output_option(default: str) -> Any:
     return option("Write to this file.", "--output", "-o", default=default)
 
 
-def _complete(ctx: typer.Context, incomplete: str) -> list[str]:
+def complete_experiment(ctx: typer.Context, incomplete: str) -> list[str]:
     """Complete the name of an experiment for the shell."""
     with contextlib.suppress(LookupError, ValueError, OSError):
         runs = find_runs(ctx.params.get("results_dir") or "results")
@@ -50,7 +50,7 @@ def _complete(ctx: typer.Context, incomplete: str) -> list[str]:
 
 
 def _runs_argument(text: str, metavar: str | None = None, default: str | bool = "all") -> Any:
-    return typer.Argument(help=text, metavar=metavar, show_default=default, autocompletion=_complete)
+    return typer.Argument(help=text, metavar=metavar, show_default=default, autocompletion=complete_experiment)
 
 
 Experiment = Annotated[str | None, _runs_argument("An experiment or algorithm: a folder below results/runs.")]
@@ -103,7 +103,8 @@ def text_of(table: Table, table_format: Format, *, wrap: bool = True) -> str:
     if table_format != Format.terminal:
         return FORMATS[table_format](table)
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
-    return terminal(table, width, colour=width is not None and "NO_COLOR" not in os.environ, wrap=wrap)
+    colour = width is not None and "NO_COLOR" not in os.environ and os.environ.get("TERM") != "dumb"
+    return terminal(table, width, colour=colour, wrap=wrap)
 
 
 def read(results_dir: Path, experiment: str | None, where: Sequence[str] | None) -> list[Run]:

@@ -47,7 +47,7 @@ def report(
             raise unknown_name(key, value, allowed)
     path = output or results_dir / "reports" / f"{paper}-{scale}.html"
     require(path.suffix in (".html", ".htm"), "--output", path, "must end in .html", "print the page to get a PDF")
-    put(page_of(paper, scale, results_dir, partial(_export, files) if files else None), path)
+    put(page_of(paper, scale, results_dir, partial(write, files) if files else None), path)
 
 
 def page_of(paper: str, scale: str, results_dir: Path, export: Export | None) -> str:
@@ -77,7 +77,7 @@ def page_of(paper: str, scale: str, results_dir: Path, export: Export | None) ->
         claims=judge(places, scale, paper),
         sections=sections,
         published=beside_measured(paper, scale, places),
-        environment=_environment(paper, scale, places),
+        environment=environment(paper, scale, places),
     )
 
 
@@ -106,7 +106,7 @@ def _section(study: catalogue.Study, scale: str, places: Sequence[Path], export:
     }
 
 
-def _export(folder: Path, name: str, table: Table, figures: list[tuple[str, Any]]) -> None:
+def write(folder: Path, name: str, table: Table, figures: list[tuple[str, Any]]) -> None:
     folder.mkdir(parents=True, exist_ok=True)
     for suffix, table_format in SUFFIXES.items():
         (folder / f"{name}{suffix}").write_text(FORMATS[table_format](table), encoding="utf-8")
@@ -115,7 +115,7 @@ def _export(folder: Path, name: str, table: Table, figures: list[tuple[str, Any]
             save(figure, folder / f"{stem}{suffix}")
 
 
-def _environment(paper: str, scale: str, places: Sequence[Path]) -> list[str]:
+def environment(paper: str, scale: str, places: Sequence[Path]) -> list[str]:
     """Describe the machines and versions that made the runs, and how long the showcase's runs took."""
     measured = [read_json(place / "measured" / f"{paper}-{scale}.json") or {} for place in places]
     lines = [f"{key}: {value}" for facts in measured for key, value in facts.items()]

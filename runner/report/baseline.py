@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Sequence
+from functools import cache
 from itertools import pairwise
 
 from distsgd.runner.report.curves import Heights, rising_curves
@@ -22,7 +23,10 @@ UNKNOWN = (
 
 
 def speedups(runs: Sequence[Run]) -> list[float | None]:
-    """Compare each run with the best one-machine run of its task, with the same seed if possible; [] if none can be."""
+    """Compare each run with the best one-machine run of its task, preferably one with the same seed.
+
+    Return [] unless some task was run both on one machine and on several.
+    """
     alone = defaultdict(list)
     for index, run in enumerate(runs):
         if run.values.get("nodes") == 1 and not run.timing_only:
@@ -30,14 +34,14 @@ def speedups(runs: Sequence[Run]) -> list[float | None]:
     if not alone or not any(run.values.get("nodes") != 1 and _task(run) in alone for run in runs):
         return []
     curves = [_curve(run) if _task(run) in alone else [] for run in runs]
-    best = {index: _best(curve) for index, curve in enumerate(curves) if curve}
 
-    def baseline(run: Run) -> Heights:
-        candidates = [index for index in alone[_task(run)] if index in best]
-        same_seed = [index for index in candidates if runs[index].values.get("seed") == run.values.get("seed")]
-        return curves[max(same_seed or candidates, key=lambda index: best[index])] if candidates else []
+    @cache  # many runs of a sweep share a baseline
+    def baseline(task: Key, seed: int | None) -> Heights:
+        candidates = [index for index in alone[task] if curves[index]]
+        same_seed = [index for index in candidates if runs[index].values.get("seed") == seed]
+        return max((curves[index] for index in same_seed or candidates), key=_best, default=[])
 
-    return [speedup(curve, baseline(run)) for run, curve in zip(runs, curves, strict=True)]
+    return [speedup(curves[index], baseline(_task(run), run.values.get("seed"))) for index, run in enumerate(runs)]
 
 
 def speedup(curve: Heights, alone: Heights) -> float | None:

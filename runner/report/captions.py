@@ -30,7 +30,7 @@ def task_of(frame: Frame) -> str:
     return frames.setting_sentence(frame, set(frame.columns) - {"dataset", "model"}) or "time only"
 
 
-def timed_task_of(frame: Frame) -> str:
+def timed_of(frame: Frame) -> str:
     """Name the models that the times refer to: first the modelled ones, then the trained ones."""
     if "time_as_for" not in frame:
         return task_of(frame)

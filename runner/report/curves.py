@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from distsgd.runner.report.derived import labelled
+from distsgd.runner.report.derived import tell_apart
 from distsgd.runner.runs.divergence import has_diverged, without_scores
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
@@ -57,16 +57,15 @@ def folded_curves(runs: Sequence[Run], by: Sequence[str], value: str) -> tuple[l
     """Average the curves of `value` over the runs that agree in `by`. Also return what could not be read."""
     trained, problems = _with_evaluations(runs)
     usable = []
-    for (run, rows), labels in zip(trained, labelled(run.values for run, _ in trained), strict=True):
+    for (run, rows), labels in zip(trained, tell_apart(run.values for run, _ in trained), strict=True):
         if any(row.get(value) is not None for row in rows):
             usable.append(labels | {"rows": rows})
         elif rows:
             problems.append(f"{RunFolder(run.folder).evaluations_file}: contains no {value}")
     if not usable:
         raise LookupError(f"no finished run has recorded {value}")
-    return [
-        _average(key, [run["rows"] for run in group], value) for key, group in grouped(usable, by).items()
-    ], problems
+    curves = [_average(key, [run["rows"] for run in group], value) for key, group in grouped(usable, by).items()]
+    return curves, problems
 
 
 def _average(key: Key, group: list[list[Row]], value: str) -> Curve:
@@ -101,6 +100,14 @@ def rising_curves(run: Run, judged_by: str | None, *against: str) -> tuple[list[
     key, sign = score_key(judged_by, run.values.get("evaluated_model")), -1 if judged_by == "loss" else 1
     curves = [[(_finite_or_nan(row.get(x)), sign * _finite_or_nan(row.get(key))) for row in rows] for x in against]
     return [[] if problem else [(x, y) for x, y in curve if not math.isnan(x + y)] for curve in curves], problem
+
+
+def spent_to(run: Run, target: float) -> tuple[float | None, float | None, str | None]:
+    """Return the seconds and bytes until the run first reached this top-1 or loss, and what is wrong with the file."""
+    judged_by = run.values.get("judged_by")
+    [by_time, by_bytes], problem = rising_curves(run, judged_by, "time_s", "bytes_sent")
+    height = -target if judged_by == "loss" else target
+    return time_to(by_time, height), time_to(by_bytes, height), problem
 
 
 def time_to(curve: Heights, top1: float) -> float | None:

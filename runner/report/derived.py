@@ -34,7 +34,7 @@ def records(frame: Frame) -> list[Row]:
     return [dict(zip(keys, values, strict=True)) for values in frame.to_numpy(object).tolist()]
 
 
-def labelled(rows: Iterable[Row]) -> list[Row]:
+def tell_apart(rows: Iterable[Row]) -> list[Row]:
     """Return copies of the rows with the labels that tables and figures show."""
     return name_alike(share_settings(with_provenance(rows)))
 

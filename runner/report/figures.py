@@ -256,9 +256,10 @@ def pareto_front(points: Sequence[tuple[float, float]], higher_is_better: bool) 
 def _keys_across_nodes(frame: Frame, by: Sequence[str] | None) -> list[str]:
     """Return the keys that define a line against nodes. Batch sizes that follow from the nodes are left out."""
     keys = by or frames.row_keys(frame, ("method", "nodes"))
-    for key in () if by else ("global_batch_size", "batch_size"):
+    for key in ("global_batch_size", "batch_size"):
         others = [other for other in keys if other != key]
-        keys = keys if frames.differs(frame, key, within=others) else others
+        if not by and not frames.differs(frame, key, within=others):
+            keys = others
     return frames.timed_apart(frame, [key for key in keys if key != "nodes"] or ["method"])
 
 
@@ -277,7 +278,7 @@ def _scaling(
     panels = captions.split_panels(frame, keys, "time" if is_timing else value)
     labels = Labels(keys, list(points), among=list(grouped(records(all_runs), keys)))
     caption = captions.caption_of_means(frame, [*keys, "nodes"], list(means["runs"]), "bars")
-    title = f"{quantity.title} against nodes: {captions.timed_task_of(frame) if is_timing else captions.task_of(frame)}"
+    title = f"{quantity.title} against nodes: {captions.timed_of(frame) if is_timing else captions.task_of(frame)}"
     figure, axes = panels_of(len(panels), labels, title, caption, sharey=not is_timing)
     for axis, (suffix, lines) in zip(axes, panels.items(), strict=True):
         for line in lines:
@@ -316,7 +317,7 @@ def _time_split(frame: Frame, quantity: Quantity, by: Sequence[str] | None) -> "
     labels = Labels(keys, list(bars))
     caption = captions.caption_of_means(frame, [*keys, "nodes"], list(means["runs"]), "")
     shares = [share for share in SPLIT if any(means[f"{share}_mean"])]
-    title = f"{quantity.title} and its split: {captions.timed_task_of(frame)}"
+    title = f"{quantity.title} and its split: {captions.timed_of(frame)}"
     figure, axes = panels_of(len(bars), labels, title, caption, sharey=len(comparable) == 1)
     axis_of = dict(zip(bars, axes, strict=True))
     for line, axis in axis_of.items():

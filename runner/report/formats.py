@@ -4,8 +4,8 @@ import csv
 import io
 import json
 import math
+import re
 import textwrap
-import unicodedata
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -16,7 +16,9 @@ from distsgd.runner.runs.order import natural_order
 
 _GAP = "  "
 _MIN_SENTENCE, _MIN_TEXT, _MIN_HEADER = 22, 12, 7  # the narrowest readable columns, in characters
-_STATUS_COLOURS = {"failed": "31", "finished": "32", "interrupted": "33", "running": "36"}
+_SINGLE_WIDTH = re.compile("[ -~±×–…]*")  # the usual text of tables, which can be laid out without importing rich
+_CONTROL_CODES = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]|[\x00-\x08\x0e-\x1f\x7f-\x9f]")  # except tabs and line breaks
+COLOURS = {"failed": "31", "finished": "32", "interrupted": "33", "running": "36"}
 _LATEX = {character: "\\" + character for character in "&%$#_{}"} | {
     "\\": r"\textbackslash{}",
     "~": r"\textasciitilde{}",
@@ -146,12 +148,13 @@ def json_text(table: Table) -> str:
 
 
 def terminal(table: Table, width: int | None = None, *, colour: bool | None = None, wrap: bool = True) -> str:
-    """Write aligned columns, at most `width` characters wide. Long text wraps, or is cut if `wrap` is false.
+    """Write aligned columns that fit into `width`. Long text wraps, or is cut if `wrap` is false.
 
-    By default, a table with a `width` has a bold header. `colour=True` also colours a status in the first column.
-    This does not use rich, which takes a second for 1,000 rows.
+    Numbers and identities are never split, even if they do not fit. By default, a table with a `width` has a bold
+    header. `colour=True` also colours a status in the first column. The tables of rich take a second for 1,000 rows,
+    so they are not used.
     """
-    rows = table.texts()
+    rows = [[_printable(text, wrap) for text in row] for row in table.texts()]
     sizes = _column_sizes(table.columns, rows, width or math.inf, wrap)
 
     def lines_of(row: list[str], is_header: bool = False) -> Iterator[str]:
@@ -164,8 +167,8 @@ def terminal(table: Table, width: int | None = None, *, colour: bool | None = No
             line = _GAP.join(parts).rstrip()
             if is_header and (width if colour is None else colour):
                 line = f"\x1b[1m{line}\x1b[0m"
-            elif colour and row[0] in _STATUS_COLOURS:
-                line = line.replace(row[0], f"\x1b[{_STATUS_COLOURS[row[0]]}m{row[0]}\x1b[0m", 1)
+            elif colour and row[0] in COLOURS:
+                line = line.replace(row[0], f"\x1b[{COLOURS[row[0]]}m{row[0]}\x1b[0m", 1)
             yield line
 
     lines = [*lines_of(table.headers(), is_header=True), "─" * _total(sizes)]
@@ -195,7 +198,9 @@ def _column_sizes(columns: list[Column], rows: list[list[str]], width: float, wr
         smallest |= {i: min(full[i], _MIN_TEXT) for i in others if columns[i].kind == "text"}
         results = [i for i in others if columns[i].measured]
         settings = [i for i in others[1:] if i not in results and not columns[i].wraps]
-        hide_until_it_fits([*reversed(results[1:]), *sorted(settings, key=lambda i: -smallest[i])])
+        hide_until_it_fits([*reversed(results[1:]), *sorted(settings, key=lambda i: (-smallest[i], -i))])
+        if _total(smallest) > width:  # as a last resort, leave room for only one wide character
+            smallest |= {i: 2 for i in others if i in smallest and columns[i].kind == "text"}
     sizes = {i: full[i] for i in smallest}
     while _total(sizes) > width and (shrinkable := [i for i in sizes if sizes[i] > smallest[i]]):
         sizes[max(shrinkable, key=lambda i: sizes[i])] -= 1
@@ -206,17 +211,31 @@ def _total(sizes: dict[int, int]) -> int:
     return sum(sizes.values()) + len(_GAP) * (len(sizes) - 1)
 
 
+def _printable(text: str, wrap: bool) -> str:
+    """Remove control codes, such as the colours of an error message. Keep line breaks only if `wrap` is true."""
+    return ("\n" if wrap else " ").join(_CONTROL_CODES.sub("", text).replace("\t", " ").splitlines())
+
+
 def _fit(text: str, size: int, wrap: bool) -> list[str]:
     """Return the lines of a cell that is `size` characters wide."""
-    if _width(text) <= size and text.isprintable():
+    if _width(text) <= size and "\n" not in text:
         return [text]
-    count = max(1, size // 2 if _width(text) > len(text) else size)
-    return textwrap.wrap(text, count) if wrap else [text[: count - 1] + "…"]
+    if _SINGLE_WIDTH.fullmatch(text):
+        return textwrap.wrap(text, size) if wrap else [text[: size - 1] + "…"]
+    from rich import get_console
+    from rich.text import Text
+
+    lines = Text(text).wrap(get_console(), size, overflow="fold" if wrap else "ellipsis", no_wrap=not wrap)
+    return [line.plain.rstrip() for line in lines]
 
 
 def _width(text: str) -> int:
-    """Return the width on a terminal, where East Asian characters count twice."""
-    return len(text) + (0 if text.isascii() else sum(unicodedata.east_asian_width(each) in "WF" for each in text))
+    """Return the width on a terminal. East Asian characters count twice, and combining accents do not count."""
+    if _SINGLE_WIDTH.fullmatch(text):
+        return len(text)
+    from rich.cells import cell_len
+
+    return cell_len(text)
 
 
 def _paragraphs(*parts: str) -> str:

@@ -9,10 +9,10 @@ from typing import Any
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import GROUPS, ledger, settings_in
 from distsgd.runner.report import baseline, curves
-from distsgd.runner.report.derived import Frame, frame_of, labelled, records, with_scaling
+from distsgd.runner.report.derived import Frame, frame_of, records, tell_apart, with_scaling
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.finding import configured_values
-from distsgd.runner.runs.metrics import METRICS, late_share, whose_score
+from distsgd.runner.runs.metrics import METRICS, late_share, score_key, whose_score
 from distsgd.runner.runs.order import grouped, is_number, natural_order, shorten, unknown_name
 from distsgd.runner.runs.run import COUNTS, Run
 
@@ -58,7 +58,7 @@ def summaries(runs: Iterable[Run], asked: Iterable[str] = ()) -> Frame:
     finished = [run for run in runs if run.summary is not None]
     if not finished:
         raise LookupError("none of the runs has finished; `experiments list` shows their status")
-    rows = labelled(run.values for run in finished)
+    rows = tell_apart(run.values for run in finished)
     for key in asked:
         if ("." in key or key in GROUPS) and key not in SHOWN and not any(key in row for row in rows):
             _, values = configured_values(finished, key, SETTINGS, "a row, a column or a line")
@@ -85,9 +85,7 @@ def with_spent_to(frame: Frame, runs: Iterable[Run], target: Target) -> tuple[Fr
         score = target.get(kind) if isinstance(target, Mapping) else target
         row["time_to_target_s"] = row["bytes_to_target"] = None
         if score is not None and not run.timing_only:
-            both, problem = curves.rising_curves(run, kind, "time_s", "bytes_sent")
-            height = -score if kind == "loss" else score
-            row["time_to_target_s"], row["bytes_to_target"] = (curves.time_to(curve, height) for curve in both)
+            row["time_to_target_s"], row["bytes_to_target"], problem = curves.spent_to(run, score)
             problems += [problem] if problem else []
     return frame_of(rows).set_axis(frame.index), problems
 
@@ -162,6 +160,13 @@ def evaluated(runs: Iterable[Row]) -> list[str]:
     return sorted({run["evaluated_model"] for run in runs if run.get("top1") is not None}, reverse=True)
 
 
+def shown_scores(runs: Iterable[Row]) -> list[str]:
+    """Return the keys of the main scores. They name the evaluated model if all runs have the same one."""
+    runs = list(runs)
+    models = evaluated(runs) or ["mean"]
+    return [kind if len(models) > 1 else score_key(kind, models[0]) for kind in judged_by(runs)]
+
+
 def check_keys(option: str, keys: Sequence[str] | None, frame: Frame) -> None:
     """Refuse a key that is not a setting of these runs."""
     allowed = set(frame.columns) - {"status", "group", "staleness", *METRICS}
@@ -186,7 +191,7 @@ def check_values(option: str, values: Sequence[str] | None, frame: Frame) -> Non
 
 def setting_sentence(frame: Frame, besides: Iterable[str] = ()) -> str:
     """List the runs' settings, except those in `besides`: `digits, mlp, 4 nodes, ..., wall clock`."""
-    parts = []
+    parts, besides = [], set(besides)
     for key, phrase in _PHRASES.items():
         if key in besides or key not in frame or (key == "experiment" and frame[key].isna().any()):
             continue

@@ -10,7 +10,7 @@ from distsgd.runner.report import baseline, frames
 from distsgd.runner.report.derived import Frame, records, share_settings, with_provenance
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.runs.files import Row
-from distsgd.runner.runs.metrics import EVALUATED, header_of, metric_of, score_key
+from distsgd.runner.runs.metrics import EVALUATED, header_of, metric_of
 from distsgd.runner.runs.order import grouped, is_number, natural_order, shorten
 from distsgd.runner.runs.run import Run
 
@@ -39,7 +39,7 @@ def run_list(runs: Sequence[Run]) -> Table:
     clocks = {row.get("clock") for row in rows if row["status"] == "finished"}
     columns = [Column("status", "status"), Column("group", "experiment", spare=1), Column("identity", "identity")]
     columns += [_setting_column(key, rows, _SPARE.get(key, 4)) for key in _listed_settings(rows, len(clocks) > 1)]
-    columns += [_metric_column(key, spare=3) for key in _score_keys(rows)]
+    columns += [_metric_column(key, spare=3) for key in frames.shown_scores(rows)]
     columns += [_metric_column("epoch_time_s", spare=6), Column("updated", "when", spare=7)]
     if any(row["reason"] for row in rows):
         columns.append(Column("reason", "reason", wraps=True))
@@ -103,6 +103,7 @@ def pivot(frame: Frame, rows: str, columns: str, values: Sequence[str] | None = 
     values = values or _default_values(frame)[:1]
     models = {top: frames.evaluated(group) for (top,), group in grouped(records(frame), [columns]).items()}
     keys = frames.evaluated_apart(frame, [*asked, columns], values)
+    # If the evaluated model was added as a key but each column has only one, the headers name it instead.
     model_in_header = keys[-1] != columns and all(len(each) <= 1 for each in models.values())
     down = [key for key in frames.timed_apart(frame, keys[:-1] if model_in_header else keys) if key != columns]
     keys = [*down, columns]
@@ -158,16 +159,12 @@ def _notes(frame: Frame, keys: Sequence[str], values: Sequence[str], cells: list
     return [*notes, *frames.time_notes(runs, shown), *frames.optimizers_note(frame)]
 
 
-def _score_keys(runs: list[Row]) -> list[str]:
-    """Return the keys of the main scores. They name the evaluated model if all runs have the same one."""
-    models = frames.evaluated(runs) or ["mean"]
-    return [kind if len(models) > 1 else score_key(kind, models[0]) for kind in frames.judged_by(runs)]
-
-
 def _default_values(frame: Frame) -> list[str]:
     """Choose the usual values, except those that no run has."""
     runs = records(frame)
-    values = [key for key in (*_score_keys(runs), *_DEFAULT_VALUES) if any(run.get(key) is not None for run in runs)]
+    values = [
+        key for key in (*frames.shown_scores(runs), *_DEFAULT_VALUES) if any(run.get(key) is not None for run in runs)
+    ]
     return [*values, "staleness_mean"] if any((run.get("staleness_mean") or 0) > 0 for run in runs) else values
 
 

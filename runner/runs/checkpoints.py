@@ -1,7 +1,7 @@
 """Checkpoints on disk. A checkpoint counts only when all processes have saved their state.
 
 checkpoints/step-00000120/rank-00000.pt ...   one file per process, with only tensors and plain containers
-complete.json       written last
+checkpoints/step-00000120/complete.json       written last
 """
 
 import os

@@ -4,7 +4,7 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
-_NULL_IF_DIVERGED = ("loss_mean_model", "consensus_distance", "consensus_distance_max")
+LOST = ("loss_mean_model", "consensus_distance", "consensus_distance_max")  # these are null after divergence
 
 
 def has_diverged(scores: Mapping[str, Any]) -> bool:
@@ -13,11 +13,11 @@ def has_diverged(scores: Mapping[str, Any]) -> bool:
         return False
     # The workers' own models are not always evaluated.
     own = () if scores.get("top1_workers_mean") is None else ("loss_workers_mean",)
-    return any(key in scores and scores[key] is None for key in (*_NULL_IF_DIVERGED, *own))
+    return any(key in scores and scores[key] is None for key in (*LOST, *own))
 
 
 def without_scores(values: Mapping[str, Any]) -> dict[str, Any]:
     """Set all scores to NaN. A diverged network always predicts class 0, and that accuracy would look like a result."""
     scores = {key for key, value in values.items() if key.startswith(("top1", "loss")) and value is not None}
-    scores |= {*_NULL_IF_DIVERGED, "loss_centre"}
+    scores |= {*LOST, "loss_centre"}
     return {key: math.nan if key in scores else value for key, value in values.items()}

@@ -15,12 +15,12 @@ from distsgd.runner.identity import GROUPS, as_before, flat
 from distsgd.runner.runs import archives, configured
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import natural_order, shorten, unknown_name
-from distsgd.runner.runs.run import Run, is_scalar, load_run
+from distsgd.runner.runs.run import Run, is_scalar, read
 
 Notify = Callable[[str], None]
 _RUN_FILES = {"config.yaml", "state.json", "summary.json"}
 _SYSTEM_FILES = {"desktop.ini", "Thumbs.db", "Icon\r", "__MACOSX", "lost+found"}
-_MAX_DEPTH = 8
+_MAX_DEPTH = 8  # levels of folders to search
 
 
 def find_runs(
@@ -78,7 +78,7 @@ def read_run(run: Run) -> Run:
         file_names = [path.name for path in run.folder.iterdir()]
     except OSError as error:
         return Run(run.folder, run.group, "foreign", problem=f"{run.folder}: {error.strerror}")
-    return load_run(run.folder, run.group, file_names)
+    return read(run.folder, run.group, file_names)
 
 
 def filter_runs(runs: list[Run], where: Iterable[str], tell: Notify = lambda note: None) -> list[Run]:
@@ -117,31 +117,31 @@ def _equals(value: Any, typed: str) -> bool:
 
 
 def configured_values(
-    runs: list[Run], asked: str, known: Iterable[str], option: str = "--where"
+    runs: list[Run], key: str, known: Iterable[str] = (), option: str = "--where"
 ) -> tuple[list[Run], dict[Path, Any]]:
     """Look up a key in each config.yaml. Return the runs, marked corrupt if that fails, and the values by folder."""
     runs, suggestions, values = list(runs), set(known), dict[Path, Any]()
-    key = f"choices.{asked}" if asked in GROUPS else asked
+    dotted = f"choices.{key}" if key in GROUPS else key
     for index, run in enumerate(runs):
         if not run.readable:
             continue
         path = RunFolder(run.folder).config_file
         try:
-            config = configured.part(path, key)
+            config = configured.part(path, dotted)
         except ValueError as error:
-            problem = f"{path}: cannot be read ({str(error).splitlines()[0]}); it is needed for {key}"
+            problem = f"{path}: cannot be read ({str(error).splitlines()[0]}); it is needed for {dotted}"
             runs[index] = replace(run, status="corrupt", summary=None, problem=problem)
             continue
-        if configs.has(config, key):
-            values[run.folder] = configs.select(config, key)
+        if configs.has(config, dotted):
+            values[run.folder] = configs.select(config, dotted)
             continue
         choices = configured.part(path, "choices").get("choices", {})  # the run may be older than the key
-        if default := {key: "none"} if asked in GROUPS and choices else as_before(key, choices):
-            values[run.folder] = default[key]
-        elif "." in key and not values:
+        if default := {dotted: "none"} if key in GROUPS and choices else as_before(dotted, choices):
+            values[run.folder] = default[dotted]
+        elif "." in dotted and not values:
             suggestions |= {name for name, _ in flat(config)}
     if not values:
-        raise unknown_name(option, asked, suggestions)
+        raise unknown_name(option, key, suggestions)
     return runs, {folder: value if is_scalar(value) else as_typed(value) for folder, value in values.items()}
 
 
@@ -193,7 +193,7 @@ def _archived(archive: Path, root: Path) -> list[Run]:
 
 @lru_cache(maxsize=64)  # a report asks for the same archive once for each study
 def _load_archive(archive: Path, root: Path, changed_ns: int, size: int) -> list[Run]:
-    return [load_run(folder, _group(folder, root), names) for folder, names in archives.opened(archive).items()]
+    return [read(folder, _group(folder, root), names) for folder, names in archives.opened(archive).items()]
 
 
 def _walk(folder: Path, root: Path, depth: int = 0) -> Iterator[Run]:
@@ -205,7 +205,7 @@ def _walk(folder: Path, root: Path, depth: int = 0) -> Iterator[Run]:
             yield Run(folder, _group(folder, root), "foreign", problem=f"{folder}: {error.strerror}")
         return
     if folder != root and not _RUN_FILES.isdisjoint(is_folder):
-        yield load_run(folder, _group(folder, root), is_folder)
+        yield read(folder, _group(folder, root), is_folder)
         return
     for path in (folder / name for name in is_folder):
         if is_folder[path.name]:
@@ -218,8 +218,9 @@ def _walk(folder: Path, root: Path, depth: int = 0) -> Iterator[Run]:
 
 def _is_ignored(entry: os.DirEntry[str]) -> bool:
     """Ignore hidden files, files of the operating system, and links to a parent folder."""
-    loops = entry.is_symlink() and Path(entry.path).parent.resolve().is_relative_to(Path(entry.path).resolve())
-    return loops or entry.name.startswith(".") or entry.name in _SYSTEM_FILES
+    if entry.name.startswith(".") or entry.name in _SYSTEM_FILES:
+        return True
+    return entry.is_symlink() and Path(entry.path).parent.resolve().is_relative_to(os.path.realpath(entry.path))
 
 
 def _group(folder: Path, root: Path) -> str:

@@ -1,11 +1,10 @@
-"""The layout of a run's folder.
+"""The layout of a run's folder, results/runs/<experiment or algorithm>/<identity>/.
 
-results/runs/<experiment or algorithm>/<identity>/
-config.yaml  overrides.txt  environment.json
-rank-00000.jsonl ...   evaluations.jsonl     appended row by row, one writer per file
-log/                   each rank's output; traceback of a failure
-state.json             {"status": queued | running | finished | failed | interrupted, "reason", "updated"}
-summary.json           appears by rename when, and only when, the run is finished
+config.yaml, overrides.txt, environment.json   what was run, and on which machine
+rank-00000.jsonl ..., evaluations.jsonl        appended row by row, one writer per file
+log/           each rank's output, and the traceback of a failure
+state.json     {"status": queued | running | finished | failed | interrupted, "reason", "updated"}
+summary.json   appears by rename when, and only when, the run is finished
 """
 
 import json

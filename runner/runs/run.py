@@ -22,7 +22,7 @@ from distsgd.runner.text import read_text
 
 STATUSES = ("queued", "running", "finished", "failed", "interrupted")
 ACTIVE = ("queued", "running")
-DESERTED = "its launcher was killed, or its machine went down; the same command takes it up again"
+DESERTED = "its launcher was killed, or its machine went down; the same command resumes it"
 NEVER_STARTED = "stopped before its processes started; the same command runs it again"
 COUNTS = ("nodes", "gpus_per_node", "workers", "batch_size", "global_batch_size", "seed")
 _TEXTS = (
@@ -97,15 +97,16 @@ class Run:
             values["diverged_at"] = diverged[-1].get("step") or summary.get("iterations") or 0
         if values.setdefault("diverged_at", None) is not None:
             values = without_scores(values)
-        return values | own_scores(values, values)
+        return values | own_scores(values)
 
 
-def own_scores(scores: Row, settings: Row) -> Row:
+def own_scores(values: Row, settings: Row | None = None) -> Row:
     """Pick the top-1 and the loss of the run's evaluated model from a summary or an evaluation.
 
     Text also gets its perplexity and its bits per byte, which are comparable across tokenizers (Gao et al. 2020).
     """
-    found = {kind: scores.get(score_key(kind, settings.get("evaluated_model"))) for kind in ("top1", "loss")}
+    settings = settings or values  # a summary holds its own settings
+    found = {kind: values.get(score_key(kind, settings.get("evaluated_model"))) for kind in ("top1", "loss")}
     if settings.get("judged_by") == "loss" and isinstance(loss := found["loss"], int | float):
         found["perplexity"] = math.exp(min(loss, 700.0))
         if settings.get("bytes_per_token"):
@@ -143,10 +144,11 @@ def _parse_evaluation(line: bytes) -> Row | None:
     return row if all(value is None or key == "clock" or is_number(value) for key, value in row.items()) else None
 
 
-def load_run(folder: Path, group: str, file_names: Container[str]) -> Run:
-    files, submitted = RunFolder(folder), "job.json" in file_names
-    state, problem = json_or_problem(files.state_file) if "state.json" in file_names else ({}, None)
-    if "summary.json" in file_names:
+def read(folder: Path, group: str, inside: Container[str]) -> Run:
+    """Read a run. `inside` holds the names of the files in its folder."""
+    files, submitted = RunFolder(folder), "job.json" in inside
+    state, problem = json_or_problem(files.state_file) if "state.json" in inside else ({}, None)
+    if "summary.json" in inside:
         summary, damage = json_or_problem(files.summary_file)
         if damage := damage or _summary_problem(summary, files.summary_file):
             return Run(folder, group, "corrupt", state, problem=damage)
@@ -157,7 +159,7 @@ def load_run(folder: Path, group: str, file_names: Container[str]) -> Run:
     if status in ACTIVE and not submitted and deserted(folder):  # a SLURM job runs without its launcher
         status, state = "interrupted", state | {"reason": DESERTED}
     # A launcher makes log/ first, and holds the lock until it has written a state.
-    if "state.json" not in file_names and "log" in file_names and (deserted(folder) or not lock_file(folder).exists()):
+    if "state.json" not in inside and "log" in inside and (deserted(folder) or not lock_file(folder).exists()):
         status, state = "interrupted", {"reason": NEVER_STARTED}
     return Run(folder, group, "corrupt" if problem else status, state, problem=problem, submitted=submitted)
 

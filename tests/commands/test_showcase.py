@@ -1,4 +1,4 @@
-"""scripts/showcase.py keeps what has finished, and loses nothing where something has not."""
+"""scripts/showcase.py archives finished studies, and changes nothing if a run is missing."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def keep(showcase: ModuleType, monkeypatch: pytest.MonkeyPatch, results: Path, p
 
 
 def timed(folder: Path, begun: float, ended: float) -> Run:
-    """A run that began and ended at these seconds."""
+    """Write a run that began and ended at these times, in seconds."""
     folder.mkdir(parents=True, exist_ok=True)
     environment = {"cpus": 2, "python": "3.11", "torch": "2", "platform": "Linux"}
     for name, content, at in (("environment.json", environment, begun), ("summary.json", {}, ended)):

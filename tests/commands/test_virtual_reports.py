@@ -1,4 +1,4 @@
-"""The second half of `make demo`, small: virtual runs end in the same table and figures as real ones."""
+"""A small version of the simulations in `make demo`. They must give tables and figures as real runs do."""
 
 from __future__ import annotations
 

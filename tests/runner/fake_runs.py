@@ -39,7 +39,7 @@ def write_run(
 
 
 def make_summary(**keys: Any) -> dict[str, Any]:
-    """A summary with every key that the runner promises; times follow from the algorithm and the number of nodes."""
+    """Return a complete summary. Its times depend on the algorithm and the number of nodes."""
     algorithm, nodes, seed, epochs = (
         keys.get("algorithm", "sgp"),
         keys.get("nodes", 4),
@@ -87,7 +87,7 @@ def make_summary(**keys: Any) -> dict[str, Any]:
 
 
 def write_evaluations(folder: Path, summary: dict[str, Any]) -> None:
-    """Curves that end in the summary's top-1 and loss at its training time."""
+    """Invent learning curves that end at the summary's top-1, loss and training time."""
     rng = np.random.default_rng(summary["seed"])
     epochs = int(summary["epochs"])
     with (folder / "evaluations.jsonl").open("w") as file:

@@ -18,7 +18,7 @@ from distsgd.runner.runs.finding import find_runs
 
 
 def text_run(results, identity, losses, **keys):
-    """A run of 300 steps with these losses by second."""
+    """Write a run of 300 steps. `losses` maps seconds of training to the loss."""
     keys = {"judged_by": "loss", "settings": "steps=300", "loss_mean_model": [*losses.values()][-1]} | keys
     rows = [{"epoch": seconds, "time_s": seconds, "loss_mean_model": loss} for seconds, loss in losses.items()]
     (write_run(results, identity=identity, **keys) / "evaluations.jsonl").write_text("\n".join(map(json.dumps, rows)))
@@ -28,7 +28,7 @@ def frame_of(results):
     return frames.summaries(find_runs(results))
 
 
-@given(st.lists(st.floats(0, 1), min_size=1, max_size=8), st.floats(0.1, 10))
+@given(st.lists(st.floats(0, 1, allow_subnormal=False), min_size=1, max_size=8), st.floats(0.1, 10))
 def test_the_same_curve_in_less_time_is_faster_by_that_factor(scores, factor):
     curve = list(enumerate(scores, 1))
     assert baseline.speedup([(seconds / factor, score) for seconds, score in curve], curve) == pytest.approx(factor)
@@ -99,5 +99,5 @@ def test_the_baseline_of_a_preset_has_nothing_of_its_method(tmp_path):
 
 @pytest.mark.parametrize("word", ["--basline", "baseline=true"])
 def test_a_mistyped_flag_is_corrected(word):
-    with pytest.raises(ConfigError, match=r": .*--baseline"):
+    with pytest.raises(ConfigError, match="write --baseline"):
         _main([word])

@@ -1,4 +1,4 @@
-"""Checkpoints on disk: complete or not there; the last two are kept; nothing but data is read."""
+"""Only complete checkpoints count, the last two are kept, and loading one never runs code."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ CPU = torch.device("cpu")
 
 
 class Touch:
-    """What does something when it is unpickled."""
+    """An object that runs code when it is unpickled."""
 
     def __init__(self, path: Path) -> None:
         self.path = path

@@ -1,4 +1,4 @@
-"""What follows from several runs: shared settings, speed-up, and the time to a top-1."""
+"""Values computed from several runs: shared settings, speed-up, and the time to a target accuracy."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_variants_of_a_method_name_the_same_settings() -> None:
     rows.append({"algorithm": "theirs", "variant": "b=1", "method": "theirs"})
     assert [row["method"] for row in name_alike(rows)] == [
         *("hier_avg (K2=8, S=4)", "hier_avg (K2=32, S=4)", "sgp", "sgp (overlap=1)"),
-        *("theirs (a=[1,2])", "theirs (b=1)"),  # a method from outside has defaults that nobody knows
+        *("theirs (a=[1,2])", "theirs (b=1)"),  # the defaults of a user's method are unknown
     ]
     rows = [{"algorithm": "hier_avg", "variant": variant, "method": ""} for variant in ("K2=32", "S=4")]
     assert [row["method"] for row in name_alike(rows)] == ["hier_avg (K2=32)", "hier_avg (K2=8, S=4)"]  # S is null
@@ -56,11 +56,11 @@ def test_speed_up_is_over_the_fewest_workers_of_the_same_series() -> None:
         {"method": "b", "workers": 16, "global_batch_size": 128, "iteration_time_s": None},
     ]
     frame = with_scaling(pd.DataFrame(rows, dtype=object), ["method", "missing"])
-    # Images per second: 32 and 64 with 4 workers, in the mean 48; 64 with 8.
+    # Throughput is 32 and 64 images per second with 4 workers (mean 48), and 64 with 8 workers.
     assert list(frame["samples_per_s"][:4]) == [32, 64, 64, 32]
     assert list(frame["speedup"][:3]) == pytest.approx([32 / 48, 64 / 48, 64 / 48])
     assert list(frame["scaling_efficiency"][:3]) == pytest.approx([32 / 48, 64 / 48, 64 / 48 / 2])
-    assert list(frame["speedup"][3:]) == [None, None]  # of one size only; of an unknown time
+    assert list(frame["speedup"][3:]) == [None, None]  # one has a single size, the other has no time
 
 
 def run(folder: Path, identity: str, evaluations: list[tuple[float, float, float | None]]) -> Run:
@@ -89,7 +89,7 @@ def test_the_first_time_counts(tmp_path: Path) -> None:
     assert time_to(top1_curve(one)[0], 0.81) == math.inf
     assert mean_height(top1_curve(one)[0]) == pytest.approx(
         (5 + 6.5 + 7.5) / 30
-    )  # level, then straight between evaluations
+    )  # flat until the first evaluation, then linear
     assert mean_height(top1_curve(one)[0], part=0.5) == pytest.approx((5 + 5 * (0.5 + 0.65) / 2) / 15)
     assert mean_height(top1_curve(one)[0], part=0.1) == 0.5
     unreadable = run(tmp_path, "b", [(1, 10.0, None)])
@@ -120,7 +120,7 @@ def test_bytes_to_a_target_are_those_of_that_evaluation(tmp_path: Path) -> None:
     def sent(target: str) -> str:
         return CliRunner().invoke(app, [*command, target]).stdout.splitlines()[1].split(",")[-3]
 
-    assert sent("0.6") == "600.0"  # of an earlier run, as much of all as of the epochs
+    assert sent("0.6") == "600.0"  # older runs stored only the total, which is spread over the epochs
     rows = [json.loads(line) for line in (place / "evaluations.jsonl").read_text().splitlines()]
     (place / "evaluations.jsonl").write_text(
         "\n".join(json.dumps(row | {"bytes_sent": sent}) for row, sent in zip(rows, (700, 800, 900), strict=True))

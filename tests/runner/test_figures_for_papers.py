@@ -1,4 +1,4 @@
-"""Figures as papers want them: size, title, names and order of lines, limits, and no text about the setting."""
+"""Adjusting a figure for a paper: its size, title, legend, axis limits and caption."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def test_lines_of_one_course_are_widened_a_little(alike: int, widest: float) -> 
     widths = [line.get_linewidth() for line in lines]
     assert max(widths) == widest
     assert widths[-1] == 1.5
-    assert widths[:-4] == [1.5] * len(widths[:-4])  # below so many others none would be seen
+    assert widths[:-4] == [1.5] * len(widths[:-4])  # widening cannot reveal a line under so many others
 
 
 @pytest.mark.parametrize("form", ["png", "pdf", "svg"])

@@ -1,4 +1,4 @@
-"""Published values as people and spreadsheets save them: the same rows, or a line that says what is wrong."""
+"""Files of published values stay readable after editing in a spreadsheet, or the error names the line."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ImageNet,32,sgp,,,75.73,,percent top-1,1225,304.5,recalled,unverified
 
 
 def again(text: str, separator: str, decimal: str = ".") -> str:
-    """As a spreadsheet saves it."""
+    """Rewrite the CSV text as a spreadsheet would save it."""
     written = io.StringIO()
     rows = [
         [re.sub(r"^(\d+)\.(\d+)$", rf"\1{decimal}\2", cell) for cell in row] for row in csv.reader(io.StringIO(text))

@@ -1,4 +1,4 @@
-"""Reports of methods with a centre, and of stale messages: whose accuracy it is, and how late what was merged was."""
+"""Reports of asynchronous methods show which model was evaluated, and how stale the updates were."""
 
 from __future__ import annotations
 

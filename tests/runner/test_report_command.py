@@ -107,7 +107,7 @@ def test_curves(results: Path) -> None:
     [
         (["table", "--values", "top1_mean"], 2, "did you mean top1_mean_model"),
         (["table", "--by", "node"], 2, "did you mean nodes"),
-        (["table", "--rows", "nodes"], 2, "--columns: "),
+        (["table", "--rows", "nodes"], 2, "--columns: is missing"),
         (["table", "--by", "nodes", "--rows", "seed", "--columns", "nodes"], 2, "--by nodes: "),
         (["table", "--where", "nodes=5"], 1, "nodes is 4"),
         (["table", "spg"], 2, "did you mean sgp"),

@@ -1,4 +1,4 @@
-"""A run that has diverged says so wherever it is reported, and no mean takes its accuracy for a result."""
+"""Every report marks a diverged run, and no mean includes its accuracy."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SCORES = ("loss_mean_model", "consensus_distance", "consensus_distance_max")
 
 @pytest.fixture(params=["told", "older"])
 def runs(tmp_path: Path, request: pytest.FixtureRequest) -> list[Run]:
-    """Three seeds of sgp, of which one has diverged after 4 of 10 epochs; an older summary does not say so itself."""
+    """Write three seeds of sgp. One diverges after 4 of 10 epochs, which older summaries do not record."""
     for seed in range(3):
         folder = write_run(tmp_path, identity=f"sgp{seed}", seed=seed, top1_mean_model=0.9)
         if seed == 2:
@@ -51,7 +51,7 @@ def test_a_mean_with_one_of_them_is_none(runs):
     assert any("1 of 3 runs (sgp seed 2 at step 55)" in note for note in table.notes)
     [row] = json.loads(json_text(table))["rows"]
     assert row["top1"]["mean"] is None
-    assert row["epoch_time_s"]["n"] == 3  # its time is as good as any
+    assert row["epoch_time_s"]["n"] == 3  # the time of a diverged run still counts
 
 
 def test_nor_is_its_loss_left_out_of_one(runs):
@@ -87,7 +87,7 @@ def test_the_last_line_of_a_run_and_of_a_wait():
 
 def test_a_time_that_is_not_known_is_shown_as_such(tmp_path):
     unknown = {"epoch_time_s": None, "iteration_time_s": None}
-    assert all(fact in outcome(make_summary(**unknown)) for fact in ("per epoch", "110", "warm-up"))
+    assert all(fact in outcome(make_summary(**unknown)) for fact in ("per epoch not known", "110", "warm-up"))
     for seed in range(2):
         folder = write_run(tmp_path, identity=f"sgp{seed}", seed=seed)
         path = folder / "summary.json"

@@ -1,4 +1,4 @@
-"""Figures: what is drawn is read back from the axes; files keep their text as text."""
+"""These tests read the drawn data back from the axes, and check that saved text stays text."""
 
 import csv
 import io
@@ -181,8 +181,8 @@ def test_a_file_that_was_cut_at_a_lines_end_is_named_and_left_out(results: Path)
     assert problems == [f"skipped {path}: it ends at epoch 2 of 3; rerun=true repeats the run"]
     assert {curve.key: (curve.runs, curve.epoch.tolist()) for curve in curves}["sgp", 4] == (1, [1, 2, 3])
     (run,) = (run for run in find_runs(results) if run.identity == "sgp-4-1")
-    assert top1_curve(run) == ([], problems[0])  # what claims are told
-    frame, unread = frames.with_spent_to(frames.summaries([run]), [run], 0.1)  # what tables are told
+    assert top1_curve(run) == ([], problems[0])  # claims use this
+    frame, unread = frames.with_spent_to(frames.summaries([run]), [run], 0.1)  # tables use this
     assert (frame["time_to_target_s"].tolist(), unread) == ([None], problems)
 
 
@@ -218,9 +218,9 @@ def test_a_combination_that_does_not_exist_is_refused(results: Path) -> None:
 @pytest.mark.parametrize("form", ["png", "pdf", "svg"])
 def test_files(results: Path, form: str) -> None:
     path = results / "figures" / f"a.{form}"
-    figures.save(figures.draw(find_runs(results, "sgp"), x="time", y=None, by=None)[0], path)
+    figures.save(figures.draw(find_runs(results), x=None, y=None, by=None)[0], path)
     content = path.read_bytes()
-    figures.save(figures.draw(find_runs(results, "sgp"), x="time", y=None, by=None)[0], path)
+    figures.save(figures.draw(find_runs(results), x=None, y=None, by=None)[0], path)
     assert path.read_bytes() == content, "the same runs make the same file"
     assert content.startswith({"png": b"\x89PNG", "pdf": b"%PDF", "svg": b"<?xml"}[form])
     if form == "pdf":
@@ -241,7 +241,7 @@ def test_nothing_is_cut_with_many_methods_and_long_names(tmp_path: Path) -> None
         )
     figure, _, _ = figures.draw(find_runs(tmp_path), x=None, y=None, by=None)
     figures.save(figure, tmp_path / "many.png")
-    figure.set_dpi(200)  # as it was saved, so that all is measured in the same pixels
+    figure.set_dpi(200)  # measure at the resolution of the saved file
     figure.draw_without_rendering()
     page = figure.bbox
     for artist in (*figure.legends, *figure.texts, *figure.axes):

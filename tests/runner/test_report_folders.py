@@ -1,4 +1,4 @@
-"""Results folders as they lie about: copied, linked, synchronised, opened in an editor. Each run counts once."""
+"""Each run counts once, even after its folder was copied, linked, synchronised or edited."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def results(tmp_path: Path) -> Path:
 
 
 def counted(results: Path, *asked: str) -> tuple[int, list[str]]:
-    """Over how many runs a table is, and what is said beside it."""
+    """Return the number of runs in the table, and the lines on stderr."""
     done = CliRunner().invoke(app, ["table", *asked, "--format", "json", "--results-dir", str(results)])
     assert done.exit_code == 0, done.output
     return sum(row["runs"] for row in json.loads(done.stdout)["rows"]), done.stderr.splitlines()
@@ -41,7 +41,7 @@ def test_a_copied_folder_counts_once_and_is_named(results, name):
 def test_a_copy_counts_where_there_is_no_other(results):
     (results / "runs/sgp").rename(results / "runs/kept")
     shutil.copytree(results / "runs/kept/000", results / "runs/old/000")
-    (results / "runs/old/000/summary.json").unlink()  # taken while it was running
+    (results / "runs/old/000/summary.json").unlink()  # copied before the run finished
     (results / "runs/old/000/state.json").write_text('{"status": "interrupted"}')
     there, kept = results / "runs/old/000", results / "runs/kept"
     assert counted(results) == (2, [f"skipped {there}: is a copy of the run in {kept}"])
@@ -115,4 +115,9 @@ def test_numbers_that_json_has_not_end_no_report(results, number):
 def test_results_that_cannot_be_written_are_read(results):
     for folder, _, _ in os.walk(results / "runs", topdown=False):
         Path(folder).chmod(0o500)
+    assert counted(results) == (2, [])
+
+
+def test_a_hidden_link_to_itself_is_ignored(results):
+    (results / "runs/sgp/.latest").symlink_to(".latest")
     assert counted(results) == (2, [])

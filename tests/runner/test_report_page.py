@@ -1,4 +1,4 @@
-"""The page of `experiments report`: whole, self-contained, honest about what is published, and nothing cut."""
+"""The page of `experiments report` is self-contained, shows only verified values, and fits the window."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ def test_a_table_of_what_there_is_not_is_refused() -> None:
     headers = [column.header for column in table.columns]
     assert table.notes[-1] == "None of these runs has: top-1 (%)."
     assert "speed-up" in headers
-    assert not [header for header in headers if "top-1" in header]  # time only: there is none
+    assert not [header for header in headers if "top-1" in header]  # this study trains nothing
 
 
 def test_a_method_looks_the_same_in_all_figures_of_a_study() -> None:
@@ -123,7 +123,7 @@ def test_a_method_looks_the_same_in_all_figures_of_a_study() -> None:
         for axes in (figure.axes[0] for _, figure in figures[:2])
     )
     assert "allreduce" in times
-    assert "allreduce" not in speedups  # it is on one node alone
+    assert "allreduce" not in speedups  # it runs on one node only
     assert len(speedups) > 5
     assert all(look == times[method] for method, look in speedups.items() if method != "linear")
 
@@ -190,7 +190,7 @@ def test_slowmos_tables_are_beside_what_was_measured() -> None:
     body = {str(row[0].value): [str(cell.value) for cell in row[1:4]] for row in table.rows}
     accuracies = {what: row for what, row in body.items() if what.startswith("accuracy, CIFAR-10, ")}
     assert len(accuracies) == 7
-    for _, measured, difference in accuracies.values():  # of another task
+    for _, measured, difference in accuracies.values():  # our runs train another task than the paper's
         assert float(measured.split()[0]) > 80
         assert difference == "–"
     assert body["time per iteration, ImageNet, osgp, 32 nodes"][1:] == ["273 ms", "the clock is calibrated on it"]
@@ -202,7 +202,7 @@ def test_slowmos_tables_are_beside_what_was_measured() -> None:
 
 
 def run_elsewhere(config: Config, results: Path, **measured: Any) -> None:
-    """As if a cluster had made that run, and its folder had been copied here."""
+    """Write the run's folder as if it had been copied from a cluster."""
     config["launcher"]["kind"], config["device"], config["backend"] = "slurm", "cuda", "nccl"
     config["optimizer"]["lr"] = known_lr(config)
     name, kind = identity.identity(config), config["choices"]
@@ -217,7 +217,7 @@ def test_runs_of_a_cluster_are_reported_where_they_could_not_run(tmp_path: Path)
     for cell in cells_of(study, "paper"):
         run_elsewhere(cell, tmp_path)
     run_elsewhere(cells_of(catalogue.load("sgp/accuracy"), "paper")[0], tmp_path)  # of another study
-    for differs in ({"lr": 0.5}, {"momentum": 0.5}):  # typed beside the study
+    for differs in ({"lr": 0.5}, {"momentum": 0.5}):  # settings that the study does not have
         [other, _] = cells_of(study, "paper")
         other["optimizer"] |= differs
         run_elsewhere(other, tmp_path)
@@ -250,7 +250,7 @@ def test_accuracies_of_the_papers_own_tasks_are_held_against_the_published_ones(
     assert body["accuracy, ImageNet, allreduce"] == ["76.00 %", "75.00 %", "-1.00 points"]
     assert body["accuracy, CIFAR-10, osgp"] == ["93.17 %", "75.00 %", "-18.17 points"]
     assert body["accuracy, ImageNet, sgp"][1:] == ["not run", "–"]
-    assert body["time per iteration, ImageNet, osgp, 32 nodes"][2].endswith(" %")  # real ones are not calibrated
+    assert body["time per iteration, ImageNet, osgp, 32 nodes"][2].endswith(" %")  # real runs are not calibrated
     [cell] = [
         cell
         for cell in cells_of(catalogue.load("sgp/accuracy"), "paper")
@@ -272,7 +272,7 @@ def test_the_runs_of_the_showcase_can_be_listed() -> None:
 
 def test_what_has_not_run_is_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(catalogue, "of_paper", lambda paper: [catalogue.load("sasgd/accuracy")])
-    (tmp_path / "showcase").mkdir()  # and so it is not asked which runs come with distsgd
+    (tmp_path / "showcase").mkdir()  # an empty showcase hides the runs shipped with distsgd
     path = tmp_path / "page.html"
     arguments = ["report", "sasgd", "--output", str(path), "--results-dir", str(tmp_path)]
     done = CliRunner().invoke(app, arguments)

@@ -74,7 +74,7 @@ def test_a_value_of_several_that_no_run_has_is_named(tmp_path: Path) -> None:
 
 
 def test_the_option_of_a_group_is_a_key(tmp_path: Path) -> None:
-    for identity, compression in (("aa", "int8"), ("bb", "none"), ("cc", None)):  # the last from before there was any
+    for identity, compression in (("aa", "int8"), ("bb", "none"), ("cc", None)):  # cc is older than this setting
         config = write_run(tmp_path, identity=identity) / "config.yaml"
         content = json.loads(config.read_text())
         if compression is not None:

@@ -1,4 +1,4 @@
-"""Tables: folding equals numpy, every format says the same, golden texts of a small table."""
+"""Means over seeds agree with numpy, all formats show the same values, and a small table has its exact text."""
 
 import csv
 import io
@@ -14,6 +14,7 @@ from fake_runs import make_summary, write_run
 from hypothesis import given
 from hypothesis import strategies as st
 from refusals import refused
+from rich.cells import cell_len
 
 from distsgd.runner.report import figures, frames, tables
 from distsgd.runner.report.formats import FORMATS, Cell, Column, Table, csv_text, json_text, latex, markdown, terminal
@@ -59,10 +60,10 @@ def test_methods_with_different_optimisers_are_told(tmp_path: Path) -> None:
         figure, _, _ = figures.draw(runs, x=x, y=None, by=None, ends=ends)
         assert note in " ".join(figure.legends[0].get_title().get_text().split())
     alike = frames.summaries(run for run in runs if run.identity != "diloco")
-    assert frames.optimizers_note(alike) == []  # SGD, both
+    assert frames.optimizers_note(alike) == []  # both are SGD
     write_run(tmp_path, identity="other", algorithm="diloco", optimizer="sgd", epochs=2)
     both = frames.summaries(find_runs(tmp_path, where=["algorithm=diloco"]))
-    assert frames.optimizers_note(both) == []  # they are what is compared
+    assert frames.optimizers_note(both) == []  # here the user compares optimizers on purpose
 
 
 def test_markdown(small: Table) -> None:
@@ -326,10 +327,10 @@ def test_numbers_as_people_read_them() -> None:
     ("key", "values"), [("topology", ["ring", "torus"]), ("settings", ["", "model.hidden=[16]"]), ("lr", [0.1, 0.2])]
 )
 def test_what_was_chosen_by_hand_is_never_folded_nor_hidden(key: str, values: list[object]) -> None:
-    """Even where the seeds, or the number of nodes, tell the runs apart."""
+    """The setting gets a column even if the runs also differ in their seeds or nodes."""
     by_seed = [finished(nodes=4, seed=seed, **{key: value}) for seed, value in enumerate(values)]
     assert key in frames.row_keys(frames.summaries(by_seed))
-    if key != "lr":  # which follows from the nodes, by way of the global batch
+    if key != "lr":  # the learning rate scales with the number of nodes
         by_nodes = [finished(nodes=nodes, seed=0, **{key: value}) for nodes, value in zip((2, 4), values, strict=True)]
         assert key in frames.row_keys(frames.summaries(by_nodes))
 
@@ -346,7 +347,7 @@ def test_mixtures_are_refused_unless_they_are_asked_for(one, other, key, facts) 
     with refused(key, mentions=[*facts, "--mixed"]):
         frames.refuse_mixtures(frame)
     frames.refuse_mixtures(frame, ["nodes", key])
-    assert key in [column.key for column in tables.comparison(frame).columns]  # with --mixed: apart, and shown
+    assert key in [column.key for column in tables.comparison(frame).columns]  # --mixed gives separate rows
     frames.refuse_mixtures(frames.summaries([finished(experiment="demo"), finished(experiment="sgp/laptop")]))
 
 
@@ -387,3 +388,41 @@ def test_each_method_of_a_user_has_its_own_row_and_line(tmp_path: Path) -> None:
         lines = figures.draw(runs, x=x, y=None, by=None, ends=ends)[0].axes[0].lines[:3]
         assert [line.get_label() for line in lines] == methods
         assert len({line.get_color() for line in lines}) == 3
+
+
+def lines_of_cell(text: str, *, wrap: bool) -> list[str]:
+    """Return the lines of a row with this text and the number 1, on a terminal that is 30 characters wide."""
+    table = Table("", [Column("reason", "reason", wraps=True), Column("n", "n", "count")], [[Cell(text), Cell(1)]])
+    return terminal(table, 30, colour=False, wrap=wrap).split("\n")[2:-1]
+
+
+@pytest.mark.parametrize("wrap", [True, False])
+@pytest.mark.parametrize("text", ["日本語", "cafe\u0301", "ข้อมูล", "a\u200bb", "👩\u200d🔬x", "a\xa0b"])
+def test_wide_and_combining_characters_stay_whole_and_aligned(text: str, wrap: bool) -> None:
+    assert lines_of_cell(text, wrap=wrap) == [text + " " * (8 - cell_len(text)) + "1"]
+
+
+def test_text_with_a_wide_character_uses_the_whole_column() -> None:
+    text = "file 日 was not found in the data folder"
+    assert lines_of_cell(text, wrap=True) == ["file 日 was not found in     1", "the data folder"]
+    assert lines_of_cell(text, wrap=False) == ["file 日 was not found in t…  1"]
+
+
+@pytest.mark.parametrize("wrap", [True, False])
+@pytest.mark.parametrize("text", ["a\tb", "a \x07\x08b", "\x1b[31ma b\x1b[0m", "a b\r\n"])
+def test_control_codes_do_not_reach_the_terminal(text: str, wrap: bool) -> None:
+    assert lines_of_cell(text, wrap=wrap) == ["a b     1"]
+
+
+def test_a_line_break_stays_only_if_rows_may_wrap() -> None:
+    assert lines_of_cell("a\nb", wrap=True) == ["a       1", "b"]
+    assert lines_of_cell("a\nb", wrap=False) == ["a b     1"]
+
+
+@pytest.mark.parametrize("width", [20, 30, 38])
+def test_a_list_fits_a_very_narrow_terminal(width: int) -> None:
+    columns = [Column("status", "status"), Column("identity", "identity"), Column("reason", "reason", wraps=True)]
+    row = [Cell("interrupted"), Cell("0123456789ab"), Cell("its launcher was killed")]
+    text = terminal(Table("", columns, [row]), width, colour=False)
+    assert max(map(len, text.splitlines())) <= width
+    assert "0123456789ab" in text

@@ -1,4 +1,4 @@
-"""Runs that learnt from text are told by their loss, wherever runs of images are told by their top-1."""
+"""Reports show the loss of a text run wherever they show the top-1 of an image run."""
 
 import json
 import math
@@ -64,7 +64,7 @@ def test_beside_images_both_are_shown(results: Path) -> None:
 def test_a_target_is_a_loss(results: Path) -> None:
     told = said(results, "table", "--target", "2.2")
     assert "Target: a loss of 2.2" in told
-    assert "never" in told  # sgp comes to 2.5
+    assert "never" in told  # sgp only reaches 2.5
 
 
 def test_curves_of_the_loss_against_tokens_steps_and_bytes(results: Path) -> None:

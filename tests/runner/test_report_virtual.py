@@ -1,4 +1,4 @@
-"""Reports of virtual runs: whose time it is stands beside every time, and runs for the time only have no accuracy."""
+"""Reports of simulations name the model that their times refer to. Timing-only runs have no accuracy."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ TIMING_ONLY = VIRTUAL | dict.fromkeys(
 BORROWED = "Times are modelled for ResNet-50 on V100 (cluster 10gbe); the score is the accuracy of mlp on digits."
 NO_ACCURACY = "Times are modelled for ResNet-50 on V100 (cluster 10gbe); nothing was trained."
 TIME_AND_BYTES = "Times and bytes"
-"""Of which tables tell that show both."""
+"""The start of the note in tables that show both."""
 
 
 def finished(**keys: Any) -> Run:
@@ -55,7 +55,7 @@ def test_every_table_says_whose_time_it_is() -> None:
         for text in (terminal(table), markdown(table), json_text(table)):
             assert note in text
         assert note in latex(table)
-    assert "modelled" not in csv_text(tables.comparison(frame))  # which has no place for notes: the command says them
+    assert "modelled" not in csv_text(tables.comparison(frame))  # with CSV, notes go to stderr
 
 
 def test_a_title_names_the_cluster_the_cost_and_what_is_off_its_default() -> None:
@@ -222,10 +222,10 @@ def test_each_cost_has_a_time_axis_of_its_own(results: Path) -> None:
     trained, borrowed = figure.axes
     assert trained.get_xlabel() == "nodes (virtual clock,\nfor the trained model)"
     assert borrowed.get_xlabel() == "nodes (virtual clock,\nmodelled for ResNet-50 on V100)"
-    assert trained.get_ylim()[1] < 2  # ms, of its own
+    assert trained.get_ylim()[1] < 2  # this panel has its own scale, in ms
     title = figure._suptitle.get_text()  # type: ignore[union-attr]
     assert title == "Time per iteration against nodes: ResNet-50 on V100; digits, mlp"
-    assert len(figures.draw(find_runs(results), x="nodes", y="top1", by=None)[0].axes) == 1  # accuracy is no time
+    assert len(figures.draw(find_runs(results), x="nodes", y="top1", by=None)[0].axes) == 1  # one accuracy axis
 
 
 def test_a_legend_says_what_a_name_is_the_name_of(results: Path) -> None:
@@ -251,7 +251,7 @@ def test_there_is_room_above_the_highest_line(results: Path) -> None:
 
 @pytest.mark.parametrize(("problem", "found"), [("none", {"timing", "old_timing"}), ("supervised", {"new", "old"})])
 def test_runs_are_found_by_their_problem(tmp_path: Path, problem: str, found: set[str]) -> None:
-    for identity, keys in {  # the old ones are from before summaries named it
+    for identity, keys in {  # older summaries lack this key
         "new": {"problem": "supervised"},
         "old": {},
         "timing": {"problem": "none", **TIMING_ONLY},

@@ -1,4 +1,4 @@
-"""The run's folder: appended to, replaced whole, moved aside."""
+"""Appending to a run's files, replacing them atomically, and setting an attempt aside."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_a_file_cut_anywhere_gives_the_rows_that_are_whole(content, data):
         text = path.read_bytes()
         cut = data.draw(st.integers(0, len(text)))
         path.write_bytes(text[:cut])
-        assert list(read_rows(path)) == content[: text[: cut + 1].count(b"\n")]  # the end of a line is not of its row
+        assert list(read_rows(path)) == content[: text[: cut + 1].count(b"\n")]  # a row needs no final newline
 
 
 def test_rows_can_be_followed_while_they_are_written(tmp_path):
@@ -64,7 +64,7 @@ def test_rows_can_be_followed_while_they_are_written(tmp_path):
 def test_json_is_replaced_whole_and_leaves_nothing_behind(tmp_path):
     path = tmp_path / "summary.json"
     write_json(path, {"top1": 0.5})
-    with path.open() as reader:  # someone who is reading the old one meanwhile
+    with path.open() as reader:  # a reader still has the old file open
         write_json(path, {"top1": 0.75, "loss": None})
         assert json.load(reader) == {"top1": 0.5}
     assert read_json(path) == {"top1": 0.75, "loss": None}
