@@ -63,9 +63,8 @@ class Group:
             raise ValueError(f"the ranks of a group must ascend without repeats: {self.ranks}")
 
     def __hash__(self) -> int:
-        return hash(
-            (len(self.ranks), self.ranks[:2])
-        )  # constant time, because one step can look up thousands of groups
+        # This takes constant time, because one step can look up thousands of groups.
+        return hash((len(self.ranks), self.ranks[:2]))
 
 
 class Layer(NamedTuple):

@@ -101,7 +101,8 @@ def checked(config: Composed, overrides: Sequence[str] = ()) -> Composed:
         if (value := select(config, key)) not in allowed and has(config, key):
             raise ConfigError(key, value, f"must be one of {', '.join(map(as_typed, allowed))}")
     for key in ("optimizer.lr", "optimizer.reference_lr"):
-        require((value := select(config, key)) is None or _is_positive(value), key, value, "must be a positive number")
+        value = select(config, key)
+        require(value is None or _is_positive(value), key, value, "must be a positive number")
     every = config.evaluation.every
     require(_is_positive(every), "evaluation.every", every, "must be a positive number of epochs, such as 2 or 0.25")
     if applied := [each.name for each in corrections.CORRECTIONS if each.concerns(config)]:
@@ -127,7 +128,7 @@ servers, processes = map(_function_of, ("servers", "processes"))
 
 def time_as_for(config: Settings) -> str | None:
     """Return the workload whose time is simulated, such as "ResNet-50 on V100". None means the trained model."""
-    cost = config.cost
+    cost = Settings.of(config).cost
     modelled = cost["message_bytes"] is not None or cost["seconds_per_gradient"] is not None
     return cost["of"] or ("work of a given cost" if modelled else None)
 
@@ -139,8 +140,7 @@ def iterations(config: Settings, per_epoch: int) -> int:
 
 def scaled_lr(config: Config) -> float:
     """Return `optimizer.lr`, or else reference_lr x batch / 256 (the linear-scaling rule, Goyal et al. 2017)."""
-    config = Config.of(config)
-    optimizer = config.optimizer
+    optimizer = Settings.of(config).optimizer
     if optimizer.get("lr") is not None:
         return float(optimizer["lr"])
     if optimizer.get("reference_lr") is None:
@@ -163,6 +163,7 @@ def follows_rule(config: Settings) -> bool:
 
 def batch_of_lr(config: Config) -> int:
     """Return the batch size for the linear-scaling rule. A method's YAML chooses it with `lr_per`."""
+    config = Config(config)  # it may not be resolved yet
     method, workers = config.algorithm, config.workers
     averaged = 1 if method.get("lr_per") == "worker_batch" else workers
     if method.get("lr_per") == "group_batch":  # such a method lists its `groups`, or gives their size `S`

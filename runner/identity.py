@@ -201,7 +201,8 @@ def settings(config: Settings) -> str:
 def settings_told(config: Settings) -> list[str]:
     """Return the same as `settings`, as a list."""
     config = Settings.of(config)
-    hidden, changed = {*ALWAYS, *PROVENANCE, *following_from_steps(config)}, _changed(_top_values(config), ledger()[""])
+    hidden = {*ALWAYS, *PROVENANCE, *following_from_steps(config)}
+    changed = _changed(_top_values(config), ledger()[""])
     lr = config.optimizer.get("lr")
     has_own_lr = not follows_rule(config) and lr != ledger_entry(config, "optimizer").get("lr")
     hidden.add("optimizer.reference_lr" if has_own_lr else "optimizer.lr")
@@ -220,9 +221,8 @@ def _changed_in(config: Settings, group: str) -> dict[str, Any]:
         values.pop("_target_", None)
     has_entry = f"{group}/{config.choices.get(group)}" in ledger()
     typed = tuple(f"{key}." for key in config.typed if "." in key)
-    return {
-        f"{group}.{key}": value for key, value in values.items() if has_entry or f"{group}.{key}.".startswith(typed)
-    }
+    named = {f"{group}.{key}": value for key, value in values.items()}
+    return {key: value for key, value in named.items() if has_entry or f"{key}.".startswith(typed)}
 
 
 def following_from_steps(config: Settings) -> set[str]:
@@ -255,3 +255,6 @@ def flat(node: Mapping[str, object], prefix: str = "") -> list[tuple[str, Any]]:
             is_named = key == "_target_" or isinstance(value, list)
             items.append((f"{prefix}{key}", renamed({key: value}, names.short)[key] if is_named else value))
     return items
+
+
+later, off_default = added_later, _changed  # their names in release 2

@@ -77,17 +77,10 @@ def keeps_state(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, c
     return try_network(node, shape, classes, chosen).keeps_state
 
 
-def parameter_bytes(*arguments: Any) -> int:
-    return try_network(*arguments).parameter_bytes
-
-
-def changed_attribute(*arguments: Any) -> str | None:
-    return try_network(*arguments).changed_attribute
-
-
 @lru_cache(maxsize=16)
 def _trial(frozen: str, shape: tuple[int, ...], classes: int, choice: str, dataset: str) -> Trial:
-    node, setting = json.loads(frozen), choice.partition("=")[::2]
+    key, _, value = choice.partition("=")
+    node, setting = json.loads(frozen), (key, value)
     model = make_network(node, shape, classes, seed=0)
     set_dropout_generator(model, torch.Generator())
     draws, changed = False, None

@@ -26,7 +26,7 @@ from distsgd.errors import ConfigError
 
 @dataclass
 class PowerSGD(Compression):
-    """The module's docstring gives the update rule.
+    """The module's docstring gives the formulas.
 
     Args:
         rank: r.

@@ -1,7 +1,7 @@
 # CHOCO-SGD (Koloskova et al. 2019): gossip with compressed differences.
 defaults:
-  - override /topology@_global_.topology: ring                      # or another that is the same in each step
-  - override /compression@_global_.compression: top_k               # or any other but power_sgd
+  - override /topology@_global_.topology: ring                      # any topology that is the same in each step
+  - override /compression@_global_.compression: top_k               # any compression except power_sgd
 
 _target_: distsgd.algorithms.choco.Choco
 worker: node

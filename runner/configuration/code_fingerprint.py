@@ -26,7 +26,7 @@ OURS = {
     "models": "cifar layers resnet small transformer",
     "runner": "*",
 }
-"""The modules whose stored runs have no fingerprint. A new method needs no entry: editing it then gives a new run."""
+"""The built-in modules, which are never fingerprinted. An unlisted new method counts as the user's code."""
 LIBRARIES = {"torch", "torchvision", "torchaudio", "torchgen", "functorch", "triton", "numpy", "scipy", "PIL"}
 """These are never the user's code, even when they are imported from the source tree in which they were built."""
 
@@ -93,7 +93,7 @@ def _is_uninstalled(name: str) -> bool:
 
 @lru_cache(maxsize=1000)
 def _is_installed(path: Path) -> bool:
-    """Return whether an installer copied a package here, as `pip install --target` does but `pip install -e` not."""
+    """Return whether an installer copied a package here, as `pip install --target` does (but not `-e`)."""
     if {"site-packages", "dist-packages"} & {*path.parts}:
         return True
     records = (each.read_text("RECORD") or "" for each in metadata.distributions(path=[str(path.parent)]))

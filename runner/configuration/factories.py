@@ -30,7 +30,7 @@ def make_model(config: Config, dataset: Dataset) -> nn.Module:
 
 def make_sampler(config: Config, dataset: Dataset) -> Sampler:
     """Return the sampler, which decides which worker sees which samples when."""
-    config = Config.of(config)
+    config = Config(config)  # it may not be resolved yet
     given = {"seed": config.seed, "ranks": config.ranks, "batch_size": config.batch_size}
     return cast("Sampler", build(config.sampling, "sampling", dataset.train_labels, **given))
 

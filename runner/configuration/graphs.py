@@ -18,7 +18,8 @@ def make_topology(node: Node, size: int) -> Topology:
     """Return one topology for `size` workers, or a periodic sequence of several."""
     require(isinstance(node, dict), "topology", node, "must name a topology by _target_, as topology=sequence does")
     if "sequence" in node:
-        require(isinstance(parts := node["sequence"], list), "topology.sequence", parts, "must be a list of topologies")
+        parts = node["sequence"]
+        require(isinstance(parts, list), "topology.sequence", parts, "must be a list of topologies")
         return sequence(size, [make_topology(part, size) for part in parts])
     topology = build(node, "topology", size)
     assert isinstance(topology, Topology)

@@ -14,7 +14,7 @@ from distsgd.runner.schema import Config, Node
 
 
 def drop_unused_settings(config: Config) -> None:
-    """Drop the settings of replaced options. Datasets and models keep those they require, others those they accept."""
+    """Drop inherited settings that a dataset or model does not require, or that another class does not accept."""
     for group in ("dataset", "model", "topology", "sampling", "schedule", "compression"):
         if chosen(config, group) == config.choices.get(group):
             continue
@@ -36,11 +36,8 @@ def drop_unused_method_settings(config: Config) -> None:
         inner = config.algorithm.get(part)
         if isinstance(inner, dict) and name != "_target_" and inner.get(name, ...) == default:
             is_replaced = names.short(str(inner.get("_target_"))) != defaults.get(f"{part}._target_")
-            if (
-                is_replaced
-                and not _accepts(inner, f"algorithm.{part}", name)
-                and f"algorithm.{key}" not in config.typed
-            ):
+            is_typed = f"algorithm.{key}" in config.typed
+            if is_replaced and not is_typed and not _accepts(inner, f"algorithm.{part}", name):
                 del inner[name]
 
 

@@ -85,3 +85,6 @@ def _allows_absences(method: object) -> bool:
     """Return `goes_on`. A user's subclass must set it again, because it may send more than its base class."""
     is_declared = type(method).__module__.startswith("distsgd.") or "goes_on" in vars(type(method))
     return is_declared and bool(getattr(method, "goes_on", False))
+
+
+resolve = resolve_method  # its name in release 2

@@ -234,3 +234,6 @@ def _of_files(places: tuple[Path, ...], results_dir: Path | None = None) -> str 
         if path.is_file() and "__pycache__" not in path.parts and results_dir not in path.absolute().parents
     }
     return of_content(*files, of_files([*files.values()], MOST_BYTES // len(files))) if files else None
+
+
+enter = record  # its name in release 2

@@ -26,13 +26,14 @@ from distsgd.runner.schema import Composed, Config, Settings
 
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
+    from distsgd.runner.network import Trial
 
 
 def resolve(composed: Composed) -> Config:
     """Fill in the open values (gpus_per_node, device, backend, batch_size, lr) in place, or raise a `ConfigError`."""
     config = _promoted(composed)
     launcher = _RULES.get(config.launcher.kind, _Local)()
-    run_length.choose_unit(config)
+    run_length.choose_unit(config, config.typed)
     inherited.drop_unused_settings(config)
     launcher.resolve_settings(config)
     resolve_method(config)  # this imports torch, so the quick checks come first
@@ -51,6 +52,7 @@ def resolve(composed: Composed) -> Config:
     provenance.record(config, dataset)
     if not config.dry_run:
         check_writable(config.results_dir)
+    composed.update(config)  # a plain dict was copied above
     return config
 
 
@@ -63,7 +65,7 @@ class Resolver:
     def __call__(self, config: Composed) -> Config:
         without_seed = json.dumps({**config, "seed": None})
         if without_seed in self._known:
-            config.update(pickle.loads(self._known[without_seed]) | {"seed": config.seed})
+            config.update(pickle.loads(self._known[without_seed]) | {"seed": config["seed"]})
             return _promoted(config)
         resolved = resolve(config)
         if not any(key in resolved for key in PROVENANCE):  # `provenance.record` looks at each seed's own folder
@@ -72,7 +74,7 @@ class Resolver:
 
 
 def _promoted(composed: Composed) -> Config:
-    """Turn the object itself into a `Config`: callers rely on `resolve` working in place."""
+    """Turn a `Composed` into a `Config` in place, because callers keep using the object. Copy a plain dict."""
     if not isinstance(composed, Settings):
         return Config(composed)
     composed.__class__ = Config  # type: ignore[assignment]
@@ -96,7 +98,7 @@ class _Rules:
             problem = f"needs device=cuda and one GPU per process ({processes}), this machine has {gpus}"
             raise ConfigError("backend", "nccl", problem, "use backend=gloo to share GPUs, or device=cpu")
 
-    def check_model(self, config: Config, size_bytes: int, changed_attribute: str | None) -> None:
+    def check_model(self, config: Config, trial: "Trial") -> None:
         """Check that the launcher can train the model."""
 
     def check_resolved(self, config: Config) -> None:
@@ -108,9 +110,8 @@ class _Local(_Rules):
         _refuse_cluster(config)
         super().resolve_settings(config)
         if config.choices["launcher"] == "auto" and config.ranks > 8 * cores():
-            problem = (
-                f"{config.ranks} processes are too many for {cores()} cores (gpus_per_node={config.gpus_per_node})"
-            )
+            per_node = f"gpus_per_node={config.gpus_per_node}"
+            problem = f"{config.ranks} processes are too many for {cores()} cores ({per_node})"
             remedy = "use launcher=simulated for virtual workers, or launcher=local to start them anyway"
             raise ConfigError("nodes", config.nodes, problem, remedy)
         kind, rendezvous, rank = config.launcher.kind, config.launcher.rendezvous, config.launcher.node_rank or 0
@@ -150,8 +151,8 @@ class _Emulated(_Rules):
         config["backend"] = "gloo"
         super().resolve_device(config)
 
-    def check_model(self, config: Config, size_bytes: int, changed_attribute: str | None) -> None:
-        limits.settle_pace(config, size_bytes, "=".join(_choice(config, "model")))
+    def check_model(self, config: Config, trial: "Trial") -> None:
+        limits.settle_pace(config, trial.parameter_bytes, "=".join(_choice(config, "model")))
 
     def check_resolved(self, config: Config) -> None:
         make.check(config)
@@ -176,12 +177,12 @@ class _Simulated(_Rules):
         require(config.backend == "auto", "backend", config.backend, "virtual workers need none", "leave it out")
         config["backend"] = None
 
-    def check_model(self, config: Config, size_bytes: int, changed_attribute: str | None) -> None:
-        if changed_attribute is not None:
-            problem = f"changes its attribute {changed_attribute} while it trains, and virtual workers would share it"
+    def check_model(self, config: Config, trial: "Trial") -> None:
+        if attribute := trial.changed_attribute:
+            problem = f"changes its attribute {attribute} while it trains, and virtual workers would share it"
             remedy = "make it a buffer (self.register_buffer), or use launcher=local"
             raise ConfigError(*_choice(config, "model"), problem, remedy)
-        if config.device == "cpu" and (needed := config.workers * size_bytes) > memory():
+        if config.device == "cpu" and (needed := config.workers * trial.parameter_bytes) > memory():
             problem = (
                 f"the parameters of {config.workers} virtual workers alone take {needed / 1e9:.3g} GB "
                 f"(gpus_per_node={config.gpus_per_node}), and there are {memory() / 1e9:.3g} GB here"
@@ -276,7 +277,7 @@ def _resolve_batches(config: Config, dataset: "Dataset | None") -> int:
 
 
 def _text_of_earlier_run(config: Config) -> "Dataset | None":
-    """Switch to evaluating all held-out text if an earlier version made this run that way, so that it is found."""
+    """If an earlier version made this run and evaluated all held-out text, do the same and return that dataset."""
     is_default = "evaluated_samples" in config.dataset and "dataset.evaluated_samples" not in config.typed
     if config.rerun or not is_default or not provenance.predates_sampling(config):
         return None
@@ -316,17 +317,17 @@ def _check_optimizer(config: Config, steps_per_epoch: int) -> None:
 
 
 def _check_model(config: Config, dataset: "Dataset", launcher: _Rules) -> None:
-    from distsgd.runner.network import changed_attribute, keeps_state, parameter_bytes
+    from distsgd.runner.network import try_network
 
     model, name = config.model, "=".join(_choice(config, "model"))
     if config.dry_run and model.get("weights") and model["_target_"].startswith("torchvision."):
         notes[f"model.weights={model['weights']}: without dry_run, it is downloaded unless it is there"] = None
         model = model | {"weights": None}
-    network = model, dataset.shape, dataset.classes, (name, "=".join(_choice(config, "dataset")))
-    if keeps_state(*network) and config.problem.batched:
+    trial = try_network(model, dataset.shape, dataset.classes, (name, "=".join(_choice(config, "dataset"))))
+    if trial.keeps_state and config.problem.batched:
         problem = f"{name} has BatchNorm or dropout, which need a separate state for each worker"
         raise ConfigError("problem.batched", True, problem, "leave it out, or choose mlp or lenet")
-    launcher.check_model(config, parameter_bytes(*network), changed_attribute(*network))
+    launcher.check_model(config, trial)
 
 
 def _check_tensorboard(config: Config) -> None:

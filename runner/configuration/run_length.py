@@ -1,5 +1,7 @@
 """Convert the length of a run, its warm-up and its evaluation interval from steps or tokens to epochs."""
 
+from collections.abc import Collection
+
 from distsgd.runner.config import select
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.schema import Config
@@ -7,15 +9,15 @@ from distsgd.runner.schema import Config
 IN_STEPS = {"evaluation.every": "evaluation.every_steps", "schedule.warmup_epochs": "schedule.warmup_steps"}
 
 
-def choose_unit(config: Config) -> None:
+def choose_unit(config: Config, typed: Collection[str]) -> None:
     """Keep one of `epochs`, `steps` and `tokens`. The command line wins over a preset."""
     lengths = [key for key in ("epochs", "steps", "tokens") if config.get(key) is not None]
-    given = [key for key in lengths if key in config.typed] or [key for key in lengths if key != "epochs"]
+    given = [key for key in lengths if key in typed] or [key for key in lengths if key != "epochs"]
     if others := " and ".join(f"{key}={config[key]}" for key in given[1:]):
         raise ConfigError(given[0], config[given[0]], f"the run's length is also set by {others}", "keep one of them")
     config.update({key: None for key in ("steps", "tokens") if key not in given})
     for key, in_steps in IN_STEPS.items():
-        if key in config.typed and in_steps in config.typed and select(config, in_steps) is not None:
+        if key in typed and in_steps in typed and select(config, in_steps) is not None:
             raise ConfigError(key, ..., f"{in_steps} sets the same thing", "keep one of them")
 
 
@@ -35,3 +37,6 @@ def convert_to_epochs(config: Config, per_epoch: int) -> None:
             schedule["warmup_epochs"] = config.epochs / 10
     if config.evaluation.every_steps is not None:
         config["evaluation"]["every"] = config.evaluation.every_steps / per_epoch
+
+
+choose, resolve = choose_unit, convert_to_epochs  # their names in release 2

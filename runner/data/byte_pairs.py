@@ -40,14 +40,14 @@ LEARN_INSTEAD = "use dataset.vocabulary=4096 instead to learn tokens from the te
 
 def tokens(
     parts: Callable[[], tuple[list[str], list[str]]],
-    key: Sequence[object],
+    told: Sequence[object],
     vocabulary: int | None,
     tokenizer: str | None,
     findings: dict[str, Any] | None = None,
 ) -> tuple[Row, Row, dict[str, Any]]:
     """Return the training tokens, the held-out tokens, and keyword arguments for `Tokens`.
 
-    `parts` returns the training and the held-out documents. It is called only if nothing is cached for `key`.
+    `parts` returns the training and the held-out documents. It runs only if nothing is cached under the key `told`.
     Whatever it writes into `findings` is cached with the tokens, and is restored from there.
     """
     if vocabulary is not None and tokenizer is not None:
@@ -67,7 +67,7 @@ def tokens(
         encoded.about["findings"] = findings
         return encoded
 
-    (train, test, documents), about, _ = cached(of_content(VERSION, *key, vocabulary, given), encode)
+    (train, test, documents), about, _ = cached(of_content(VERSION, *told, vocabulary, given), encode)
     findings.update(about.pop("findings"))
     for remark in about.pop("notes"):
         note(f"dataset.tokenizer={tokenizer}: {remark}")

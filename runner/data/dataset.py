@@ -244,6 +244,6 @@ def first(samples: Batch, count: int | None, key: str) -> Batch:
     return images[:count], labels[:count]
 
 
-def check_count(count: int | None, available: int, key: str) -> None:
-    if count is not None and not 1 <= count <= available:
-        raise ConfigError(f"dataset.{key}", count, f"must be between 1 and {available}, or null for all samples")
+def check_count(count: int | None, there: int, key: str) -> None:
+    if count is not None and not 1 <= count <= there:
+        raise ConfigError(f"dataset.{key}", count, f"must be between 1 and {there}, or null for all samples")

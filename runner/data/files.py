@@ -23,8 +23,8 @@ def bad_file(place: object, problem: str, remedy: str = "") -> DataError:
     return DataError("dataset.root", ..., f"{place} {problem}", remedy)
 
 
-def corrupt(path: Path, reason: object, remedy: str) -> DataError:
-    return bad_file(path, f"is corrupt ({reason})", f"delete it and {remedy}")
+def corrupt(path: Path, why: object, remedy: str) -> DataError:
+    return bad_file(path, f"is corrupt ({why})", f"delete it and {remedy}")
 
 
 class Layout(NamedTuple):
@@ -71,3 +71,6 @@ def find_or_download(
     places = ", ".join(dict.fromkeys(str(layout.folder) for layout in layouts))
     problem = f"found no {name} in any of {places}. It consists of the files {', '.join(layouts[0].files)}"
     raise DataError("dataset.root", root, problem, remedy)
+
+
+find = find_or_download  # its name in release 2

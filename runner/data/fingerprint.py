@@ -13,6 +13,7 @@ from torch import Tensor
 from distsgd.runner.data.files import bad_file
 
 MOST_BYTES = 1 << 28  # hashing this much takes a quarter of a second; larger datasets are sampled evenly
+MOST_FILES = 1000  # the number of images whose content is hashed
 READERS = 16  # threads; a network file system serves many requests as fast as one
 
 

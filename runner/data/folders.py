@@ -12,7 +12,7 @@ import numpy as np
 
 from distsgd.runner.data.answers import published_labels
 from distsgd.runner.data.files import note
-from distsgd.runner.data.pictures import ENDINGS, UNSUPPORTED
+from distsgd.runner.data.pictures import ENDINGS, OTHERS
 from distsgd.runner.errors import DataError
 
 LAYOUT = "dataset.root needs one folder of images per class: either <class>/, or both train/<class>/ and val/<class>/"
@@ -223,7 +223,7 @@ def _images_below(top: str) -> list[tuple[str, list[str]]]:
                     continue
                 if ending in ENDINGS:
                     names.append(name)
-                elif ending in UNSUPPORTED:
+                elif ending in OTHERS:
                     raise DataError(entry.path, ..., "has an unsupported image format", "convert it to JPEG or PNG")
                 elif entry.is_dir() and name.lower() not in CLUTTER and not _is_circular_link(entry):
                     left.append(entry.path)

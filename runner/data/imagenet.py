@@ -16,7 +16,7 @@ from torch import Tensor
 from distsgd.runner.data import LOADERS
 from distsgd.runner.data.dataset import Batch, Batches, Normalisation, batch_ranges
 from distsgd.runner.data.files import base, note
-from distsgd.runner.data.fingerprint import MOST_BYTES, of_content, of_files
+from distsgd.runner.data.fingerprint import MOST_BYTES, MOST_FILES, of_content, of_files
 from distsgd.runner.data.folders import listed
 from distsgd.runner.data.loading import Readers, Source, Stream
 from distsgd.runner.data.pictures import try_some
@@ -25,7 +25,6 @@ from distsgd.runner.errors import DataError, require
 from distsgd.runner.machine.resources import cores
 
 SMALL_IMAGES, SMALL_BYTES = 5000, 32e6  # reading a dataset this small is faster than starting loader processes
-HASHED_IMAGES = 1000
 
 
 def imagenet(
@@ -78,8 +77,7 @@ class ImageFolders:
 
         self._listing = listed(folder, held_out)
         names, train, val = self._listing
-        self.classes, self.shape = len(names), (3, crop, crop)
-        self.train_size, self.test_size = len(train.labels), len(val.labels)
+        self.classes, self.shape, self._device = len(names), (3, crop, crop), torch.device("cpu")
         plain = v2.Compose([v2.Resize(resize), v2.CenterCrop(crop), v2.PILToTensor()])
         random = v2.Compose([v2.RandomResizedCrop(crop), v2.RandomHorizontalFlip(), v2.PILToTensor()])
         sources = {"train": Source(train, random if augment else plain), "val": Source(val, plain)}
@@ -89,9 +87,17 @@ class ImageFolders:
         self._normalise = Normalisation(255, (0.485, 0.456, 0.406), (0.229, 0.224, 0.225)).to(None, torch.float32)
 
     def _is_small(self) -> bool:
-        count, paths = self.train_size + self.test_size, self._listing.some(100)
+        count, paths = len(self._listing.train.labels) + len(self._listing.val.labels), self._listing.some(100)
         sizes = (Path(path).stat().st_size for path in paths if os.access(path, os.R_OK))
         return count <= SMALL_IMAGES and sum(sizes) / len(paths) * count <= SMALL_BYTES
+
+    @property
+    def train_size(self) -> int:
+        return len(self._listing.train.labels)
+
+    @property
+    def test_size(self) -> int:
+        return len(self._listing.val.labels)
 
     @property
     def train_labels(self) -> Tensor:
@@ -106,7 +112,7 @@ class ImageFolders:
         parts: list[object] = [self._listing.classes]
         for images in (self._listing.train, self._listing.val):
             parts += [hashlib.sha256(images.names.tobytes()).hexdigest(), np.bincount(images.labels).tolist()]
-        paths = self._listing.some(HASHED_IMAGES)
+        paths = self._listing.some(MOST_FILES)
         contents = of_files(paths, MOST_BYTES // len(paths))
         try_some(paths)
         return of_content(*parts, contents)
@@ -114,6 +120,7 @@ class ImageFolders:
     def to(self, device: str | torch.device | None = None, dtype: torch.dtype | None = None) -> Self:
         other = copy.copy(self)
         other._normalise = self._normalise.to(device, dtype)
+        other._device = other._normalise.scale.device
         return other
 
     def batches(self, sampler: Sampler, rank: int, seed: int) -> Batches:
@@ -121,10 +128,15 @@ class ImageFolders:
             return sampler.epoch_of(draw), sampler.indices(rank, draw).tolist()
 
         prefetch = not isinstance(sampler, QueuedBatches)  # with a shared queue, a worker's next batch is unknown
-        return Stream(self._readers, "train", select, self._normalise, seed, prefetch)
+        return Stream(self._readers, "train", select, self.train_labels, self.finish, self._device, seed, prefetch)
 
     def test_batches(self, batch_size: int, part: int = 0, parts: int = 1) -> Iterator[Batch]:
         ranges = batch_ranges(self.test_size, batch_size, part, parts)
         batches = {number: (0, indices) for number, indices in enumerate(ranges)}
-        with closing(Stream(self._readers, "val", batches.get, self._normalise)) as stream:
+        labels = torch.from_numpy(self._listing.val.labels)
+        with closing(Stream(self._readers, "val", batches.get, labels, self.finish, self._device)) as stream:
             yield from map(stream, batches)
+
+    def finish(self, pixels: Tensor, labels: Tensor) -> Batch:
+        """Move a batch to the device as bytes, and normalise it there."""
+        return self._normalise(pixels.to(self._device, non_blocking=True)), labels.to(self._device)

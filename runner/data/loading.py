@@ -21,7 +21,7 @@ import torch
 from torch import Tensor
 
 from distsgd.runner.data import pictures
-from distsgd.runner.data.dataset import Batch, Normalisation
+from distsgd.runner.data.dataset import Batch
 from distsgd.runner.data.folders import Images
 from distsgd.runner.errors import DataError
 from distsgd.runner.machine.lifeline import die_with_parent
@@ -121,12 +121,14 @@ class Stream:
     readers: Readers
     source: str
     select: Callable[[int], tuple[int, Sequence[int]] | None]  # draw -> its epoch and images; None after the last
-    normalise: Normalisation
+    labels: Tensor  # one for each image of the source
+    finish: Callable[[Tensor, Tensor], Batch]  # turns uint8 pixels and their labels into a batch on `device`
+    device: torch.device
     seed: int = 0
     prefetch: bool = True
 
     def __post_init__(self) -> None:
-        self._next, self._device = 0, self.normalise.scale.device
+        self._next = 0
         self._pending: deque[tuple[Callable[[], Tensor], Sequence[int]]] = deque()
         self._leave: Callable[[], object] | None = None
 
@@ -148,9 +150,7 @@ class Stream:
             while self.prefetch and self.readers.may_prefetch(len(self._pending)):
                 if not self._request(self._next + len(self._pending)):
                     break
-        labels = torch.from_numpy(self.readers.sources[self.source].images.labels[numbers])
-        # The pixels go to the device as bytes and become floats there.
-        return self.normalise(wait_for_pixels().to(self._device, non_blocking=True)), labels.to(self._device)
+        return self.finish(wait_for_pixels(), self.labels[list(numbers)])
 
     def close(self) -> None:
         with self.readers.lock:
@@ -172,7 +172,7 @@ class Stream:
             return False
         epoch, numbers = selected
         self.readers.images_ahead += len(numbers)
-        pixels = self.readers.request(self.source, self.seed, epoch, numbers, pinned=self._device.type == "cuda")
+        pixels = self.readers.request(self.source, self.seed, epoch, numbers, pinned=self.device.type == "cuda")
         self._pending.append((pixels, numbers))
         return True
 

@@ -17,7 +17,7 @@ ENDINGS = (
     *(".jpg", ".jpeg", ".png", ".ppm", ".bmp", ".pgm", ".tif", ".tiff", ".webp"),  # torchvision's
     *(".jfif", ".jpe", ".gif", ".apng", ".pbm", ".pnm", ".dib", ".tga", ".jp2", ".avif"),
 )
-UNSUPPORTED = (".heic", ".heif", ".jxl", ".svg", ".dng", ".cr2", ".cr3", ".nef", ".arw")  # Pillow cannot read these
+OTHERS = (".heic", ".heif", ".jxl", ".svg", ".dng", ".cr2", ".cr3", ".nef", ".arw")  # Pillow cannot read these
 TRIED_BYTES = 1 << 23
 
 

@@ -88,11 +88,8 @@ def text(
         return tokens
 
     def parts() -> tuple[Bytes, Bytes]:
-        return (
-            (read_files(found.train), read_files(found.held_out))
-            if found.held_out
-            else _cut(read_files(found.train), held_out)
-        )
+        tokens = read_files(found.train)
+        return (tokens, read_files(found.held_out)) if found.held_out else _cut(tokens, held_out)
 
     stamps = [
         [(str(path.absolute()), status.st_size, status.st_mtime_ns) for path in paths for status in [path.stat()]]

@@ -57,7 +57,7 @@ _LEAST_LOG_RATIO = 6  # a shorter logarithmic axis may have only one tick at 1, 
 _OVERLAP = 0.005  # lines that are closer than this fraction of a panel look like one
 _MOST_WIDENING_POINTS = 3.5
 _MOST_LINES_ABOVE = 3  # widening does not help a line below more than these
-_TITLE_POINTS = 13  # bold 11-point text is as wide as regular text of this size
+AS_WIDE_AS_BOLD = 13  # bold 11-point text is as wide as regular text of this size
 
 Line = tuple[Any, ...]  # the values of the keys that tell lines apart
 
@@ -154,7 +154,7 @@ def panels_of(count: int, labels: Labels, title: str, caption: str, sharey: bool
     columns = min(count, 4)
     height = -(-count // columns)
     width = {1: 5.6, 2: 8.0}.get(count, 3.7 * columns)
-    lines = _fill(title, width, _TITLE_POINTS).count("\n") + _fill(caption, width, 8).count("\n")
+    lines = _fill(title, width, AS_WIDE_AS_BOLD).count("\n") + _fill(caption, width, 8).count("\n")
     entries = [_entry(text, width) for text in labels.texts]
     rows = -(-len(entries) // _columns(width, entries)) + sum(entry.count("\n") for entry in entries)
     figure = Figure(figsize=(width, 3.0 * height + 0.19 * (lines + rows)), layout="constrained")
@@ -201,7 +201,7 @@ def let_all_show(axis: "Axes") -> None:
 
 def fill_title(figure: "Figure", title: str) -> str:
     """Wrap a title to the figure's width."""
-    return _fill(title, float(figure.get_figwidth()), _TITLE_POINTS)
+    return _fill(title, float(figure.get_figwidth()), AS_WIDE_AS_BOLD)
 
 
 def add_legend(figure: "Figure", axes: "Sequence[Axes]", caption: str, names: Mapping[str, str] | None = None) -> None:

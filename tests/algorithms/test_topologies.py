@@ -1,4 +1,4 @@
-"""The topologies: what every one of them must hold, and what the papers say about them."""
+"""Test the properties that all topologies share, and those that their papers state."""
 
 import doctest
 import pickle
@@ -70,7 +70,7 @@ def peers_of(graph: Topology, rank: int) -> list[int]:
 
 
 def strongly_connected(graph: Topology) -> bool:
-    """Whether, over one period's edges, everyone reaches everyone."""
+    """Return whether the edges of one period connect every worker to every other."""
     union = sum(matrix(slot) for slot in graph.slots)
     return bool((torch.linalg.matrix_power(union, graph.size) > 0).all())
 
@@ -160,7 +160,7 @@ def test_and_not_for_other_numbers_of_workers(n: int) -> None:
 
 
 def test_one_peer_hops_both_ways() -> None:
-    """As SGP's job scripts have them; a hop that is another one modulo n is there once."""
+    """The hops follow SGP's job scripts. Hops that are equal modulo n count once."""
     hops = [next(iter(slot.outgoing[0])) for slot in one_peer_exponential(16, both_ways=True).slots]
     assert hops == [1, 15, 2, 14, 4, 12, 8]
 
@@ -199,7 +199,7 @@ def test_bipartite_slots_are_pairs_of_even_and_odd(n: int) -> None:
         (partner,) = zip(*slot.outgoing, strict=True)
         assert all(partner[partner[i]] == i and (partner[i] - i) % 2 == 1 for i in range(n))
         assert set(slot.own) == {0.5}
-    assert len(set(peers_of(graph, 0))) == graph.period  # nobody is met twice in a period
+    assert len(set(peers_of(graph, 0))) == graph.period  # no peer repeats within a period
 
 
 def test_two_peers_as_in_the_paper_and_as_in_the_code() -> None:

@@ -17,7 +17,7 @@ from distsgd.algorithms.topology import Mixing, Phases, Topology, describe, matr
 @settings(deadline=None)
 @given(st.integers(1, 12).flatmap(lambda n: st.lists(st.sets(st.integers(0, n - 1)), min_size=n, max_size=n)))
 def test_any_directed_graph_mixes_uniformly(peers: list[set[int]]) -> None:
-    """Both maps hold the matrix, in ascending order; the properties are those of the matrix."""
+    """`incoming` and `outgoing` both hold the matrix, in ascending order, and the properties agree with it."""
     n = len(peers)
     mixing = Mixing.uniform(ranks - {i} for i, ranks in enumerate(peers))
     P = matrix(mixing)

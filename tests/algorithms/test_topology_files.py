@@ -1,4 +1,4 @@
-"""The files in conf/topology: what they name exists, and they state the functions' own defaults."""
+"""Each file in conf/topology names a function that exists, and repeats that function's defaults."""
 
 import inspect
 from importlib import import_module

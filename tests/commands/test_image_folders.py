@@ -1,4 +1,4 @@
-"""Folders of images as people have them, from the command to the result."""
+"""Train on typical image folders from the command line."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ IMAGES = ("dataset=imagenet", "dataset.crop=16", "dataset.resize=20", "batch_siz
 
 
 def make(root: Path, names: tuple[str, ...] = ("dark", "light"), white: int = 255, inside: str = "") -> Path:
-    """Grey pictures of one brightness for each class."""
+    """Write grey images with a different brightness for each class."""
     for part, count in (("train", 8), ("val", 4)):
         for label, name in enumerate(names):
             folder = root / part / name / inside
@@ -31,7 +31,7 @@ def make(root: Path, names: tuple[str, ...] = ("dark", "light"), white: int = 25
 
 
 def test_pictures_of_16_bits_a_folder_deeper_beside_clutter_are_learnt(tmp_path: Path) -> None:
-    """By virtual workers with loader processes, which end."""
+    """Virtual workers use loader processes, and these end with the run."""
     root = make(tmp_path / "images", white=65535, inside="images")
     for part in ("train", "val"):
         shutil.copytree(root / part / "dark/images", root / part / ".ipynb_checkpoints")
@@ -44,7 +44,7 @@ def test_pictures_of_16_bits_a_folder_deeper_beside_clutter_are_learnt(tmp_path:
 
 @pytest.mark.multiproc
 def test_pictures_need_no_shared_memory(tmp_path: Path) -> None:
-    """A container has 64 MB of it, less than a batch of an evaluation may take."""
+    """A container has 64 MB of shared memory, and one evaluation batch can be larger."""
     make(tmp_path / "images")
     small = "mount -t tmpfs -o size=256k tmpfs /dev/shm"
     private = ("unshare", "--user", "--map-root-user", "--mount", "sh", "-c")

@@ -55,11 +55,11 @@ def optimizers(option: str) -> dict[str, tuple[str, ...]]:
         return {"AdamW": ("optimizer.weight_decay=0", RATE), "AdamW, decay": ("optimizer.weight_decay=0.01", RATE)}
     decay = "optimizer.weight_decay=0.01"
     plain = ("optimizer=plain_sgd", decay)
-    if option in ("decoupled_momentum", "muloco"):  # whose steps are as long at an optimum as elsewhere
+    if option in ("decoupled_momentum", "muloco"):  # their steps do not shrink near the optimum
         return {"its own": ("optimizer.weight_decay=0", RATE)}
-    if option in ("eamsgd", "qg_dsgdm"):  # which have a momentum of their own
+    if option in ("eamsgd", "qg_dsgdm"):  # these have their own momentum
         return {"momentum": (*plain, RATE)}
-    # Sums of bare gradients know nothing of a momentum: that is what `sums=steps` is for.
+    # Sums of raw gradients ignore momentum, so SASGD needs `sums=steps` here.
     steps = ("algorithm.sums=steps",) if option in ("sasgd", "hier_sasgd") else ()
     heavy_ball = ("optimizer=sgd", "optimizer.nesterov=false")
     return {"plain": (*plain, "optimizer.lr=0.2"), "momentum": (*heavy_ball, decay, RATE, *steps)}
@@ -69,7 +69,7 @@ def optimizers(option: str) -> dict[str, tuple[str, ...]]:
 SHORT = {
     **dict.fromkeys(SWITCHES, ("algorithm.epoch=5",)),
     **dict.fromkeys(("bmuf", "slowmo", "slowmo_sgp", "slowmo_osgp"), ("algorithm.period=4",)),
-    # An outer momentum of 0.9 looks back on ten blocks, and makes of what they did steps seven times as long.
+    # An outer momentum of 0.9 remembers ten blocks, and makes the outer steps seven times as long.
     "diloco": ("algorithm.period=2", "optimizer.lr=0.005"),
     "streaming_diloco": ("algorithm.period=4",),
     "eager_diloco": ("algorithm.period=4", "optimizer.lr=0.05"),
@@ -94,19 +94,19 @@ GO_ON = {
 
 @cache
 def convex(option: str, optimizer: str, *overrides: str) -> Config:
-    """A virtual run of 4 workers on the convex problem, 144 steps. Composing takes longer than running."""
+    """Configure 144 steps of 4 virtual workers on the convex problem. Composing takes longer than running."""
     settings = (*optimizers(option)[optimizer], *SHORT.get(option, ()), *overrides)
     return configure(f"algorithm={option}", *CONVEX, *VIRTUAL, "nodes=4", "epochs=48", *settings)
 
 
 @cache
 def digits(option: str) -> Config:
-    """A virtual run of the method with its own defaults."""
+    """Configure a virtual run of the method with its own defaults."""
     return configure(f"algorithm={option}", *VIRTUAL, "nodes=4", "epochs=15", "device=cpu", "evaluation.every=15")
 
 
 def changed(config: Config, **values: Any) -> Config:
-    """A resolved configuration with other values at dotted keys, written with __ for a dot."""
+    """Return a copy with other values for some dotted keys. Write __ for each dot."""
     config = deepcopy(config)
     for name, value in values.items():
         group, _, key = name.replace("__", ".").rpartition(".")
@@ -193,7 +193,7 @@ class Watched:
             "gradients": self.gradients,
             "idle_gradients": self.idle_gradients,
             "last_yields": self.last_yields,
-            "centre": getattr(self.worker.state, "c", torch.empty(0)).clone(),  # its copy, where there is no server
+            "centre": getattr(self.worker.state, "c", torch.empty(0)).clone(),  # for methods without a server
         }
 
 
@@ -238,7 +238,7 @@ def simulated(config: Config) -> tuple[Simulation, list[dict[str, Any]]]:
 
 
 def evaluated(config: Config, told: list[dict[str, Any]]) -> Tensor:
-    """The model whose accuracy would be shown: the mean of the workers' or the centre."""
+    """Return the model that the run evaluates: the workers' mean, or the centre."""
     xs = [each["x"].double() for each in told]
     if config["evaluated_model"] == "centre" and not servers(config):
         return told[0]["centre"].double()

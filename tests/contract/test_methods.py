@@ -70,15 +70,16 @@ pytestmark = pytest.mark.usefixtures("one_thread")
 def shortened(config: Config) -> Config:
     """Halve the run if the method is known to reach the same targets in that time."""
     option = config.choices["algorithm"]
-    return (
-        config | {"epochs": (config.epochs + 1) // 2} if is_built_in(option) and option not in SLOW_LEARNERS else config
-    )
+    switches = "then" in config.algorithm or "phases" in config.topology  # half a run could end before the switch
+    if switches or option in SLOW_LEARNERS or not is_built_in(option):
+        return config
+    return config | {"epochs": (config.epochs + 1) // 2}
 
 
 def check_conduct(config: Config, told: list[dict[str, Any]]) -> None:
-    """What holds for each worker and server of any run: it mutates nothing, takes its share, and then stops."""
+    """Check that each worker and server leaves sent vectors unchanged, does its share of the work, and stops."""
     for each in told[: workers(config)]:
-        assert each["left"] >= 2 * each["gradients"]  # a slow one may have had no share at all
+        assert each["left"] >= 2 * each["gradients"]  # a slow worker may have done no work
         assert each["idle_gradients"] == 0
         assert each["last_yields"] <= 1
     for each in told:
@@ -130,15 +131,15 @@ def test_trains_digits_with_its_own_defaults(option, tmp_path):
 
 
 def top1(folder: Path) -> float:
-    """Of the model that the run evaluates."""
+    """Return the accuracy of the model that the run evaluates."""
     summary = json.loads((folder / "summary.json").read_text())
     return float(summary["top1_centre" if summary["evaluated_model"] == "centre" else "top1_mean_model"])
 
 
 @pytest.mark.parametrize("option", OPTIONS)
 def test_same_seed_same_bytes(option):
-    # On machines that are not alike, for a method that goes by what has arrived.
-    uneven = {"cluster__compute__distribution": "lognormal", "cluster__compute__sigma": 0.3, "epochs": 8}
+    # Vary the workers' speeds, because some methods depend on when messages arrive.
+    uneven = {"cluster__compute__distribution": "lognormal", "cluster__compute__sigma": 0.3, "epochs": 10}
     config = convex(option, list(optimizers(option))[-1])
     first, again, other = (simulated(changed(config, **uneven, seed=seed))[1] for seed in (0, 0, 1))
     assert all(torch.equal(a["x"], b["x"]) for a, b in zip(first, again, strict=True))

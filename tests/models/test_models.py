@@ -40,7 +40,7 @@ RESNETS = ("resnet20", "resnet18_cifar", "resnet18", "resnet50")
 
 
 def build(name: str, shape=None, classes=None, seed: int = 0, **options) -> nn.Module:
-    """The named model for its usual input unless told otherwise, drawn from ``seed``."""
+    """Build the named model from ``seed``. By default it gets its usual input shape."""
     usual_shape, usual_classes, _ = USUAL[name]
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(seed)
@@ -59,13 +59,13 @@ def parameters(model: nn.Module) -> int:
 
 
 def test_the_table_lists_every_model():
-    assert sorted([*USUAL, "gpt"]) == sorted(models.__all__)  # which is for text: see test_transformer
+    assert sorted([*USUAL, "gpt"]) == sorted(models.__all__)  # test_transformer.py covers gpt
 
 
 @pytest.mark.parametrize("name", USUAL)
 def test_parameter_count_is_exact_and_stands_in_the_docstring(name):
     shape, classes, count = USUAL[name]
-    with torch.device("meta"):  # counts, and checks the arguments, without memory
+    with torch.device("meta"):  # allocates no memory
         model = getattr(models, name)(shape=shape, classes=classes)
     assert parameters(model) == count
     assert f"{count:,} parameters" in inspect.getdoc(getattr(models, name))

@@ -1,4 +1,4 @@
-"""The network for text: its sizes, and its logits as an independent implementation of GPT-2 computes them."""
+"""Test GPT's parameter counts, and compare its logits with an independent implementation of GPT-2."""
 
 import math
 
@@ -18,7 +18,7 @@ SIZES = {  # model: tokens of a sample, vocabulary, parameters
     "gpt": (128, 256, 1_040_768),
     "gpt_10m": (256, 256, 10_844_160),
     "gpt_30m": (512, 256, 31_918_080),
-    "gpt2_small": (1024, 50_257, 124_439_808),  # as its authors' release
+    "gpt2_small": (1024, 50_257, 124_439_808),  # as in the authors' release
     "diloco_60m": (1024, 32_000, 59_905_024),
     "diloco_150m": (1024, 32_000, 150_846_208),
     "diloco_400m": (1024, 32_000, 390_706_176),
@@ -38,7 +38,7 @@ def test_parameters(name):
 
 
 def gpt2(weights, tokens, layers, heads):
-    """GPT-2 as its paper and its release have it, from the formulas, one head and one place after the other."""
+    """Compute GPT-2's logits from the formulas, one head and one position at a time."""
 
     def norm(x, name):
         centred = x - x.mean(-1, keepdim=True)
@@ -75,7 +75,7 @@ def test_logits_are_those_of_an_independent_implementation(name, length, vocabul
     narrow = {key: value // 8 for key, value in options(name).items() if key.endswith("width") and value}
     model = models.gpt((1024,), vocabulary, **options(name) | narrow).double()
     for parameter in model.parameters():
-        parameter.data += 0.05 * torch.randn_like(parameter)  # no bias is 0, no gain 1
+        parameter.data += 0.05 * torch.randn_like(parameter)  # move biases away from 0 and gains away from 1
     tokens = torch.randint(vocabulary, (2, length))
     with torch.no_grad():
         ours = model(tokens)

@@ -27,7 +27,7 @@ LINES = [*sorted(f"algorithm={path.stem}" for path in (conf_dir() / "algorithm")
 
 @cache
 def losses(method, nodes):
-    """The kept runs' losses, by seed."""
+    """Return the losses of the stored runs, by seed."""
     kept = [run.values for run in finished("text/example_virtual", [COME_ALONG])[0].values()]
     return {run["seed"]: run["loss"] for run in kept if (run["method"], run["nodes"]) == (method, nodes)}
 

@@ -1,4 +1,4 @@
-"""What a correction of wrong results does to runs made before and after it."""
+"""Test how a bug fix that changes results affects earlier and later runs."""
 
 from __future__ import annotations
 

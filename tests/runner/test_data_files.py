@@ -25,7 +25,7 @@ pytestmark = pytest.mark.usefixtures("one_thread")
 
 
 def idx(shape, first):
-    """An idx file that starts with the bytes `first` and goes on with zeros."""
+    """Return an idx file whose data are the bytes `first`, followed by zeros."""
     header = struct.pack(f">BBBB{len(shape)}I", 0, 0, 8, len(shape), *shape)
     return header + first + bytes(int(np.prod(shape)) - len(first))
 
@@ -44,7 +44,7 @@ def fashion(tmp_path_factory):
 
 @pytest.fixture
 def broken(fashion, tmp_path):
-    """A copy to break."""
+    """Make a copy of the files that a test may damage."""
     for file in FILES:
         os.link(fashion / file, tmp_path / file)
     return tmp_path
@@ -269,7 +269,7 @@ def test_cifar_prefers_the_binary_version(tmp_path):
 
 
 def test_the_default_root(tmp_path, monkeypatch):
-    """$DISTSGD_DATA, and without it the folder `data` below the current one."""
+    """The default root is $DISTSGD_DATA, or else ./data."""
     folder = write(tmp_path / "data", "cifar100", BINARY)
     monkeypatch.setenv("DISTSGD_DATA", str(folder))
     assert cifar100(test_samples=1).test_size == 1
@@ -329,7 +329,7 @@ def test_cifar_pickles_are_read_with_restriction(content, fact, tmp_path):
 
 
 def test_the_imitated_pickles_look_like_the_real_ones():
-    """The names that the authors' files hold, and not those that Python 3 would write."""
+    """The test pickles use the same names as the authors' files, which differ from Python 3's."""
     file = io.BytesIO()
     Python2Pickler(file, protocol=2).dump({"data": PIXELS, "labels": [1]})
     assert b"numpy.core.multiarray\n_reconstruct" in file.getvalue()

@@ -1,4 +1,4 @@
-"""Fingerprints of data: equal for equal content, whatever the place and the packing; None for what is known."""
+"""A data fingerprint depends on content, not on location or compression. Published data have none."""
 
 import gzip
 import shutil
@@ -64,7 +64,7 @@ def test_fashion_mnist_as_published_is_known():
 
 
 def test_other_data_in_the_files_of_fashion_mnist_are_not(tmp_path):
-    """As KMNIST, packed or not: the same fingerprint."""
+    """Other data in the same format, such as KMNIST, get the same fingerprint with and without gzip."""
     packed, unpacked = tmp_path / "packed", tmp_path / "unpacked"
     for folder in (packed, unpacked):
         folder.mkdir()

@@ -57,7 +57,7 @@ def test_parts_of_a_data_set_are_not_taken_for_classes(names, tmp_path):
 @pytest.mark.parametrize(
     ("sizes", "share", "key", "fact"),
     [
-        ({"a": 1, "b": 2}, None, "dataset.root", "one image"),
+        ({"a": 1, "b": 2}, None, "dataset.root", "a has only one image"),
         ({"a": 2, "b": 2}, 10, "dataset.held_out", "0 and 1"),
         ({"train/a": 1, "val/a": 1}, 0.2, "dataset.root", "dataset.held_out=0.2"),
     ],

@@ -1,4 +1,4 @@
-"""Folders of images as they lie about: which are classes, which images are whose, and what is said of the rest."""
+"""Test how classes and their images are found in untidy folders, and how problems are reported."""
 
 import errno
 import os
@@ -38,7 +38,7 @@ def in_both(change):
 
 
 def clutter(part):
-    """What Jupyter, network storage, macOS, Windows and file systems leave, as folders and as files."""
+    """Add the files and folders that Jupyter, network storage, macOS, Windows and file systems create."""
     for name in (".ipynb_checkpoints", "@eaDir", "__MACOSX", "lost+found", ".git"):
         for folder in (part / name, part / "dark" / name):
             folder.mkdir()
@@ -91,7 +91,7 @@ def test_what_holds_the_same_images_is_read_alike(change, root):
 
 
 def test_accents_are_the_same_however_they_are_encoded(root):
-    """Letter by letter, or with the accent behind its letter, as on macOS."""
+    """An accented letter may be one character, or a letter and a combining accent, as on macOS."""
     (root / "train/dark").rename(root / "train/caf\u00e9")
     (root / "val/dark").rename(root / "val/cafe\u0301")
     found = listed(root)
@@ -170,7 +170,7 @@ def test_an_archive_in_place_of_the_folder_is_to_be_unpacked(root):
 def test_a_folder_that_may_not_be_read_is_named(root, monkeypatch):
     scan = os.scandir
 
-    def refuse(path):  # as for any user but root
+    def refuse(path):  # chmod would not stop root
         if str(path).endswith("odd"):
             raise PermissionError(errno.EACCES, "Permission denied", str(path))
         return scan(path)
@@ -182,7 +182,7 @@ def test_a_folder_that_may_not_be_read_is_named(root, monkeypatch):
 
 
 def flat(root, inside="."):
-    """All validation images in one folder, and their classes by name."""
+    """Move all validation images into one folder, and return the class of each by name."""
     there = {image: image.parent.name for image in sorted((root / "val").glob("*/*"))}
     (root / "val" / inside).mkdir(exist_ok=True)
     for image in there:
@@ -193,19 +193,19 @@ def flat(root, inside="."):
 
 
 def tiny(root):
-    """Tiny ImageNet."""
+    """Write a label file like Tiny ImageNet's."""
     lines = [f"{stem}.JPEG\t{name}\t0\t32\t44\t62\n" for stem, name in flat(root, "images").items()]
     (root / "val/val_annotations.txt").write_text("".join(lines))
 
 
 def kaggle(root):
-    """Its archive has the list three folders above."""
+    """Write Kaggle's label file, which is three folders up."""
     lines = [f"{stem},{name} 85 1 499 272 \r\n" for stem, name in flat(root).items()]
     (root.parent / "LOC_val_solution.csv").write_text("ImageId,PredictionString\r\n" + "".join(lines), newline="")
 
 
 def devkit(root):
-    """ImageNet's: numbers of classes in the order of the images, and a MATLAB file that says what they mean."""
+    """Write the devkit's files: a class number for each image, and a MATLAB file with the class names."""
     folder = root / "ILSVRC2012_devkit_t12/data"
     folder.mkdir(parents=True)
     number = {"light": 1, "dark": 2}

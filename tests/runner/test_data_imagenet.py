@@ -13,7 +13,7 @@ import torch
 from PIL import Image
 from refusals import refused
 
-from distsgd.runner.data.imagenet import imagenet
+from distsgd.runner.data.imagenet import ImageFolders, imagenet
 from distsgd.runner.data.sampling import GlobalBatches, QueuedBatches
 from distsgd.runner.errors import DataError
 from distsgd.runner.machine.halting import SIGNALS
@@ -117,7 +117,7 @@ def test_float64(tree):
 
 @pytest.mark.multiproc
 def test_loader_processes_change_nothing_and_end(tree):
-    """In sequence, out of sequence, and for evaluation; afterwards no process is left."""
+    """Read batches in order, out of order and for evaluation. No process is left afterwards."""
     draws = [0, 1, 2, 3, 7, 8, 2]  # an epoch has 3
     alone, helped = open_tree(tree), open_tree(tree, processes=2)
     assert_equal(drawn(alone, draws), drawn(helped, draws))
@@ -130,7 +130,7 @@ def test_loader_processes_change_nothing_and_end(tree):
 
 @pytest.mark.multiproc
 def test_batches_that_workers_take_from_one_another(tree):
-    """In any order, by the same loader processes, none of which is left; the images are those of the draws."""
+    """The same loader processes return the right batches in any order, and end afterwards."""
     alone, helped = open_tree(tree), open_tree(tree, processes=2)
     queue = QueuedBatches(GlobalBatches(alone.train_labels, 0, 2, 3), 1)
     read, expected = (data.batches(queue, 0, seed=0) for data in (helped, alone))
@@ -145,7 +145,7 @@ def test_batches_that_workers_take_from_one_another(tree):
 
 @pytest.mark.multiproc
 def test_virtual_workers_share_the_loader_processes(tree):
-    """All read in turn, and evaluate in between; the images are the same as without."""
+    """Workers read in turn and evaluate in between. They get the same images as without loader processes."""
     alone, helped = open_tree(tree), open_tree(tree, processes=2)
     sampler = GlobalBatches(alone.train_labels, 0, 6, 2)
     expected = [alone.batches(sampler, rank, seed=0) for rank in range(6)]
@@ -163,7 +163,7 @@ def test_virtual_workers_share_the_loader_processes(tree):
 
 
 def leave_open(root):
-    """What a process of a run does that ends without closing its batches."""
+    """Act as a training process that exits without closing its batches."""
     data = open_tree(root, processes=1)
     batches = data.batches(GlobalBatches(data.train_labels, 0, 1, 4), 0, seed=0)
     batches(0)
@@ -195,7 +195,7 @@ def test_a_loader_process_that_is_killed_is_told(tree):
 
 @pytest.mark.multiproc
 def test_loader_processes_ignore_interrupts(tree):
-    """Ctrl-C goes to the whole process group; the loaders go on until they are closed."""
+    """Ctrl-C reaches the whole process group, but the loaders keep running until they are closed."""
     data = open_tree(tree, processes=1)
     batches = data.batches(GlobalBatches(data.train_labels, 0, 1, 4), 0, seed=0)
     batches(0)
@@ -302,3 +302,17 @@ def test_a_class_without_images_is_refused_when_they_are_listed(tree, tmp_path):
 def test_numbers_out_of_range_are_refused(tree, key, value):
     with refused(f"dataset.{key}", value):
         imagenet(root=str(tree), **{"crop": 32, "resize": 36, "loader_processes": 0, key: value})
+
+
+def test_a_subclass_can_change_the_labels_the_batches_and_the_size(tree):
+    class Changed(ImageFolders):
+        train_labels = property(lambda self: torch.full((self.train_size,), 7))
+        test_size = property(lambda _: 5)
+
+        def finish(self, pixels, labels):
+            return pixels, labels
+
+    data = Changed(tree, augment=False, crop=32, resize=36, loader_processes=0)
+    x, y = data.batches(GlobalBatches(data.train_labels, 0, 1, 4), 0, seed=0)(0)
+    assert (x.dtype, y.tolist()) == (torch.uint8, [7] * 4)
+    assert [(x.dtype, len(y)) for x, y in data.test_batches(4)] == [(torch.uint8, 4), (torch.uint8, 1)]

@@ -1,4 +1,4 @@
-"""Image files of all types that people have: right, or named with what to do."""
+"""Every common type of image file is either read correctly or refused with a remedy."""
 
 import numpy as np
 import pytest
@@ -97,7 +97,7 @@ def test_a_damaged_file_is_named(ending, tmp_path):
 
 @pytest.mark.parametrize(("scale", "is_told"), [(1, True), (16, True), (257, False)])
 def test_dark_pictures_of_16_bits_alone_are_told(scale, is_told, tmp_path, monkeypatch):
-    """They may have 12 bits, or 8, in files of 16."""
+    """A 16-bit file may use only 12 or 8 of its bits."""
     monkeypatch.setattr(files, "notes", told := {})
     Image.fromarray(GREY.astype(np.uint16) * scale).save(tmp_path / "0.png")
     try_some([str(tmp_path / "0.png")])
@@ -105,7 +105,7 @@ def test_dark_pictures_of_16_bits_alone_are_told(scale, is_told, tmp_path, monke
 
 
 def test_of_many_files_some_are_tried(tmp_path):
-    """One after the other, until they are large together."""
+    """Files are decoded in order until their total size reaches the limit."""
     paths = [tmp_path / f"{number}.png" for number in range(3)]
     for path in paths[:2]:
         Image.fromarray(GREY).save(path)

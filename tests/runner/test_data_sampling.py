@@ -1,4 +1,4 @@
-"""Which sample when."""
+"""Test which samples each sampler puts into which batch."""
 
 import pytest
 import torch
@@ -47,7 +47,7 @@ def test_the_order_of_many_samples_takes_no_memory(monkeypatch):
         assert len(seen.unique()) == 100
         assert seen.dtype == listed.indices(0, 0).dtype == torch.int64
     monkeypatch.undo()
-    huge = GlobalBatches(torch.zeros(1).expand(10**15), 0, 2, 5)  # a list of which no machine holds
+    huge = GlobalBatches(torch.zeros(1).expand(10**15), 0, 2, 5)  # too large to store a permutation
     assert huge.indices(1, 10**13).max() < 10**15
 
 

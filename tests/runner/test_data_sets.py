@@ -1,4 +1,4 @@
-"""The data sets in memory: counts, normalisation, augmentation, and the task that is made up."""
+"""Test the datasets in memory: sizes, normalisation, augmentation and the synthetic task."""
 
 import inspect
 from pathlib import Path
@@ -26,7 +26,7 @@ TOOLS = {"train_labels", "seed", "ranks", "batch_size"}
 
 @pytest.fixture(scope="module")
 def cifar_like():
-    """Random bytes: any mistake in a crop shows."""
+    """Use random pixels, so that any mistake in a crop shows."""
     stream = torch.Generator().manual_seed(0)
     images = torch.randint(1, 256, (64, 3, 32, 32), dtype=torch.uint8, generator=stream)
     labels = torch.arange(64) % 10
@@ -44,7 +44,7 @@ def test_digits_counts_and_balance():
 
 
 def test_digits_are_normalised_and_real():
-    """The training images have mean 0 and variance 1; the nearest class mean names 9 of 10 test images."""
+    """Training images have mean 0 and variance 1. The nearest class mean classifies 9 of 10 test images."""
     data = digits()
     x, y = data.train_batch(torch.arange(data.train_size), seed=0, epoch=0)
     assert x.dtype == torch.float32
@@ -122,7 +122,7 @@ def test_parts_of_the_test_set(parts):
 @pytest.mark.parametrize("dtype", [torch.uint8, torch.int16, torch.float16, torch.float32, torch.float64])
 @pytest.mark.parametrize("wanted", [torch.float32, torch.float64])
 def test_no_batch_changes_the_data_set(dtype, wanted):
-    """Whatever type its images have: each batch is the samples', normalised once, however often it is asked for."""
+    """For every dtype, a batch is normalised exactly once, however often it is requested."""
     images, labels = torch.arange(48).view(6, 2, 2, 2).to(dtype), torch.arange(6) % 3
     original = images.clone(), labels.clone()
     data = InMemory((images, labels), (images, labels), classes=3, white=10, mean=(0.5, 1.0), std=(2.0, 4.0))
@@ -141,7 +141,7 @@ def test_no_batch_changes_the_data_set(dtype, wanted):
         for x, y in given[:3]:
             torch.testing.assert_close(x, whole)
             assert torch.equal(y, original[1])
-        for x, y in given:  # as a layer that works in place may
+        for x, y in given:  # a layer may change its input in place
             x.zero_()
             y.zero_()
         data.train_labels.zero_()

@@ -1,4 +1,4 @@
-"""Text as people save it gives the same tokens; samples are cut from it without a token seen twice, or held out."""
+"""Text gives the same tokens however it is saved. An epoch repeats no token and uses no held-out token."""
 
 import bz2
 import gzip
@@ -184,7 +184,7 @@ def test_token_files_are_read_where_a_sample_lies(header, kind, tmp_path):
     data = text(root=str(tmp_path), length=64)
     assert (data.classes, data.train_size, data.test_size) == (50_257, 10_000 // 64 - 1, 4_999 // 64)
     assert np.array_equal(tokens_of(data), numbers)
-    x, y = data.train_batch(torch.arange(data.train_size), seed=0, epoch=0)  # one lies across both files
+    x, y = data.train_batch(torch.arange(data.train_size), seed=0, epoch=0)  # one sample spans both files
     [start] = [place for place in range(64) if np.array_equal(numbers[place : place + 64], x[0])]
     assert np.array_equal(x.reshape(-1), numbers[start : start + x.numel()])
     assert torch.equal(x.reshape(-1)[1:], y.reshape(-1)[:-1])
@@ -207,7 +207,7 @@ def test_a_row_of_parts_is_their_sum(parts, length, place):
 
 
 def numbered(size=1000, test=200):
-    """Tokens that are their own places."""
+    """Return a dataset in which each token equals its position."""
     return Tokens(Row(np.arange(size)), Row(np.arange(size, size + test)), length=16, classes=size + test)
 
 
@@ -255,7 +255,7 @@ def test_shakespeare_is_ten_documents():
 
 @pytest.fixture
 def kept(tmp_path, monkeypatch):
-    """Where encoded texts are kept, which is empty."""
+    """Provide an empty token cache."""
     monkeypatch.setenv("DISTSGD_CACHE", str(tmp_path / "kept"))
     return tmp_path / "kept/tokens"
 

@@ -1,4 +1,4 @@
-"""Text files are read as they were meant or refused with the place; their names state the split."""
+"""Text files are read correctly, or refused with the place of the problem. Their names decide the split."""
 
 import csv
 import gzip

@@ -83,7 +83,7 @@ def named(path: Path) -> set[str]:
 
 
 def imported(path: Path) -> set[str]:
-    """Top-level packages that a file imports, and folders of ours."""
+    """Return the top-level packages that a file imports, including this project's."""
     names = named(path)
     parts = [name.removeprefix("distsgd.").partition(".")[0] for name in names if name != "distsgd"]
     return {*parts} - sys.stdlib_module_names - {"__future__"}
@@ -102,7 +102,7 @@ def test_imports_point_down_only(folder):
 
 
 def room_of(name: str) -> str:
-    """The innermost room that a dotted name in runner/ leads into; "" for the ground that all stand on."""
+    """Return the innermost package of runner/ that holds a dotted name, or "" for a top-level module."""
     *folders, _ = name.split(".")
     return next((room for end in (2, 1) if (room := ".".join(folders[:end])) in ROOMS), "")
 
@@ -131,7 +131,7 @@ def test_a_room_imports_those_below_it_only(room):
 
 
 def test_no_module_needs_itself():
-    """By any way round, type hints included."""
+    """Indirect imports and imports for type hints count too."""
     files = {".".join(path.relative_to(ROOT).with_suffix("").parts): path for path in (ROOT / "runner").rglob("*.py")}
     needs = {}
     for name, path in files.items():
@@ -169,12 +169,12 @@ def read(path: Path) -> dict[str, Any]:
 
 
 def settings_of(node: dict[str, Any]) -> dict[str, Any]:
-    """The method's own, without what the runner reads."""
+    """Return a method's settings, without the keys that the runner reads."""
     return {key: value for key, value in node.items() if key not in {"worker", "budget", "lr_per", "defaults"}}
 
 
 def leaves_open(node: dict[str, Any]) -> set[str]:
-    """Settings that a node, or one inside it, does not name."""
+    """Find the settings that a node, or a node inside it, leaves out."""
     target = locate(node["_target_"], "algorithm")
     unnamed = {f"{target.__name__}.{field.name}" for field in dataclasses.fields(target) if field.name not in node}
     return unnamed.union(*(leaves_open(inner) for inner in node.values() if isinstance(inner, dict)))

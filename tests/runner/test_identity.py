@@ -1,4 +1,4 @@
-"""What makes two runs the same run."""
+"""Test which settings are part of a run's identity."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ NO_MATTER = {
     *("results_dir", "rerun", "dry_run", "checkpoint_every", "record_every", "warmup_iterations", "tensorboard"),
     *("dataset.root", "dataset.download", "dataset.loader_processes"),
     *("launcher.timeout_s", "launcher.rendezvous", "launcher.node_rank", "launcher.threads", "launcher.at_once"),
-    "cluster.compute.trace",  # its content counts
-    *("typed", "servers", "asynchronous", "evaluated_model"),  # what was typed, and what follows
+    "cluster.compute.trace",  # its content is hashed instead
+    *("typed", "servers", "asynchronous", "evaluated_model"),  # the typed keys, and derived values
     *("choices.launcher", "choices.experiment"),
 }
 
@@ -167,7 +167,7 @@ def test_without_training_the_data_and_the_network_make_no_other_run(more):
 
 
 def test_a_run_for_the_time_only_is_what_it_was_when_data_and_network_still_counted():
-    """What is hashed are the defaults of that time; a default changed later must not reach it."""
+    """Identities use the ledger's defaults, so changing a default in conf/ must not change the ledger."""
     config = configure(*TIMING)
     for group, option in (("dataset", "digits"), ("model", "mlp")):
         assert content(config)[group] == {"": option}
@@ -176,7 +176,7 @@ def test_a_run_for_the_time_only_is_what_it_was_when_data_and_network_still_coun
 
 
 def test_methods_whose_defaults_have_changed_are_known():
-    """By them tables tell what a method's plain name stands for."""
+    """Tables need DEFAULTS_SINCE to know which settings a method's plain name stands for."""
     changed = {}
     for path in (conf_dir() / "algorithm").glob("*.yaml"):
         today = dict(flat({key: value for key, value in read_yaml(path)[0].items() if key != "defaults"}))
@@ -213,11 +213,11 @@ class TestLedger:
         before = identity(base)
         self.with_entry(monkeypatch, section, key.removeprefix("algorithm."), "off")
         assert identity(changed(base, key, "off")) == before
-        assert identity(base) == before  # frozen before the key was there
+        assert identity(base) == before  # stored before the key existed
         assert identity(changed(base, key, "on")) != before
 
     def test_a_changed_default_makes_new_runs(self, base):
-        """conf/ says something else now; the ledger still says what the key meant in runs that left it alone."""
+        """After a default changes in conf/, the ledger still holds the value that older runs used."""
         assert ledger()["algorithm/sgp"]["overlap"] == 0
         assert identity(changed(base, "algorithm.overlap", 1)) != identity(base)
 
@@ -228,7 +228,7 @@ class TestLedger:
         assert variant(changed(mine, "algorithm.overlap", 1)) == "overlap=1, merge=arrived, biased=false"
 
     def test_an_option_of_the_users_own_is_what_it_was_when_the_one_it_is_based_on_gets_a_key(self, base):
-        """Here optimizer.clip_norm, of a `defaults: [sgd]`."""
+        """A user's file with `defaults: [sgd]` inherits the newer key optimizer.clip_norm."""
         mine = changed(base, "choices.optimizer", "mine")
         before = copy.deepcopy(mine)
         del before["optimizer"]["clip_norm"]
@@ -276,7 +276,7 @@ def test_of_an_option_of_ones_own_settings_name_what_was_typed(tmp_path):
     slow = configure(*mine, "cluster.compute.slow={3: 2.0}")
     assert settings(slow) == "cluster.compute.slow.3=2.0"
     assert settings(configure("launcher=simulated", "cluster.inter.loss=0.1")) == "cluster.inter.loss=0.1"
-    del slow["typed"]  # frozen before it was noted
+    del slow["typed"]  # older versions did not store this key
     assert settings(slow) == ""
 
 
@@ -293,7 +293,7 @@ def test_of_a_compression_a_method_names_what_is_not_the_options_own(tmp_path):
 
 
 def test_a_network_typed_in_place_of_an_option_is_told_by_its_name(tmp_path, monkeypatch):
-    """Of a run that has not finished, its configuration tells it."""
+    """An unfinished run has no summary, so its configuration is used."""
     layers = "nn.Sequential(nn.Flatten(), nn.Linear(64, 10))"
     (tmp_path / "typed_network.py").write_text(f"from torch import nn\n\n\ndef small():\n    return {layers}\n")
     monkeypatch.syspath_prepend(tmp_path)

@@ -1,4 +1,4 @@
-"""The letters of the papers lead to the keys that they stand for."""
+"""A paper's symbol, such as H, sets the key that it stands for."""
 
 from __future__ import annotations
 

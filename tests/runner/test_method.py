@@ -1,4 +1,4 @@
-"""What kind of method a configuration has: its parts, and what its steps leave room for."""
+"""Test which inner methods, optimizers and failures a method can be combined with."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SGP = ("algorithm.base._target_=distsgd.algorithms.sgp.SGP", "topology=one_peer_
 
 
 def test_another_base_brings_its_own_settings():
-    """LocalSteps has `by_speed`, which SGP does not know."""
+    """LocalSteps has the setting `by_speed`, and SGP does not."""
     assert configure("algorithm=diloco", *SGP)["algorithm"]["base"].keys() == {"_target_"}
     with refused("algorithm.base.by_speed", mentions="SGP"):
         configure("algorithm=diloco", *SGP, "algorithm.base.by_speed=true")

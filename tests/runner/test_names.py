@@ -1,4 +1,4 @@
-"""Names of the first release lead to today's code, and a user's own modules of such names come first."""
+"""The first release's module names still work, but a user's module of the same name wins."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from distsgd.runner.launchers.queued_before import QueuedBefore
 
 @pytest.fixture
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A folder on the path, in a process that has not seen a name of the first release."""
+    """Put a folder on sys.path, and unload the modules that were imported by their short names."""
     for name in [name for name in sys.modules if name.partition(".")[0] in names.ROOMS]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setattr(sys, "meta_path", [names.FINDER, *(each for each in sys.meta_path if each != names.FINDER)])
@@ -63,7 +63,7 @@ def test_other_names_stay(project: Path, target: str) -> None:
 
 
 def test_in_a_job_too_a_users_module_comes_first(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """There the names have been found last, for jobs that have a copy of the first release's code."""
+    """In a job our finder starts out last, because the job may have a copy of the first release's code."""
     monkeypatch.setattr(sys, "meta_path", [each for each in sys.meta_path if each is not names.FINDER])
     QueuedBefore()
     assert sys.meta_path[-1] is names.FINDER

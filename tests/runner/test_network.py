@@ -1,4 +1,4 @@
-"""Networks of others by their `_target_`: classes, functions, torchvision's; what is said of those that do not fit."""
+"""Test users' and torchvision's models as a `_target_`, and the errors for models that do not fit."""
 
 import pytest
 import torch
@@ -19,7 +19,7 @@ TINY = "dataset=synthetic", "dataset.train_samples=64", "dataset.test_samples=16
 
 
 class Plain(nn.Module):
-    """Knows its images; nothing but `num_classes` is left open."""
+    """A model for a fixed image shape. The runner passes only `num_classes`."""
 
     def __init__(self, num_classes: int = 1000, width: int = 4) -> None:
         super().__init__()
@@ -30,7 +30,7 @@ class Plain(nn.Module):
 
 
 class Fixed(Plain):
-    """Takes nothing."""
+    """A model without arguments."""
 
     def __init__(self) -> None:
         super().__init__(10)
@@ -83,7 +83,7 @@ def test_parameters_and_dropout_follow_the_seed_alone():
     batch = torch.randn(4, *SHAPE), torch.arange(4)
 
     def gradient(seed, key):
-        torch.rand(3)  # the global stream is elsewhere each time
+        torch.rand(3)  # advance the global generator
         problem = Problem(make_network(node, SHAPE, 10, seed), seed=seed)
         return problem.gradient(problem.initial(), batch, key)[1]
 
@@ -116,7 +116,7 @@ def test_frozen_parameters_stay():
 
 @pytest.mark.parametrize("launcher", ["local", "simulated"])
 def test_a_target_alone_takes_the_place_of_an_options_settings(launcher):
-    """`model=mlp` has `hidden`, which is not for others, unless it was typed or they have no default for it."""
+    """Another class gets mlp's `hidden` only if the user typed it or the class requires it."""
     config = configure(*TINY, f"model._target_={__name__}.Plain", f"launcher={launcher}")
     assert config["model"] == {"_target_": f"{__name__}.Plain"}
     assert make_model(config, load(config["dataset"])).inner[-1].out_features == 10
@@ -147,7 +147,7 @@ class Idle(Plain):
 
 
 class Two(Plain):
-    """More than logits while it trains, as some of torchvision's."""
+    """Returns more than the logits in training, as some torchvision models do."""
 
     def forward(self, images):
         logits = super().forward(images)

@@ -10,14 +10,15 @@ import torch
 from harness import configure
 from refusals import refused
 
-from distsgd.runner.config import global_batch_size, ranks, workers
+from distsgd.runner.config import global_batch_size, ranks, scaled_lr, time_as_for, workers
+from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.factories import make_algorithm, make_model, make_sampler, make_span
-from distsgd.runner.configuration.resolve import local_ranks, resolve
+from distsgd.runner.configuration.resolve import Resolver, local_ranks, resolve
 from distsgd.runner.data import load
 
 
 def typed(value: object) -> str:
-    """A test's name: what was typed."""
+    """Name a test case after its overrides."""
     return " ".join(value) if isinstance(value, tuple) else ""
 
 
@@ -42,7 +43,7 @@ class NoMethod:
     ids=typed,
 )
 def test_batch_size_left_open(overrides, batch_size):
-    """min(32, training samples // (8 x processes)): at least eight iterations an epoch, where that can be."""
+    """The default is min(32, training samples // (8 x processes)), which aims at 8 or more steps per epoch."""
     assert configure(*overrides)["batch_size"] == batch_size
 
 
@@ -73,7 +74,7 @@ def test_the_initial_parameters_are_a_function_of_the_seed_alone():
     before = torch.get_rng_state()
 
     def first(**changes) -> torch.Tensor:
-        torch.rand(3)  # the global stream is elsewhere each time
+        torch.rand(3)  # advance the global generator
         return torch.nn.utils.parameters_to_vector(make_model({**config, **changes}, dataset).parameters()).detach()
 
     model = first()
@@ -161,3 +162,17 @@ def test_gpus_that_are_not_there_are_refused(overrides, facts):
 def test_without_gpus_auto_is_gloo_on_cpus():
     config = configure("nodes=2")
     assert (config["device"], config["backend"]) == ("cpu", "gloo")
+
+
+def test_plain_dicts_are_resolved_in_place():
+    [(composed, _)] = compose(["dry_run=true"])
+    resolver = Resolver()
+    for seed in (0, 1):  # the second comes from the resolver's cache
+        plain = copy.deepcopy({**composed, "seed": seed})
+        assert resolver(plain) == plain
+        assert (plain["seed"], plain["batch_size"], time_as_for(plain)) == (seed, 32, None)
+
+
+def test_the_learning_rate_can_be_scaled_before_resolving():
+    [(composed, _)] = compose(["nodes=4", "gpus_per_node=1", "batch_size=128"])
+    assert scaled_lr(composed) == pytest.approx(0.2)

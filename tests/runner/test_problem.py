@@ -1,4 +1,4 @@
-"""The gradient at a flat iterate, and how good it is: what autograd says, whatever the layout in memory."""
+"""Gradients and scores at a flat parameter vector agree with autograd, for every memory layout."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ def batch(shape, size: int = 6, dtype: torch.dtype = torch.float64, seed: int = 
 
 
 def elsewhere(x: torch.Tensor) -> torch.Tensor:
-    """Another point than the initial one."""
+    """Return a point other than the initial one."""
     return x + 0.01 * torch.sin(torch.arange(len(x), dtype=x.dtype))
 
 
 @each_network
 def test_the_gradient_is_autograds(name):
-    """Against an independent copy of the network, whose parameters are set the ordinary way."""
+    """Compare with a separate copy of the model, whose parameters are set in the ordinary way."""
     ours, plain = problem(name), network(name).double()
     x = elsewhere(ours.initial())
     nn.utils.vector_to_parameters(x, plain.parameters())
@@ -82,7 +82,7 @@ def test_looking_changes_nothing(name):
     ours.evaluate(x, [batch(SHAPES[name])])
     assert x._version == version
     assert torch.equal(x, value)
-    assert torch.equal(first, kept)  # what was returned is the caller's
+    assert torch.equal(first, kept)  # later calls do not overwrite a returned gradient
     assert torch.equal(ours.initial(), problem(name).initial())
 
 
@@ -131,14 +131,14 @@ def test_dropout_is_keyed_by_seed_and_draw():
 
 
 class Noise(nn.Module):
-    """As another's network may have it: from torch's global generator."""
+    """Draws from torch's global generator, as a user's model may."""
 
     def forward(self, x):
         return x + torch.randn_like(x) if self.training else x
 
 
 def test_what_a_network_draws_from_the_global_generator_is_keyed_too():
-    """Also where threads take turns, as those of virtual workers do."""
+    """This also holds when threads interleave, as those of virtual workers do."""
     net = nn.Sequential(nn.Flatten(), Noise(), *list(network("mlp"))[1:])
     problems = [Problem(copy.deepcopy(net), dtype=torch.float64) for _ in range(3)]
     x, keys = problems[0].initial(), [(0, draw) for draw in range(20)]
@@ -192,7 +192,7 @@ class TestBatchNorm:
 
     def test_recalibrated_statistics_are_the_mean_over_batches(self):
         ours = problem("resnet20")
-        ours.gradient(ours.initial(), batch(SHAPES["resnet20"], seed=9))  # statistics to be forgotten
+        ours.gradient(ours.initial(), batch(SHAPES["resnet20"], seed=9))  # recalibration must discard these statistics
         x = elsewhere(ours.initial())
         batches = [batch(SHAPES["resnet20"], seed=seed) for seed in range(5)]
         ours.recalibrate(x, batches)
@@ -231,7 +231,7 @@ def test_bfloat16_is_near_float32(name):
     loss, g = full.gradient(full.initial(), (images, labels))
     mixed_loss, mixed_g = mixed.gradient(mixed.initial(), (images, labels))
     assert mixed_g.dtype == mixed_loss.dtype == torch.float32
-    assert not torch.equal(mixed_loss, loss)  # it was on
+    assert not torch.equal(mixed_loss, loss)  # autocast had an effect
     assert mixed_loss == pytest.approx(float(loss), rel=0.05)
     assert torch.cosine_similarity(mixed_g, g, dim=0) > 0.95
     assert mixed.evaluate(full.initial(), [(images, labels)]).samples == 32

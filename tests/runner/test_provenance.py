@@ -1,4 +1,4 @@
-"""A run stands for the code and the data of one's own that made it."""
+"""A run's identity includes the user's own code and data."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def naming(**groups: object) -> Config:
 
 @pytest.fixture
 def package(tmp_path, monkeypatch) -> Path:
-    """A package whose method imports a module that imports another, and none of which can be run."""
+    """Write a package whose method has a chain of two imports. None of its modules can be run."""
     folder = tmp_path / "my_methods"
     folder.mkdir()
     files = {"__init__": "", "mine": METHOD, "rates": "from my_methods.deep import x", "deep": "1 / 0", "other": ""}
@@ -83,7 +83,7 @@ def test_a_process_refuses_code_that_has_changed_since_its_run_was_asked_for(pac
     (package / "rates.py").write_text("x = 3")
     with pytest.raises(RunFailedError, match=r"your code \(my_methods.mine, .* has changed .* type the command again"):
         provenance.check(config)
-    provenance.check(MINE | {"code": UNKNOWN})  # of a run from before, which goes on
+    provenance.check(MINE | {"code": UNKNOWN})  # a run without a fingerprint can resume
     provenance.check(MINE)
 
 
@@ -99,7 +99,7 @@ def test_only_the_modules_that_came_with_this_project_are_its_own():
 
 
 class Wrapped:
-    """Data that do not say what they are."""
+    """A dataset without a `fingerprint` method."""
 
     def __init__(self, seed: int) -> None:
         pixels, labels = torch.rand(8, 1, 4, 4, generator=torch.Generator().manual_seed(seed)), torch.arange(8) % 2
@@ -156,7 +156,7 @@ def test_other_data_make_another_run_wherever_they_lie(tmp_path):
     assert (birds["data"], flowers["data"]) == ("birds", "flowers")
     assert identity(birds) == identity(copy) != identity(flowers)
 
-    # A run from before there were fingerprints has the same settings and none of these.
+    # A run from an older version has the same settings but no fingerprints.
     old = {key: value for key, value in birds.items() if key not in ("data", "data_fingerprint")}
     open_folder(run_folder(old), old, [])
     write_json(run_folder(old) / "summary.json", {})
@@ -182,7 +182,7 @@ def test_each_file_that_settings_name_counts(tmp_path):
 
 
 class Started(torch.nn.Sequential):
-    """A network that begins with what a file says."""
+    """A model that loads its initial values from a file."""
 
     def __init__(self, start: str, num_classes: int) -> None:
         super().__init__(torch.nn.Flatten(), torch.nn.Linear(64, num_classes))

@@ -15,7 +15,7 @@ int64 = st.integers(-(2**63), 2**63 - 1)
 
 
 def test_pinned_values():
-    """These numbers decide every run: a change here changes results, so it has to be meant."""
+    """Every run depends on these numbers. Changing them changes all results."""
     assert stream_seed(0, "permutation", 0) == 8_598_970_368_532_627_576
     assert uniform(0, "augmentation", 3, 14159).item() == 0.893295838991703
 
@@ -96,7 +96,7 @@ def test_a_shuffle_is_like_a_random_one():
     first, second = (shuffled(torch.arange(count), size, 0, "test", epoch).double() / size for epoch in (0, 1))
     shares = torch.histc(first, 64, 0, 1) / count
     assert (shares * 64 - 1).abs().max() < 5 * (64 / count) ** 0.5
-    for one, other in ((first[1:], first[:-1]), (first, second)):  # neighbours, and epochs, have nothing to do
+    for one, other in ((first[1:], first[:-1]), (first, second)):  # neighbours and epochs are uncorrelated
         assert torch.corrcoef(torch.stack([one, other]))[0, 1].abs() < 5 / count**0.5
 
 

@@ -1,4 +1,4 @@
-"""The manual's table of methods is what the code says."""
+"""The manual's table of methods agrees with the code."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 import torch
 
+from distsgd.runner.identity import ledger
+
 sys.path.insert(0, str(Path(__file__).parents[2] / "scripts"))
 import method_table
 
@@ -16,7 +18,7 @@ import method_table
 def test_the_page_of_methods_is_up_to_date() -> None:
     page = method_table.PAGE.read_text()
     listed = re.findall(r"(?m)^\| `(\w+)` \|.*synchronous \|", page)  # a new method does not need a row
-    assert len(listed) >= 44
+    assert {name for name in ledger() if re.fullmatch(r"algorithm/\w+", name)} <= {f"algorithm/{n}" for n in listed}
     assert page == method_table.replaced(page, listed), "python scripts/method_table.py --write"
 
 
@@ -24,7 +26,7 @@ def test_the_page_of_methods_is_up_to_date() -> None:
     ("option", "reads", "writes", "messages", "reductions", "models"),
     [  # counted by hand
         ("allreduce", 0, 0, 0, 1, 1.5),  # a ring over 4 sends 2 x 3/4
-        ("sgp", 3, 2, 1, 0, 1),  # p x, and x + what has come
+        ("sgp", 3, 2, 1, 0, 1),  # p x, and x + the received vector
         ("sasgd", 2, 1, 0, 0.125, 0.1875),  # 7 of 8 steps gs + g, the last x - lr gs
         ("local_sgd", 0, 0, 0, 0.125, 0.1875),
     ],
