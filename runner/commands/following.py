@@ -9,7 +9,7 @@ from typer import Argument, Option
 
 from distsgd.runner.commands import options
 from distsgd.runner.commands.options import Format, Named, ResultsDir, Where, Which, choose, say, the_run, user_errors
-from distsgd.runner.errors import require
+from distsgd.runner.errors import QueueError, require
 
 RESULTS = Path("results")
 Yes = Annotated[bool, Option("--yes", "-y", help="Do not ask for confirmation.")]
@@ -97,8 +97,11 @@ def cancel(
             raise LookupError("none of these runs has a job to cancel; see `experiments status`")
         if len(chosen) > 1 and not yes:
             _confirm(f"Mark {len(chosen)} jobs as ended?" if over else f"Cancel {len(chosen)} jobs?")
-        for line in stopping.mark_ended(chosen) if over else stopping.cancel(chosen):
-            typer.echo(line)
+        try:
+            for line in stopping.end(chosen) if over else stopping.cancel(chosen):
+                typer.echo(line)
+        except QueueError as error:
+            raise LookupError(f"nothing was cancelled: {error}") from error
 
 
 def resubmit(which: Which = None, where: Where = None, yes: Yes = False, results_dir: ResultsDir = RESULTS) -> None:
@@ -113,9 +116,9 @@ def resubmit(which: Which = None, where: Where = None, yes: Yes = False, results
             raise LookupError("none of these runs has failed or was interrupted")
         if len(stopped) > 1 and not (which or where or yes):
             _confirm(f"Resubmit {len(stopped)} runs?")
-        from distsgd.runner.commands import resubmitting
+        from distsgd.runner.commands import stopping
 
-        raise typer.Exit(resubmitting.resubmit(stopped, results_dir))
+        raise typer.Exit(stopping.resubmit(stopped, results_dir))
 
 
 def doctor(

@@ -5,7 +5,7 @@ import os
 import re
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
@@ -57,6 +57,12 @@ def _overrides(run: Run) -> list[str]:
     return []
 
 
+def title(values: Row) -> str:
+    nodes, gpus = values.get("nodes"), values.get("gpus_per_node") or 1
+    size = f"{nodes} node{'' if nodes == 1 else 's'}{f' x {gpus}' if gpus != 1 else ''}"
+    return f"{values.get('method', '?')} {size} seed {values.get('seed')}"
+
+
 def _row(run: Run, job: Job | None, overrides: Sequence[str]) -> Row:
     values, status = run.values, "being prepared" if run.status == "unknown" else run.status
     where, reason = run.state.get("nodes"), run.state.get("reason")
@@ -66,13 +72,12 @@ def _row(run: Run, job: Job | None, overrides: Sequence[str]) -> Row:
         where = job.reason if job.waiting else job.nodes
     elif job and status == "unknown":
         reason = job.reason
-    nodes, gpus, judged_by = values.get("nodes"), values.get("gpus_per_node") or 1, values.get("judged_by") or "top1"
-    size = f"{nodes} node{'' if nodes == 1 else 's'}{f' x {gpus}' if gpus != 1 else ''}"
+    judged_by = values.get("judged_by") or "top1"
     row = {
         "status": status,
         "group": run.group,
         "identity": run.identity,
-        "run": " ".join([f"{values.get('method', '?')} {size} seed {values.get('seed')}", *overrides]),
+        "run": " ".join([title(values), *overrides]),
         "job": (RunFolder(run.folder).job() or {}).get("job") if run.submitted else None,
         "where": where,
         "epoch": None if run.summary is None else values.get("epochs"),
@@ -111,7 +116,7 @@ def _add_progress(row: Row, run: Run, judged_by: str) -> None:
 
 def tail(path: Path) -> list[Row]:
     """Return the last complete rows of a .jsonl file."""
-    return Tail(path, TAIL_BYTES).new()
+    return Tail(path, new_only=True, last_bytes=TAIL_BYTES).new()
 
 
 def first_rank(run: Run) -> int | None:
@@ -147,7 +152,7 @@ def table(rows: Sequence[Row], *, raw: bool = False) -> Table:
         keys.discard("group")  # the column would add nothing
     columns = [column for column in COLUMNS if column.key in keys]
     cells = [[Cell(row[column.key]) for column in columns] for row in shown]
-    return Table("", columns, cells, [*_reasons(rows), count_statuses(rows)])
+    return Table("", columns, cells, [*_reasons(rows), summary(row["status"] for row in rows)])
 
 
 def for_people(row: Row) -> Row:
@@ -175,8 +180,8 @@ def _reasons(rows: Sequence[Row]) -> Iterator[str]:
         yield ""
 
 
-def count_statuses(rows: Sequence[Row]) -> str:
+def summary(statuses: Iterable[str]) -> str:
     """Return a line such as `3 running, 2 queued, 1 failed`."""
-    counts = Counter(row["status"] for row in rows)
+    counts = Counter(statuses)
     order = ["running", "suspended", "queued", "being prepared", "unknown", "failed", "interrupted", "finished"]
     return ", ".join(f"{counts[status]} {status}" for status in order if counts[status]) or "no runs"

@@ -1,12 +1,13 @@
 """`experiments cancel`: cancels SLURM jobs, or marks jobs as ended that SLURM has forgotten."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
 from distsgd.runner.commands.options import say
 from distsgd.runner.errors import QueueError
-from distsgd.runner.launchers import jobs, queue
+from distsgd.runner.launchers import jobs
+from distsgd.runner.launchers import queue as slurm
 from distsgd.runner.machine import locks
 from distsgd.runner.runs.files import Row, write_json
 from distsgd.runner.runs.folder import RunFolder
@@ -14,15 +15,15 @@ from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import ACTIVE, Run
 
 
-def to_cancel(runs: Sequence[Run], alive: Mapping[Path, queue.Job], *, over: bool) -> dict[Path, Row]:
+def to_cancel(runs: Sequence[Run], queue: Mapping[Path, slurm.Job], *, over: bool) -> dict[Path, Row]:
     """Return the runs' jobs that SLURM lists, or with `over` those that it does not. Print why others are skipped."""
     chosen, local = {}, []
     for folder in (run.folder for run in runs if run.status in ACTIVE):
-        job, listed = jobs.of(folder), folder in alive and alive[folder].status != "unknown"
+        job, listed = jobs.of(folder), folder in queue and queue[folder].status != "unknown"
         if job is None:
             local.append(folder)
         elif listed and over:
-            say(f"{folder}: job {job['job']} is {alive[folder].state}, skipped; leave out --over to cancel it")
+            say(f"{folder}: job {job['job']} is {queue[folder].state}, skipped; leave out --over to cancel it")
         elif listed or over:
             chosen[folder] = job
         else:
@@ -32,16 +33,18 @@ def to_cancel(runs: Sequence[Run], alive: Mapping[Path, queue.Job], *, over: boo
     return chosen
 
 
-def mark_ended(chosen: Mapping[Path, Row]) -> Iterator[str]:
-    """Record that these jobs have ended, and yield a line about each."""
-    for folder, job in chosen.items():
-        jobs.update_state(folder, job, final=set())
+def end(chosen: Iterable[Path]) -> list[str]:
+    """Record that the jobs of these runs have ended, and return a line about each."""
+    lines = []
+    for folder in chosen:
+        jobs.end(folder)
         state = RunFolder(folder).state()
-        yield f"{folder}: {state.get('status')}: " + str(state.get("reason")).partition("\n")[0]
+        lines.append(f"{folder}: {state.get('status')}: " + str(state.get("reason")).partition("\n")[0])
+    return lines
 
 
 def cancel(chosen: Mapping[Path, Row]) -> list[str]:
-    """Cancel these jobs and return a line about each. If SLURM refuses, restore the runs' states."""
+    """Cancel these jobs and return a line about each. If SLURM refuses, restore the states and raise `QueueError`."""
     before, lines = {}, []
     with ExitStack() as held:
         for folder, job in chosen.items():
@@ -54,9 +57,15 @@ def cancel(chosen: Mapping[Path, Row]) -> list[str]:
                 lines.append(f"{folder}: job {job['job']} cancelled")
         try:
             for cluster, group in jobs.by_cluster({folder: chosen[folder] for folder in before}).items():
-                queue.cancel([job["job"] for job in group.values()], cluster)
-        except QueueError as error:
+                slurm.cancel([job["job"] for job in group.values()], cluster)
+        except QueueError:
             for folder, state in before.items():
                 write_json(RunFolder(folder).state_file, state)
-            raise LookupError(f"nothing was cancelled: {error}") from error
+            raise
     return lines
+
+
+def resubmit(runs: Sequence[Run], results_dir: Path) -> int:
+    from distsgd.runner.commands import resubmitting  # late, because it is slow to import
+
+    return resubmitting.resubmit(runs, results_dir)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from distsgd.runner.commands.options import ASK_SLURM_S, settled
-from distsgd.runner.commands.status import EXPLAINED, UNDER_WAY, count_statuses, describe, for_people
+from distsgd.runner.commands.status import EXPLAINED, UNDER_WAY, describe, for_people, summary
 from distsgd.runner.launchers.queue import Job
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.finding import read_run
@@ -32,14 +32,14 @@ def wait(runs: Sequence[Run], queue: Mapping[Path, Job], timeout_s: float | None
             if not any(row["status"] in UNDER_WAY for row in rows):
                 break
             if timeout_s is not None and time.monotonic() - started >= timeout_s:
-                print(f"after {timeout_s:g} s: {count_statuses(rows)}")
+                print(f"after {timeout_s:g} s: {summary(statuses.values())}")
                 return TIMED_OUT
             time.sleep(POLL_S)
             runs = list(filter(None, map(_read_again, runs)))
             if time.monotonic() - asked_slurm >= ASK_SLURM_S:
                 runs, queue = settled(runs)
                 asked_slurm = time.monotonic()
-    print(count_statuses(rows))
+    print(summary(statuses.values()))
     return 0 if all(row["status"] == "finished" for row in rows) else 1
 
 
@@ -71,7 +71,7 @@ def _bars() -> Iterator[Callable[[list[Row], list[Row]], None]]:
 
     def show(rows: list[Row], changed: list[Row]) -> None:
         ended = sum(row["status"] not in UNDER_WAY for row in rows)
-        progress.update(overall, total=len(rows), completed=ended, description=count_statuses(rows))
+        progress.update(overall, total=len(rows), completed=ended, description=summary(row["status"] for row in rows))
         running = [row for row in rows if row["status"] == "running"]
         for slot, row in zip(slots, running, strict=False):
             progress.update(slot, total=row["epochs"], completed=row["epoch"] or 0)

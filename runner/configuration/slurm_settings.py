@@ -104,26 +104,27 @@ class Settings:
 
 def resolve(config: Config) -> None:
     """Normalise the launcher's settings, fill in gpus_per_node, and refuse what no cluster would accept."""
-    if not config.dry_run and (reason := why_no_slurm()):
+    given = Config.of(config)
+    if not given.dry_run and (reason := why_no_slurm()):
         remedy = "type the command on a login node, use launcher=local, or add dry_run=true to see the script"
         raise ConfigError("launcher", "slurm", reason, remedy)
-    launcher = build({"_target_": f"{__name__}.Settings", **config.launcher}, "launcher")
+    launcher = build({"_target_": f"{__name__}.Settings", **given.launcher}, "launcher")
     config["launcher"] = asdict(launcher)
-    gpus = config["gpus_per_node"] = config.gpus_per_node or launcher.gpus_per_node
-    if launcher.cpus_per_task is not None and launcher.cpus_per_task < config.threads_per_worker:
+    gpus = config["gpus_per_node"] = given.gpus_per_node or launcher.gpus_per_node
+    if launcher.cpus_per_task is not None and launcher.cpus_per_task < given.threads_per_worker:
         problem = f"is more than launcher.cpus_per_task={launcher.cpus_per_task}"
-        raise ConfigError("threads_per_worker", config.threads_per_worker, problem, "raise or remove cpus_per_task")
+        raise ConfigError("threads_per_worker", given.threads_per_worker, problem, "raise or remove cpus_per_task")
     gres = re.fullmatch(r"gpu(?::[^:,]+)??(?::(\d+))?", launcher.gres or "")
-    if gres and config.device != "cpu" and int(gres[1] or 1) < gpus:
+    if gres and given.device != "cpu" and int(gres[1] or 1) < gpus:
         problem = f"has {gres[1] or 1} GPUs per node for gpus_per_node={gpus} processes"
         raise ConfigError("launcher.gres", launcher.gres, problem, f"ask for {gpus}, or set gpus_per_node")
-    folder = str(Path(config.results_dir).expanduser().absolute())
+    folder = str(Path(given.results_dir).expanduser().absolute())
     if BAD_IN_PATHS.search(folder):
         problem = f"SLURM cannot write to {folder!r}, which has a %, a backslash or a control character"
-        raise ConfigError("results_dir", repr(config.results_dir), problem, "choose another folder")
+        raise ConfigError("results_dir", repr(given.results_dir), problem, "choose another folder")
     if launcher.snapshot and ":" in folder:
         problem = "has a colon, so Python would not find the code that launcher.snapshot=true copies there"
-        raise ConfigError("results_dir", config.results_dir, problem, "choose another folder, or leave snapshot out")
+        raise ConfigError("results_dir", given.results_dir, problem, "choose another folder, or leave snapshot out")
 
 
 def minutes(time: Text) -> int | None:
@@ -152,7 +153,8 @@ def shape(config: Config) -> tuple[int, int]:
 def parameters(config: Config) -> dict[str, Any]:
     """Return one run's resources as parameters of submitit's SlurmExecutor."""
     config = Config.of(config)
-    launcher, (nodes, tasks), loaders = config.launcher, shape(config), config.dataset.get("loader_processes", 0)
+    nodes, tasks = shape(config)
+    launcher, loaders = config.launcher, config.dataset.get("loader_processes", 0)
     cpus = launcher["cpus_per_task"] or config.threads_per_worker + (LOADERS if loaders is None else loaders)
     gpus = {"gres": launcher["gres"]} if launcher["gres"] else {"gpus_per_node": config.gpus_per_node}
     more = {key.replace("-", "_"): value for key, value in launcher["additional_parameters"].items()}

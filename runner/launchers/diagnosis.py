@@ -41,7 +41,9 @@ def has_ended(folder: Path, log: Path, job: str, since: float) -> bool:
     """Return whether a job's output shows that it has ended for good. The arguments are those of `verdict`."""
     text = "\n".join(_last_attempt(log, job, since).values())
     ended = ENDS.search(text) or TASKS.search(text) or JOB_CANCELLED.search(text) or "DUE TO TIME LIMIT" in text
-    return not MAY_REQUEUE.search(text) and bool(ended or failures.causes(failures.reports(RunFolder(folder), since)))
+    if MAY_REQUEUE.search(text):
+        return False
+    return bool(ended or failures.causes(failures.reports(RunFolder(folder).log_folder, since)))
 
 
 def verdict(folder: Path, log: Path, job: str, states: set[str], since: float) -> tuple[str, Failure]:
@@ -51,7 +53,7 @@ def verdict(folder: Path, log: Path, job: str, states: set[str], since: float) -
     Unix time at which the last attempt started or was submitted.
     """
     run, outputs = RunFolder(folder), _last_attempt(log, job, since)
-    text, reports = "\n".join(outputs.values()), failures.reports(run, since)
+    text, reports = "\n".join(outputs.values()), failures.reports(run.log_folder, since)
     if "NODE_FAIL" in states or NODE_FAILURE.search(text):
         nodes = sorted({node.rstrip(",.") for node in NODE_FAILURE.findall(text) if node})
         return "interrupted", Failure(f"node failure: {', '.join(nodes) or 'a node'} of job {job} went down")
@@ -126,7 +128,7 @@ def _first_task(run: RunFolder, outputs: dict[int, str], disconnected: set[int])
                 return Failure("\n".join([f"{who} ended with exit code {code[1]}{why}", *lines]), rank)
             died = next((words for name, words in SIGNALS.items() if how.startswith(name)), f"died: {how}")
             died += f", on node {node}"
-            return Failure(f"{who} {died}") if rank is None else failures.killed(run, rank, died)
+            return Failure(f"{who} {died}") if rank is None else failures.killed(run.log_folder, rank, died)
     return None
 
 
@@ -135,7 +137,7 @@ def _out_of_memory(run: RunFolder, outputs: dict[int, str], text: str) -> Failur
     config = _readable_config(run)
     for node, tasks, how in TASKS.findall(text):
         if how.startswith("Out Of Memory") and (rank := rank_of(expand_ranges(tasks)[0], config)) is not None:
-            return failures.killed(run, rank, f"ran out of memory, on node {node}")
+            return failures.killed(run.log_folder, rank, f"ran out of memory, on node {node}")
     sizes = re.search(r"exceeded memory limit \((\d+) > (\d+)\)", text)
     used = f": {int(sizes[1]) / 1e6:,.0f} MB used, {int(sizes[2]) / 1e6:,.0f} MB allowed" if sizes else ""
     for task, output in outputs.items():  # each node's slurmstepd writes to the file of the node's first task

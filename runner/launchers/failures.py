@@ -8,7 +8,6 @@ from typing import NamedTuple
 
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.runs.files import Row, read_json
-from distsgd.runner.runs.folder import RunFolder
 
 LAST_LINES = 15
 NO_SUMMARY = "all processes ended, but none wrote summary.json"
@@ -22,15 +21,16 @@ class Failure(NamedTuple):
     text: str
     rank: int | None = None
 
-    def as_error(self, hint: str = "") -> RunFailedError:
-        error = RunFailedError(self.text + hint)
-        error.rank = self.rank
-        return error
+
+def error_of(failure: Failure, hint: str = "") -> RunFailedError:
+    error = RunFailedError(failure.text + hint)
+    error.rank = failure.rank
+    return error
 
 
-def reports(run: RunFolder, since: float = 0.0) -> list[Row]:
-    """Return the exceptions that the ranks have reported since a Unix time, oldest first."""
-    found = filter(None, map(read_json, run.log_folder.glob("rank-*.error.json")))
+def reports(log: Path, since: float = 0.0) -> list[Row]:
+    """Return the exceptions that the ranks have written to a run's `log` folder since a Unix time, oldest first."""
+    found = filter(None, map(read_json, log.glob("rank-*.error.json")))
     return sorted((report for report in found if report["time"] >= since), key=lambda report: report["time"])
 
 
@@ -45,23 +45,26 @@ def raised(report: Row) -> Failure:
     return Failure(f"rank {report['rank']}: {report['error']}\n{report['traceback']}".rstrip(), report["rank"])
 
 
-def killed(run: RunFolder, rank: int, how: str) -> Failure:
+told = raised  # the released name
+
+
+def killed(log: Path, rank: int, how: str) -> Failure:
     """Describe a rank that was killed, with the last lines of its log."""
-    path = run.log_file(rank)  # missing if the process never started
+    path = log / f"rank-{rank:05d}.log"  # missing if the process never started
     lines = path.read_text(encoding="utf-8", errors="replace").splitlines()[-LAST_LINES:] if path.exists() else []
     return Failure("\n".join([f"rank {rank} {how}", *lines]), rank)
 
 
-def first_failure(run: RunFolder, rank: int, exit_code: int) -> Failure:
+def first_failure(log: Path, rank: int, exit_code: int) -> Failure:
     """Find the first failure. Elastic launch names any one failed `rank`, and stops the others with SIGTERM."""
     if exit_code < 0:
-        return killed(run, rank, f"was killed by {signal.Signals(-exit_code).name}")
-    found, logs = reports(run), os.path.relpath(run.log_folder)
+        return killed(log, rank, f"was killed by {signal.Signals(-exit_code).name}")
+    found, logs = reports(log), os.path.relpath(log)
     reported = {report["rank"] for report in found}
     if rank not in reported:
         return Failure(f"rank {rank} ended with exit code {exit_code}; see {logs}", rank)
     if not causes(found):
-        ended = {int(path.stem[5:]) for path in run.log_folder.glob("rank-*.log") if not _was_terminated(path)}
+        ended = {int(path.stem[5:]) for path in log.glob("rank-*.log") if not _was_terminated(path)}
         if silent := ended - reported:
             return Failure(f"rank {min(silent)} ended without an exception, or was killed; see {logs}", min(silent))
     return raised((causes(found) or found)[0])

@@ -38,9 +38,13 @@ def results_dir(folder: Path) -> Path | None:
     return next((parent.parent for parent in folder.absolute().parents if parent.name == "runs"), None)
 
 
+def log_folder(folder: Path, job: Row) -> Path:
+    return (results_dir(folder) or folder.absolute()) / str(job.get("log", ""))
+
+
 def errors(folder: Path, job: Row) -> Path:
     """Return the file with the error output of srun and the batch script. It is in submitit's folder."""
-    return (results_dir(folder) or folder.absolute()) / str(job.get("log", "")) / f"{job['job']}_0_log.err"
+    return log_folder(folder, job) / f"{job['job']}_0_log.err"
 
 
 def settle(folders: Iterable[Path], say: Callable[[str], None] = warn) -> dict[Path, queue.Job]:
@@ -61,15 +65,15 @@ def settle(folders: Iterable[Path], say: Callable[[str], None] = warn) -> dict[P
         unexplained = {folder for folder in runs if RunFolder(folder).status() in ACTIVE or _halted(folder)}
         history = queue.history({runs[folder]["job"] for folder in unexplained} - listed.keys(), cluster)
         for folder, job in runs.items():
-            entry, log = listed.get(job["job"]), errors(folder, job).parent
+            entry, log = listed.get(job["job"]), log_folder(folder, job)
             states = {entry.state} if entry else history.get(job["job"], set())
             final = states & queue.OVER
             if current := states - final - {queue.ELSEWHERE}:
                 alive[folder] = entry or queue.Job(job["job"], min(current))
                 if alive[folder].waiting and RunFolder(folder).status() == "interrupted":
-                    update_state(folder, job, None, say)
+                    _update_state(folder, job, None, say)
             elif folder in unexplained and (final or has_ended(folder, log, job["job"], _attempt_start(folder))):
-                update_state(folder, job, final, say)
+                _update_state(folder, job, final, say)
             elif RunFolder(folder).status() in ACTIVE:
                 alive[folder] = queue.Job(job["job"], queue.UNKNOWN, unknown(folder, job))
     return alive
@@ -92,7 +96,13 @@ def unknown(folder: Path, job: Row) -> str:
     return f"SLURM has no record of job {job['job']}{cluster}; if you know that it has ended, run: {command}"
 
 
-def update_state(folder: Path, job: Row, final: set[str] | None, say: Callable[[str], None] = warn) -> None:
+def end(folder: Path, say: Callable[[str], None] = warn) -> None:
+    """Record that a run's job has ended, although SLURM does not confirm it."""
+    if job := _open_job(folder):
+        _update_state(folder, job, set(), say)
+
+
+def _update_state(folder: Path, job: Row, final: set[str] | None, say: Callable[[str], None]) -> None:
     """Record how a run's job ended. `final` holds the states that SLURM remembers, or is None for a requeued job."""
     run = RunFolder(folder)
     try:
@@ -101,8 +111,8 @@ def update_state(folder: Path, job: Row, final: set[str] | None, say: Callable[[
                 return
             status, reason, rank = "queued", "requeued by SLURM", None
             if final is not None:
-                log = errors(folder, job).parent
-                status, (reason, rank) = verdict(folder, log, job["job"], final, _attempt_start(folder))
+                since = _attempt_start(folder)
+                status, (reason, rank) = verdict(folder, log_folder(folder, job), job["job"], final, since)
                 if halted := _halted(folder):  # the run stopped cleanly, so the verdict only explains the signal
                     cause = reason if status == "interrupted" else "its job has ended"
                     status, reason, rank = "interrupted", f"{cause}; {halted}", None

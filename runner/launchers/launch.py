@@ -14,7 +14,7 @@ from distsgd.runner.config import freeze
 from distsgd.runner.errors import InterruptedRunError, RunFailedError
 from distsgd.runner.launchers import local, slurm
 from distsgd.runner.launchers.failures import NO_SUMMARY
-from distsgd.runner.launchers.planned_runs import PlannedRun, finished_before, open_folder, say, start_note
+from distsgd.runner.launchers.planned_runs import PlannedRun, beginning, finished_before, open_folder, say
 from distsgd.runner.launchers.progress import Bars, View
 from distsgd.runner.launchers.virtual import SideBySide
 from distsgd.runner.machine import locks
@@ -180,7 +180,7 @@ class Sweep:
         config, files = run.config, run.files
         checkpoint = open_folder(run.folder, config, run.overrides)
         try:
-            if note := start_note(run.folder, config, checkpoint):
+            if note := beginning(run.folder, config, checkpoint):
                 run.report(self.console, note)
             judged_by, in_steps = config.judged_by or "top1", bool(config.steps or config.tokens)
             view = View(config.epochs, config.evaluation.every, config.evaluated_model, judged_by, in_steps)

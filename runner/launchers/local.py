@@ -17,7 +17,7 @@ from distsgd.runner.declarations import declared
 from distsgd.runner.emulation.switch import Hosts, hosts_of
 from distsgd.runner.errors import InterruptedRunError, RunFailedError
 from distsgd.runner.launchers import fork_server
-from distsgd.runner.launchers.failures import first_failure
+from distsgd.runner.launchers.failures import error_of, first_failure
 from distsgd.runner.launchers.rendezvous import meet, store_kept
 from distsgd.runner.machine.open_files import allow_many
 from distsgd.runner.machine.sockets import make_room
@@ -83,7 +83,7 @@ def launch(folder: Path, config: Config) -> None:
         if any(failure.exitcode == -signal.SIGINT for failure in error.failures.values()):
             raise InterruptedRunError(signal.SIGINT) from error
         rank, failure = min(error.failures.items())
-        raise first_failure(RunFolder(folder), rank, failure.exitcode).as_error() from error
+        raise error_of(first_failure(RunFolder(folder).log_folder, rank, failure.exitcode)) from error
     except (OSError, RuntimeError) as error:  # the port is taken, or the store cannot be reached
         raise RunFailedError(f"the processes could not be started: {type(error).__name__}: {error}") from error
     except SignalException as error:

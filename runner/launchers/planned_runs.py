@@ -40,7 +40,7 @@ class PlannedRun:
     @classmethod
     def from_cells(cls, cells: Sequence[Cell], numbered: bool = True) -> list[Self]:
         """Plan the runs of a sweep. Runs with the same title also show the overrides in which they differ."""
-        runs = [cls(Config.of(config), typed, title(Config.of(config)), run_folder(config)) for config, typed in cells]
+        runs = [cls(Config.of(config), typed, title(config), run_folder(config)) for config, typed in cells]
         unseeded = [run.heading.rpartition(" ")[0] for run in runs]
         common: dict[str, set[str]] = {}
         for name, run in zip(unseeded, runs, strict=True):
@@ -66,6 +66,7 @@ class PlannedRun:
 
 def title(config: Config) -> str:
     """Describe a run in a few words, such as `sgp (overlap=1) 4 nodes seed 0`."""
+    config = Config.of(config)
     gpus = f" x {config.gpus_per_node}" if config.gpus_per_node > 1 else ""
     return f"{method_name(config)} {config.nodes} node{'s' if config.nodes > 1 else ''}{gpus} seed {config.seed}"
 
@@ -87,11 +88,11 @@ def finished_before(folder: Path, config: Config) -> str:
     return message
 
 
-def start_note(folder: Path, config: Config, checkpoint: Row | None) -> str:
-    """Return from which step a run resumes, or why the same settings run again. A plain start gives ""."""
-    if checkpoint is None:
+def beginning(folder: Path, config: Config, last: Row | None) -> str:
+    """Return a note that the run resumes from its `last` checkpoint, or why the same settings run again, or ""."""
+    if last is None:
         return provenance.succeeds(folder, config)
-    return f"resumes from step {checkpoint['step']}{NO_PROVENANCE if provenance.is_unknown(config) else ''}"
+    return f"resumes from step {last['step']}{NO_PROVENANCE if provenance.is_unknown(config) else ''}"
 
 
 def open_folder(

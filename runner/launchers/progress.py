@@ -164,7 +164,7 @@ class Bars(Progress):
 
     def _poll(self, run: RunFolder, view: View, task: TaskID, done: threading.Event) -> Iterator[str]:
         """Update a run's bar. Yield a line for at most one evaluation per epoch, and after a long silence."""
-        rows, evaluations = Tail(run.rows_file(0)), Tail(run.evaluations_file)
+        rows, evaluations = Tail(run.rows_file(0), new_only=True), Tail(run.evaluations_file, new_only=True)
         silence, printed_epoch, last = Silence(time.monotonic()), 0, False
         while not last:
             last = done.wait(POLL_S)

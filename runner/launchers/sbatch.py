@@ -10,7 +10,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from distsgd.runner.configuration.slurm_settings import minutes
 from distsgd.runner.errors import ConfigError, LimitError, QueueError, SubmissionError, UnreachableError
@@ -54,6 +54,11 @@ DEFAULTS = {  # option of sbatch -> the variables with which a site or a user se
 }
 
 
+class Submitted(NamedTuple):
+    ids: list[str]  # 123, or 123_0, 123_1, ... for an array
+    cluster: str | None  # if sbatch names one
+
+
 def script(folder: Path, jobs: int, parameters: dict[str, Any], python: str | None) -> str:
     """Return the batch script that `submit` would hand to sbatch for this number of jobs."""
     from submitit.slurm.slurm import _make_sbatch_string
@@ -64,8 +69,8 @@ def script(folder: Path, jobs: int, parameters: dict[str, Any], python: str | No
 
 def submit(
     folder: Path, tasks: Sequence[Callable[[], None]], parameters: dict[str, Any], python: str | None
-) -> tuple[list[str], str | None]:
-    """Submit one job per task, with the output in `folder`. Return the ids, and the cluster if sbatch names one."""
+) -> Submitted:
+    """Submit one job per task, with the output in `folder`. Raise `SubmissionError` if sbatch refuses."""
     from submitit.core.utils import FailedJobError, FailedSubmissionError
     from submitit.slurm.slurm import SlurmExecutor
 
@@ -89,7 +94,7 @@ def submit(
         raise (LimitError if LIMIT.search(str(error)) else SubmissionError)(explain(str(error), parameters)) from error
     finally:
         SlurmExecutor._get_job_id_from_submission_command = staticmethod(read_id)  # type: ignore[method-assign]
-    return ids, clusters[0] if clusters else None
+    return Submitted(ids, clusters[0] if clusters else None)
 
 
 def check(text: str, parameters: dict[str, Any]) -> str:

@@ -16,7 +16,7 @@ from rich.console import Console
 from distsgd.runner.configuration.slurm_settings import parameters
 from distsgd.runner.errors import ConfigError, LimitError, SubmissionError, UnreachableError
 from distsgd.runner.launchers import jobs, queue, sbatch, snapshot
-from distsgd.runner.launchers.planned_runs import PlannedRun, finished_before, open_folder, say, start_note, title
+from distsgd.runner.launchers.planned_runs import PlannedRun, beginning, finished_before, open_folder, say, title
 from distsgd.runner.launchers.slurm_task import AGAIN, SlurmTask
 from distsgd.runner.machine import locks
 from distsgd.runner.machine.open_files import allow_many
@@ -171,7 +171,7 @@ def _submit_array(array: list[Placed], console: Console) -> bool:
             snapshot.take(submission)
         for run in runs:  # write "queued" before sbatch, so that it cannot overwrite a rank's "running"
             checkpoint = open_folder(run.folder, run.config, run.overrides, "queued", "submitted to SLURM")
-            notes.append(start_note(run.folder, run.config, checkpoint))
+            notes.append(beginning(run.folder, run.config, checkpoint))
             run.files.job_file.unlink(missing_ok=True)  # from an earlier attempt
         handler = signal.signal(signal.SIGINT, signal.SIG_IGN)  # a job without its job.json would be submitted twice
         try:

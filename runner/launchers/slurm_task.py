@@ -37,8 +37,9 @@ def place(config: Config, node: int, local: int) -> Place:
     config = Config.of(config)
     if node < config.nodes and local < config.gpus_per_node:
         return Place(node * config.gpus_per_node + local, local)
-    home, server = (0, local - config.gpus_per_node) if config.server.placement == "beside_0" else (config.nodes, local)
-    return Place(config.ranks + server if node == home and 0 <= server < config.servers else None, local)
+    beside = config.server.placement == "beside_0"
+    server_node, server = (0, local - config.gpus_per_node) if beside else (config.nodes, local)
+    return Place(config.ranks + server if node == server_node and 0 <= server < config.servers else None, local)
 
 
 class SlurmTask:

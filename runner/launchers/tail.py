@@ -9,12 +9,12 @@ from distsgd.runner.runs.files import Row
 
 
 class Tail:
-    """Follows a file, starting `last_bytes` before its present end."""
+    """Follows a file from its start, or with `new_only` from `last_bytes` before its present end."""
 
-    def __init__(self, path: Path, last_bytes: int = 0) -> None:
+    def __init__(self, path: Path, new_only: bool = False, last_bytes: int = 0) -> None:
         self.path, self.offset = path, 0
         with contextlib.suppress(OSError):
-            self.offset = max(0, path.stat().st_size - last_bytes)
+            self.offset = max(0, path.stat().st_size - last_bytes) if new_only else 0
 
     def new(self) -> list[Row]:
         """Return the complete rows that were added since the last call."""

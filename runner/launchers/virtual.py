@@ -8,7 +8,7 @@ from multiprocessing.context import ForkServerProcess
 from pathlib import Path
 
 from distsgd.runner.errors import InterruptedRunError
-from distsgd.runner.launchers.failures import first_failure
+from distsgd.runner.launchers.failures import error_of, first_failure
 from distsgd.runner.launchers.fork_server import accept_ctrl_c
 from distsgd.runner.runs.folder import RunFolder
 
@@ -39,7 +39,7 @@ class SideBySide:
             if self._signal or process.exitcode == -signal.SIGINT:  # Ctrl-C may reach the child first
                 raise InterruptedRunError(self._signal or signal.SIGINT)
             hint = OUT_OF_MEMORY if process.exitcode == -signal.SIGKILL else ""
-            raise first_failure(RunFolder(folder), 0, process.exitcode).as_error(hint)
+            raise error_of(first_failure(RunFolder(folder).log_folder, 0, process.exitcode), hint)
 
     def stop(self, number: int) -> None:
         """Terminate the running simulations after signal `number`, and start no more."""

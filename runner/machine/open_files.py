@@ -7,7 +7,7 @@ ENOUGH = 1 << 20  # containers may allow 1,000 times more, and some libraries lo
 
 
 def allow_many() -> None:
-    """Raise the soft limit to the hard one. Child processes inherit it, as a SLURM job inherits that of the shell."""
+    """Raise the soft limit to the hard one. Child processes and submitted SLURM jobs inherit it."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     most = ENOUGH if hard == resource.RLIM_INFINITY else min(hard, ENOUGH)
     if soft != resource.RLIM_INFINITY and soft < most:

@@ -26,5 +26,6 @@ def check_torch() -> None:
             import torch.distributed  # noqa: F401
         except Exception as error:
             message = (str(error).strip().splitlines() or [type(error).__name__])[0]
-            problem, remedy = f"torch does not load with this value ({message})", f"unset {' '.join(suspects)}"
+            others = "".join(f" and {name}={os.environ[name]}" for name in suspects[1:])
+            problem, remedy = f"torch does not load with this value{others} ({message})", f"unset {' '.join(suspects)}"
             raise ConfigError(suspects[0], os.environ[suspects[0]], problem, remedy) from error

@@ -38,7 +38,7 @@ class Breaks(AllReduce):
                     os.kill(os.getpid(), signal.SIGKILL)
                 if self.how == "leaves":
                     os._exit(3)
-                if self.how == "pretends":  # to have come to its end
+                if self.how == "pretends":  # exits as if it had finished
                     os._exit(0)
                 if self.how == "exits":
                     sys.exit()

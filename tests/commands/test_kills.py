@@ -25,13 +25,13 @@ SGP = ("algorithm=sgp", "algorithm.overlap=1", "algorithm.merge=exact")
 
 
 def reached(folder: Path) -> int:
-    """The step of the newest complete checkpoint of the only run."""
+    """Return the step of the only run's newest complete checkpoint."""
     found = [checkpoints.newest(run) for run in runs(folder)]
     return found[0]["step"] if found and found[0] else 0
 
 
 def kill_all(process: subprocess.Popen[str]) -> None:
-    """SIGKILL for every process that the command has started, and itself."""
+    """Send SIGKILL to the command and to every process that it started."""
     while living := session(process.pid):
         for pid in living:
             with contextlib.suppress(ProcessLookupError):  # it has ended meanwhile
@@ -40,7 +40,7 @@ def kill_all(process: subprocess.Popen[str]) -> None:
 
 
 def pid_of(rank: int, process: subprocess.Popen[str], run: Path) -> int:
-    """The process that writes this rank's log."""
+    """Return the id of the process that writes this rank's log."""
     log = run / f"log/rank-{rank:05d}.log"
     [pid] = [pid for pid in session(process.pid) if Path(f"/proc/{pid}/fd/1").resolve() == log]
     return pid
@@ -56,7 +56,7 @@ def kill_again_and_again(typed: tuple[str, ...], folder: Path, kills: int) -> No
         kill_all(process)
     done = type_in(*typed, cwd=folder)
     assert done.status == 0, done.stderr + done.stdout
-    assert "from step" in done.stdout
+    assert "resumes from step" in done.stdout
 
 
 def test_it_comes_to_the_same_end_however_often_it_is_killed(tmp_path: Path) -> None:
@@ -104,7 +104,7 @@ def test_a_signal_to_one_process_stops_all_of_them_at_a_checkpoint(method: tuple
     assert f"stopped at step {step}, after SIGUSR2" in content(run / "state.json")["reason"]
     again = type_in(*typed, cwd=tmp_path)
     assert again.status == 0, again.stdout
-    assert f"from step {step}" in again.stdout
+    assert f"resumes from step {step}" in again.stdout
     if "algorithm=downpour" not in typed:
         whole = tmp_path / "whole"
         whole.mkdir()
@@ -125,7 +125,7 @@ def test_a_signal_stops_it_also_when_worker_0_waits_for_the_others_to_finish(tmp
     run = the_run(tmp_path)
     frozen = pid_of(1, process, run)
     os.kill(frozen, signal.SIGSTOP)
-    time.sleep(3)  # worker 0 comes to its end; were the machine too busy for that, the rest would hold all the same
+    time.sleep(3)  # lets worker 0 finish; on a machine too busy for that, the test still passes
     os.kill(pid_of(0, process, run), signal.SIGUSR2)
     os.kill(frozen, signal.SIGCONT)
     finish(process)

@@ -104,7 +104,7 @@ def test_a_bar_of_a_virtual_run(tmp_path: Path) -> None:
 def test_a_bar_of_a_run_for_the_time_only(tmp_path: Path) -> None:
     samples = "problem.train_samples=6400"  # 25 iterations
     typed = (*VIRTUAL, "problem=none", "cost=resnet50_v100", samples, "epochs=200")
-    uneven = "cluster.compute.distribution=lognormal"  # or the whole run would be over at once
+    uneven = "cluster.compute.distribution=lognormal"  # otherwise the run would end before a bar is drawn
     status, drawn = on_a_terminal(*typed, uneven, cwd=tmp_path)
     assert status == 0, drawn
     assert re.search(r"wall time left epoch \d+\.\d/200  virtual time \d\S* (s|min)", drawn)

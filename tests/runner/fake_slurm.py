@@ -13,7 +13,7 @@ for word; do case $word in --clusters=*) cluster=${{word#*=}};; esac; done
 echo "$(basename "$0") $*" >> asked
 """
 SQUEUE = """\
-if env | grep -q '^SQUEUE_'; then exit 0; fi  # somebody's filter: nothing is left
+if env | grep -q '^SQUEUE_'; then exit 0; fi  # a user's filter hides all jobs
 [ -z "$SLURM_CLUSTERS" ] || cluster=$SLURM_CLUSTERS
 [ -e squeue.$cluster ] || { echo "squeue: error: '$cluster' can't be reached now" >&2; exit 1; }
 cat squeue.$cluster
@@ -75,7 +75,7 @@ class FakeSlurm:
         monkeypatch.setenv("PATH", f"{folder}:{os.environ['PATH']}")
 
     def say(self, command: str, *lines: str, cluster: str = "here") -> None:
-        """What squeue (`4|RUNNING|None|n1|1:00`) or sacct (`4|RUNNING`) answers from now on."""
+        """Set the answer of squeue (`4|RUNNING|None|n1|1:00`) or sacct (`4|RUNNING`)."""
         (self.folder / f"{command}.{cluster}").write_text("".join(f"{line}\n" for line in lines))
 
     def asked(self, command: str) -> list[str]:

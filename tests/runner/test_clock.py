@@ -41,7 +41,7 @@ def test_the_clock_stands_still_while_paused(fake: FakeTime) -> None:
 
 def test_the_device_is_waited_for_before_the_clock_is_read(fake: FakeTime) -> None:
     def synchronize() -> None:
-        fake.now += 1  # what the device still had to do
+        fake.now += 1  # the device finishes its queued work
 
     clock = TrainingClock(synchronize)
     assert clock.now() == 1

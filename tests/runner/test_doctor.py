@@ -41,7 +41,7 @@ def test_here_runs_can_run(tmp_path: Path, bin_only: Path, capsys: pytest.Captur
         "free": told["free"],
     }
     assert lines[-1].startswith("0 failed, ")
-    assert not (tmp_path / "results").exists()  # it looks, and leaves nothing
+    assert not (tmp_path / "results").exists()  # the checks create no files
 
 
 def test_processes_that_cannot_meet_are_told() -> None:

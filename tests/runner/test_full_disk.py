@@ -18,14 +18,14 @@ NO_ROOM = r"cannot be written \(No space left on device\)"
 
 
 def fill(path: Path) -> Path:
-    """Whoever opens this path finds a full disk."""
+    """Make writes to this path fail as on a full disk."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.symlink_to("/dev/full")
     return path
 
 
 def next_to(path: Path) -> Path:
-    """The temporary file that takes the place of another."""
+    """Return the temporary file that is written first and then renamed."""
     return path.with_name(f".{path.name}.{os.getpid()}")
 
 
@@ -46,7 +46,7 @@ def test_what_was_there_stays(tmp_path):
     with pytest.raises(UnwritableError, match=rf"summary.json: {NO_ROOM}"):
         write_json(path, {"top1": 0.1})
     assert read_json(path) == {"top1": 0.9}
-    assert list(tmp_path.iterdir()) == [path]  # half a file would take the room of others
+    assert list(tmp_path.iterdir()) == [path]  # a half-written file would waste space
 
 
 def test_a_state_can_be_written_all_the_same(tmp_path):

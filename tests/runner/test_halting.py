@@ -16,7 +16,7 @@ STEPS = 10_000
 
 
 class Lockstep:
-    """Processes, as threads, of which none gets further ahead of the slowest than so many steps."""
+    """Threads stand in for processes. Each stays within a fixed number of steps of the slowest."""
 
     def __init__(self, size: int, lead: int) -> None:
         self.draws, self.lead = [0] * size, lead

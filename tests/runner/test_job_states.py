@@ -8,6 +8,8 @@ from fake_slurm import FakeSlurm
 from test_jobs import BEGINS, KILLED, NODE_FAILURE, SCANCEL, report, say, submitted
 from typer.testing import CliRunner, Result
 
+from distsgd.runner.commands import stopping
+from distsgd.runner.errors import QueueError
 from distsgd.runner.experiments import app
 from distsgd.runner.launchers import jobs, queue
 from distsgd.runner.runs.files import read_json, write_json
@@ -28,14 +30,14 @@ def experiments(*arguments: str) -> Result:
 
 
 def of_cluster(folder: Path, cluster: str) -> Path:
-    """The same run, submitted to that cluster."""
+    """Record in job.json that the run was submitted to `cluster`."""
     job = read_json(folder / "job.json") or {}
     write_json(folder / "job.json", job | {"cluster": cluster})
     return folder
 
 
 def where(folder: Path) -> str | None:
-    """The state of a run's job after SLURM has been asked; None where it is over."""
+    """Ask SLURM and return the state of a run's job, or None if the job has ended."""
     there = jobs.settle([folder])
     assert (RunFolder(folder).status() in ("queued", "running")) == (folder in there)
     return there[folder].state if folder in there else None
@@ -141,7 +143,7 @@ def test_a_job_is_looked_for_on_its_own_cluster(
     assert jobs.settle([lost], said.append) == {}
     assert "'nowhere' can't be reached" in said[0]
     assert RunFolder(lost).status() == "running"
-    old = submitted(tmp_path / "old")  # before jobs named their clusters
+    old = submitted(tmp_path / "old")  # an older job.json, without a cluster
     monkeypatch.setenv("SLURM_CLUSTERS", "there")
     assert where(old) == "RUNNING"
 
@@ -158,3 +160,15 @@ def test_what_may_begin_again_is_not_over(tmp_path: Path, slurm: FakeSlurm) -> N
     say(tmp_path, BEGINS + NODE_FAILURE)
     report(folder, 0, "RuntimeError: Connection closed by peer")
     assert where(folder) == queue.UNKNOWN
+
+
+def test_a_refused_cancellation_changes_nothing(tmp_path: Path, slurm: FakeSlurm) -> None:
+    folder = submitted(tmp_path)
+    before = RunFolder(folder).state()
+    slurm.say("squeue", RUNNING)
+    (slurm.folder / "scancel").write_text("#!/bin/sh\necho denied >&2; exit 1\n")
+    with pytest.raises(QueueError):
+        stopping.cancel({folder: {"job": "4"}})
+    done = experiments("cancel", "a4")
+    assert (done.exit_code, "scancel: denied" in done.stderr) == (1, True)
+    assert RunFolder(folder).state() == before

@@ -80,7 +80,7 @@ FULL = "RuntimeError: the disk is full"
 
 
 def submitted(results_dir: Path, job: str = "4", status: str = "running", **keys: Any) -> Path:
-    """A run of 2 nodes x 2 that was handed to SLURM as this job."""
+    """Create a run with 2 nodes of 2 GPUs that was submitted as `job`."""
     keys = {"nodes": 2, "gpus_per_node": 2} | keys
     folder = write_run(results_dir, identity=f"a{job}", status=status, **keys)
     config = json.loads((folder / "config.yaml").read_text())
@@ -99,7 +99,7 @@ def say(results_dir: Path, text: str, task: int = 0, job: str = "4") -> None:
 
 
 def report(folder: Path, rank: int, error: str, when: float | None = None) -> None:
-    """A rank's report of an exception."""
+    """Write a rank's report of an exception."""
     row = {"rank": rank, "time": when or time.time(), "error": error, "traceback": f"Traceback\n{error}"}
     write_json(folder / f"log/rank-{rank:05d}.error.json", row)
 
@@ -198,7 +198,7 @@ def test_the_first_exception_counts_and_no_lost_connection(tmp_path: Path) -> No
     assert judge(folder) == ("failed", "rank 3 ended with exit code 7, without an exception")
     report(folder, 3, FULL, when=52.0)
     assert judge(folder) == ("failed", f"rank 3: {FULL}")
-    assert judge(folder, since=60.0)[1] != f"rank 3: {FULL}"  # of an earlier life
+    assert judge(folder, since=60.0)[1] != f"rank 3: {FULL}"  # the report is from an earlier attempt
 
 
 def test_only_the_last_life_of_a_requeued_job_counts(tmp_path: Path) -> None:
@@ -206,7 +206,7 @@ def test_only_the_last_life_of_a_requeued_job_counts(tmp_path: Path) -> None:
     say(tmp_path, BEGINS + NODE_FAILURE + BEGINS + REQUEUE + BEGINS + KILLED)
     assert judge(folder) == ("failed", "rank 3 was killed by SIGKILL, on node n2")
     step = NODE_FAILURE.splitlines(keepends=True)[0].replace("JOB 4", "STEP 4.0")
-    say(tmp_path, BY_NODE + step, task=2)  # which has no such marks, but times
+    say(tmp_path, BY_NODE + step, task=2)  # in this file, only timestamps separate the attempts
     assert judge(folder)[1] == "node failure: a node of job 4 went down"
     assert judge(folder, since=2e10) == ("failed", "rank 3 was killed by SIGKILL, on node n2")
 
@@ -220,7 +220,7 @@ def test_tasks_are_no_ranks_where_there_are_servers() -> None:
 
 @pytest.fixture
 def slurm(monkeypatch: pytest.MonkeyPatch) -> dict[str, queue.Job]:
-    """A queue that holds what a test puts there; no SLURM is asked."""
+    """Replace SLURM's queue with a dict that the test fills."""
     there: dict[str, queue.Job] = {}
     monkeypatch.setattr(queue, "available", lambda: True)
     monkeypatch.setattr(queue, "jobs", lambda ids, _: {job: there[job] for job in ids if job in there})
@@ -247,7 +247,7 @@ def test_settling_writes_the_state_of_what_is_over_only(tmp_path: Path, slurm: d
     }
     state = json.loads((tmp_path / "runs/sgp/a4/state.json").read_text())
     assert state["reason"].startswith("rank 3 was killed")
-    assert state["pid"] == 1  # what else stood there stays
+    assert state["pid"] == 1  # the other fields are kept
 
 
 def test_who_sent_the_signal_is_found_out_once(tmp_path: Path, slurm: dict[str, queue.Job]) -> None:

@@ -27,7 +27,7 @@ fcntl.flock = flock
 
 @pytest.fixture(params=["flock", "no flock"])
 def preamble(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    """For processes that the test starts; this one has the same kind of file system."""
+    """Give this process and those that the test starts the same kind of file system."""
     if request.param == "flock":
         return ""
 
@@ -49,7 +49,7 @@ with lock(Path(sys.argv[1])) as mine:
 
 
 def holder(folder: Path, preamble: str = "") -> subprocess.Popen[str]:
-    """Another process that takes the lock, says whether it got it, and keeps it until its input ends."""
+    """Start a process that tries to take the lock, prints the result, and holds it until its input ends."""
     command = [sys.executable, "-c", preamble + HOLD, str(folder)]
     return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
@@ -65,7 +65,7 @@ def test_one_launcher_holds_a_run(tmp_path, preamble):
         assert said(other) == "True"
         with lock(folder) as mine:
             assert not mine
-        with lock(folder) as mine:  # being refused has not broken the other's hold
+        with lock(folder) as mine:  # the refused attempt has not released the lock
             assert not mine
         with lock(tmp_path / "sgp" / "another") as mine:
             assert mine
@@ -112,7 +112,7 @@ def test_two_never_hold_it_at_once(tmp_path, preamble):
 
 def test_a_run_is_deserted_when_its_launcher_was_killed(tmp_path, preamble):
     folder = tmp_path / "abc"
-    assert not deserted(folder)  # nobody was ever there
+    assert not deserted(folder)  # the run was never locked
     with holder(folder, preamble) as other:
         assert said(other) == "True"
         assert not deserted(folder)
@@ -121,7 +121,7 @@ def test_a_run_is_deserted_when_its_launcher_was_killed(tmp_path, preamble):
     with lock(folder) as mine:
         assert mine
         assert not deserted(folder)
-    assert not deserted(folder)  # its launcher has left in good order
+    assert not deserted(folder)  # its launcher exited normally
 
 
 ASK = """
@@ -170,7 +170,7 @@ def test_a_file_system_without_locks_is_known(tmp_path, preamble):
 
 
 def test_another_machines_lease_holds_while_it_is_touched(tmp_path):
-    """Whether this machine has flock or not, which may differ from the other's."""
+    """The lease counts whether or not this machine has flock."""
     folder, lease = tmp_path / "abc", tmp_path / ".abc.lease"
     (tmp_path / ".abc.lock").touch()
     lease.write_text("another-machine/pid:[1] 1 1 node-b\n")

@@ -13,7 +13,7 @@ from distsgd.runner.machine import resources
 
 @pytest.fixture(autouse=True)
 def large(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A machine with 16 cores, whose control groups a test makes."""
+    """Fake a machine with 16 cores. The test creates its control groups."""
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(16)))
     monkeypatch.setattr(resources, "GROUPS", tmp_path)
     monkeypatch.setattr(resources, "MEMBERSHIP", tmp_path / "membership")

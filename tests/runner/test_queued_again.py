@@ -56,7 +56,7 @@ def test_the_batch_script_does_it_and_for_this_cell_alone(tmp_path: Path, slurm:
     assert slurm.asked("scontrol") == []
     assert end("true").returncode == 0
     assert slurm.asked("scontrol") == ["requeue 4_1"]
-    assert end("(exit 3)").returncode == 3  # its next life ends otherwise
+    assert end("(exit 3)").returncode == 3  # the next attempt fails, and is not requeued
     assert len(slurm.asked("scontrol")) == 1
 
 

@@ -30,13 +30,13 @@ def on_slurm(*overrides: str, **more: Any) -> Config:
 
 
 def script(*overrides: str, jobs: int = 1, **more: Any) -> list[str]:
-    """The lines of the script for so many jobs."""
+    """Return the lines of the batch script."""
     [cell] = slurm._placed([(on_slurm(*overrides, **more), [])])
     return slurm._request([cell] * jobs, Path("/shared/place"))[0].splitlines()
 
 
 def asked(lines: list[str]) -> dict[str, str]:
-    """The options in a script, unquoted."""
+    """Return a script's #SBATCH options, unquoted."""
     flags = [word for line in lines if line.startswith("#SBATCH ") for word in shlex.split(line)[1:]]
     return {flag.partition("=")[0].removeprefix("--"): flag.partition("=")[2] for flag in flags}
 
@@ -303,7 +303,7 @@ def test_the_array_and_its_cap() -> None:
 
 
 def test_a_hostile_place_reaches_python_as_it_is(tmp_path: Path) -> None:
-    """The script, run by bash, with an srun that writes down what it is given."""
+    """Bash runs the script with a fake srun that records its arguments."""
     place = tmp_path / HOSTILE
     [cell] = slurm._placed([(on_slurm("launcher.snapshot=true", "launcher.setup=['export A=\"1 2\"']"), [])])
     text = slurm._request([cell], place)[0]
@@ -369,4 +369,4 @@ def test_sbatchs_words_and_what_to_do(said: str) -> None:
 def test_jobs_meet_where_no_outgoing_connection_comes_from_and_neighbours_never_on_one_port(job: int) -> None:
     ports = [port(job + other) for other in range(1001)]  # the largest array of SLURM's default
     assert len({*ports}) == len(ports)
-    assert 1024 < min(ports) <= max(ports) < 32768  # where Linux begins, unless told otherwise
+    assert 1024 < min(ports) <= max(ports) < 32768  # Linux gives higher ports to outgoing connections

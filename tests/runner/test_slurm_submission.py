@@ -1,16 +1,21 @@
 """Tests submitting to a fake SLURM: the environment of sbatch, and sweeps that hit a limit."""
 
 import json
+import os
+import signal
+import socket
 import subprocess
 from pathlib import Path
 
 import pytest
+from commandline import until
 from fake_slurm import FakeSlurm
 from harness import configure
 from rich.console import Console
 
 from distsgd.runner.launchers import slurm as launcher
 from distsgd.runner.runs.files import read_json
+from distsgd.runner.runs.folder import RunFolder
 
 
 @pytest.fixture
@@ -35,7 +40,7 @@ def jobs() -> dict[str, str]:
 
 
 def handed_over(slurm: FakeSlurm, number: int = 0) -> dict[str, str]:
-    """The environment of a submission."""
+    """Return the environment in which sbatch was called."""
     lines = (slurm.folder / f"env.{number}").read_text().splitlines()
     return {key: value for key, _, value in (line.partition("=") for line in lines)}
 
@@ -71,7 +76,7 @@ def test_of_a_sweep_as_much_is_submitted_as_slurm_takes(slurm: FakeSlurm, capsys
     both = jobs()
     assert first.items() <= both.items()
     assert len(set(both.values())) == len(both) == 8
-    assert not [*Path("results/runs").glob("*/.earlier")]  # what never began leaves nothing behind
+    assert not [*Path("results/runs").glob("*/.earlier")]  # runs that never started are not set aside
 
 
 def test_a_sweep_that_is_too_large_for_an_array_becomes_several(
@@ -83,7 +88,7 @@ def test_a_sweep_that_is_too_large_for_an_array_becomes_several(
     arrays = [job.partition("_")[0] for job in jobs().values()]
     assert sorted(map(arrays.count, set(arrays))) == [2, 2, 2, 2]
     refused = [line for line in slurm.asked("sbatch") if not line.startswith("--test-only")]
-    assert len(refused) == 4  # each was taken: sbatch tries for minutes where it is not
+    assert len(refused) == 4  # all were accepted; a rejected sbatch would retry for minutes
 
 
 def test_nothing_of_an_outer_job_is_handed_on(
@@ -91,7 +96,7 @@ def test_nothing_of_an_outer_job_is_handed_on(
 ) -> None:
     outer = ("SLURM_JOB_ID", "SLURM_CPU_BIND", "SLURM_MEM_PER_CPU", "SRUN_CPUS_PER_TASK", "SBATCH_MEM_BIND")
     torch = ("MASTER_ADDR", "MASTER_PORT", "RANK", "WORLD_SIZE", "LOCAL_RANK", "TORCHELASTIC_RUN_ID")
-    asked = ("SBATCH_TIMELIMIT", "SBATCH_PARTITION")  # by the run itself
+    asked = ("SBATCH_TIMELIMIT", "SBATCH_PARTITION")  # the run sets these options itself
     kept = ("SLURM_CONF", "SBATCH_ACCOUNT", "SBATCH_EXPORT", "OMP_NUM_THREADS")
     for name in (*outer, *torch, *asked, *kept):
         monkeypatch.setenv(name, "1")
@@ -111,3 +116,32 @@ def test_the_login_token_reaches_sbatch_but_not_the_tasks(
     [script] = Path("results/runs/.slurm").glob("*/*_submission.sh")
     assert subprocess.run(["bash", script], check=True, capture_output=True, text=True).stdout == "token: none\n"
     assert not [path for path in Path("results").rglob("*") if path.is_file() and b"made-up-token" in path.read_bytes()]
+
+
+SRUN = """#!/bin/bash
+export SLURM_NTASKS=2 SLURM_JOB_NUM_NODES=2 SLURM_LOCALID=0 SLURMD_NODENAME=localhost SLURM_JOB_NODELIST=localhost
+for node in 1 0; do
+    MASTER_PORT=$FREE_PORT SLURM_NODEID=$node SLURM_PROCID=$node "${@: -5}" &  # python -u -m submitit... folder
+    echo $! > task$node
+done
+wait $(cat task0) && wait $(cat task1)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.multiproc
+def test_the_batch_script_trains_requeues_and_resumes(slurm: FakeSlurm, capsys: pytest.CaptureFixture[str]) -> None:
+    def start(restarts: int) -> subprocess.Popen[bytes]:
+        with socket.create_server(("localhost", 0)) as probe:
+            job = {"SLURM_JOB_ID": "1", "SLURM_RESTART_COUNT": str(restarts), "FREE_PORT": str(probe.getsockname()[1])}
+        return subprocess.Popen(["bash", Path("results", run.job()["script"])], env=os.environ | job)
+
+    assert submit(capsys, "algorithm=sgp", "epochs=4", "launcher.timeout_s=120")[0] == 0
+    [run] = (RunFolder(path.parent) for path in Path("results/runs").glob("*/*/job.json"))
+    (slurm.folder / "srun").write_text(SRUN)
+    with start(restarts=0) as first:
+        until(lambda: run.status() == "running", "rank 0 watches for signals")
+        os.kill(int(Path("task0").read_text()), signal.SIGUSR2)
+    assert (first.returncode, run.status(), slurm.asked("scontrol")[-1]) == (0, "queued", "requeue 1")
+    assert start(restarts=1).wait() == 0
+    assert (run.state()["status"], run.summary()["restarts"]) == ("finished", 1)

@@ -15,6 +15,7 @@ from typer.testing import CliRunner, Result
 from distsgd.runner.commands import waiting
 from distsgd.runner.commands.status import TAIL_BYTES, tail
 from distsgd.runner.experiments import app
+from distsgd.runner.launchers.progress import Tail
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.report.screen import screen
 from distsgd.runner.runs.finding import find_runs
@@ -161,7 +162,7 @@ def test_the_log_is_that_of_the_rank_that_failed_first(results: Path) -> None:
     ]
     assert experiments("logs", "bb", "--rank", "0", "-n", "1").stdout == "last words\n"
     (results / "runs/sgp/bb0000000003/log/rank-00001.log").write_text("Traceback\nOSError: full\n")
-    assert experiments("logs", "bb").stdout == "Traceback\nOSError: full\n"  # once is enough
+    assert experiments("logs", "bb").stdout == "Traceback\nOSError: full\n"  # the traceback is not repeated
     assert "does not exist yet" in experiments("logs", "ab").stderr
 
 
@@ -188,6 +189,21 @@ def test_waiting_on_a_terminal_shows_bars_and_failures(
     drawn = capsys.readouterr().out
     assert re.search(r"sgp 4 nodes seed 1 .*━.* epoch 2\.5/10  90 s left", drawn)
     assert drawn.count(FULL) == 1
+
+
+@pytest.mark.parametrize("arguments", [("wait", "ab"), ("logs", "ab", "-f")])
+def test_ctrl_c_while_following(results: Path, arguments: tuple[str, ...], monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(_: float) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("time.sleep", interrupt)
+    assert experiments(*arguments).exit_code == 130
+
+
+def test_a_tail_starts_with_the_rows_that_exist(tmp_path: Path) -> None:
+    path = tmp_path / "rows.jsonl"
+    path.write_text('{"step": 1}\n')
+    assert (Tail(path).new(), Tail(path, new_only=True).new()) == ([{"step": 1}], [])
 
 
 def test_the_tail_of_a_file_of_rows(tmp_path: Path) -> None:

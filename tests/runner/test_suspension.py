@@ -102,7 +102,7 @@ def stopped_midway(config: Config, folder: str) -> None:
         if next(calls) == 15 and torch.distributed.get_rank() == 1:
             me = os.getpid()
             script = f"kill -STOP {me}; sleep {STOP_S}; kill -CONT {me}"
-            subprocess.Popen(["sh", "-c", script], env={"PATH": os.defpath}).wait()  # some test may have set another
+            subprocess.Popen(["sh", "-c", script], env={"PATH": os.defpath}).wait()  # another test may change PATH
         return gradient(self, *arguments)
 
     Problem.gradient = interrupted  # type: ignore[method-assign]

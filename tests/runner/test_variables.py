@@ -43,3 +43,6 @@ def test_torch_is_loaded_early_only_where_it_may_fail(monkeypatch: pytest.Monkey
     monkeypatch.setenv("TORCH_LOGS", "recompiles")
     with refused("TORCH_LOGS", "recompiles", mentions="torch"):
         variables.check_torch()
+    monkeypatch.setenv("TORCH_DISTRIBUTED_DEBUG", "nonsense")
+    with refused("TORCH_LOGS", "recompiles", mentions="TORCH_DISTRIBUTED_DEBUG=nonsense"):
+        variables.check_torch()

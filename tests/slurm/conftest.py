@@ -32,7 +32,7 @@ def a_slurm_that_answers() -> None:
 
 @pytest.fixture
 def slurm(tmp_path: Path) -> Iterator[Path]:
-    """An empty folder for a test's results. Whatever job writes its output below it is cancelled at the test's end."""
+    """Yield an empty results folder. After the test, cancel all jobs that write their output below it."""
     folder = tmp_path / "results"
     folder.mkdir()
     yield folder
@@ -43,7 +43,7 @@ def slurm(tmp_path: Path) -> Iterator[Path]:
 
 
 def _why_not() -> str | None:
-    """The reason why these tests cannot run here; None where they can."""
+    """Return why these tests cannot run here, or None if they can."""
     hint = "`scripts/slurm_box start` (as root) starts one."
     if shutil.which("sbatch") is None:
         return f"There is no SLURM here: no sbatch. {hint}"
@@ -55,7 +55,7 @@ def _why_not() -> str | None:
 
 
 def _jobs_writing_below(folder: Path) -> list[str]:
-    fields = "--Format=JobID:20,STDOUT:400"  # the raw id: of an array, one for each element that has begun
+    fields = "--Format=JobID:20,STDOUT:400"  # each started job of an array has its own JobID
     done = subprocess.run(["squeue", "--noheader", fields], check=True, capture_output=True, text=True)
     rows = (line.partition(" ")[::2] for line in done.stdout.splitlines())
     return [job for job, output in rows if Path(output.strip()).is_relative_to(folder)]

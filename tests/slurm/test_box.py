@@ -25,7 +25,7 @@ def box(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def submit(folder: Path, *arguments: str) -> str:
-    """Submit a job that writes into `folder`; its id."""
+    """Submit a job that writes into `folder`, and return its id."""
     command = ["sbatch", "--parsable", f"--output={folder}/out", "--open-mode=append", *arguments]
     return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
 

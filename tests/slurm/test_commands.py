@@ -21,7 +21,7 @@ from distsgd.algorithms.allreduce import AllReduce
 @dataclass
 class Breaks(AllReduce):
     how: str = "never"
-    when: str = ""  # this file is there
+    when: str = ""  # rank 1 fails once this file exists
 
     async def run(self, worker):
         async for x in super().run(worker):
@@ -53,7 +53,7 @@ def status(folder: Path, *which: str) -> dict[str, dict[str, Any]]:
 
 
 def queued(*jobs: str) -> list[str]:
-    """Those of these jobs that squeue lists."""
+    """Return those of the jobs that squeue lists."""
     command = ["squeue", "--noheader", "--array", "--format=%i"]
     done = subprocess.run(command, check=True, capture_output=True, text=True)
     return sorted(set(done.stdout.split()) & set(jobs))
@@ -111,7 +111,7 @@ def test_each_failure_is_shown_as_what_it_was(broken: tuple[Path, Done, Done]) -
     folder, _, _ = broken
     run = by_how(folder)
     jobs = [job_of(each) for each in run.values()]
-    until(lambda: not queued(*jobs), "no job is left in the queue")  # one has said itself that it was stopped
+    until(lambda: not queued(*jobs), "no job is left in the queue")  # a run may record its stop before its job ends
     rows = status(folder)
     told = {how: (rows[run[how].name]["status"], rows[run[how].name]["reason"]) for how in HOW}
     assert told["raises"] == ("failed", "rank 1: RuntimeError: the disk is full")
@@ -134,7 +134,7 @@ def test_the_logs_of_a_failure(broken: tuple[Path, Done, Done]) -> None:
     run = by_how(folder)
     raised = experiments("logs", run["raises"].name[:8], cwd=folder)
     assert raised.lines[0] == "last words"
-    # Torch's C++ threads have been seen to add this one line, while a rank that has raised comes to its end.
+    # Torch's C++ threads sometimes print this line while a failed rank exits.
     last = -2 if raised.lines[-1] == "terminate called without an active exception" else -1
     assert raised.lines[last].endswith("RuntimeError: the disk is full")
     assert raised.stdout.count("RuntimeError: the disk is full") == 1

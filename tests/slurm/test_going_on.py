@@ -36,7 +36,7 @@ def preempt(run: Path) -> None:
 
 
 def kill_node(run: Path) -> None:
-    """The second node of the job goes down, and comes back."""
+    """Kill the job's second node, then boot it again."""
     node = "n" + str(content(run / "state.json")["nodes"]).rstrip("]")[-1]
     subprocess.run([BOX, "kill", node], check=True)
     time.sleep(1)
@@ -70,7 +70,7 @@ def disturbed(method: tuple[str, ...], happens: Callable[[Path], None], folder: 
 
 @pytest.fixture(scope="module")
 def whole(tmp_path_factory: pytest.TempPathFactory) -> Callable[[tuple[str, ...]], Path]:
-    """The same run, undisturbed, by the local launcher."""
+    """Return a function that trains the same run locally, without interruption."""
     known: dict[tuple[str, ...], Path] = {}
 
     def run(method: tuple[str, ...]) -> Path:
@@ -90,17 +90,17 @@ def test_a_preempted_job_goes_on(slurm: Path, whole: Callable[[tuple[str, ...]],
 
 
 def test_a_job_that_needs_more_than_its_time_goes_on_in_another(slurm: Path) -> None:
-    """Also where its tasks find none of SLURM's commands, as in a container."""
+    """The tasks have no SLURM commands on their PATH, as in a container."""
     typed = (*RUN, *ON_SLURM, *SGP, "checkpoint_every=null", "epochs=100", "evaluation.every=50")
     typed = (*typed, f"launcher.python='env PATH=/nowhere {sys.executable}'")
     done = type_in(*typed, "launcher.time=1", "launcher.signal=USR1", "launcher.signal_delay_s=20", cwd=slurm)
     assert done.status == 0, done.stderr
     run = the_run(slurm)
     until((run / "rank-00000.jsonl").exists, run)
-    # A fast machine would be done before it is warned. SLURM lets stopped processes go on when it signals them.
+    # Suspend the tasks, or a fast machine would finish before the signal. SLURM resumes them when it sends it.
     subprocess.run(["scancel", "--signal=STOP", job(run)], check=True)
     until(lambda: checkpoints.newest(run) is not None, run)
-    reasons: list[str] = []  # which follow the checkpoint, until the job begins again
+    reasons: list[str] = []  # state.json has a reason only between the checkpoint and the restart
     until(lambda: reasons.extend(filter(None, [content(run / "state.json")["reason"]])) or bool(reasons), run)
     until(lambda: (run / "summary.json").exists(), run)
     assert "after SIGUSR1" in reasons[0]
@@ -108,7 +108,7 @@ def test_a_job_that_needs_more_than_its_time_goes_on_in_another(slurm: Path) -> 
 
 
 def test_of_a_sweep_only_the_cell_that_is_warned_begins_again(slurm: Path) -> None:
-    """Also under a batch script that leaves it to the tasks, as those of the first release do."""
+    """Job 1 imitates the first release, whose batch scripts leave requeueing to rank 0."""
     typed = ("-m", "nodes=1", "gpus_per_node=1", "device=cpu", "model.hidden=[8]", "epochs=100000", "seed=0,1,2")
     old = 'launcher.setup=["[ $SLURM_ARRAY_TASK_ID != 1 ] || unset DISTSGD_AGAIN"]'
     done = type_in(*typed, *ON_SLURM, old, cwd=slurm)
@@ -123,8 +123,8 @@ def test_of_a_sweep_only_the_cell_that_is_warned_begins_again(slurm: Path) -> No
     assert [content(run / "state.json")["restarts"] for run in cells] == [0, 1, 1]
 
 
-# A checkpoint on a signal comes at a step of its own, so where a reducer of gradients begins anew its sums may differ
-# in the last bit; none of these methods has one.
+# A signal saves a checkpoint at an arbitrary step. Restarting torch's gradient reducer there may change the last bit
+# of its sums, so these methods are ones that do not use it.
 @pytest.mark.parametrize("happens", [warn, requeue, kill_node])
 @pytest.mark.parametrize("method", [SGP, HIER_AVG], ids=["sgp", "hier_avg"])
 def test_it_comes_to_the_same_end(

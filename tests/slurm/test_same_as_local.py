@@ -16,7 +16,7 @@ METHODS = {
 
 
 def the_only(folder: Path, method: str) -> dict[str, Path]:
-    """The runs of a method, by launcher."""
+    """Return the runs of a method, by launcher."""
     found = [path.parent for path in folder.glob(f"results/runs/{method}/*/summary.json")]
     return {content(run / "summary.json")["launcher"]: run for run in found}
 

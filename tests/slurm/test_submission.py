@@ -50,13 +50,13 @@ def job(run: Path) -> str:
 
 
 def finished(folder: Path, count: int = 1) -> list[Path]:
-    """The runs below a folder, once all of them have finished."""
+    """Wait until all runs below a folder have finished, and return them."""
     deadline = time.monotonic() + PATIENCE_S
     while not (len(runs(folder)) == count and all((run / "summary.json").exists() for run in runs(folder))):
         states = {run.name: content(run / "state.json") for run in runs(folder)}
         assert "failed" not in {state["status"] for state in states.values()}, states
         raised = [path.read_text() for run in runs(folder) for path in run.glob("log/*.error.json")]
-        assert not raised, raised  # its state says so only once somebody looks
+        assert not raised, raised  # state.json shows a failure only after a command has read the run
         assert time.monotonic() < deadline, states
         time.sleep(0.2)
     return runs(folder)
@@ -210,7 +210,7 @@ REFUSED = {
 
 
 def all_nodes_up() -> list[str]:
-    """The names of all nodes, once none of them is down, as they are for a while after tests that end them."""
+    """Wait until all nodes are up, and return their names. An earlier test may have killed one."""
     deadline = time.monotonic() + PATIENCE_S
     while True:
         done = subprocess.run(["sinfo", "-h", "-N", "-o", "%N %t"], check=True, capture_output=True, text=True)
