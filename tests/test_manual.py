@@ -5,15 +5,17 @@ from __future__ import annotations
 import json
 import os
 import re
+import runpy
 import shlex
 import subprocess
 import sys
 from pathlib import Path
+from statistics import mean
 
 import pytest
 
 ROOT = Path(__file__).parent.parent
-PAGES = [ROOT / "README.md", ROOT / "DESIGN.md", *sorted((ROOT / "docs").glob("*.md"))]
+PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").glob("*.md"))]
 README, EXTENDING = (ROOT / "README.md").read_text(), (ROOT / "docs/extending.md").read_text()
 
 
@@ -37,13 +39,15 @@ def summary(typed: str, folder: Path, epochs: int = 2) -> dict[str, object]:
 @pytest.mark.multiproc
 @pytest.mark.parametrize("named", [False, True], ids=["by its class", "by its file"])
 def test_the_example_algorithm_runs_from_outside_the_checkout(named: bool, tmp_path: Path) -> None:
-    [code] = blocks("python", README)
+    [code] = [block for block in blocks("python", README) if "Stepwise" in block]
     assert len([line for line in code.splitlines() if line.strip()]) <= 20
     (tmp_path / "periodic_averaging.py").write_text(code)
     (tmp_path / "conf/algorithm").mkdir(parents=True)
     (tmp_path / "conf/algorithm/periodic_averaging.yaml").write_text(blocks("yaml", EXTENDING)[0])
     [typed] = re.findall(
-        "run-experiment algorithm=periodic_averaging .* conf" if named else "run-experiment algorithm._target_=.*",
+        "run-experiment algorithm=periodic_averaging .* conf"
+        if named
+        else "run-experiment algorithm=periodic_averaging:.*",
         EXTENDING if named else README,
     )
     result = summary(typed, tmp_path)
@@ -57,7 +61,7 @@ def test_the_other_examples_run_together(tmp_path: Path) -> None:
     for code in blocks("python", EXTENDING):
         if file := re.match(r'"""(\w+\.py)"""', code):
             (tmp_path / file[1]).write_text(code)
-    [typed] = re.findall(r"run-experiment .*mydata\.bright.*", EXTENDING)
+    [typed] = re.findall(r"run-experiment .*mydata:bright.*", EXTENDING)
     result = summary(typed, tmp_path, epochs=10)
     assert result["top1_mean_model"] > 0.8
     names = {key: result[key] for key in ("model", "dataset", "topology", "schedule")}
@@ -70,13 +74,15 @@ def test_a_late_mean_and_a_compression_run_as_they_are_typed(tmp_path: Path) -> 
     for name in ("late_layer.LateLayer", "half.Half"):
         (tmp_path / name).mkdir()
         (tmp_path / name / f"{name.partition('.')[0]}.py").write_text(files[f"{name.partition('.')[0]}.py"])
-        [typed] = re.findall(rf"`(run-experiment .*{name}.*?)`", EXTENDING)
+        [typed] = re.findall(rf"`(run-experiment .*{name.replace('.', ':')}.*?)`", EXTENDING)
         assert summary(typed, tmp_path / name, epochs=2)["top1_mean_model"] > 0.3
 
 
 def test_every_option_that_the_manual_names_exists() -> None:
     for page in PAGES:
-        for group, option in re.findall(r"\b(algorithm|topology|dataset|model|launcher)=(\w+)", page.read_text()):
+        for group, option in re.findall(
+            r"\b(algorithm|topology|dataset|model|launcher)=(\w+)\b(?![\w.]*:)", page.read_text()
+        ):
             for name in option.split(","):
                 of_users = name in ("periodic_averaging", "mycluster", "shapes")
                 assert of_users or (ROOT / "conf" / group / f"{name}.yaml").exists(), f"{page.name}: {group}={name}"
@@ -84,5 +90,24 @@ def test_every_option_that_the_manual_names_exists() -> None:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_links_lead_somewhere(page: Path) -> None:
-    for link in re.findall(r"\]\(([^)#:]+)[^)]*\)", page.read_text()):
-        assert (page.parent / link).exists(), link
+    for link, anchor in re.findall(r"\]\(([^)#:]*)(?:#([^)]*))?\)", page.read_text()):
+        target = page.parent / link if link else page
+        assert target.exists(), link
+        if anchor:
+            headings = re.findall(r"^#+ (.*)", target.read_text().lower(), re.MULTILINE)
+            assert anchor in [re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings], link
+
+
+def test_the_first_screen_quotes_the_kept_runs() -> None:
+    seconds = runpy.run_path(str(ROOT / "scripts/readme_figure.py"))["seconds_by_method"]()
+    for method in ("AllReduce (DDP)", "Streaming DiLoCo, 4 bits", "one machine alone"):
+        assert f" {mean(seconds[method]):.0f} s" in README.partition("\n## ")[0]
+
+
+def test_the_example_model_trains(tmp_path: Path) -> None:
+    [code] = [block for block in blocks("python", README) if "def classifier" in block]
+    (tmp_path / "net.py").write_text(code)
+    [typed] = re.findall("run-experiment model=net:.*", README)
+    result = summary(f"{typed} launcher=simulated gpus_per_node=1", tmp_path)
+    assert result["model"] == "net.classifier"
+    assert result["top1_mean_model"] > 0.5
