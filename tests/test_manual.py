@@ -1,18 +1,16 @@
-"""What the manual shows is what happens: its examples run from outside the checkout, and its links lead somewhere."""
+"""The manual's examples run from outside the checkout, and its links work."""
 
 from __future__ import annotations
 
 import json
-import os
 import re
 import runpy
 import shlex
-import subprocess
-import sys
 from pathlib import Path
 from statistics import mean
 
 import pytest
+from commandline import type_in
 
 ROOT = Path(__file__).parent.parent
 PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").glob("*.md"))]
@@ -25,12 +23,10 @@ def blocks(language: str, text: str) -> list[str]:
 
 
 def summary(typed: str, folder: Path, epochs: int = 2) -> dict[str, object]:
-    """Of the run that a line of the manual makes, in a folder with the files of its examples."""
+    """Run a command from the manual in a folder with the example files, and return the run's summary."""
     command, *words = shlex.split(typed)
-    environment = {key: value for key, value in os.environ.items() if key != "PYTHONPATH"}
-    line = [str(Path(sys.executable).with_name(command)), *words, "device=cpu", f"epochs={epochs}"]
-    done = subprocess.run(line, cwd=folder, env=environment, capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout + done.stderr
+    done = type_in(*words, "device=cpu", f"epochs={epochs}", cwd=folder, command=command)
+    assert done.status == 0, done.stdout + done.stderr
     [path] = (folder / "results/runs").glob("*/*/summary.json")
     found: dict[str, object] = json.loads(path.read_text())
     return found
