@@ -109,7 +109,7 @@ class LocalOptimizer:
         is_done = self.is_plain_sgd and not self._needs_hooks and fused_sgd_step(self.optimizer, x, g)
         if not is_done:
             self.parameter.data = x
-            self.parameter.grad = g if self.is_fused else g.clone()
+            self.parameter.grad = g if self.is_fused else g.clone()  # other steps may change g in place
             if self._needs_hooks:
                 self.optimizer.step()
                 self._needs_hooks = False

@@ -88,7 +88,7 @@ class Member(ABC):
     def save(self) -> Saved:
         """Return this worker's complete state between two steps, as tensors and plain containers."""
         return {
-            "state": encode(self.state),
+            "state": encode(self.state),  # first, because finishing a pending gradient advances the counters
             "counters": {name: getattr(self, name) for name in self.counters},
             "optimizer": None if self.optimizer is None else self.optimizer.state_dict(),
             "buffers": self.buffers(),
@@ -145,6 +145,8 @@ class Member(ABC):
         if self._reserved_batch is None and self.batch_queue is not None:
             self._reserved_batch = self.batch_queue.take()
         return self._reserved_batch is not None
+
+    has_claim = reserve_batch  # the released name
 
     def next_batch(self) -> tuple[int, int]:
         """Use up a mini-batch. Return (slot, draw): the worker that would get it with equal shares, and its index."""

@@ -96,3 +96,6 @@ def instances_in(state: Any, kind: Any) -> list[Any]:
         state = [getattr(state, field.name) for field in dataclasses.fields(state)]
     children = state.values() if isinstance(state, dict) else state if isinstance(state, list | tuple) else ()
     return [found for child in children for found in instances_in(child, kind)]
+
+
+state_of = attributes  # the released name

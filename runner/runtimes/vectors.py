@@ -7,13 +7,13 @@ from torch import Tensor
 
 from distsgd.algorithms.worker import Payload, Vector
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.torch_shortcuts import lazy_copy, version
+from distsgd.runner.torch_shortcuts import is_untouched, lazy_copy, version
 
 RUNNER = str(Path(__file__).parents[1])
 
 
 def as_it_is(x: Vector) -> Vector:
-    """Return a copy-on-write snapshot of x. Every vector that a runtime keeps, sends or shares goes through here."""
+    """Return a copy of x, copy-on-write on a CPU. Runtimes use it for every vector that they keep, send or share."""
     return lazy_copy(x) if isinstance(x, Tensor) else x
 
 
@@ -32,3 +32,6 @@ def refuse_changed(x: Vector, since: int) -> None:
         f"{frame.f_code.co_filename}, line {frame.f_lineno}: x was changed in place between worker.gradient(x) and "
         "this await; await the gradient first, or change a copy: x = x.clone()"
     )
+
+
+all_as_they_are, is_as_given = snapshot, is_untouched  # the released names

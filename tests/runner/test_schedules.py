@@ -23,7 +23,7 @@ def sgd(lr: float = 0.8) -> torch.optim.SGD:
 
 
 def rates(optimizer, schedule, steps: int) -> list[float]:
-    """The learning rate of each of so many steps."""
+    """Return the learning rate of each step."""
     taken = []
     for _ in range(steps):
         taken.append(optimizer.param_groups[0]["lr"])
@@ -145,7 +145,7 @@ def test_any_scheduler_of_torch_steps_once_per_iteration():
         ("runner.schedules.Constant", "start_factor", -0.1, "0 and 1"),
         ("runner.schedules.Constant", "warmup", ..., "mean warmup_epochs"),
         ("torch.optim.lr_scheduler.StepLR", "step", ..., "mean step_size"),
-        (None, "_target_", "torch.optim.lr_scheduler.ReduceLROnPlateau", "step"),
+        (None, "_target_", "torch.optim.lr_scheduler.ReduceLROnPlateau", "step alone"),
     ],
 )
 def test_what_cannot_be_is_refused(target, key, value, fact):

@@ -27,7 +27,7 @@ def test_nobody_waits_for_one_that_is_away():
     times = play(timing(20, 3, "algorithm=allreduce", CONTINUE, *slow_one_dies)).times[0]
     steps = [later - earlier for earlier, later in itertools.pairwise(times)]
     assert steps[0] == pytest.approx(3 + 0.1 * 4 / 3, abs=1e-3)  # a ring of three
-    assert steps[-1] == pytest.approx(1 + 0.1, abs=1e-3)  # of two
+    assert steps[-1] == pytest.approx(1 + 0.1, abs=1e-3)  # a ring of two
 
 
 def test_all_must_not_be_away():
@@ -43,11 +43,11 @@ def test_methods_that_need_each_worker_are_refused(option):
 
 
 class Chatty(AllReduce):
-    """May send what its base does not."""
+    """A subclass, which may send other messages than its base class."""
 
 
 class ChattyBase(LocalSteps):
-    """Likewise."""
+    """Another subclass that may send other messages."""
 
 
 class Sure(AllReduce):

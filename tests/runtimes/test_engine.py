@@ -80,7 +80,7 @@ def test_what_is_ready_takes_no_time():
         seen.append(await Ready("at once"))
         seen.append(await alarm)
         seen.append(alarm.arrived)
-        yield await alarm  # once more: it is there
+        yield await alarm  # a second await returns at once
 
     start(engine, "hasty", hasty(), seen.append)
     engine.run()

@@ -94,7 +94,7 @@ def test_interfaces_that_another_program_has_named(gloo, nccl, unfit, monkeypatc
             monkeypatch.setenv(name, value)
     assert {*interfaces.unfit()} == unfit
     if any(os.environ[name] for name in unfit):
-        with pytest.raises(RunFailedError, match=r"_SOCKET_IFNAME=.* eth0$"):
+        with pytest.raises(RunFailedError, match=r"_SOCKET_IFNAME=.*no such network interface.* eth0$"):
             interfaces.settle_variables(several_machines=True)
     interfaces.settle_variables(several_machines=False)
     assert not unfit & {*os.environ}

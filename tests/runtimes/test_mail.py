@@ -23,7 +23,7 @@ times = st.floats(0.01, 3)
 
 @st.composite
 def troubles(draw: st.DrawFn, nodes: int) -> dict[str, Any]:
-    """Links of any pace that lose messages, and that may get faster while messages are on their way."""
+    """The links have any speed, lose messages, and may get faster while messages are in flight."""
     ends = st.lists(st.integers(0, nodes - 1), min_size=2, max_size=2, unique=True)
     slower = st.fixed_dictionaries(
         {"link": ends, "from_s": st.just(0), "until_s": times, "latency_factor": st.floats(2, 1e4)}
@@ -100,7 +100,7 @@ def test_a_lost_message_is_sent_again_until_it_arrives():
     assert [number for *_, number, _ in heard] == list(range(50))
     assert 70 < cluster.workers[0].mailed < 140  # 100 expected
     assert cluster.workers[0].split.bytes_sent == 50 * 8  # retransmissions are not counted
-    # Lost after 0.01 s, known to be so after another 0.01 s.
+    # The message is lost after 0.01 s, and the sender notices 0.01 s later.
     late = [time_s - 0.01 for *_, time_s in heard]
     assert max(late) > 0.019
     assert all(abs(time_s / 0.02 - round(time_s / 0.02)) < 1e-3 for time_s in late)
@@ -162,7 +162,7 @@ def test_a_server_beside_worker_0_delays_what_others_send_to_that(placement, del
 
 @pytest.mark.parametrize("shards", [1, 2, 4])
 def test_shards_of_a_server_share_the_load_where_each_has_a_link(shards):
-    """They beat one server as far as the senders' own links allow."""
+    """Several servers are faster than one, as far as the senders' own links allow."""
     heard: list[Any] = []
     talk(timing(1, 8, *SERVED, OWN, f"server.shards={shards}"), *push_once(heard))
     assert Counter(server for server, *_ in heard) == dict.fromkeys(range(8, 8 + shards), 8)
@@ -171,7 +171,7 @@ def test_shards_of_a_server_share_the_load_where_each_has_a_link(shards):
 
 @pytest.mark.parametrize("n", [2, 5])
 def test_asynchronous_sgd_takes_a_round_trip_more_than_its_gradient(n):
-    """In lockstep, all n push at once: the k-th to get through fetches after k pushes, and leaves the queue so."""
+    """In lockstep, all n push at once: the k-th worker to get through fetches after k pushes."""
     config = timing(1, n, "algorithm=async_sgd", "algorithm.budget=equal", OWN, "cluster.inter.latency_s=0.01")
     times = [times[0] for times in play(config).times]
     assert times == pytest.approx([1 + 2 * 0.01 + k * V / B + V / B for k in range(1, n + 1)], abs=1e-6)
@@ -193,7 +193,7 @@ def test_a_node_of_several_gpus_passes_a_vector_on_inside(gpus):
     assert came == [pytest.approx(V / B + (gpus - 1) * 0.001 + (gpus - 1) / gpus * V / 1e10)]
 
 
-# Parting ------------------------------------------------------------------------------------------------------------
+# Leaving ------------------------------------------------------------------------------------------------------------
 
 
 def test_leaving_waits_for_the_last_worker_and_for_what_is_under_way():

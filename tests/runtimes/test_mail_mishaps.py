@@ -35,7 +35,7 @@ def test_a_worker_that_dies_is_not_waited_for(method, budget, detection):
         assert all(draw >= 40 for draw in steps)
         # At most one detection delay, plus the replies in flight.
         assert played.end_s < 1.15 * play(config).end_s + detection
-    else:  # the others do its share, but for the mini-batch that died with it
+    else:  # the others do its share, except for the mini-batch it was working on
         done = sum(worker.gradients for worker in played.workers)
         assert done == 4 * 40
         assert max(steps) - min(steps) < 12
@@ -92,13 +92,13 @@ def test_nothing_of_a_former_life_answers_the_new_one(dies, returns, detection):
     plan = [{"worker": 0, "dies_at_s": dies, "returns_at_s": returns}]
     talk(changed(config, failures__plan=plan, failures__detection_s=detection), script)
     assert [rank for rank, *_ in got].count(1) == 3
-    assert [rank for rank, *_ in got].count(0) in (3, 4)  # of both lives
+    assert [rank for rank, *_ in got].count(0) in (3, 4)  # before its death and after its return
     assert all(answer in (None, (asked_s,)) for _, asked_s, answer in got)
     assert sum(answer is None for *_, answer in got) <= 3
 
 
 def test_a_pause_at_the_end_loses_no_message():
-    """Worker 1 stands still when the last message comes to it, and when all have left."""
+    """Worker 1 is paused when its last message arrives, and when all have left."""
     inbox: list[Any] = []
     there: list[Any] = []
 

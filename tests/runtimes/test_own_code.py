@@ -7,7 +7,7 @@ import random
 import numpy as np
 import pytest
 import torch
-from harness import configure
+from harness import SMALL, configure, run_processes
 from refusals import refused
 from torch import nn
 from virtual import play
@@ -19,6 +19,7 @@ from distsgd.runner.data.dataset import InMemory
 from distsgd.runner.network import make_network
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.schedules import Span
+from distsgd.runner.training.components import assemble
 
 HERE = __name__
 RUN = ("launcher=simulated", "nodes=2", "gpus_per_node=1", "device=cpu", "epochs=2", "batch_size=32")
@@ -135,3 +136,18 @@ def test_arrays_and_small_labels_are_taken() -> None:
 def test_what_is_no_data_set_is_named_with_what_is() -> None:
     with refused("dataset._target_", mentions=("TensorDataset", "distsgd.runner.data")):
         prepare({"_target_": "torch.utils.data.TensorDataset"})
+
+
+def draws_after_saving_a_pending_gradient(config) -> tuple[int, int]:
+    worker = assemble(config, torch.device("cpu")).worker
+    worker.restore([worker.gradient(worker.initial())])
+    saved = worker.save()
+    worker.close()
+    return saved["counters"]["draw"], worker.draw
+
+
+@pytest.mark.multiproc
+def test_a_checkpoint_counts_the_mini_batch_of_a_pending_gradient() -> None:
+    """Otherwise a resumed run would train on that mini-batch twice."""
+    config = configure(*SMALL, "algorithm=allreduce", "nodes=1", "launcher=local")
+    assert run_processes(draws_after_saving_a_pending_gradient, 1, config) == [(1, 1)]

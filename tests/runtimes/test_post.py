@@ -23,7 +23,7 @@ MANY = 25
 
 
 class Talk:
-    """A method that does what the script of that name says, and notes it."""
+    """An algorithm that runs the named script and collects its notes."""
 
     def __init__(self, name: str) -> None:
         self.script, self.server, self.notes = globals()[name], globals().get(f"{name}_server"), []
@@ -50,7 +50,7 @@ def talks(cases: list[tuple[Config, str]]) -> list[Any]:
         except RuntimeError as error:
             last = traceback.extract_tb(error.__traceback__)[-1]
             talk.notes.append((str(error), last.name))
-            parts.worker.post.failure = None  # for the others, who wait; a launcher would end them
+            parts.worker.post.failure = None  # lets the others finish; a launcher would kill them
         parts.worker.leave().wait()
         parts.worker.close()
         dist.barrier()  # the messages of the next case are not for this one

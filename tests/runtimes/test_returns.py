@@ -1,4 +1,4 @@
-"""A worker that returns takes a living one's place in the method: its anchors, its blocks, its switch."""
+"""A returning worker copies a live worker's algorithm state, such as its anchors and its position in a block."""
 
 from __future__ import annotations
 

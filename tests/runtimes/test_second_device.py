@@ -46,8 +46,8 @@ def in_places(configs: list[Config], host_staged: list[bool]) -> list[list[torch
 
 
 def agree(configs: list[Config], processes: int = 2, host_staged: Sequence[bool] = (True, False)) -> None:
-    for told in run_processes(in_places, processes, configs, [*host_staged]):
-        for config, (host, *others) in zip(configs, told, strict=True):
+    for results in run_processes(in_places, processes, configs, [*host_staged]):
+        for config, (host, *others) in zip(configs, results, strict=True):
             assert all(torch.equal(host, other) for other in others), config["algorithm"]
 
 
@@ -72,8 +72,9 @@ def test_asynchronous_methods():
     by_processes: dict[int, list[Config]] = {}
     for name in ASYNCHRONOUS:
         config = small(name, "algorithm.budget=equal")  # or one worker may take all mini-batches
+        assert config.asynchronous
         by_processes.setdefault(config.processes, []).append(config)
     assert by_processes
     for processes, configs in by_processes.items():
-        for told in run_processes(of_one_worker, processes, configs):
-            assert all(len(x) > 0 and x.isfinite().all() for x in told)
+        for results in run_processes(of_one_worker, processes, configs):
+            assert all(len(x) > 0 and x.isfinite().all() for x in results)

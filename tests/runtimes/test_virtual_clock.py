@@ -152,7 +152,7 @@ LATE = 1e-3
 
 
 def delayed(late: list[list[float]], usual: list[list[float]]) -> list[set[int]]:
-    """By step, the workers that ended it late."""
+    """Return the workers that finished each step late."""
     return [
         {rank for rank, (a, b) in enumerate(zip(late, usual, strict=True)) if a[k] - b[k] > LATE}
         for k in range(min(map(len, usual)))

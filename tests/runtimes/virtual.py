@@ -70,7 +70,7 @@ class Played:
     def end_s(self) -> float:
         return max(times[-1] for times in self.times if times)
 
-    # As a source of gradients: hands on what is asked for to the run's own, and remembers it.
+    # This object also acts as the gradient source. It records each request and forwards it to the real source.
 
     def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
         self.asked.append((self.simulation.cluster.engine.now, slot, draw, x))

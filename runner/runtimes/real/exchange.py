@@ -12,7 +12,7 @@ from distsgd.runner.runtimes.real.driver import Request
 from distsgd.runner.runtimes.real.wire import Wire
 from distsgd.runner.runtimes.vectors import snapshot
 
-MOST_PARTS = 8  # tensors in one message
+MOST_PARTS = 8  # tags per exchange: one for each vector, one for all scalars, and one for the padding
 
 
 def wait_for(works: list[dist.Work]) -> None:
@@ -42,7 +42,7 @@ class Exchange(Request[dict[int, Payload]]):
         example = self._pack(layout)
         self.received = {j: [torch.empty_like(part) for part in example] for j in incoming}
         self.watched: Future[None] | None = None
-        padding = wire.padding(example[: len(example) - (None in self.layout)])
+        padding = wire.padding(example[: len(example) - (None in self.layout)])  # the scalars get no padding
         operations = [
             dist.P2POp(operation, part, wire.mesh.peer(j), tag=sequence * MOST_PARTS + place)
             # Post receives first. Otherwise gloo's go-ahead to a sender queues behind our own outgoing data.

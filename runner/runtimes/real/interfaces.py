@@ -66,7 +66,7 @@ def settle_variables(*, several_machines: bool) -> None:
 
 
 def unfit() -> dict[str, str]:
-    """Return those of the two variables that name no interface with an address on this machine."""
+    """Return the *_SOCKET_IFNAME variables that name no interface with an address on this machine."""
     usable = {*addresses().values()}
     gloo, nccl = os.environ.get("GLOO_SOCKET_IFNAME"), os.environ.get("NCCL_SOCKET_IFNAME")
     found = {}

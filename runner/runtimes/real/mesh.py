@@ -52,7 +52,7 @@ class Mesh:
         return process // self.per_worker if process < self.ranks else self.workers + process - self.ranks
 
     def home(self, device: torch.device) -> torch.device:
-        """Return the device from which the backend can send this device's vectors."""
+        """Return where this device's vectors must be for sending: on the CPU for gloo, where they are for NCCL."""
         return torch.device("cpu") if self.host_staged else device
 
     def broadcast(self, x: Tensor, source: int, group: dist.ProcessGroup | None = None) -> Tensor:

@@ -94,7 +94,8 @@ class MeanRequest(Request[Vector]):
 class ProcessWorker(Member):
     """A worker or server on this process.
 
-    `claims` is its `batch_queue`. `batches` maps a draw, or a number from that queue, to a mini-batch.
+    `claims` is the queue of mini-batches, if the workers share one. `batches` returns the mini-batch with a given
+    number, and must always return the same one for that number.
     """
 
     clock: TrainingClock
@@ -223,7 +224,7 @@ class ProcessWorker(Member):
             self._reducer = None
             return None
         if self._reducer is None or self._reducer[0] != group:
-            self._reducer = None
+            self._reducer = None  # frees the old hooks before the new ones are added
             self._reducer = (group, self._make_reducer(group))
         return self._reducer[1]
 

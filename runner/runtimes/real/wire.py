@@ -63,3 +63,5 @@ class Wire:
         value = wait()
         self.split.wait_s += self.clock.waited_s(self.clock.now() - started_s)
         return value
+
+    filling, stand = padding, sit_out_pause  # the released names

@@ -54,6 +54,8 @@ class Cluster(Hardware):
         self.workers, self.servers, self.members = workers, servers, workers + servers
         self.farewells.inboxes = [member.letters for member in self.members]
 
+    settle = set_members  # the released name
+
     def start(self, worker: VirtualWorker, run: Run, yielded: Callable[[Vector], None]) -> None:
         """Start a worker's algorithm now."""
         worker.task = Task(self.engine, f"worker {worker.rank}", run, yielded)
