@@ -39,7 +39,10 @@ class AsynchronousTraining:
         self.x: Tensor = checkpointer.saved.get("x", self.parts.problem.x0)
         saved = checkpointer.saved.get("epochs", {"kept": {}, "next_end": steps.after(0)})
         self.next_step: int = saved["next_end"]  # the next step to evaluate
-        self.snapshots: dict[int, Snapshot] = {at: each | {"x": each["x"].cpu()} for at, each in saved["kept"].items()}
+        self.snapshots: dict[int, Snapshot] = saved["kept"]
+        for snapshot in self.snapshots.values():
+            snapshot["x"] = snapshot["x"].cpu()  # the checkpoint was loaded onto the training device
+            snapshot.setdefault("bytes_sent", 0)  # checkpoints of release 1 lack it
 
     def run(self, evaluator: Evaluator) -> Row:
         """Train, then evaluate all snapshots. Return the final scores."""
