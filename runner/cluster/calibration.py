@@ -67,9 +67,5 @@ def cluster_file(
     lines += section("inter", inter)
     lines += [] if reduction is None else section("reduction_link", reduction)
     lines += ["compute:", f"  seconds: {compute.seconds:.4e}     # per iteration, without waiting"]
-    lines += [
-        "  distribution: lognormal",
-        f"  sigma: {compute.sigma:.3f}           # standard deviation of log(time)",
-        "",
-    ]
-    return "\n".join(lines)
+    lines += ["  distribution: lognormal", f"  sigma: {compute.sigma:.3f}           # standard deviation of log(time)"]
+    return "\n".join(lines) + "\n"

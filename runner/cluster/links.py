@@ -40,7 +40,7 @@ class Link:
     """One direction of a link."""
 
     latency_s: float  # until the first byte arrives
-    bandwidth: float
+    bandwidth: float  # bytes per second
     efficiency: float = 1.0  # the fraction of the bandwidth left after protocol overhead
     loss: float = 0.0  # the probability that a message is lost
     key: str = "cluster.link"  # its key in the configuration, for errors

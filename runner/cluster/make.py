@@ -44,11 +44,13 @@ def vector_bytes(cost: Cost, own: int | None) -> int:
 
 
 def workers_per_node(config: Config) -> int:
+    config = Config.of(config)
     return config.gpus_per_node // config.gpus_per_worker
 
 
 def server_nodes(config: Config) -> list[int]:
     """Return the node of each parameter server: node 0, or an extra node after those of the workers."""
+    config = Config.of(config)
     return [0 if config.server.placement == "beside_0" else config.nodes + shard for shard in range(config.servers)]
 
 
@@ -56,7 +58,7 @@ def network(config: Config) -> Network:
     """Build the links, including the changes that the failure plan makes to them."""
     config = Config.of(config)
     node, nodes, servers = config.cluster, config.nodes, server_nodes(config)
-    for key in sorted(set(node) - KEYS):
+    if (key := min(set(node) - KEYS, default=None)) is not None:
         raise ConfigError(f"cluster.{key}", ..., "a cluster has no such setting", misplaced(key, node, "cluster", KEYS))
     _require_keys(node, "cluster", *REQUIRED)
     check_numbers("cluster", node, optional=True, core_bandwidth=CORE_BANDWIDTH)
@@ -99,6 +101,7 @@ def _overrides(entries: Any, nodes: int, inter: Link, reduction_link: Link) -> d
 
 def compute(config: Config) -> Compute:
     """Build the model of compute times. `cost.seconds_per_gradient` overrides `cluster.compute.seconds`."""
+    config = Config.of(config)
     node = config.cluster["compute"]
     require(isinstance(node, dict), "cluster.compute", node, "must hold the settings shown in conf/cluster/10gbe.yaml")
     _require_keys(node, "cluster.compute", "_target_")
@@ -115,6 +118,7 @@ def seconds_of(config: Config) -> Callable[[int, int], float]:
 
 
 def failures(config: Config) -> Failures:
+    config = Config.of(config)
     _require_keys(config.failures, "failures", "_target_")
     return cast(Failures, build(config.failures, "failures"))
 
@@ -127,8 +131,9 @@ def absences(config: Config) -> list[list[tuple[float, float]]] | None:
 
 
 def is_predictable(config: Config) -> bool:
-    """Return whether a run is synchronous, has no failures or lossy default links, and uses no code of the user's."""
+    """Return whether a run is synchronous, has no failures or lossy links, and uses no code of the user's."""
     is_lossy = any(select(config, f"cluster.{link}.loss") for link in ("inter", "intra"))
+    is_lossy |= any("loss" in link for link in config.cluster.get("links") or [])
     return not (config.asynchronous or config.failures["plan"] or is_lossy or config.code)
 
 

@@ -55,7 +55,7 @@ def _cluster_overrides(typed: Sequence[str], nodes: int, bandwidth: str | None, 
 
 def _with_cost(words: list[str], parameters: str | None, seconds: float | None) -> list[str]:
     """Add the message size (float32) and the time per gradient. Measure them on the model if they are not given."""
-    from distsgd.runner.planning.measuring import measure_model
+    from distsgd.runner.planning.measuring import measured
 
     count = None if parameters is None else quantity(parameters, "--parameters", "30M")
     require(not count or count >= 1000, "--parameters", parameters, "is too few", "write 30M for 30 million")
@@ -66,9 +66,9 @@ def _with_cost(words: list[str], parameters: str | None, seconds: float | None) 
             remedy = "set --parameters and --seconds, or name a model to measure (model=resnet18 dataset=cifar10)"
             missing = "--seconds" if count else "--parameters"
             raise ConfigError(missing, ..., "is missing", f"{remedy}, or a known workload (cost=resnet50_v100)")
-        measured_count, measured_s = measure_model(words)
-        typer.echo(f"measured here: {measured_count:,} parameters, {1e3 * measured_s:.3g} ms per gradient", err=True)
-        count, seconds = count or measured_count, seconds or measured_s
+        size, gradient_s = measured(words)
+        typer.echo(f"measured here: {size:,} parameters, {1e3 * gradient_s:.3g} ms per gradient", err=True)
+        count, seconds = count or size, seconds or gradient_s
     words = [word for word in words if word.partition("=")[0].partition(".")[0] not in ("model", "dataset")]
     return [*words, f"cost.message_bytes={round(4 * count)}", f"cost.seconds_per_gradient={seconds}"]
 

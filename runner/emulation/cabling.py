@@ -20,7 +20,7 @@ SWITCH = str(SUBNET[-2])  # the switch's address; those of the hosts start at 10
 CABLE = "eth0"
 TCP = {"tcp_congestion_control": "reno", "tcp_slow_start_after_idle": "0"}
 """These let a host send at the link's full speed: packets are queued, not dropped, and there is no other traffic."""
-BURST_BYTES, BURST_S = 256 * 1024, 0.003  # limits on a burst; a busy machine serves options queues only every 3 ms
+BURST_BYTES, BURST_S = 256 * 1024, 0.003  # limits on a burst; a busy machine serves its queues only every 3 ms
 OWN_DELAY_S = 2e-4  # the machine itself causes this much latency, so lower latencies are not added
 ROOT, ALL, STORE, USUAL, FIRST = 0x10000, 0x10001, 0x10002, 0x10003, 0x10004
 """tc handles: the queue, and its classes for all messages, the run's store, the default link and the link to host 0."""
@@ -38,7 +38,8 @@ def is_delayed(link: Link) -> bool:
     return any(each.latency_s > OWN_DELAY_S or each.loss > 0 for each in _over_time(link))
 
 
-def change_times(named: Named) -> list[float]:
+def changes(named: Named) -> list[float]:
+    """Return the times at which a link changes."""
     return sorted({each.until_s for link in named.values() for each in _over_time(link) if each.then is not None})
 
 

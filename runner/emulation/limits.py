@@ -58,10 +58,10 @@ def settle_pace(config: Config, size: int, model: str) -> None:
         raise ConfigError("cost.message_bytes", modelled, problem, "use a smaller model")
     check_numbers("launcher", config.launcher, optional=True, slower=ONE_OR_MORE)
     if config.launcher.slower is None:
-        config["launcher"]["slower"] = _needed_slowdown(config, modelled)
+        config["launcher"]["slower"] = slowness(config, modelled)
 
 
-def _needed_slowdown(config: Config, vector_bytes: int) -> float:
+def slowness(config: Config, vector_bytes: int) -> float:
     """Return the factor by which links and gradients must slow down for this machine to keep up.
 
     The machine must either serve all links at once, or move the messages in a negligible time.

@@ -47,7 +47,7 @@ class Hosts:
 
 def hosts_of(config: Config) -> AbstractContextManager[Hosts]:
     """Create a host for each node of a run, including the nodes of parameter servers."""
-    network = make.network(config)
+    config, network = Config.of(config), make.network(config)
     places = [*(rank // config.gpus_per_node for rank in range(config.ranks)), *network.server_nodes]
     return connected(max(places) + 1, network.inter, network.named, places, config.launcher.slower)
 
@@ -92,7 +92,7 @@ def _switch(pipe: Connection, hosts: int, usual: Link, named: Named, places: Seq
     die_with_parent()
     pipe.send(Hosts(os.getpid(), [networks[host] for host in places], has_users))
     pipe.close()
-    for time_s in cabling.change_times(named):
+    for time_s in cabling.changes(named):
         store.wait([DUE.format(time_s)])
         for end in ends:
             end.change(time_s)
@@ -101,7 +101,7 @@ def _switch(pipe: Connection, hosts: int, usual: Link, named: Named, places: Seq
 
 def announce_link_changes(config: Config, clock: "TrainingClock", store: Any) -> None:
     """Start a thread on rank 0 that notifies the switch when a link change is due. It needs its own `store` client."""
-    times = cabling.change_times(make.network(config).named)
+    times = cabling.changes(make.network(config).named)
 
     def watch() -> None:
         for time_s in times:

@@ -3,6 +3,7 @@
 import statistics
 import time
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import torch
 
@@ -13,9 +14,14 @@ from distsgd.runner.training.simulation import Simulation
 REPEATS, LIMIT_S = 20, 20.0
 
 
-def measure_model(overrides: Sequence[str]) -> tuple[int, float]:
+class Measurement(NamedTuple):
+    parameters: int
+    seconds: float
+
+
+def measured(typed: Sequence[str]) -> Measurement:
     """Return the model's number of parameters, and the median seconds per gradient."""
-    [(composed, _)] = compose([*overrides, "launcher=simulated"])
+    [(composed, _)] = compose([*typed, "launcher=simulated"])
     config = resolve(composed)
     simulation = Simulation(config, torch.device(config.device))
     assert simulation.replicas is not None
@@ -29,4 +35,4 @@ def measure_model(overrides: Sequence[str]) -> tuple[int, float]:
             torch.cuda.synchronize()
         times.append(time.perf_counter() - start_s)
     simulation.close()
-    return problem.x0.numel(), statistics.median(times[1:])
+    return Measurement(problem.x0.numel(), statistics.median(times[1:]))  # the first gradient is a warm-up

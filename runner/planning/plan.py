@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from distsgd.errors import ConfigError, as_typed
+from distsgd.runner.build import targets
+from distsgd.runner.configuration.code_fingerprint import own_targets
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.planning.clock import GRID, Asked, has_interval
 from distsgd.runner.planning.methods import on_cluster
@@ -79,7 +81,7 @@ def ways(
             refusals.setdefault(setting or error.problem, []).append(name)
 
     for name, config in on_cluster(typed, chosen, leave_out, max(intervals, default=None)):
-        if not (config.code or is_wanted(config)):
+        if not (is_wanted(config) or _is_users_method(config)):
             continue
         period_key = "algorithm.period"
         if part := getattr(make_algorithm(config), "final_part", None):  # this part takes most of the steps
@@ -106,10 +108,14 @@ def ways(
 
 def _share_a_row(one: Asked, other: Asked) -> bool:
     """Return whether two built-in methods are equally fast, both on the cluster's links and on 10 times faster ones."""
-    if one.config.code or other.config.code or one.steps_between != other.steps_between:
+    if one.steps_between != other.steps_between or _is_users_method(one.config) or _is_users_method(other.config):
         return False
     links = (None, 10 * one.config.cluster["inter"]["bandwidth"])
     return all(math.isclose(one.step_s(link), other.step_s(link), rel_tol=ALIKE) for link in links)
+
+
+def _is_users_method(config: Config) -> bool:
+    return bool(config.code and own_targets(config).intersection(targets(config.algorithm)))
 
 
 def _try_algorithm(config: Config, **changes: int) -> object | None:

@@ -5,7 +5,7 @@ The processes of a worker share the test set to score its model, and all process
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import astuple, dataclass
+from dataclasses import astuple
 from typing import Any
 
 import torch
@@ -22,15 +22,16 @@ RECALIBRATION_BATCHES = 20
 NOT_SCORED = Score(correct=0, loss=0.0, samples=0)
 
 
-@dataclass
 class Evaluator:
     """Scores models on real processes. All training processes call each method together and get the same result."""
 
-    mesh: Mesh
-    problem: Problem
-    dataset: Dataset
-    batches: Batches  # training data for recalibrating BatchNorm
-    settings: Mapping[str, Any]  # `evaluation` in conf/config.yaml
+    def __init__(
+        self, mesh: Mesh, problem: Problem, dataset: Dataset, batches: Batches, settings: Mapping[str, Any]
+    ) -> None:
+        """Take training `batches` for recalibrating BatchNorm, and the `evaluation` settings of conf/config.yaml."""
+        self.mesh, self.problem, self.dataset, self.batches = mesh, problem, dataset, batches
+        self.batch_norm, self.batch_size = settings["batch_norm"], settings["batch_size"]
+        self.own_always = settings["own"] == "always"
 
     def evaluate(
         self,
@@ -49,7 +50,7 @@ class Evaluator:
             away = gather([is_away], mesh.training)[:: mesh.per_worker, 0].tolist()
             present = [worker for worker in present if not away[worker]]
         mean = self.mean_over_workers(x, present)
-        own = self._score(x if last or self.settings["own"] == "always" else None, mesh.lane, mesh.per_worker)
+        own = self._score(x if last or self.own_always else None, mesh.lane, mesh.per_worker)
         own_buffers = copied(self.problem.buffers())
         self._set_mean_buffers(mean.to(x.dtype), present)
         shared = [self._score(model, mesh.rank, mesh.ranks) for model in (mean.to(x.dtype), centre)]
@@ -60,7 +61,7 @@ class Evaluator:
     def _score(self, x: Tensor | None, part: int, parts: int) -> Score:
         if x is None:
             return NOT_SCORED
-        return self.problem.evaluate(x, self.dataset.test_batches(self.settings["batch_size"], part, parts))
+        return self.problem.evaluate(x, self.dataset.test_batches(self.batch_size, part, parts))
 
     def mean_over_workers(self, x: Tensor, there: Sequence[int] | None = None) -> Tensor:
         """Return the float64 mean of `x` over the workers listed in `there`, or over all."""
@@ -75,10 +76,10 @@ class Evaluator:
         buffers = self.problem.buffers()
         if not buffers:
             return
-        if self.settings["batch_norm"] == "recalibrate":
+        if self.batch_norm == "recalibrate":
             self.problem.recalibrate(mean, (self.batches(draw) for draw in range(RECALIBRATION_BATCHES)))
         flat = torch.cat([buffer.reshape(-1) for buffer in buffers.values()])
-        if self.settings["batch_norm"] == "own":
+        if self.batch_norm == "own":
             flat = self._broadcast(flat, present[0] * self.mesh.per_worker)
         else:
             ranks = [rank for rank in range(self.mesh.ranks) if rank // self.mesh.per_worker in present]
@@ -108,9 +109,9 @@ def fold(rows: Tensor, per_worker: int, present: list[int] | None = None) -> Row
     """Combine the `partial_scores` of all processes, float64 (processes, 11) in rank order, into one evaluation."""
     table, centre = rows[:, :8].contiguous(), rows[:, 8:].contiguous()
     by_worker = table.view(-1, per_worker, 8)[present or slice(None)]
-    own = by_worker.sum(1)
-    scored = bool(own[:, 3].any())
-    top1, loss = own[:, 1] / own[:, 3], own[:, 2] / own[:, 3]
+    _, own_correct, own_loss, own_samples, *_, bytes_sent = by_worker.sum(1).unbind(1)
+    scored = bool(own_samples.any())
+    top1, loss = own_correct / own_samples, own_loss / own_samples
     mean_correct, mean_loss, samples = table[:, 4:7].sum(0).tolist()
     centre_correct, centre_loss, centre_samples = centre.sum(0).tolist()
     distances = by_worker[:, 0, 0]
@@ -123,7 +124,7 @@ def fold(rows: Tensor, per_worker: int, present: list[int] | None = None) -> Row
         "loss_workers_mean": finite(float(loss.mean())) if scored else None,
         "consensus_distance": finite(float(distances.mean())),
         "consensus_distance_max": finite(float(distances.max())),
-        "bytes_sent": round(float(own[:, 7].mean())),
+        "bytes_sent": round(float(bytes_sent.mean())),
         **({"loss_centre": finite(centre_loss / centre_samples)} if centre_samples else {}),
     }
 

@@ -85,7 +85,8 @@ class Pace:
 
     def at(self, rank: int, step: int) -> Counters:
         """Return a worker's counters after a step of the whole run."""
-        rows, cycles = self.trial.rows[rank], min(max(math.ceil((step - self.cut) / self.cycle), 0), self.left_out)
+        rows = self.trial.rows[rank]
+        cycles = min(max(math.ceil((step - self.cut) / self.cycle), 0), self.left_out)  # inserted up to this step
         columns = zip(rows[step - cycles * self.cycle], rows[self.cut - self.cycle], rows[self.cut], strict=True)
         time_s, wait_s, sent, _ = (float(value) + cycles * float(end - start) for value, start, end in columns)
         return time_s, wait_s, round(sent)
@@ -142,8 +143,7 @@ def find(config: Config) -> Pace | None:
 
 def _cycle(config: Config) -> int | None:
     """Return the number of steps after which all messages repeat, or None if they may never repeat."""
-    has_lossy_link = any("loss" in link for link in config.cluster.get("links") or [])
-    if has_lossy_link or not make.is_predictable(config) or not make.compute(config).is_steady:
+    if not make.is_predictable(config) or not make.compute(config).is_steady:
         return None
     algorithm = make_algorithm(config)
     graph = make_graph(config, algorithm, config.workers, make.iterations_per_epoch(config))

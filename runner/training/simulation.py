@@ -70,6 +70,7 @@ class Simulation:
         everyone = Group(tuple(range(self.size)))
         draws = configs.iterations(config, self.per_epoch) if steps is None else steps
         self.queue = LocalBatchQueue(draws * self.size) if config.shares_work else None
+        self.claims = self.queue  # its name in release 2
         self.hold_at: int | None = None  # workers pause at this step
         x0: Vector = STAND_IN if self.replicas is None else self.replicas.problem.x0  # type: ignore[assignment]
         layout = everyone, make.workers_per_node(config), config.servers, graph
@@ -95,7 +96,7 @@ class Simulation:
 
     def learn_from(self, source: Source) -> None:
         """Replace the source of gradients before the run starts."""
-        self.cluster.source = source
+        self.source = self.cluster.source = source
 
     def make_batches(self) -> list[Batches]:
         """Return the training mini-batches of each rank."""
@@ -184,6 +185,8 @@ class Simulation:
     def close(self) -> None:
         self.cluster.engine.close()
         self.source.close()
+        if self.replicas is not None:  # a source from `learn_from` does not stop their threads
+            self.replicas.close()
 
 
 async def _run_then_leave(run: AsyncGenerator[Vector, None], worker: VirtualWorker) -> AsyncGenerator[Vector, None]:

@@ -22,7 +22,7 @@ def write_summary(
     restarts: int = 0,
     late_s: float | None = None,
 ) -> None:
-    """Write the summary, which marks the run as finished. Its times are means over workers, but the slowest ends it.
+    """Write the summary, which marks the run as finished. The training time is that of the slowest worker.
 
     Args:
         totals: `Recorder.totals()` of each process or virtual worker, shape (n, 9).

@@ -167,7 +167,7 @@ def test_a_trace_that_is_not_there(tmp_path):
         ({"transient_factor": 0.5}, "1 or more"),
         ({"transient_probability": 0.0, "transient_factor": 5.0}, "transient_factor=5.0"),
         ({"transient_probability": 0.1}, "transient_factor=1.0"),
-        ({"sleep_ranks": 3}, "["),
+        ({"sleep_ranks": 3}, "GPU ranks"),
         ({"sleep_ranks": [True]}, "GPU ranks"),
         ({"sleep_low_s": 0.5}, "sleep_high_s=0.3"),
         ({"secnds": 1.0}, "seconds"),

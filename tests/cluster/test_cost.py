@@ -22,7 +22,7 @@ def test_buckets_hold_all_bytes_and_become_ready_in_order(nbytes, bucket, first,
     assert all(size == bucket for size, _ in buckets[1:-1])
     ready = [share for _, share in buckets]
     assert ready == sorted(ready)
-    assert ready[-1] == pytest.approx(1.0)  # the last one is exposed
+    assert ready[-1] == pytest.approx(1.0)  # the last bucket cannot overlap with computing
     assert all(share >= 1 - backward - 1e-12 for share in ready)  # none during the forward pass
 
 
@@ -51,7 +51,7 @@ def test_a_bucket_waits_for_all_workers_and_for_the_one_before_it():
 
 @given(st.lists(st.tuples(st.floats(0, 10), st.floats(0, 10)), min_size=1, max_size=5), sizes, shares)
 def test_overlap_is_bounded_by_all_and_nothing(workers, nbytes, backward):
-    """It ends no earlier than the last gradient and the last bucket, no later than without overlap."""
+    """The all-reduce ends after the last gradient and its last bucket, and overlap never makes it slower."""
     started, seconds = zip(*workers, strict=True)
     buckets = Cost(backward_share=backward).buckets(nbytes)
     times = [size / 1e7 for size, _ in buckets]
@@ -70,12 +70,12 @@ def second(nbytes: float, begin_s: float) -> float:
     ("pauses", "end"),
     [
         ([(5.25, 7.25, 0)], 13.0),  # 5 to 5.25 and 7.25 to 8; ready at 12, after the pause
-        ([(10.5, 20.0, 0)], 20.5),  # half of the last one is done
-        ([(10.5, 20.0, 1)], 20.5),  # whoever stands still
+        ([(10.5, 20.0, 0)], 20.5),  # the pause begins halfway through the last bucket
+        ([(10.5, 20.0, 1)], 20.5),  # it does not matter which worker pauses
         ([(10.5, 12.0, 0), (11.0, 14.0, 1)], 14.5),
         ([(10.25, 11.25, 0), (11.5, 12.5, 0)], 13.0),
-        ([(5.25, 5.75, 1)], 11.0),  # the first one is late; the last is not
-        ([(0.0, 3.0, 1), (11.0, 15.0, 0)], 11.0),  # worker 1 has time enough; all is over
+        ([(5.25, 5.75, 1)], 11.0),  # only the first bucket is delayed
+        ([(0.0, 3.0, 1), (11.0, 15.0, 0)], 11.0),  # worker 1 catches up; worker 0 pauses after the end
         ([(0.0, 9.0, 1)], 12.0),  # worker 1 is ready at 10 and 11
     ],
 )
@@ -99,7 +99,7 @@ def test_when_all_stand_still_all_is_so_much_later(workers, nbytes, backward, ga
     started, seconds = zip(*workers, strict=True)
     buckets = Cost(backward_share=backward).buckets(nbytes)
     end = reduced_at(buckets, lambda size, begin_s: size / 1e7, started, seconds)
-    pauses, now, later = [], max(started), 0.0  # nobody stands still before it begins
+    pauses, now, later = [], max(started), 0.0  # pauses begin after all workers have started
     for gap, length in gaps:
         since = now + gap
         if since < end + later:

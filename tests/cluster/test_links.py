@@ -104,7 +104,7 @@ def test_trouble_holds_between_its_times_and_adds_up():
     assert at(0, 1, 10) == at(1, 0, 8) == (1.0, 5e5, 0.5)
 
 
-# Trouble while something is under way --------------------------------------------------------------------------------
+# Links that change during a transfer ---------------------------------------------------------------------------------
 
 moments = st.floats(0, 20)
 
@@ -164,7 +164,7 @@ def test_a_short_trouble_costs_no_more_than_it_lasts():
     for from_s in (0, 3, 6.5):
         trouble = {"link": [0, 1], "from_s": from_s, "until_s": from_s + 1, "bandwidth_factor": 0.1}
         net = network(Link(0.5, 1e6), changes=Failures([trouble]).link_changes(8))
-        assert send(net, [(0, 1)], 8e6) == pytest.approx([8.5 + (0.9 if from_s else 0.45)])  # its head is 0.5 s late
+        assert send(net, [(0, 1)], 8e6) == pytest.approx([8.5 + (0.9 if from_s else 0.45)])  # the latency is 0.5 s
         assert network(Link(0.0, 4e6 / 3), 4, changes=net.changes).all_reduce_s(range(4), 8e6, 0.0) == pytest.approx(
             2 * 3 / 4 * 6 + 0.9
         )
@@ -210,7 +210,7 @@ def test_gpus_reduce_inside_their_nodes_and_the_nodes_between_them(nodes, gpus, 
     assert as_nodes.all_reduce_s(range(nodes), nbytes, 0.0) == pytest.approx(between + inside)
     assert as_gpus.all_reduce_s(range(nodes * gpus), nbytes, 0.0) == pytest.approx(between + inside)
     assert as_nodes.all_reduce_s([1], nbytes, 0.0) == pytest.approx(inside)
-    assert as_gpus.all_reduce_s(range(gpus, 2 * gpus), nbytes, 0.0) == pytest.approx(inside)  # those of one node
+    assert as_gpus.all_reduce_s(range(gpus, 2 * gpus), nbytes, 0.0) == pytest.approx(inside)  # GPUs of one node
     one_of_each = [node * gpus for node in range(nodes)]
     assert as_gpus.all_reduce_s(one_of_each, nbytes, 0.0) == pytest.approx(between)
 

@@ -115,7 +115,7 @@ def test_settings_that_look_without_effect_and_are_not():
     configure("launcher=simulated", *SMALL, "cluster.compute.seconds=0.1")
     configure(*TIMING, "cluster.compute.seconds=0.005")  # its default
     reducing = "cluster.reduction_link={latency_s: 0, bandwidth: 1e8}"
-    configure(*TIMING, reducing, "cluster.links=[{link: [0, 1], bandwidth: 1.25e9}]")  # an all-reduce finds it better
+    configure(*TIMING, reducing, "cluster.links=[{link: [0, 1], bandwidth: 1.25e9}]")  # differs from reduction_link
 
 
 def test_an_epoch_without_a_data_set():
@@ -144,3 +144,9 @@ def test_a_trace_that_has_changed_since_is_refused(tmp_path):
     trace.write_text('{"worker": 0, "step": 1, "compute_s": 0.2}\n')
     with refused("cluster.compute.trace", trace, mentions="changed"):
         make.seconds_of(config)
+
+
+@pytest.mark.parametrize("part", ["cost", "compute", "failures", "network", "server_nodes", "workers_per_node"])
+def test_a_plain_dict_works_as_a_configuration(part):
+    config = configure(*TIMING)
+    assert getattr(make, part)(dict(config)) == getattr(make, part)(config)

@@ -74,7 +74,7 @@ def test_a_simulated_run_takes_what_is_written(tmp_path: Path) -> None:
     again = type_in("calibrate", "mine", *RUN, "--steps", "12", cwd=tmp_path, command="experiments")
     assert again.status == 0, again.stdout + again.stderr
     assert "exchange: latency" in again.stdout
-    assert (tmp_path / "calibrated/cluster/mine.yaml").read_text() != before  # and nothing of it is mixed in
+    assert (tmp_path / "calibrated/cluster/mine.yaml").read_text() != before  # it measured again
     mine = ("launcher=simulated", "cluster=mine", "--config-dir", "calibrated")
     simulated = type_in(*RUN, *mine, "epochs=1", cwd=tmp_path)
     assert simulated.status == 0, simulated.stderr

@@ -32,7 +32,7 @@ def surroundings() -> tuple[list[Path], int]:
 
 
 def received(process: int) -> dict[str, int]:
-    """Bytes that have come over each interface of the network that a process is in."""
+    """Return the bytes received on each interface in a process's network namespace."""
     lines = Path(f"/proc/{process}/net/dev").read_text().splitlines()[2:]
     return {name.strip(): int(rest.split()[0]) for name, _, rest in (line.partition(":") for line in lines)}
 
@@ -95,7 +95,7 @@ def test_nothing_is_left_behind_where_one_process_is_killed(role: str, tmp_path:
         try:
             os.kill(roles(process)[role], signal.SIGKILL)
         finally:
-            done = finish(process)  # which sees to it that no process is left
+            done = finish(process)  # this checks that no process is left
         if role in ("switch", "rank"):
             said = "the process that held the emulated hosts was killed" if role == "switch" else "was killed"
             assert said in done.stdout, done.stdout
@@ -168,7 +168,7 @@ def test_a_pause_and_a_slow_node_are_kept(tmp_path: Path) -> None:
 
 
 def test_the_others_go_on_without_a_worker_that_is_away(tmp_path: Path) -> None:
-    """Worker 0 is slow, and away for a while: then the others take six times as many steps a second."""
+    """While the slow worker 0 is away, the others train six times as fast."""
     plan = ("failures.collective=continue", "failures.plan=[{worker: 0, dies_at_s: 0.7, returns_at_s: 1.2}]")
     typed = ("algorithm=local_sgd", "algorithm.period=2", "nodes=3", "steps=60", "cluster.compute.slow={0: 6}")
     pace = ("cluster.compute.seconds=0.02", "record_every=2", "model.hidden=[16]", "device=cpu")
@@ -199,7 +199,7 @@ NOBODY = 65534
 
 
 def interpreter() -> str | None:
-    """A Python like this one that everybody may run; None where there is none."""
+    """Return a Python of this version that any user may run, or None."""
     for path in (Path(sys.executable).resolve(), Path(f"/usr/bin/python{sys.version_info[0]}.{sys.version_info[1]}")):
         try:
             subprocess.run([path, "-c", "import distsgd"], user=NOBODY, check=True, capture_output=True, env=OWN)
@@ -217,7 +217,7 @@ def test_an_ordinary_user_may_do_it_too(tmp_path_factory: pytest.TempPathFactory
     python = interpreter()
     if python is None:
         pytest.skip("no other user may run this Python, or read the packages here")
-    folder = Path("/tmp") / f"{tmp_path_factory.getbasetemp().name}-{os.getpid()}"  # root's are closed to others
+    folder = Path("/tmp") / f"{tmp_path_factory.getbasetemp().name}-{os.getpid()}"  # root's folders are private
     folder.mkdir()
     os.chown(folder, NOBODY, NOBODY)
     try:

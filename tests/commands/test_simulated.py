@@ -52,7 +52,7 @@ def test_the_folder_is_that_of_a_real_run(tmp_path: Path, here: Here) -> None:
     run = the_run(tmp_path)
     assert {path.name for path in run.iterdir()} == {
         *("config.yaml", "overrides.txt", "environment.json", "state.json", "summary.json", "evaluations.jsonl", "log"),
-        "rank-00000.jsonl",  # of the one process there is
+        "rank-00000.jsonl",  # the simulator is one process
     }
     assert content(run / "state.json")["status"] == "finished"
     summary = content(run / "summary.json")
@@ -60,7 +60,7 @@ def test_the_folder_is_that_of_a_real_run(tmp_path: Path, here: Here) -> None:
     assert (summary["launcher"], summary["clock"], summary["cluster"], summary["cost"]) == (
         *("simulated", "virtual", "10gbe", "none"),
     )
-    assert summary["time_as_for"] is None  # of the problem itself
+    assert summary["time_as_for"] is None  # the trained model is also the timed one
     assert 0.5 < summary["top1_mean_model"] <= 1
     recorded, evaluations = rows(run / "rank-00000.jsonl"), rows(run / "evaluations.jsonl")
     assert all(set(row) == ROW_KEYS and row["clock"] == "virtual" for row in recorded)
@@ -99,7 +99,7 @@ def test_rows_are_thinned_unless_told_otherwise(tmp_path: Path, here: Here) -> N
     steps: dict[int, list[int]] = {0: [], 1: [], 2: []}
     for row in rows(the_run(tmp_path) / "rank-00000.jsonl"):
         steps[row["worker"]].append(row["step"])
-    assert steps == {  # a hundredth, not all workers at once, and the end of each epoch
+    assert steps == {  # every 100th step, staggered by worker, and the end of each epoch
         0: [100, 200, 250, 300, 400, 500],
         1: [1, 101, 201, 250, 301, 401, 500],
         2: [2, 102, 202, 250, 302, 402, 500],
@@ -160,7 +160,7 @@ def test_an_allreduce_that_waits_for_the_dead_fails_the_run(tmp_path: Path, here
     assert all(fact in state["reason"] for fact in facts)
     assert not (run / "summary.json").exists()
     assert rows(run / "rank-00000.jsonl")[-1]["time_s"] < 10
-    assert here(*typed, "algorithm=sgp").status == 0  # gossip goes on
+    assert here(*typed, "algorithm=sgp").status == 0  # gossip survives a dead worker
     assert len(runs(tmp_path)) == 2
 
 

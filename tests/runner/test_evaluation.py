@@ -68,7 +68,7 @@ def evaluate_apart(config: Config, steps: int) -> Report:
 
 
 def trajectories(config: Config, steps: int) -> list[Tensor]:
-    """The iterates (steps, d) of a run without evaluations, and of one with all kinds of them after every step."""
+    """Return the iterates (steps, d) of two runs: one never evaluates, and one evaluates after every step."""
     found = []
     for policies in ((), POLICIES):
         parts = assemble(config, CPU)

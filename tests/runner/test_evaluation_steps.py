@@ -24,7 +24,7 @@ from distsgd.runner.training.simulated_run import simulate
 from distsgd.runner.training.train import train
 
 CPU = torch.device("cpu")
-EPOCHS = 2  # of 6 iterations of 2 x 8 samples
+EPOCHS = 2  # each has 6 iterations of 2 x 8 samples
 SAMPLES = ("dataset.train_samples=96", "dataset.test_samples=100")
 RUN = ("nodes=2", "gpus_per_node=1", *SMALL, f"epochs={EPOCHS}", *SAMPLES)
 METHODS = {
@@ -58,7 +58,7 @@ def test_evaluations_twice_an_epoch(method: str, launcher: str) -> None:
     assert [row["epoch"] for row in rows] == [0.5, 1, 1.5, 2]
     times = [row["time_s"] for row in rows]
     assert times == sorted(times)
-    if method == "sgp" or launcher == "simulated":  # the others' order is the clock's
+    if method == "sgp" or launcher == "simulated":  # real asynchronous runs are not reproducible
         once = evaluations(*METHODS[method], f"launcher={launcher}", "evaluation.every=1")
         timed = () if launcher == "simulated" else ("time_s",)
         assert [without(row, *timed) for row in rows[1::2]] == [without(row, *timed) for row in once]
@@ -135,6 +135,6 @@ def test_the_next_evaluation_as_it_is_shown(per_epoch: int, every: float, step: 
     place = {"clock": "virtual", "step": step, "epoch": step / per_epoch, "samples": step, "time_s": step}
     view.trained([{**place, "worker": 0, "loss": 1.0}])
     if before := known.before(step):
-        assert not view.awaited  # nothing followed the place before: evaluations come after training
+        assert not view.awaited  # the previous evaluation never came, so all come after training
         view.evaluated({**place, "step": before})
     assert view.awaited == known.is_due(step)

@@ -16,6 +16,7 @@ from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.experiments import app
+from distsgd.runner.identity import ledger
 from distsgd.runner.planning.clock import Asked, has_interval
 from distsgd.runner.planning.methods import TIMES_ALONE, on_cluster
 from distsgd.runner.planning.plan import Budget, figure, smallest_interval, table, ways
@@ -27,7 +28,7 @@ CLUSTER = (
 )
 WORKLOAD = ("--parameters", "30M", "--seconds", "1")
 GROUPS = ("algorithm", "topology", "compression", "optimizer")
-SYNC_S = 1.5 * 0.96  # of 4 workers: 3/4 of 120 MB there and 3/4 back, at 1 Gbit/s
+SYNC_S = 1.5 * 0.96  # each of 4 workers sends 3/4 of 120 MB twice, at 1 Gbit/s
 
 
 @cache
@@ -56,7 +57,7 @@ def test_a_step_takes_its_gradient_and_its_part_of_a_meeting():
     typed = asked("local_sgd", None, "steps=2000")
     assert has_interval(typed.config)
     assert typed.step_s() == pytest.approx(0.1 + SYNC_S / 8)
-    assert asked("allreduce").step_s() == pytest.approx(0.1 / 3 + SYNC_S, rel=0.02)  # behind the backward pass
+    assert asked("allreduce").step_s() == pytest.approx(0.1 / 3 + SYNC_S, rel=0.02)  # overlaps the backward pass
 
 
 @pytest.mark.parametrize("share", [0.5, 0.9, 0.99])
@@ -87,7 +88,7 @@ def test_compressed_means_whose_steps_never_repeat_are_soon_timed(monkeypatch):
 
     monkeypatch.setattr(Simulation, "__init__", counted)
     way = asked("eager_diloco", 100, "compression=int8")
-    assert way.step_s(1e7) == pytest.approx(0.1027, rel=1e-3)  # as of 2,000 blocks
+    assert way.step_s(1e7) == pytest.approx(0.1027, rel=1e-3)  # the result of simulating 2,000 blocks
     assert sum(steps) < 300
 
 
@@ -95,10 +96,10 @@ def test_methods_that_cannot_have_a_compression_are_named():
     left_out = {}
     found = ways([*CLUSTER, "compression=int8"], None, [1, 100], left_out)
     assert {"sgp", "async_sgd", "sparta"} <= {*left_out["compression=int8"]}
-    assert "slowmo_sgp" not in left_out["compression=int8"]  # made of others: nobody has asked about it
-    assert {"streaming_diloco", "diloco", "local_sgd", "sgp"} & {*left_out["--intervals 1"]} == {"streaming_diloco"}
+    assert "slowmo_sgp" not in left_out["compression=int8"]  # combined methods are skipped by default
+    assert [name for name in left_out["--intervals 1"] if f"algorithm/{name}" in ledger()] == ["streaming_diloco"]
     [choco] = [way for way in found if "choco" in way.names]
-    assert choco.asked.config["choices"]["compression"] == "int8"  # in place of its own
+    assert choco.asked.config["choices"]["compression"] == "int8"  # replaces its default
     notes = table(found, 4, Budget(), "", left_out).notes
     assert any("--intervals 1:" in note and "streaming_diloco" in note for note in notes)
 
@@ -109,7 +110,7 @@ def test_a_setting_is_for_the_methods_that_have_it():
     named = {(name, way.interval): way for way in found for name in way.names}
     assert {*named} == {("diloco", 10), ("diloco", 100), ("streaming_diloco (overlap=20)", 100)}
     hidden = named["streaming_diloco (overlap=20)", 100]
-    assert hidden.asked.step_s() == pytest.approx(0.1)  # two means of 0.72 s, each behind 20 steps
+    assert hidden.asked.step_s() == pytest.approx(0.1)  # each of two 0.72 s all-reduces overlaps 20 steps
     assert left_out == {"--intervals 10": ["streaming_diloco (overlap=20)"]}
     [way] = ways([*CLUSTER, "algorithm.period=50"], ["diloco"], [10, 100])
     assert way.asked.step_s() == pytest.approx(0.1 + SYNC_S / 50)
@@ -232,7 +233,11 @@ def test_a_model_that_is_typed_is_measured(tmp_path, no_figure):
         (("--bandwidth", "1", *WORKLOAD), "--bandwidth 1", "1M or more"),
         (("--bandwith", "1G", *WORKLOAD), "--bandwith", "--help"),
         (("algorithm.period=4", *WORKLOAD), "algorithm.period=4", "--methods"),
-        (("--methods", "diloco", "algorithm.overlap=4", *WORKLOAD), "algorithm.overlap=4", "diloco has no"),
+        (
+            ("--methods", "diloco", "algorithm.overlap=4", *WORKLOAD),
+            "algorithm.overlap=4",
+            "diloco has no such setting; did you mean",
+        ),
         (("--figure", "plan.xyz", *WORKLOAD), "--figure plan.xyz", ".png"),
         (("--intervals", "0", *WORKLOAD), "--intervals 0", "above 0"),
     ],
@@ -287,3 +292,14 @@ def test_quantities():
     assert {text: quantity(text, "--x", "1") for text in answers} == answers
     with pytest.raises(ConfigError):
         quantity("0", "--x", "1")
+
+
+def test_built_in_methods_share_a_row_even_with_a_users_topology(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    (tmp_path / "my_graphs.py").write_text("from distsgd.algorithms.topologies import ring as mine")
+    (tmp_path / "topology").mkdir()
+    (tmp_path / "topology/mine.yaml").write_text("_target_: my_graphs.mine")
+    (tmp_path / "algorithm").mkdir()
+    (tmp_path / "algorithm/twin.yaml").write_text("defaults: [dpsgd]")
+    rows = ways([*CLUSTER, "topology=mine", f"--config-dir={tmp_path}"], ["dpsgd", "twin"], [10])
+    assert [row.names for row in rows] == [["dpsgd", "twin"]]

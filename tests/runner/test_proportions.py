@@ -37,7 +37,7 @@ def test_a_message_is_as_large_as_that_networks(name):
     ends = [sum(map(math.prod, network[:place])) for place in range(5)]
     layers = [Layer("", shape, slice(*ends[place : place + 2])) for place, shape in enumerate(network)]
     assert stood_for == pytest.approx(METHODS[name].share_by_shape(layers), rel=0.01)
-    assert stood_for != pytest.approx(own, rel=0.01)  # of 64 numbers for each image, not 200
+    assert stood_for != pytest.approx(own, rel=0.01)  # an image has 64 inputs, not 200
 
 
 def test_other_methods_send_in_proportion():

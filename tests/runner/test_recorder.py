@@ -41,7 +41,7 @@ def recorder(tmp_path: Path) -> Iterator[Callable[..., Recorder]]:
 
 
 def take_steps(recording: Recorder, steps: int, seconds: float, start_s: float = 0.0) -> None:
-    """The first one takes `start_s` longer."""
+    """Take steps, of which the first takes `start_s` longer."""
     for step in range(steps):
         recording.worker.clock.time_s += seconds + (start_s if step == 0 else 0.0)
         recording.worker.draw += 1
@@ -109,7 +109,7 @@ def test_parameters_that_are_no_numbers_count_too(recorder):
 def test_what_was_not_evaluated_has_not_diverged():
     assert not has_diverged({"top1_mean_model": None, "loss_mean_model": None, "consensus_distance": None})
     assert not has_diverged(GOOD)
-    assert not has_diverged({"top1_mean_model": 0.9})  # an older row may not know the others
+    assert not has_diverged({"top1_mean_model": 0.9})  # an older row may lack the other scores
     assert not has_diverged({**GOOD, "loss_workers_mean": None})
     assert has_diverged({**GOOD, "top1_workers_mean": 0.1, "loss_workers_mean": None})
     assert has_diverged({**GOOD, "loss_mean_model": None})

@@ -50,13 +50,13 @@ class Recorded:
 
 @pytest.fixture(scope="module")
 def every(tmp_path_factory) -> Recorded:
-    """Every iteration and every epoch."""
+    """Record every iteration and evaluate every epoch."""
     return Recorded(tmp_path_factory.mktemp("runs") / "every", *RUN, "evaluation.every=1")
 
 
 @pytest.fixture(scope="module")
 def some(tmp_path_factory) -> Recorded:
-    """The same run with every fourth iteration and the last epoch only."""
+    """Record every fourth iteration of the same run, and evaluate only at its end."""
     overrides = ("record_every=4", "evaluation.every=1000", "warmup_iterations=1000")
     return Recorded(tmp_path_factory.mktemp("runs") / "some", *RUN, *overrides)
 
@@ -91,7 +91,7 @@ def test_counters_add_up_to_the_totals_whatever_rows_are_kept(every, some):
             counter: sum(row[counter] for rows in run.ranks for row in rows) / 2
             for counter in ("compute_s", "wait_s", "data_s")
         }
-        means["wait_s"] += sum(max(run.ends) - end for end in run.ends) / 2  # for the last to end
+        means["wait_s"] += sum(max(run.ends) - end for end in run.ends) / 2  # waiting for the last worker
         for counter, mean in means.items():
             assert run.summary[counter] == pytest.approx(mean, abs=1e-6 * STEPS)
         split = sum(run.summary[counter] for counter in ("compute_s", "wait_s", "data_s"))
@@ -116,12 +116,12 @@ def test_evaluations_come_each_nth_epoch_and_at_the_end(every, some):
     assert [row["step"] for row in every.evaluations] == [PER_EPOCH, 2 * PER_EPOCH, STEPS]
     assert [row["epoch"] for row in some.evaluations] == [3]
     for row, step in zip(every.evaluations, (PER_EPOCH, 2 * PER_EPOCH, STEPS), strict=True):
-        assert row["time_s"] == every.ranks[0][step - 1]["time_s"]  # the clock stands still while it lasts
+        assert row["time_s"] == every.ranks[0][step - 1]["time_s"]  # evaluation pauses the clock
         assert row["clock"] == "wall"
 
 
 def test_the_steady_mean_leaves_the_warm_up_out(every):
-    """Ten iterations by default."""
+    """The warm-up is ten iterations by default."""
     steady = [(rows[-1]["time_s"] - rows[9]["time_s"]) / (STEPS - 10) for rows in every.ranks]
     assert every.summary["iteration_time_s"] == pytest.approx(sum(steady) / 2, abs=1e-6)
     assert every.summary["epoch_time_s"] == pytest.approx(PER_EPOCH * every.summary["iteration_time_s"])

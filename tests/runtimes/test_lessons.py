@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import torch
@@ -13,6 +14,7 @@ from distsgd.runner.config import conf_dir
 from distsgd.runner.runtimes.gradients import Pool
 from distsgd.runner.schema import Config
 from distsgd.runner.training.simulated_run import simulate
+from distsgd.runner.training.simulation import Simulation
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 
@@ -40,7 +42,7 @@ REUSED = {
 
 @pytest.fixture(autouse=True)
 def computed(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """How many gradients have been computed together, each time."""
+    """Record the number of gradients in each call to the pool."""
     found: list[int] = []
     compute = Pool._compute
 
@@ -96,9 +98,24 @@ def test_it_trains_where_something_else_may_have_changed(tmp_path: Path, compute
     assert trains("anew", "rerun=true")
     assert trains("by edited code", dirty=True)
     with_code = {**configure(*TASK, *SLOW), "code": "3fa9c1"}
+    del computed[:]
     run(tmp_path / "by code of one's own", with_code)  # type: ignore[arg-type]
     assert computed
     assert trains("with losses", "cluster.inter.loss=0.01")
     assert not trains("again")
-    (tmp_path / "anew/evaluations.jsonl").unlink()  # the last that has trained
+    (tmp_path / "anew/evaluations.jsonl").unlink()  # later runs would reuse this run
     assert trains("its lesson is gone")
+
+
+def test_one_lossy_link_prevents_reuse(tmp_path: Path) -> None:
+    lossy = configure(*TASK, "algorithm=sgp", "cluster.links=[{link: [0, 1], loss: 0.5}]")
+    run(tmp_path / "here/lossless", configure(*TASK, "algorithm=sgp"))
+    assert run(tmp_path / "here/lossy", lossy) == run(tmp_path / "elsewhere/lossy", lossy)
+
+
+def test_a_simulation_closes_the_source_that_it_was_given() -> None:
+    simulation, source = Simulation(configure(*TASK), torch.device("cpu")), Mock()
+    simulation.learn_from(source)
+    assert simulation.source is simulation.cluster.source is source
+    simulation.close()
+    source.close.assert_called_once()

@@ -25,7 +25,7 @@ def test_nobody_waits_for_a_slow_worker_after_the_first_block():
     even, paced = (play(timing(80, 3, *LOCAL, SLOW, *more)) for more in ((), (BY_SPEED,)))
     fast = play(timing(80, 3, *LOCAL))
     assert even.end_s > 3.9 * fast.end_s
-    first_s = 3 * 8  # that the others wait for the slowest one in the first block
+    first_s = 3 * 8  # the others wait this long for the slowest worker in the first block
     assert paced.end_s == pytest.approx(fast.end_s + first_s, rel=1e-3)
     taken = [len([asked for asked in paced.asked if asked[1] == rank]) for rank in range(3)]
     assert taken == [80, 8 + 72 // 2, 8 + 72 // 4]

@@ -1,4 +1,4 @@
-"""What real clusters need, as far as CPUs can show it: timeouts, NCCL's rules, threads' devices, the order of sums."""
+"""Checks on CPUs what GPU clusters rely on: timeouts, NCCL's rules, each thread's device, and the order of sums."""
 
 from __future__ import annotations
 
