@@ -9,7 +9,7 @@ from omegaconf import DictConfig, OmegaConf
 
 from distsgd.errors import ConfigError, as_typed, require
 from distsgd.runner import corrections, names
-from distsgd.runner.build import renamed
+from distsgd.runner.build import renamed, targets
 from distsgd.runner.schema import Composed, Config, Settings
 
 CHOICES = {
@@ -76,7 +76,9 @@ def plain(composed: DictConfig, choices: dict[str, str | None]) -> Composed:
     """Convert Hydra's result to plain dicts and lists."""
     container = OmegaConf.to_container(composed, resolve=True)
     assert isinstance(container, dict)
-    config = Composed({str(key): renamed(value, names.full) for key, value in container.items()})
+    config = Composed({str(key): renamed(value, names.standard) for key, value in container.items()})
+    if with_colon := [target for target in targets(container) if ":" in target]:
+        config["colon_targets"] = with_colon  # `resolve` removes this, and uses it to find a run of an earlier version
     config["choices"] = {group: option for group, option in choices.items() if not group.startswith("hydra/")}
     return config
 

@@ -28,7 +28,7 @@ VIRTUAL_GROUPS = ("cluster", "cost", "failures")
 WITHOUT_TRAINING = {"dataset": "digits", "model": "mlp"}
 """With problem=none these groups have no effect, so the identity always holds these options."""
 OUTSIDE = {
-    "choices", "typed", "servers", "asynchronous", "evaluated_model",
+    "choices", "typed", "colon_targets", "servers", "asynchronous", "evaluated_model",
     "judged_by", "tokens_per_sample", "bytes_per_token",
     "launcher", "results_dir", "rerun", "dry_run", "checkpoint_every", "data",
     "record_every", "warmup_iterations", "tensorboard",

@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from distsgd.runner import version
 from distsgd.runner.commands import help as helps
@@ -127,9 +128,9 @@ def run(cells: list[Cell]) -> int:
 def report(command: Command) -> None:
     """Print the table of each study and save its figures."""
     for (study, scale), configs in zip(command.studies, command.resolved, strict=False):
-        from distsgd.runner.studies.presentation import show
+        from distsgd.runner.studies.study_runs import show
 
-        print(show(study, scale, configs, catalogue.narrowing(command.words)), flush=True)
+        print(show(study, scale, configs, Path(configs[0].results_dir), catalogue.narrowing(command.words)), flush=True)
 
 
 def _runs_here(config: Settings) -> bool:

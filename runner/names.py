@@ -33,6 +33,11 @@ def full(target: str) -> str:
     return target if is_theirs else f"{PACKAGE}.{target}"
 
 
+def standard(target: str) -> str:
+    """Return the full name, with module:Class written as module.Class."""
+    return full(target.replace(":", "."))
+
+
 def _has(target: str) -> bool:
     """Return whether a user's package, such as their own `models`, defines the target."""
     install()

@@ -3,17 +3,18 @@
 import codecs
 import json
 import re
+import sys
+from functools import cache
 from pathlib import Path
 
+from distsgd.runner.data.files import note, notes
 from distsgd.runner.errors import ConfigError, require
 
 INVALID_BYTE = re.compile("[\udc80-\udcff]")
-GARBLED = re.compile(
-    r"[\ufffdðýþšžÐÝÞŠŽƒˆ¹³¼¾]|ø[áí]"  # characters that Western text hardly uses
-    r"|\b[^\W\x00-\x7fªº]{2,}\b"  # a word without any letter from a to z
-    r"|[^\W\d_][^\w\s’–—·…\x00-\x7f][^\W\d_]"  # a symbol inside a word
-)
-"""Signs that a file in another encoding was decoded as Windows-1252, which accepts almost any bytes."""
+SYMBOL_IN_A_WORD = re.compile(r"[^\W\d_][^\w\s’–—·…\x00-\x7f][^\W\d_]")
+ALPHABETS = ("äöüß", "àâæçèéêëîïôœùûüÿ", "áéíñóúü", "àáâãçéêíóôõúü", "äåæéöø", "àèéìòù")
+"""The letters beyond a to z in German, French, Spanish, Portuguese, the Nordic languages and Italian."""
+GUESSED = "bytes that are not UTF-8 are read as Windows-1252; if that is wrong, save the text as UTF-8"
 
 
 def read_text(path: Path) -> str:
@@ -23,12 +24,23 @@ def read_text(path: Path) -> str:
 
 def decoded(data: bytes, path: Path, *, nearly: bool = False) -> str:
     """Decode the bytes of a file. With `nearly`, UTF-8 may contain a few invalid bytes, as large corpora often do."""
+    guessed = False
     try:
         text = data.decode(json.detect_encoding(data))
     except UnicodeDecodeError:
         text = (_nearly_utf8(data) if nearly else None) or _windows_1252(data, path)
+        guessed = not data.startswith(text.encode())  # dropping a cut last character is not a guess
     require("\0" not in text, path, ..., "is not text (it contains null bytes)", "save it again, or restore a copy")
+    if guessed and not nearly:
+        _warn_once(path)
+    elif guessed and not any(GUESSED in line for line in notes):  # a corpus may have thousands of such files
+        note(f"{path} (and any similar files): {GUESSED}")
     return text.replace("\ufeff", "").replace("\r\n", "\n").replace("\r", "\n")
+
+
+@cache
+def _warn_once(path: Path) -> None:
+    print(f"{path}: {GUESSED}", file=sys.stderr)
 
 
 def _nearly_utf8(data: bytes) -> str | None:
@@ -41,9 +53,22 @@ def _nearly_utf8(data: bytes) -> str | None:
 
 
 def _windows_1252(data: bytes, path: Path) -> str:
+    """Decode Windows-1252. It accepts almost any bytes, so refuse words that suggest another code page."""
     text = data.decode("cp1252", errors="replace")
     for number, line in enumerate(re.split("\r\n|\r|\n", text), start=1):
-        if not line.isascii() and GARBLED.search(line):
-            remedy = "save the file as UTF-8 (in a spreadsheet: CSV UTF-8)"
-            raise ConfigError(f"{path}:{number}", ..., "uses an unknown code page", remedy)
+        for word in () if line.isascii() else line.split():
+            if not _is_western(word):
+                remedy = "save the file as UTF-8 (in a spreadsheet: CSV UTF-8)"
+                raise ConfigError(f"{path}:{number}", ..., f"{word} has letters of an unknown code page", remedy)
     return text
+
+
+def _is_western(word: str) -> bool:
+    """Return whether a word could belong to one of the languages in ALPHABETS."""
+    for part in re.findall(r"[^\W\d_]+", word):
+        accented = re.sub("[a-zA-Zªº]", "", part)
+        if not any(set(accented.lower()) <= set(alphabet) for alphabet in ALPHABETS):
+            return False
+        if len(part) > 1 and accented == part:  # longer words have at least one letter from a to z
+            return False
+    return "\ufffd" not in word and not SYMBOL_IN_A_WORD.search(word)

@@ -61,3 +61,6 @@ def _convert(value: Any, key: str = "") -> Any:
     if DECIMAL.match(value) and value.lower() != ".nan":  # as text, .nan fails the type check of its key
         return float(value.lower().replace("_", "").replace(".inf", "inf"))
     return value
+
+
+put_back, without_quotes = restore_names, convert_numbers  # their names in release 2

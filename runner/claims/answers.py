@@ -125,7 +125,7 @@ def overall(answers: Sequence[Answer], combine: Callable[[Iterable[Verdict]], Ve
     }
     found = {*by_assumption.values()}
     if len(found) == 1 and "undecided" not in found:
-        caveat = f"it caveat hold with {', '.join(map(repr, beside))}, but nothing supports that assumption"
+        caveat = f"it would hold with {', '.join(map(repr, beside))}, but nothing supports that assumption"
         return (verdict := found.pop()), caveat if beside and verdict != "holds" else ""
     cases = [
         f"{verdict} with {', '.join(repr(each) for each in by_assumption if by_assumption[each] == verdict)}"

@@ -86,6 +86,11 @@ def published() -> list[dict[str, str]]:
     return rows("claims")
 
 
+def papers() -> list[str]:
+    """Return the papers that have claims."""
+    return list(dict.fromkeys(row["paper"] for row in published()))
+
+
 def judge(results_dirs: Sequence[Path], scale: str, of: str | None = None) -> list[Judged]:
     """Judge all claims, or those of the paper or id `of`."""
     return [_judge(row, results_dirs, scale) for row in published() if of in (None, row["paper"], row["id"])]

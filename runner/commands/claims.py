@@ -38,33 +38,31 @@ def claims(
 
     Runs that are not in results/runs are taken from results/showcase, or from those that come with distsgd.
     """
-    from distsgd.runner.claims.register import SCALE, judge, published
+    from distsgd.runner.claims.register import judge, papers, published
 
     with user_errors():
         is_folder(results_dir)
         if scale not in SCALES:
             raise unknown_name("--scale", scale, SCALES)
-        known = sorted({row[key] for row in published() for key in ("paper", "id")})
+        known = [*papers(), *(row["id"] for row in published())]
         if of in TITLES and of not in known:
             raise LookupError(f"{of}: this paper has no claims to check; `experiments report {of}` has its tables")
         if of is not None and of not in known:
             raise unknown_name("paper or claim", of, known)
         judged = judge([results_dir, kept_beside(results_dir)], scale, of)
-        title = f"Claims of the papers, scale {scale}"
-        title += "" if scale == SCALE else f"; they are checked at scale {SCALE} only"
         for problem in dict.fromkeys(problem for each in judged for problem in each.problems):
             say(problem)
         if table_format == Format.json:
             records = [{key: each.as_json()[key] for key in BRIEF} if brief else each.as_json() for each in judged]
             typer.echo(json.dumps(records, indent=2))
         elif brief:
-            typer.echo(text_of(verdicts(judged, title), table_format), nl=False)
+            typer.echo(text_of(verdicts(judged, scale), table_format), nl=False)
         elif table_format == Format.terminal:
             width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 120
             for each in judged:
                 typer.echo(paragraph(each, width))
         else:
-            typer.echo(FORMATS[table_format](table(judged, title)), nl=False)
+            typer.echo(FORMATS[table_format](table(judged, scale)), nl=False)
 
 
 def paragraph(judged: Judged, width: int) -> str:
@@ -87,13 +85,13 @@ def reason(judged: Judged) -> str:
     return f"{'but' if judged.verdict in ('holds', 'does not hold') else 'why'}: {judged.reason}"
 
 
-def verdicts(judged: list[Judged], title: str) -> Table:
+def verdicts(judged: list[Judged], scale: str) -> Table:
     columns = [Column(key, key, "count" if key == "n" else "text", wraps=key == "claim") for key in BRIEF]
     rows = [[Cell(getattr(each, key)) for key in BRIEF] for each in judged]
-    return Table(title, columns, rows)
+    return Table(_title(scale), columns, rows)
 
 
-def table(judged: list[Judged], title: str) -> Table:
+def table(judged: list[Judged], scale: str) -> Table:
     """Return one row for each claim, followed by one row for each of its answers."""
     columns = [
         Column("id", "claim"),
@@ -113,4 +111,14 @@ def table(judged: list[Judged], title: str) -> Table:
         answers = [("all together", each.verdict, " ".join(words), each.n)]
         answers += [(answer.about, answer.verdict, answer.numbers, answer.n) for answer in each.answers]
         rows += [[Cell(value) for value in (each.id, *answer, each.clock, each.command)] for answer in answers]
-    return Table(title, columns, rows)
+    return Table(_title(scale), columns, rows)
+
+
+def _title(scale: str) -> str:
+    from distsgd.runner.claims.register import SCALE
+
+    remark = "" if scale == SCALE else f"; they are checked at scale {SCALE} only"
+    return f"Claims of the papers, scale {scale}{remark}"
+
+
+told = paragraph  # its name in release 2

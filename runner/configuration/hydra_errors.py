@@ -33,13 +33,13 @@ TYPES = {  # OmegaConf's words -> ours
 }
 
 
-def check_keys(merged: DictConfig) -> None:
+def check_keys(composed: DictConfig) -> None:
     """Refuse what Hydra lets through: a group that is not a mapping, and unknown keys added with +key=value."""
     for group, kind in TOP.items():
-        if kind is Any and not isinstance(node := merged.get(group), DictConfig):
+        if kind is Any and not isinstance(node := composed.get(group), DictConfig):
             remedy = f"to choose an option in a preset, write `defaults: [override /{group}: {node}]`"
             raise ConfigError(group, ..., f"holds {node}, but must have a key and its value on each line", remedy)
-    for prefix, node, schema in (("", merged, Schema), ("evaluation.", merged.evaluation, EvaluationSchema)):
+    for prefix, node, schema in (("", composed, Schema), ("evaluation.", composed.evaluation, EvaluationSchema)):
         known = {field.name for field in fields(schema)}
         for key in sorted(map(str, set(node) - known)):
             raise ConfigError(prefix + key, ..., NO_KEY, nearest(key, known))

@@ -107,3 +107,6 @@ def _merge(built_in: Any, own: Any) -> Any:
     if "_target_" in own and names.short(str(own["_target_"])) != names.short(str(built_in.get("_target_"))):
         return own  # another class has other settings
     return built_in | {key: _merge(built_in.get(key), value) for key, value in own.items()}
+
+
+look_into, OwnFolders = register, UserFolders  # their names in release 2

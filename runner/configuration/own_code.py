@@ -9,8 +9,8 @@ from distsgd.runner.data.files import notes
 from distsgd.runner.schema import Composed
 
 GROUPS = "algorithm|topology|compression|dataset|sampling|model|optimizer|schedule"
-OWN_CODE = re.compile(rf"({GROUPS})(?:\._target_)?=([\w.]+?)(?:\.py)?\\?:([\w.]+)")
-"""Matches group=module:Class. Hydra escapes the colon when it expands a sweep."""
+OWN_CODE = re.compile(rf"({GROUPS})(?:\._target_(?=.*\.py\\?:))?=([\w.]+?)(?:\.py)?\\?:([\w.]+)")
+"""Matches group=module:Class and group._target_=module.py:Class. Hydra escapes the colon when it expands a sweep."""
 
 
 def with_targets(words: Sequence[str]) -> list[str]:

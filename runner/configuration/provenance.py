@@ -42,7 +42,7 @@ def record(config: Config, dataset: Dataset | None) -> None:
         config["corrections"] = [*config.corrections, *new]
     unknown = {key: UNKNOWN for key in ("code", "data_fingerprint") if config.get(key)}
     is_new = unknown and not config.rerun and not exists(run_folder(config))
-    if is_new and _is_reusable(run_folder(config | unknown), config):
+    if is_new and is_reusable(run_folder(config | unknown), config):
         config.update(unknown)
 
 
@@ -51,7 +51,7 @@ def _new_corrections(config: Config, dataset: Dataset | None) -> list[str]:
     return [name for name in corrections.OF_DATA if name in applied and name not in config.corrections]
 
 
-def _is_reusable(folder: Path, config: Config) -> bool:
+def is_reusable(folder: Path, config: Config) -> bool:
     """Return whether the folder holds a finished, resumable or submitted run with the same `dataset.root`."""
     if not os.access(folder, os.X_OK):
         return False
@@ -72,7 +72,7 @@ def predates_sampling(config: Config) -> bool:
     for folder in (path for group in group_folders(config) for path in group.glob(f"{name}-*")):
         file = RunFolder(folder).config_file
         with contextlib.suppress(ValueError):
-            if _is_reusable(folder, config) and "evaluated_samples" not in configured.whole(file).dataset:
+            if is_reusable(folder, config) and "evaluated_samples" not in configured.whole(file).dataset:
                 return True
     return False
 

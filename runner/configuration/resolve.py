@@ -9,7 +9,8 @@ import pickle
 from functools import lru_cache
 from typing import TYPE_CHECKING, cast
 
-from distsgd.runner import data
+from distsgd.runner import data, names
+from distsgd.runner.build import renamed
 from distsgd.runner.cluster import make
 from distsgd.runner.config import iterations, scaled_lr, select
 from distsgd.runner.configuration import inherited, provenance, run_length, slurm_settings
@@ -19,9 +20,10 @@ from distsgd.runner.configuration.method import resolve_method
 from distsgd.runner.data.files import notes
 from distsgd.runner.emulation import limits
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.identity import PROVENANCE, VIRTUAL_GROUPS, chosen
+from distsgd.runner.identity import PROVENANCE, UNKNOWN, VIRTUAL_GROUPS, chosen
 from distsgd.runner.machine.resources import cores, memory
 from distsgd.runner.runs.folder import check_writable, run_folder
+from distsgd.runner.runs.permissions import exists
 from distsgd.runner.schema import Composed, Config, Settings
 
 if TYPE_CHECKING:
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
 
 def resolve(composed: Composed) -> Config:
     """Fill in the open values (gpus_per_node, device, backend, batch_size, lr) in place, or raise a `ConfigError`."""
+    colon_targets = composed.pop("colon_targets", [])
     config = _promoted(composed)
     launcher = _RULES.get(config.launcher.kind, _Local)()
     run_length.choose_unit(config, config.typed)
@@ -47,13 +50,36 @@ def resolve(composed: Composed) -> Config:
         _check_model(config, dataset, launcher)
         _check_tensorboard(config)
     launcher.check_resolved(config)
-    if getattr(dataset, "is_sampled", False):
-        dataset = _text_of_earlier_run(config) or dataset
-    provenance.record(config, dataset)
+    earlier = _run_with_colons(config, colon_targets, dataset)
+    _record_provenance(config, dataset)
+    if earlier and not exists(run_folder(config)):
+        if config.code:
+            earlier.setdefault("code", UNKNOWN)
+            note = "an earlier version made this run and did not track edits to this code; rerun=true runs it again"
+            notes[f"{', '.join(colon_targets)}: {note}"] = None
+        config.clear()
+        config.update(earlier)
     if not config.dry_run:
         check_writable(config.results_dir)
     composed.update(config)  # a plain dict was copied above
     return config
+
+
+def _record_provenance(config: Config, dataset: "Dataset | None") -> None:
+    if getattr(dataset, "is_sampled", False):
+        dataset = _text_of_earlier_run(config) or dataset
+    provenance.record(config, dataset)
+
+
+def _run_with_colons(config: Config, colon_targets: list[str], dataset: "Dataset | None") -> Config | None:
+    """Return the configuration of an existing run whose identity hashes `module:Class`, as released versions did."""
+    if not colon_targets or config.rerun:
+        return None
+    as_written = {names.standard(target): names.full(target) for target in colon_targets}
+    earlier = Config(renamed(config, lambda target: as_written.get(target, target)))
+    inherited.drop_unused_settings(earlier)  # with a colon, even the option's own target counted as a replacement
+    _record_provenance(earlier, dataset)
+    return earlier if provenance.is_reusable(run_folder(earlier), earlier) else None
 
 
 class Resolver:
@@ -63,6 +89,8 @@ class Resolver:
         self._known: dict[str, bytes] = {}
 
     def __call__(self, config: Composed) -> Config:
+        if "colon_targets" in config:  # only some of the seeds may have a run from an earlier version
+            return resolve(config)
         without_seed = json.dumps({**config, "seed": None})
         if without_seed in self._known:
             config.update(pickle.loads(self._known[without_seed]) | {"seed": config["seed"]})

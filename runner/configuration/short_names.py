@@ -45,7 +45,9 @@ def in_full(arguments: list[str], lines_of: Callable[[list[str]], list[list[str]
         return rest  # composing will report the unknown option
 
     def expand(word: str) -> str:
-        key = _full_key(word, configs) if word in short else _is_letter(word) and _key_of_letter(key_of(word), configs)
+        if word not in short and not _is_letter(word):
+            return word
+        key = _full_key(word, configs) if word in short else _key_of_letter(key_of(word), configs)
         return f"{key}={word.partition('=')[2]}" if key else word
 
     return [expand(word) for word in arguments]

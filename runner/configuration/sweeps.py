@@ -17,8 +17,7 @@ from hydra.types import RunMode
 from omegaconf import DictConfig, OmegaConf, open_dict
 
 from distsgd import models
-from distsgd.runner import names, yaml_numbers
-from distsgd.runner.build import renamed
+from distsgd.runner import yaml_numbers
 from distsgd.runner.config import checked, has, plain, select
 from distsgd.runner.configuration import hydra_errors, own_code
 from distsgd.runner.configuration.typed import refusal
@@ -143,7 +142,7 @@ def to_composed(merged: DictConfig, choices: dict[str, str | None], overrides: l
     yaml_numbers.restore_names(merged, overrides)
     yaml_numbers.convert_numbers(merged)
     hydra_errors.check_keys(merged)
-    return Composed(renamed(plain(merged, choices), lambda target: names.full(target.replace(":", "."))))
+    return plain(merged, choices)
 
 
 def chosen(word: str, known: Sequence[str]) -> list[str]:

@@ -1,36 +1,20 @@
 """The table and the figures of a study."""
 
 from collections.abc import Collection, Mapping, Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.build import nearest
-from distsgd.runner.report import figures, formats, frames, tables
+from distsgd.runner.report import figures, frames, tables
 from distsgd.runner.report.formats import Table
 from distsgd.runner.report.published import times_by_nodes
-from distsgd.runner.runs.finding import filter_runs, read_run
-from distsgd.runner.runs.folder import run_folder
+from distsgd.runner.runs.finding import filter_runs
 from distsgd.runner.runs.metrics import METRICS, TO_A_TARGET, metric_of
 from distsgd.runner.runs.run import Run
-from distsgd.runner.schema import Config
 from distsgd.runner.studies.catalogue import Study
 from distsgd.runner.studies.file_format import file_error
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
-
-
-def show(study: Study, scale: str, configs: Sequence[Config], suffix: str) -> str:
-    """Save the figures of the finished runs, with `suffix` in their names. Return the table and their paths."""
-    runs = [read_run(Run(folder, "", "unknown")) for folder in dict.fromkeys(map(run_folder, configs))]
-    if all(run.summary is None for run in runs):
-        return ""
-    drawn, problems = figures_of(study, scale, runs)
-    problems += [f"skipped {run.problem}; rerun=true runs it again" for run in runs if run.problem]
-    paths = [Path(configs[0].results_dir, "figures", f"{stem}-{scale}{suffix}.png") for stem, _ in drawn]
-    for path, (_, figure) in zip(paths, drawn, strict=True):
-        figures.save(figure, path)
-    return "\n".join([formats.terminal(table_of(study, runs)), *map(str, paths), *problems])
 
 
 def table_of(study: Study, runs: Sequence[Run]) -> Table:

@@ -1,4 +1,4 @@
-"""Compose the runs of a study and find them on disk."""
+"""Compose the runs of a study, find them on disk and show their results."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -9,10 +9,10 @@ from distsgd.runner.config import known_lr
 from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.runs import configured
-from distsgd.runner.runs.finding import finished
-from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.finding import finished, read_run
+from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import Run
-from distsgd.runner.schema import Composed, Settings
+from distsgd.runner.schema import Composed, Config, Settings
 from distsgd.runner.studies import catalogue
 
 MACHINE_KEYS = {"launcher", "device", "backend", "threads_per_worker"}
@@ -48,10 +48,26 @@ def found(cells: Sequence[Composed], preset: str, places: Sequence[Path]) -> tup
     return [run for name, run in runs.items() if name in here or (elsewhere and _is_one_of(run, elsewhere))], problems
 
 
-def runs_of(studies: Sequence[catalogue.Study], scale: str, places: Sequence[Path]) -> list[Run]:
+def runs_of(those: Sequence[catalogue.Study], scale: str, places: Sequence[Path]) -> list[Run]:
     """Return the finished runs of studies that share a preset."""
-    cells = [cell for study in studies for cell in cells_of(study, scale)]
-    return found(cells, studies[0].preset(scale), places)[0]
+    cells = [cell for study in those for cell in cells_of(study, scale)]
+    return found(cells, those[0].preset(scale), places)[0]
+
+
+def show(study: catalogue.Study, scale: str, cells: Sequence[Config], results_dir: Path, part: str = "") -> str:
+    """Save the figures of the finished runs, with `part` in their names. Return the table and their paths."""
+    from distsgd.runner.report import figures, formats
+    from distsgd.runner.studies.presentation import figures_of, table_of
+
+    runs = [read_run(Run(folder, "", "unknown")) for folder in dict.fromkeys(map(run_folder, cells))]
+    if all(run.summary is None for run in runs):
+        return ""
+    drawn, problems = figures_of(study, scale, runs)
+    problems += [f"skipped {run.problem}; rerun=true runs it again" for run in runs if run.problem]
+    paths = [Path(results_dir, "figures", f"{stem}-{scale}{part}.png") for stem, _ in drawn]
+    for path, (_, figure) in zip(paths, drawn, strict=True):
+        figures.save(figure, path)
+    return "\n".join([formats.terminal(table_of(study, runs)), *map(str, paths), *problems])
 
 
 def _portable_settings(config: Settings) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Sweeps (-m): what is finished is skipped, what failed runs again, and one cell stops no other."""
+"""A sweep (-m) skips finished runs, repeats failed ones, and continues after a failure."""
 
 from __future__ import annotations
 

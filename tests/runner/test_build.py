@@ -44,7 +44,7 @@ def sized(size: int, /, *, seed: int, steps: int = 3) -> tuple[int, int, int]:
 
 
 def anything(**settings: object) -> dict[str, object]:
-    """A function that takes what it gets."""
+    """A function that accepts any keyword."""
     return settings
 
 
@@ -104,7 +104,7 @@ def test_what_does_not_fit_is_refused(settings, key, value, facts):
 @settings(deadline=None)
 @given(st.integers() | st.floats() | st.booleans() | st.none() | st.text(max_size=3))
 def test_a_plain_type_takes_its_own_values_only(value):
-    """Booleans are no numbers, and whole numbers are numbers."""
+    """A bool is not accepted as a number, but an int is accepted as a float."""
     accepts = {
         "overlap": type(value) is int and 0 <= value <= 99,
         "rate": type(value) in (int, float),

@@ -1,4 +1,4 @@
-"""Verdicts: their statistics, and that they come out of runs alone."""
+"""Verdicts use the right statistics, and depend only on the runs."""
 
 import csv
 import io
@@ -144,7 +144,7 @@ def test_what_is_beside_the_verdict_is_no_part_of_it() -> None:
     refuted = Answer("does not hold", "", 3, "", "ideal")
     verdict, why = overall([refuted, Answer("holds", "", 3, "", "slow links", beside=True)])
     assert verdict == "does not hold"
-    assert "hold with 'slow links'" in why
+    assert "would hold with 'slow links'" in why
     assert overall([refuted, Answer("does not hold", "", 3, "", "slow links", beside=True)]) == ("does not hold", "")
 
 

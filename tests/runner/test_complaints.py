@@ -124,7 +124,7 @@ MISTAKES = {  # command line -> the key or key=value that is refused, then facts
     "epochs=2.5": ["epochs=2.5", "whole number"],
     "-m seed=0-2": ["seed=0-2", "whole number", "-m key=0,1,2", "range(0,3)"],
     "-m seed=interval(0,2)": ["seed=interval(0,2)", "range("],
-    "nodes=null": ["nodes=null", "null"],
+    "nodes=null": ["nodes=null", "be null"],
     "rerun=perhaps": ["rerun=perhaps", "true or false"],
     "evaluation.every=often": ["evaluation.every=often", "positive"],
     "evaluation=3": ["evaluation=3"],

@@ -28,9 +28,11 @@ def cells(line):
 @pytest.mark.parametrize("group", own_code.GROUPS.split("|"))
 def test_all_spellings_compose_alike(group):
     expected = cells(f"{group}._target_=a.b.C {group}.H=4")
-    for spelling in ("=a.b:C", "._target_=a.b:C", "=a.b.py:C"):
+    for spelling in ("=a.b:C", "._target_=a.b.py:C", "=a.b.py:C"):
         assert cells(f"{group}{spelling} {group}.H=4") == expected
     assert cells(f"-m {group}=a.b:C,a.b:D {group}.H=4")[:1] == expected
+    [(config, _)] = cells(f"{group}._target_=a.b:C {group}.H=4")
+    assert config == expected[0][0] | {"colon_targets": ["a.b:C"]}
 
 
 def test_a_colon_works_in_a_file_and_in_a_nested_target(tmp_path):

@@ -118,7 +118,7 @@ def test_anything_else_asks_for_no_study(line: list[str]) -> None:
         ("--config-dir conf experiment=sgp/mine", "--config-dir"),
         ("experiment=scaling", "write sgp/scaling"),
         ("experiment=sgp/scaling experiment=sgp/accuracy", "experiment=ONE,OTHER"),
-        ("experiment=sgp", "study"),
+        ("experiment=sgp", "no such study"),
         ("experiment=sgp/tuned", ["learning rates", "mean sgp/tuning"]),
     ],
 )

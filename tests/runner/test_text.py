@@ -1,4 +1,4 @@
-"""Files are read as they were written, whatever saved them; what could be misread is refused."""
+"""Text files are read in the common encodings. A guessed encoding is reported, and a doubtful one is refused."""
 
 import codecs
 from pathlib import Path
@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 from refusals import refused
 
-from distsgd.runner.text import read_text
+from distsgd.runner.data.files import notes
+from distsgd.runner.text import decoded, read_text
 
 WORDS = 'title: "Größe – l’été, señor, São, Ångström: 50 %"\nnodes: 4\n'
 
@@ -46,6 +47,7 @@ def test_an_empty_file_is_an_empty_text(saved):
         *(("размер: 8 узлов", "cp1251"), ("Příklad: Dvořák", "cp1250"), ("Łódź: mały", "cp1250")),
         *(("Işık: değer", "cp1254"), ("节点: 四", "gbk"), ("ノード: 四", "cp932"), ("노드: 넷", "cp949")),
         *(("Größe: klein", "cp850"), ("Größe: klein", "mac_roman"), ("μέγεθος: 4", "cp1253")),
+        *(("Tomáš", "cp1250"), ("čeká", "cp1250"), ("věří", "cp1250")),
     ],
 )
 def test_another_code_page_is_refused_with_its_line(text, encoding, saved, tmp_path):
@@ -62,3 +64,23 @@ def test_a_byte_of_another_encoding_in_a_file_of_utf8_is_refused(saved, tmp_path
 def test_null_bytes_are_no_text(data, saved, tmp_path):
     with refused(tmp_path / "mine.yaml", mentions="null bytes"):
         saved(data)
+
+
+def test_a_guess_is_reported_once(saved, capsys):
+    saved(WORDS.encode("utf-16"))
+    assert not capsys.readouterr().err
+    for _ in range(2):
+        saved("część".encode("cp1250"))  # the same bytes as "czêœæ" in Windows-1252
+    [line] = capsys.readouterr().err.splitlines()
+    assert "mine.yaml" in line
+    assert "Windows-1252" in line
+
+
+def test_a_corpus_gets_one_note_about_guesses():
+    notes.clear()
+    decoded("Größ".encode()[:-1], Path("cut.txt"), nearly=True)
+    for name in ("a.txt", "b.txt"):
+        decoded(WORDS.encode("cp1252"), Path(name), nearly=True)
+    line, _ = notes.popitem()
+    assert line.startswith("a.txt")
+    assert not notes
