@@ -9,7 +9,20 @@ and allocates no memory.
 """
 
 from importlib import import_module
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:  # type checkers cannot follow `__getattr__`
+    from distsgd.models.cifar import googlenet_cifar as googlenet_cifar
+    from distsgd.models.cifar import mobilenet_cifar as mobilenet_cifar
+    from distsgd.models.cifar import vgg19_cifar as vgg19_cifar
+    from distsgd.models.resnet import resnet18 as resnet18
+    from distsgd.models.resnet import resnet18_cifar as resnet18_cifar
+    from distsgd.models.resnet import resnet20 as resnet20
+    from distsgd.models.resnet import resnet50 as resnet50
+    from distsgd.models.small import cifar_cnn as cifar_cnn
+    from distsgd.models.small import lenet as lenet
+    from distsgd.models.small import mlp as mlp
+    from distsgd.models.transformer import gpt as gpt
 
 
 class Traits(NamedTuple):

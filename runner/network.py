@@ -77,6 +77,16 @@ def keeps_state(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, c
     return try_network(node, shape, classes, chosen).keeps_state
 
 
+def parameter_bytes(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, chosen: tuple[str, str]) -> int:
+    return try_network(node, shape, classes, chosen).parameter_bytes
+
+
+def changed_attribute(
+    node: Mapping[str, Any], shape: tuple[int, ...], classes: int, chosen: tuple[str, str]
+) -> str | None:
+    return try_network(node, shape, classes, chosen).changed_attribute
+
+
 @lru_cache(maxsize=16)
 def _trial(frozen: str, shape: tuple[int, ...], classes: int, choice: str, dataset: str) -> Trial:
     key, _, value = choice.partition("=")
@@ -106,14 +116,23 @@ def _plain_attributes(model: nn.Module) -> dict[str, float]:
     }
 
 
+def blank(count: int, shape: tuple[int, ...]) -> Tensor:
+    """Return a batch of black images, or of the token 0."""
+    return torch.zeros(count, *shape, dtype=torch.int64 if len(shape) == 1 else None)
+
+
+def samples(shape: tuple[int, ...]) -> str:
+    """Describe samples of this shape in a message."""
+    return f"text of {shape[0]} tokens" if len(shape) == 1 else f"images of shape {shape}"
+
+
 def _forward(model: nn.Module, shape: tuple[int, ...], setting: Setting, dataset: str, count: int = 1) -> Any:
     """Return the model's output for `count` samples of zeros."""
     try:
         with torch.set_grad_enabled(model.training):
-            return model(torch.zeros(count, *shape, dtype=torch.int64 if len(shape) == 1 else None))
+            return model(blank(count, shape))
     except Exception as error:  # a user's code can raise anything
-        samples = f"text of {shape[0]} tokens" if len(shape) == 1 else f"images of shape {shape}"
-        problem = f"fails on {samples} from {dataset} ({_one_line(error)})"
+        problem = f"fails on {samples(shape)} from {dataset} ({_one_line(error)})"
         if channels := re.search(r"to have (\d+) channels, but got (\d+)", str(error)):  # from torch's convolutions
             grey = " (grey)" if channels[2] == "1" else ""
             problem = f"needs images with {channels[1]} channels, but those of {dataset} have {channels[2]}{grey}"

@@ -84,10 +84,10 @@ def is_folder(results_dir: Path) -> None:
         raise ConfigError("--results-dir", results_dir, "is not a folder", "name the one that holds runs/")
 
 
-def say(*messages: str | None) -> None:
+def say(message: str | None = None, *more: str | None) -> None:
     """Print lines to stderr, so that piped output stays clean."""
-    for message in filter(None, messages):
-        typer.echo(message, err=True)
+    for line in filter(None, (message, *more)):
+        typer.echo(line, err=True)
 
 
 def put(text: str, output: Path | None) -> None:
@@ -98,13 +98,13 @@ def put(text: str, output: Path | None) -> None:
     typer.echo(f"{output}\n" if output else text, nl=False)
 
 
-def text_of(table: Table, table_format: Format, *, wrap: bool = True) -> str:
+def text_of(made: Table, table_format: Format, *, wrap: bool = True) -> str:
     """Format a table for standard output. On a terminal, fit it to the width."""
     if table_format != Format.terminal:
-        return FORMATS[table_format](table)
+        return FORMATS[table_format](made)
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
     colour = width is not None and "NO_COLOR" not in os.environ and os.environ.get("TERM") != "dumb"
-    return terminal(table, width, colour=colour, wrap=wrap)
+    return terminal(made, width, colour=colour, wrap=wrap)
 
 
 def read(results_dir: Path, experiment: str | None, where: Sequence[str] | None) -> list[Run]:

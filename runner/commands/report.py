@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -17,6 +17,9 @@ from distsgd.runner.runs.finding import finished
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import unknown_name
 from distsgd.runner.studies import catalogue
+
+if TYPE_CHECKING:
+    from distsgd.runner.report.page import Section
 
 Export = Callable[[str, Table, list[tuple[str, Any]]], None]  # takes a study's name, table and named figures
 TITLES = {
@@ -47,16 +50,16 @@ def report(
             raise unknown_name(key, value, allowed)
     path = output or results_dir / "reports" / f"{paper}-{scale}.html"
     require(path.suffix in (".html", ".htm"), "--output", path, "must end in .html", "print the page to get a PDF")
-    put(page_of(paper, scale, results_dir, partial(write, files) if files else None), path)
+    put(page_of(paper, scale, results_dir, files), path)
 
 
-def page_of(paper: str, scale: str, results_dir: Path, export: Export | None) -> str:
-    """Return the paper's page as HTML. Pass each study's table and figures to `export`, if given."""
+def page_of(paper: str, scale: str, results_dir: Path, files: Path | Export | None) -> str:
+    """Return the paper's page as HTML. Pass each study's table and figures to `files`, a folder or a function."""
     from rich.console import Console
 
     from distsgd.runner.claims.published import beside_measured
     from distsgd.runner.claims.register import judge
-    from distsgd.runner.report.page import html
+    from distsgd.runner.report.page import Page
     from distsgd.runner.studies.deviations import paper_setting
 
     studies = catalogue.of_paper(paper)
@@ -67,9 +70,10 @@ def page_of(paper: str, scale: str, results_dir: Path, export: Export | None) ->
     with Console(stderr=True).status("") as status:  # each study takes seconds
         for number, study in enumerate(studies, 1):
             status.update(f"{study.name}, {number} of {len(studies)}")
-            sections.append(_section(study, scale, places, export))
-    say(*dict.fromkeys(problem for section in sections for problem in section["problems"]))
-    return html(
+            sections.append(section_of(study, scale, places, files))
+    say(*dict.fromkeys(problem for section in sections for problem in (section.unfinished, *section.unread)))
+    return Page(
+        subtitle="",
         title=TITLES[paper],
         paper=paper,
         scale=scale,
@@ -78,32 +82,36 @@ def page_of(paper: str, scale: str, results_dir: Path, export: Export | None) ->
         sections=sections,
         published=beside_measured(paper, scale, places),
         environment=environment(paper, scale, places),
-    )
+    ).html()
 
 
-def _section(study: catalogue.Study, scale: str, places: Sequence[Path], export: Export | None) -> dict[str, Any]:
+def section_of(study: catalogue.Study, scale: str, places: Sequence[Path], files: Path | Export | None) -> "Section":
     """Return what the page shows of one study."""
-    from distsgd.runner.report.page import picture
+    from distsgd.runner.report.page import Section, picture
     from distsgd.runner.studies.deviations import deviations_of
     from distsgd.runner.studies.presentation import figures_of, table_of
     from distsgd.runner.studies.study_runs import cells_of, found
 
     cells = cells_of(study, scale)
     runs, problems = found(cells, study.preset(scale), places)
-    if len(runs) < len(cells):
-        problems = [f"{study.name}: {len(cells) - len(runs)} of {len(cells)} runs have not finished.", *problems]
+    missing = len(cells) - len(runs)
     figures, not_drawn = figures_of(study, scale, runs) if runs else ([], [])
     table = table_of(study, runs) if runs else None
-    if export and table:
+    if files and table:
+        export = files if callable(files) else partial(write, files)
         export(study.stem, table, figures)
-    return {
-        "study": study,
-        "notes": study.notes_at(scale),
-        "table": table,
-        "figures": [picture(figure) for _, figure in figures],
-        "deviations": deviations_of(study, cells),
-        "problems": [*problems, *not_drawn],
-    }
+    return Section(
+        anchor=study.stem,
+        title=study.title,
+        source=study.source,
+        command=f"run-experiment experiment={study.name} scale={scale}",
+        notes=study.notes_at(scale),
+        deviations=deviations_of(study, cells),
+        table=table,
+        figures=[picture(figure) for _, figure in figures],
+        unfinished=f"{study.name}: {missing} of {len(cells)} runs have not finished." if missing > 0 else "",
+        unread=[*problems, *not_drawn],
+    )
 
 
 def write(folder: Path, name: str, table: Table, figures: list[tuple[str, Any]]) -> None:

@@ -4,7 +4,8 @@ import os
 import sys
 from datetime import timedelta
 
-if __name__ == "__main__":
+
+def main() -> None:
     import torch
     import torch.distributed as dist
 
@@ -16,3 +17,7 @@ if __name__ == "__main__":
     dist.all_reduce(total)
     assert total.item() == 3, total
     dist.destroy_process_group()
+
+
+if __name__ == "__main__":
+    main()

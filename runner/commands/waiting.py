@@ -3,8 +3,9 @@
 import contextlib
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 from distsgd.runner.commands.options import ASK_SLURM_S, settled
 from distsgd.runner.commands.status import EXPLAINED, UNDER_WAY, describe, for_people, summary
@@ -23,23 +24,21 @@ TIMED_OUT = 124  # the exit status of timeout(1)
 def wait(runs: Sequence[Run], queue: Mapping[Path, Job], timeout_s: float | None) -> int:
     """Wait until no run can still be queued or running, and return the command's exit status."""
     started = asked_slurm = time.monotonic()
-    statuses: dict[str, str] = {}
-    with _bars() if sys.stdout.isatty() else contextlib.nullcontext(_print_changes) as show:
+    with _bars() if sys.stdout.isatty() else contextlib.nullcontext(Lines()) as view:
         while True:
             rows = describe(runs, queue)
-            show(rows, [row for row in rows if statuses.get(row["folder"]) != row["status"]])
-            statuses = {row["folder"]: row["status"] for row in rows}
+            view.show(rows)
             if not any(row["status"] in UNDER_WAY for row in rows):
                 break
             if timeout_s is not None and time.monotonic() - started >= timeout_s:
-                print(f"after {timeout_s:g} s: {summary(statuses.values())}")
+                print(f"after {timeout_s:g} s: {summary(view.statuses.values())}")
                 return TIMED_OUT
             time.sleep(POLL_S)
             runs = list(filter(None, map(_read_again, runs)))
             if time.monotonic() - asked_slurm >= ASK_SLURM_S:
                 runs, queue = settled(runs)
                 asked_slurm = time.monotonic()
-    print(summary(statuses.values()))
+    print(summary(view.statuses.values()))
     return 0 if all(row["status"] == "finished" for row in rows) else 1
 
 
@@ -50,14 +49,51 @@ def _read_again(run: Run) -> Run | None:
         return run if run.folder.parent.exists() else None
 
 
-def _print_changes(rows: list[Row], changed: list[Row]) -> None:
-    for row in changed:
+class View:
+    """Reports each change of a run's status."""
+
+    def __init__(self) -> None:
+        self.statuses: dict[str, str] = {}
+
+    def show(self, rows: Sequence[Row]) -> None:
+        for row in rows:
+            if self.statuses.get(row["folder"]) != row["status"]:
+                self._report(row)
+        self.statuses = {row["folder"]: row["status"] for row in rows}
+
+    def _report(self, row: Row) -> None:
         print(f"{time.strftime('%H:%M:%S')}  {row['identity']}  {row['run']}: {words(row)}", flush=True)
 
 
+Lines = View  # the plain view prints lines
+
+
+class Bars(View):
+    """Draws one bar for all runs together, and one for each running run."""
+
+    def __init__(self, progress: Any) -> None:
+        super().__init__()
+        self.progress, self.all = progress, progress.add_task("", words="")
+        self.slots = [progress.add_task("", words="", visible=False) for _ in range(MOST_BARS)]
+
+    def show(self, rows: Sequence[Row]) -> None:
+        super().show(rows)
+        ended = sum(row["status"] not in UNDER_WAY for row in rows)
+        self.progress.update(self.all, total=len(rows), completed=ended, description=summary(self.statuses.values()))
+        running = [row for row in rows if row["status"] == "running"]
+        for slot, row in zip(self.slots, running, strict=False):
+            self.progress.update(slot, total=row["epochs"], completed=row["epoch"] or 0)
+            self.progress.update(slot, visible=True, description=row["run"], words=pace(row))
+        for slot in self.slots[len(running) :]:
+            self.progress.update(slot, visible=False)
+
+    def _report(self, row: Row) -> None:
+        if row["status"] in EXPLAINED:
+            self.progress.console.print(f"{row['run']}: {words(row)}", markup=False)
+
+
 @contextlib.contextmanager
-def _bars() -> Iterator[Callable[[list[Row], list[Row]], None]]:
-    """Yield a function that draws one bar for all runs together, and one for each running run."""
+def _bars() -> Iterator[View]:
     from rich.console import Console
     from rich.progress import BarColumn, Progress, TextColumn
     from rich.table import Column
@@ -66,24 +102,8 @@ def _bars() -> Iterator[Callable[[list[Row], list[Row]], None]]:
     title = TextColumn("{task.description}", markup=False, table_column=Column(no_wrap=True, ratio=1))  # is cut first
     bar = [BarColumn(bar_width=16)] if console.width >= WIDE else []
     progress = Progress(title, *bar, TextColumn("{task.fields[words]}", markup=False), console=console, expand=True)
-    overall = progress.add_task("", words="")
-    slots = [progress.add_task("", words="", visible=False) for _ in range(MOST_BARS)]
-
-    def show(rows: list[Row], changed: list[Row]) -> None:
-        ended = sum(row["status"] not in UNDER_WAY for row in rows)
-        progress.update(overall, total=len(rows), completed=ended, description=summary(row["status"] for row in rows))
-        running = [row for row in rows if row["status"] == "running"]
-        for slot, row in zip(slots, running, strict=False):
-            progress.update(slot, total=row["epochs"], completed=row["epoch"] or 0)
-            progress.update(slot, visible=True, description=row["run"], words=pace(row))
-        for slot in slots[len(running) :]:
-            progress.update(slot, visible=False)
-        for row in changed:
-            if row["status"] in EXPLAINED:
-                console.print(f"{row['run']}: {words(row)}", markup=False)
-
     with progress:
-        yield show
+        yield Bars(progress)
 
 
 def pace(row: Row) -> str:

@@ -7,10 +7,13 @@ from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import numpy as np
 import torch
 from torch import Tensor
 
 from distsgd.runner.data.files import bad_file
+from distsgd.runner.data.folders import Listing
+from distsgd.runner.data.pictures import try_some
 
 MOST_BYTES = 1 << 28  # hashing this much takes a quarter of a second; larger datasets are sampled evenly
 MOST_FILES = 1000  # the number of images whose content is hashed
@@ -55,3 +58,19 @@ def unless_published(parts: Iterable[object], *published: str) -> str | None:
     """Hash `parts`, but return None if they belong to a dataset as its authors published it."""
     fingerprint = of_content(*parts)
     return None if fingerprint in published else fingerprint
+
+
+def of_images(listing: Listing) -> str:
+    """Hash the names of all images and the content of a sample. Refuse a damaged image in that sample."""
+    parts: list[object] = [listing.classes]
+    for images in (listing.train, listing.val):
+        parts += [hashlib.sha256(images.names.tobytes()).hexdigest(), np.bincount(images.labels).tolist()]
+    paths = listing.some(MOST_FILES)
+    contents = of_files(paths, MOST_BYTES // len(paths))
+    try_some(paths)
+    return of_content(*parts, contents)
+
+
+def of_published(published: str, paths: Iterable[Path]) -> str | None:
+    """Hash the files, but return None if their fingerprint is `published`."""
+    return unless_published(of_files(paths), published)

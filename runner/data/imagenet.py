@@ -1,7 +1,6 @@
 """ImageNet-1k (Russakovsky et al. 2015, arXiv:1409.0575), or your own images, with one folder per class."""
 
 import copy
-import hashlib
 import os
 from collections.abc import Iterator
 from contextlib import closing
@@ -9,17 +8,15 @@ from functools import cached_property
 from pathlib import Path
 from typing import Self
 
-import numpy as np
 import torch
 from torch import Tensor
 
 from distsgd.runner.data import LOADERS
 from distsgd.runner.data.dataset import Batch, Batches, Normalisation, batch_ranges
 from distsgd.runner.data.files import base, note
-from distsgd.runner.data.fingerprint import MOST_BYTES, MOST_FILES, of_content, of_files
+from distsgd.runner.data.fingerprint import of_images
 from distsgd.runner.data.folders import listed
 from distsgd.runner.data.loading import Readers, Source, Stream
-from distsgd.runner.data.pictures import try_some
 from distsgd.runner.data.sampling import QueuedBatches, Sampler
 from distsgd.runner.errors import DataError, require
 from distsgd.runner.machine.resources import cores
@@ -109,13 +106,7 @@ class ImageFolders:
 
     @cached_property
     def _fingerprint(self) -> str:
-        parts: list[object] = [self._listing.classes]
-        for images in (self._listing.train, self._listing.val):
-            parts += [hashlib.sha256(images.names.tobytes()).hexdigest(), np.bincount(images.labels).tolist()]
-        paths = self._listing.some(MOST_FILES)
-        contents = of_files(paths, MOST_BYTES // len(paths))
-        try_some(paths)
-        return of_content(*parts, contents)
+        return of_images(self._listing)
 
     def to(self, device: str | torch.device | None = None, dtype: torch.dtype | None = None) -> Self:
         other = copy.copy(self)

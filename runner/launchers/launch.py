@@ -3,24 +3,26 @@
 import contextlib
 import shlex
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from itertools import groupby
 from pathlib import Path
 
 from rich.console import Console
+from rich.progress import Progress
 
 from distsgd.runner.config import freeze
 from distsgd.runner.errors import InterruptedRunError, RunFailedError
 from distsgd.runner.launchers import local, slurm
 from distsgd.runner.launchers.failures import NO_SUMMARY
-from distsgd.runner.launchers.planned_runs import PlannedRun, beginning, finished_before, open_folder, say
-from distsgd.runner.launchers.progress import Bars, View
+from distsgd.runner.launchers.planned_runs import PlannedRun, beginning, finished_before, headings, open_folder, say
+from distsgd.runner.launchers.progress import View, bars, count, shown
 from distsgd.runner.launchers.virtual import SideBySide
 from distsgd.runner.machine import locks
 from distsgd.runner.machine.resources import cores
 from distsgd.runner.runs import checkpoints, permissions
 from distsgd.runner.runs.files import Row, unwritable
+from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.runs.metrics import EVALUATED, duration, late_share, score_key, score_written
 from distsgd.runner.runs.run import ACTIVE
 from distsgd.runner.schema import Cell, Config
@@ -33,14 +35,15 @@ def run_all(cells: list[Cell], console: Console) -> int:
 
     Return the exit status: 0, 1 if a run failed, or 128 plus the number of a signal (Ctrl-C: 130).
     """
-    sweep = Sweep(console)
     jobs, here = _by_launcher(cells)
-    jobs, here = sweep.writable(jobs, slurm.SUBMISSIONS), sweep.writable(here)
+    jobs, refused_jobs = _writable(jobs, console, slurm.SUBMISSIONS)
+    here, refused_here = _writable(here, console)
+    sweep = Sweep(here, console, bars(console, len(here)))
     submitted = slurm.submit(jobs, console) if jobs else 0
     if here:
         local.warm_up(config for config, _ in here)
-        sweep.run_here(PlannedRun.from_cells(here))
-    return max(submitted, sweep.exit_status)
+        sweep.run_here()
+    return max(refused_jobs, refused_here, submitted, sweep.exit_status)
 
 
 def dry_run(cells: list[Cell], console: Console) -> int:
@@ -53,6 +56,24 @@ def dry_run(cells: list[Cell], console: Console) -> int:
         say(console, f"# {run.heading}: {size}, {run.files.status() or 'new'}  {run.folder}\n{details}")
     jobs, _ = _by_launcher(cells)
     return slurm.dry_run(jobs, console)
+
+
+def _writable(cells: list[Cell], console: Console, *also: str) -> tuple[list[Cell], int]:
+    """Return the runs whose folders this user may write, and an exit status. `also` is below results_dir."""
+    permitted, exit_status = [], 0
+    for run in PlannedRun.from_cells(cells, numbered=False):
+        shared = [Path(run.config.results_dir).expanduser() / name for name in also]
+        refusal = permissions.refusal([run.folder.parent, run.folder, locks.lock_file(run.folder), *shared])
+        if refusal is None:
+            permitted.append((run.config, run.overrides))
+        elif run.done and run.files.summary() is not None:
+            run.report(console, finished_before(run.folder, run.config))
+        elif run.files.status() in ACTIVE and not locks.deserted(run.folder):
+            run.report(console, f"is already {run.files.status()}, skipped")
+        else:
+            say(console, f"{run.heading}: not started: {refusal}", style="red")
+            exit_status = 1
+    return permitted, exit_status
 
 
 def _by_launcher(cells: list[Cell]) -> tuple[list[Cell], list[Cell]]:
@@ -85,45 +106,33 @@ def raising_on_signals() -> Iterator[None]:
 class Sweep:
     """Runs the configurations of one command on this machine, and keeps the command's exit status."""
 
-    def __init__(self, console: Console) -> None:
-        self.console, self.bars = console, Bars(console)
-        self.exit_status = 0
+    def __init__(self, cells: Sequence[Cell], console: Console, progress: Progress) -> None:
+        self.cells, self.console, self.progress = cells, console, progress
+        self._headings = iter(headings(cells))
+        self.over = self.exit_status = 0  # `over` counts the runs that have ended
         self.reported_signal = False
 
-    def writable(self, cells: list[Cell], *also: str) -> list[Cell]:
-        """Return the runs whose folders this user may write, and report the others. `also` is below results_dir."""
-        permitted = []
-        for run in PlannedRun.from_cells(cells, numbered=False):
-            shared = [Path(run.config.results_dir).expanduser() / name for name in also]
-            refusal = permissions.refusal([run.folder.parent, run.folder, locks.lock_file(run.folder), *shared])
-            if refusal is None:
-                permitted.append((run.config, run.overrides))
-            elif run.done and run.files.summary() is not None:
-                run.report(self.console, finished_before(run.folder, run.config))
-            elif run.files.status() in ACTIVE and not locks.deserted(run.folder):
-                run.report(self.console, f"is already {run.files.status()}, skipped")
-            else:
-                say(self.console, f"{run.heading}: not started: {refusal}", style="red")
-                self.exit_status = 1
-        return permitted
-
-    def run_here(self, runs: list[PlannedRun]) -> None:
+    def run_here(self) -> None:
         """Start real runs one at a time, and consecutive simulations in parallel."""
-        with self.bars.sweep(len(runs)), raising_on_signals():
+        with self.progress, raising_on_signals():
             try:
-                for simulated, group in groupby(runs, lambda run: run.config.launcher.simulated):
-                    if simulated:
-                        self._simulate(list(group))
-                    else:
-                        for run in group:
-                            self._run(run, local.launch)
+                for simulated, group in groupby(self.cells, lambda cell: Config.of(cell[0]).launcher.simulated):
+                    (self.run_together if simulated else self.run_in_turn)(list(group))
             except InterruptedRunError as error:
                 self.exit_status = 128 + error.number
                 if not self.reported_signal:
                     say(self.console, f"{error} between two runs; the same command runs the rest")
 
-    def _simulate(self, runs: list[PlannedRun]) -> None:
+    def _plan(self, cells: list[Cell]) -> list[PlannedRun]:
+        return [PlannedRun(Config.of(each), typed, next(self._headings), run_folder(each)) for each, typed in cells]
+
+    def run_in_turn(self, cells: list[Cell]) -> None:
+        for run in self._plan(cells):
+            self._run(run, local.launch)
+
+    def run_together(self, cells: list[Cell]) -> None:
         """Run `launcher.at_once` simulations at a time, and divide the cores among them."""
+        runs = self._plan(cells)
         first, unfinished = runs[0].config, sum(not run.done for run in runs)
         at_once = min(first.launcher.at_once or (1 if first.device == "cuda" else cores()), max(unfinished, 1))
         threads, processes = max(1, cores() // at_once), SideBySide()
@@ -157,7 +166,8 @@ class Sweep:
             run.report(self.console, "failed", style="red")
             say(self.console, str(error))
             self.exit_status = 1
-        self.bars.count_run()
+        self.over += 1
+        count(self.progress, self.over)
 
     def _run_or_skip(self, run: PlannedRun, launch: Launch) -> str:
         """Train a run unless it is finished or running. Return the result in a few words."""
@@ -184,7 +194,7 @@ class Sweep:
                 run.report(self.console, note)
             judged_by, in_steps = config.judged_by or "top1", bool(config.steps or config.tokens)
             view = View(config.epochs, config.evaluation.every, config.evaluated_model, judged_by, in_steps)
-            with self.bars.following(files, run.heading, view):
+            with shown(run.folder, run.heading, view, self.progress):
                 launch(run.folder, config)
             summary, state = files.summary(), files.state()
             if summary is None and state.get("status") == "interrupted":  # the ranks stopped at a checkpoint

@@ -39,18 +39,8 @@ class PlannedRun:
 
     @classmethod
     def from_cells(cls, cells: Sequence[Cell], numbered: bool = True) -> list[Self]:
-        """Plan the runs of a sweep. Runs with the same title also show the overrides in which they differ."""
-        runs = [cls(Config.of(config), typed, title(config), run_folder(config)) for config, typed in cells]
-        unseeded = [run.heading.rpartition(" ")[0] for run in runs]
-        common: dict[str, set[str]] = {}
-        for name, run in zip(unseeded, runs, strict=True):
-            common.setdefault(name, {*run.overrides}).intersection_update(run.overrides)
-        for number, (name, run) in enumerate(zip(unseeded, runs, strict=True), 1):
-            if own := [word for word in run.overrides if word not in common[name] and not word.startswith("seed=")]:
-                run.heading += f", {' '.join(own)}"
-            if numbered and len(runs) > 1:
-                run.heading = f"[{number}/{len(runs)}] {run.heading}"
-        return runs
+        named = zip(cells, headings(cells) if numbered else titles(cells), strict=True)
+        return [cls(Config.of(config), typed, name, run_folder(config)) for (config, typed), name in named]
 
     @property
     def files(self) -> RunFolder:
@@ -69,6 +59,21 @@ def title(config: Config) -> str:
     config = Config.of(config)
     gpus = f" x {config.gpus_per_node}" if config.gpus_per_node > 1 else ""
     return f"{method_name(config)} {config.nodes} node{'s' if config.nodes > 1 else ''}{gpus} seed {config.seed}"
+
+
+def titles(cells: Sequence[Cell]) -> list[str]:
+    """Return each run's title. Runs with the same title also show the overrides in which they differ."""
+    runs = [(title(config), [word for word in typed if not word.startswith("seed=")]) for config, typed in cells]
+    common: dict[str, set[str]] = {}  # by title without the seed
+    for name, words in runs:
+        common.setdefault(name.rpartition(" ")[0], {*words}).intersection_update(words)
+    own = [(name, [word for word in words if word not in common[name.rpartition(" ")[0]]]) for name, words in runs]
+    return [f"{name}, {' '.join(words)}" if words else name for name, words in own]
+
+
+def headings(cells: Sequence[Cell]) -> list[str]:
+    """Return the titles, numbered if there are several."""
+    return [f"[{at}/{len(cells)}] {name}" if len(cells) > 1 else name for at, name in enumerate(titles(cells), 1)]
 
 
 def say(console: Console, line: str, style: str | None = None) -> None:

@@ -5,6 +5,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeRemainingColumn
@@ -119,69 +120,69 @@ class View:
         return "  ".join(parts)
 
 
-class Bars(Progress):
-    """Shows a bar for the sweep and for each active run. Without a terminal, it prints progress lines."""
+def bars(console: Console, runs: int) -> Progress:
+    """Return the context in which a terminal shows a bar for the sweep and for each active run."""
+    title, bar = console.width // 3, min(24, console.width // 10)
+    words = max(10, console.width - title - bar - len("0:00:00 wall time left") - 4)
+    columns = [
+        TextColumn("{task.description}", table_column=Column(max_width=title, no_wrap=True)),
+        BarColumn(bar_width=bar),
+        TimeRemainingColumn(),
+        TextColumn("{task.fields[left]}"),
+        TextColumn("{task.fields[words]}", table_column=Column(max_width=words, no_wrap=True)),
+    ]
+    progress = Progress(*columns, console=console, transient=True, disable=not console.is_terminal)
+    if runs > 1:
+        progress.add_task("all runs", total=runs, words=f"0 of {runs}", left="left")
+    return progress
 
-    def __init__(self, console: Console) -> None:
-        title, bar = console.width // 3, min(24, console.width // 10)
-        words = max(10, console.width - title - bar - len("0:00:00 wall time left") - 4)
-        columns = [
-            TextColumn("{task.description}", table_column=Column(max_width=title, no_wrap=True)),
-            BarColumn(bar_width=bar),
-            TimeRemainingColumn(),
-            TextColumn("{task.fields[left]}"),
-            TextColumn("{task.fields[words]}", table_column=Column(max_width=words, no_wrap=True)),
-        ]
-        super().__init__(*columns, console=console, transient=True, disable=not console.is_terminal)
 
-    def sweep(self, runs: int) -> Progress:
-        """Add the bar for the whole sweep. Return the context in which the bars are drawn."""
-        self.add_task("all runs", total=runs, visible=runs > 1, words=f"0 of {runs}", left="left")
-        return self
+def count(progress: Progress, done: int) -> None:
+    """Show on the sweep's bar how many runs have ended."""
+    for sweep in progress.tasks[:1]:
+        progress.update(sweep.id, completed=done, words=f"{done} of {sweep.total:.0f}")
 
-    def count_run(self) -> None:
-        sweep = self.tasks[0]
-        self.update(sweep.id, advance=1, words=f"{sweep.completed + 1:.0f} of {sweep.total:.0f}")
 
-    @contextmanager
-    def following(self, run: RunFolder, title: str, view: View) -> Iterator[None]:
-        """Show a run's progress until the block ends."""
-        task, done = self.add_task(title, total=view.epochs, words="starting", left="left"), threading.Event()
+@contextmanager
+def shown(folder: Path, title: str, view: View, progress: Progress) -> Iterator[None]:
+    """Show a run's progress until the block ends. Without a terminal, print progress lines."""
+    task, done = progress.add_task(title, total=view.epochs, words="starting", left="left"), threading.Event()
 
-        def follow() -> None:
-            for line in self._poll(run, view, task, done):
-                if not self.console.is_terminal:
-                    say(self.console, f"{title}  {line}")
+    def follow() -> None:
+        for line in _poll(progress, RunFolder(folder), view, task, done):
+            if not progress.console.is_terminal:
+                say(progress.console, f"{title}  {line}")
 
-        thread = threading.Thread(target=follow, name="progress", daemon=True)
-        thread.start()
-        try:
-            yield
-        finally:
-            done.set()
-            thread.join()
-            self.remove_task(task)
+    thread = threading.Thread(target=follow, name="progress", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
+        progress.remove_task(task)
 
-    def _poll(self, run: RunFolder, view: View, task: TaskID, done: threading.Event) -> Iterator[str]:
-        """Update a run's bar. Yield a line for at most one evaluation per epoch, and after a long silence."""
-        rows, evaluations = Tail(run.rows_file(0), new_only=True), Tail(run.evaluations_file, new_only=True)
-        silence, printed_epoch, last = Silence(time.monotonic()), 0, False
-        while not last:
-            last = done.wait(POLL_S)
-            evaluated, trained = evaluations.new(), rows.new()  # in this order, because a rank writes its rows first
-            for evaluation in evaluated:
-                view.trained([row for row in trained if row["step"] <= evaluation["step"]])
-                trained = [row for row in trained if row["step"] > evaluation["step"]]
-                view.evaluated(evaluation)
-                if evaluation["epoch"] >= printed_epoch + 1:
-                    printed_epoch = math.floor(evaluation["epoch"])
-                    yield view.words(evaluation)
-                    silence.broken(time.monotonic())
-            view.trained(trained)
-            view.note_evaluating(read_json(run.evaluating_file))
-            has_news = view.evaluating or (view.row and not view.awaited)
-            if has_news and not last and silence.is_long(time.monotonic()):
-                yield view.words()
+
+def _poll(progress: Progress, run: RunFolder, view: View, task: TaskID, done: threading.Event) -> Iterator[str]:
+    """Update a run's bar. Yield a line for at most one evaluation per epoch, and after a long silence."""
+    rows, evaluations = Tail(run.rows_file(0), new_only=True), Tail(run.evaluations_file, new_only=True)
+    silence, printed_epoch, last = Silence(time.monotonic()), 0, False
+    while not last:
+        last = done.wait(POLL_S)
+        evaluated, trained = evaluations.new(), rows.new()  # in this order, because a rank writes its rows first
+        for evaluation in evaluated:
+            view.trained([row for row in trained if row["step"] <= evaluation["step"]])
+            trained = [row for row in trained if row["step"] > evaluation["step"]]
+            view.evaluated(evaluation)
+            if evaluation["epoch"] >= printed_epoch + 1:
+                printed_epoch = math.floor(evaluation["epoch"])
+                yield view.words(evaluation)
                 silence.broken(time.monotonic())
-            left = "wall time left" if view.virtual else "left"
-            self.update(task, completed=view.row.get("epoch", 0), words=view.words(), left=left)
+        view.trained(trained)
+        view.note_evaluating(read_json(run.evaluating_file))
+        has_news = view.evaluating or (view.row and not view.awaited)
+        if has_news and not last and silence.is_long(time.monotonic()):
+            yield view.words()
+            silence.broken(time.monotonic())
+        left = "wall time left" if view.virtual else "left"
+        progress.update(task, completed=view.row.get("epoch", 0), words=view.words(), left=left)

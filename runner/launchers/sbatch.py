@@ -7,14 +7,14 @@ import re
 import shlex
 import subprocess
 import sys
-from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from distsgd.runner.configuration.slurm_settings import minutes
 from distsgd.runner.errors import ConfigError, LimitError, QueueError, SubmissionError, UnreachableError
 from distsgd.runner.launchers.queue import output_of
+from distsgd.runner.launchers.slurm_environment import asked, default, fresh
 
 TIMEOUT_S = 60.0
 UNREACHABLE = r"unable to contact|connect failure|connection|configuration source|timed out"
@@ -44,14 +44,12 @@ NODES_UNAVAILABLE = re.compile("configuration is not available|busy|DOWN|DRAINED
 UP = {"idle", "mix", "alloc", "comp"}
 # Too many jobs: MaxSubmitJobs of a user, account or QOS, MaxArraySize, or MaxJobCount.
 LIMIT = re.compile(r"submit\w*limit|submit limit|job array spec|accept job|resource temporarily", re.IGNORECASE)
-CONNECTION = ("SLURM_CONF", "SLURM_JWT", "SLURM_SACK_SOCKET")  # sbatch needs these variables to reach SLURM
-DEFAULTS = {  # option of sbatch -> the variables with which a site or a user sets its default
-    **{key: [f"SBATCH_{key.upper()}"] for key in ("account", "partition", "qos", "constraint", "reservation", "wckey")},
-    "mem": ["SBATCH_MEM_PER_NODE", "SBATCH_MEM_PER_CPU", "SBATCH_MEM_PER_GPU"],
-    "time": ["SBATCH_TIMELIMIT"],
-    "export": ["SBATCH_EXPORT"],
-    "clusters": ["SBATCH_CLUSTERS", "SLURM_CLUSTERS"],
-}
+
+
+class Partition(NamedTuple):
+    limit: str  # 1-00:00:00 or infinite
+    nodes: int
+    all_up: bool
 
 
 class Submitted(NamedTuple):
@@ -88,7 +86,7 @@ def submit(
     executor.update_parameters(**parameters)
     SlurmExecutor._get_job_id_from_submission_command = staticmethod(read)  # type: ignore[assignment, method-assign]
     try:
-        with _clean_environment(parameters), contextlib.redirect_stderr(io.StringIO()):  # submitit also prints errors
+        with fresh(parameters), contextlib.redirect_stderr(io.StringIO()):  # submitit also prints errors
             ids = [str(job.job_id) for job in executor.submit_array(list(tasks))]
     except (FailedJobError, FailedSubmissionError, OSError) as error:
         raise (LimitError if LIMIT.search(str(error)) else SubmissionError)(explain(str(error), parameters)) from error
@@ -99,10 +97,12 @@ def submit(
 
 def check(text: str, parameters: dict[str, Any]) -> str:
     """Return when and where a script would start. Raise `ConfigError` if SLURM would reject it or never start it."""
-    nodes, limits, all_up = _partitions(parameters)
-    where = f"partition {', '.join(nodes)} of this cluster"
-    if nodes and parameters["nodes"] > max(nodes.values()):
-        problem = f"the job needs {parameters['nodes']}, but {where} has {max(nodes.values())}"
+    partitions = _partitions(parameters)
+    nodes, limits = [each.nodes for each in partitions.values()], [each.limit for each in partitions.values()]
+    all_up = all(each.all_up for each in partitions.values())
+    where = f"partition {', '.join(partitions)} of this cluster"
+    if nodes and parameters["nodes"] > max(nodes):
+        problem = f"the job needs {parameters['nodes']}, but {where} has {max(nodes)}"
         raise ConfigError("nodes", ..., problem, "use fewer, or change launcher.partition")
     if limits and all(limit[:1].isdigit() for limit in limits) and not parameters["qos"]:  # a QOS may allow more
         time, longest = parameters["time"] or 0, max(minutes(limit) or 0 for limit in limits)
@@ -117,11 +117,19 @@ def check(text: str, parameters: dict[str, Any]) -> str:
     raise _rejection(output, parameters)
 
 
+def test(text: str, parameters: dict[str, Any]) -> str:
+    """Return when and where a script would start. Raise `SubmissionError` if sbatch would not accept it now."""
+    accepted, output = _test_only(text, parameters)
+    if not accepted:
+        raise (LimitError if LIMIT.search(output) else SubmissionError)(explain(output, parameters))
+    return _one_line(output)
+
+
 def _test_only(text: str, parameters: dict[str, Any]) -> tuple[bool, str]:
     """Return whether `sbatch --test-only` accepts a script, and what it prints."""
     command = ["sbatch", "--test-only"]
     try:
-        with _clean_environment(parameters):
+        with fresh(parameters):
             done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=TIMEOUT_S)
     except (OSError, subprocess.TimeoutExpired) as error:
         return False, str(error)
@@ -150,40 +158,15 @@ def _one_line(output: str) -> str:
     return "; ".join(dict.fromkeys(line for line in lines if line and not line.startswith("Try ")))
 
 
-def _partitions(parameters: dict[str, Any]) -> tuple[Counter[str], set[str], bool]:
-    """Return the number of nodes in each of a job's partitions, their time limits, and whether all nodes are up."""
-    wanted = {
-        option: _requested(parameters, option) or next(filter(None, map(os.getenv, DEFAULTS[option])), None)
-        for option in ("partition", "clusters")
-    }
+def _partitions(parameters: dict[str, Any]) -> dict[str, Partition]:
+    """Return the partitions in which a job may run, by name."""
+    wanted = {option: asked(parameters, option) or default(option) for option in ("partition", "clusters")}
     flags = [f"--{option}={value}" for option, value in wanted.items() if value]
-    nodes, limits, all_up = Counter[str](), set(), True
-    with contextlib.suppress(QueueError), _clean_environment(parameters):
+    found: dict[str, Partition] = {}
+    with contextlib.suppress(QueueError), fresh(parameters):
         for line in output_of(["sinfo", "--noheader", "--format=%P|%l|%D|%t", *flags], TIMEOUT_S).splitlines():
             name, limit, count, state = (line.strip().split("|") + [""] * 4)[:4]  # one line per partition and state
             if count.isdigit() and (wanted["partition"] or name.endswith("*")):  # * marks the default partition
-                nodes[name.rstrip("*")] += int(count)
-                limits.add(limit)  # 1-00:00:00 or infinite
-                all_up &= state in UP
-    return nodes, limits, all_up
-
-
-def _requested(parameters: dict[str, Any], option: str) -> Any:
-    value = parameters.get(option)
-    return value if value is not None else (parameters.get("additional_parameters") or {}).get(option)
-
-
-@contextlib.contextmanager
-def _clean_environment(parameters: dict[str, Any]) -> Iterator[None]:
-    """Hide the variables of SLURM and torch, except for defaults of options that the job leaves open.
-
-    sbatch passes the whole environment on. A job that is submitted from inside another one (salloc, a notebook) would
-    inherit that job's memory, cores, CPU binding and rendezvous address.
-    """
-    from submitit.helpers import clean_env
-
-    defaults = [name for option, names in DEFAULTS.items() if _requested(parameters, option) is None for name in names]
-    kept = {name: os.environ[name] for name in (*CONNECTION, *defaults) if name in os.environ}
-    with clean_env([name for name in os.environ if name.startswith(("SINFO_", "TORCHELASTIC_"))]):
-        os.environ.update(kept)
-        yield
+                _, nodes, all_up = found.get(name.rstrip("*"), (limit, 0, True))
+                found[name.rstrip("*")] = Partition(limit, nodes + int(count), all_up and state in UP)
+    return found

@@ -7,22 +7,43 @@ from distsgd.runner.report.derived import Frame, records
 from distsgd.runner.runs.order import Key, grouped, in_order
 
 
-def split_panels(frame: Frame, keys: Sequence[str], quantity: str) -> dict[str, list[Key]]:
-    """Return the lines of each panel, by a suffix for the panel's axis label.
+def lines_of(frame: Frame, keys: Sequence[str]) -> list[Key]:
+    """Return the values of `keys` for each line of a figure."""
+    return list(grouped(records(frame), keys))
 
-    Times on different clocks never share an axis. Nor do times or bytes that are modelled for different models.
-    """
-    kinds = {}
-    for line, (*_, run) in grouped(records(frame), keys).items():
-        by_quantity = {"time": (run["clock"], run.get("time_as_for")), "bytes_sent": (None, frames.bytes_as_for(run))}
-        kinds[line] = by_quantity.get(quantity, (None, None))
-    panels, distinct = {}, in_order(set(kinds.values()))
-    for clock, model in distinct:
+
+def line_keys(frame: Frame) -> list[str]:
+    """Return the keys that define a point against nodes. Batch sizes that follow from the nodes are left out."""
+    keys = frames.row_keys(frame, ("method", "nodes"))
+    for key in ("global_batch_size", "batch_size"):
+        others = [other for other in keys if other != key]
+        if not frames.tells_apart(frame, key, others):
+            keys = others
+    return keys
+
+
+class Kinds:
+    """The clock of each line, and the model that its times or bytes refer to. Different kinds never share an axis."""
+
+    def __init__(self, frame: Frame, keys: Sequence[str], x: str = "time") -> None:
+        self.of: dict[Key, Key] = {}
+        for line, (*_, run) in grouped(records(frame), keys).items():
+            by_axis = {"time": (run["clock"], run.get("time_as_for")), "bytes_sent": (None, frames.bytes_as_for(run))}
+            self.of[line] = by_axis.get(x, (None, None))
+        self.kinds = in_order(set(self.of.values()))
+
+    def text(self, kind: Key) -> str:
+        clock, model = kind
         suffix = f", {clock} clock" if clock else ""
-        if len(distinct) > 1 and any(modelled for _, modelled in distinct):
+        if len(self.kinds) > 1 and any(modelled for _, modelled in self.kinds):
             suffix += f",\nmodelled for {model}" if model else ",\nfor the trained model"
-        panels[suffix] = [line for line in kinds if kinds[line] == (clock, model)]
-    return panels
+        return suffix
+
+
+def split_panels(frame: Frame, keys: Sequence[str], quantity: str) -> dict[str, list[Key]]:
+    """Return the lines of each panel, by a suffix for the panel's axis label."""
+    found, lines = Kinds(frame, keys, quantity), lines_of(frame, keys)
+    return {found.text(kind): [line for line in lines if found.of[line] == kind] for kind in found.kinds}
 
 
 def task_of(frame: Frame) -> str:
@@ -44,9 +65,12 @@ def shared_settings(frame: Frame, keys: Sequence[str]) -> str:
     return f"{text[:1].upper()}{text[1:]}."
 
 
-def caption_of(frame: Frame, keys: Sequence[str], explanation: str, x: str) -> str:
+def caption_of(
+    frame: Frame, keys: Sequence[str], told: Sequence[str], x: str | None = None, cautions: Sequence[str] = ()
+) -> str:
+    """Write a caption. The sentences in `told` explain the lines or points."""
     modelled = frames.time_notes(records(frame), ["bytes" if x == "bytes_sent" else "time"])
-    return "\n".join([shared_settings(frame, keys), explanation, *modelled, *frames.optimizers_note(frame)])
+    return "\n".join([shared_settings(frame, keys), *told, *modelled, *frames.optimizers_note(frame), *cautions])
 
 
 def caption_of_means(frame: Frame, keys: Sequence[str], counts: Sequence[int], spread: str, x: str = "nodes") -> str:
@@ -55,5 +79,5 @@ def caption_of_means(frame: Frame, keys: Sequence[str], counts: Sequence[int], s
     text = f"Mean over n = {most if fewest == most else f'{fewest} to {most}'} runs"
     text += f"; {spread} show the minimum and maximum." if spread else "."
     text += " Not all means use the same seeds." if fewest < most else ""
-    caption = caption_of(frame, keys, text if most > 1 else "Each value comes from one run (n = 1).", x)
-    return "\n".join([caption, *frames.seeds_note(frame, keys)])
+    text = text if most > 1 else "Each value comes from one run (n = 1)."
+    return caption_of(frame, keys, [text], x, frames.seeds_note(frame, keys))

@@ -34,9 +34,9 @@ def records(frame: Frame) -> list[Row]:
     return [dict(zip(keys, values, strict=True)) for values in frame.to_numpy(object).tolist()]
 
 
-def tell_apart(rows: Iterable[Row]) -> list[Row]:
-    """Return copies of the rows with the labels that tables and figures show."""
-    return name_alike(share_settings(with_provenance(rows)))
+def tell_apart(runs: Iterable[Row]) -> list[Row]:
+    """Return copies of the runs with the labels that tables and figures show."""
+    return name_alike(share_settings(with_provenance(runs)))
 
 
 def with_provenance(rows: Iterable[Row]) -> list[Row]:

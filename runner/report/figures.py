@@ -1,7 +1,6 @@
 """The five kinds of figure: learning curves, final scores, scaling with nodes, the split of time, and staleness."""
 
 import io
-import math
 import textwrap
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -13,6 +12,7 @@ from distsgd.runner.report import captions, frames, staleness
 from distsgd.runner.report.curves import Curve, folded_curves
 from distsgd.runner.report.derived import Frame, records
 from distsgd.runner.report.looks import STYLE, Labels, add_legend, let_all_show, panels_of, show_spent
+from distsgd.runner.report.trade import SO_FAR, draw_ends
 from distsgd.runner.runs.metrics import EVALUATED
 from distsgd.runner.runs.order import grouped
 from distsgd.runner.runs.run import Run
@@ -57,20 +57,11 @@ QUANTITIES = {
     "time_split": Quantity("epoch_time_s", "Epoch time", "epoch time (s)"),
 }
 _TIMINGS = ("time_per_iteration", "speedup", "time_split")  # one value per run, not a curve
-# The x axes that grow during training: the summary's key for the total, the label, and the unit.
-SO_FAR = {
-    "epoch": ("epochs", "epoch", ""),
-    "step": ("iterations", "step", ""),
-    "tokens": ("tokens", "tokens trained on", ""),
-    "bytes_sent": ("bytes_sent", "sent per worker", "B"),
-    "time": ("training_time_s", "training time", "s"),
-}
 X_AXES = (*SO_FAR, "nodes", "staleness")
 SPLIT = {"compute_share": "computing", "wait_share": "waiting for communication", "data_share": "waiting for data"}
 _SPLIT_LOOKS = (("#0072B2", ""), ("#E69F00", "///"), ("#999999", "..."))  # hatched for printing without colour
 _LOG_RATIO = 6  # values that differ by more than this factor get a logarithmic axis
 _HEADROOM = 0.08  # above the highest line, as a share of the axis
-_MOST_NAMED = 12  # with more methods, a figure of final scores names only the best ones
 
 
 def draw(
@@ -109,7 +100,8 @@ def draw(
             return _scaling(frame, quantity, by, marks, is_timing=y in _TIMINGS), f"{y}-nodes", []
         keys = frames.evaluated_apart(frame, frames.timed_apart(frame, keys), [quantity.key])
         if ends and x:
-            return _final_scores(frame, keys, quantity, x), f"{y}-{x}-ends", []
+            texts = quantity.title, quantity.label
+            return draw_ends(frame, keys, quantity.key, quantity.scale, texts, x), f"{y}-{x}-ends", []
         curves, problems = folded_curves(runs, keys, quantity.key)
         figure = _learning_curves(frame, keys, curves, quantity, [x] if x else ["epoch", "time"])
         return figure, f"{y}-{x}" if x else y, problems
@@ -200,66 +192,9 @@ def _x_values(x: str, frame: Frame, keys: Sequence[str], curves: Sequence[Curve]
     return [curve.epoch * (sum(per_epoch[curve.key]) / len(per_epoch[curve.key])) for curve in curves]
 
 
-def _final_scores(frame: Frame, keys: Sequence[str], quantity: Quantity, x: str) -> "Figure":
-    """Draw each run's final score against its total cost, and connect the Pareto front."""
-    (cost, label, unit), score = SO_FAR[x], quantity.key
-    frames.check_values("--y", [score], frame)
-    if cost not in frame:
-        frames.check_values("--x", [cost], frame)
-    if len(captions.split_panels(frame, keys, x)) > 1:
-        key = "clock" if x == "time" and frames.differs(frame, "clock") else "cost"
-        remedy = f"choose one with --where {key}={max(frame[key].dropna())}"
-        raise ConfigError("--ends", ..., f"these runs differ in {key}, so they cannot share the axis --x {x}", remedy)
-    groups, points = grouped(records(frame), keys), {}
-    for line, runs in groups.items():
-        scored = [run for run in runs if None not in (run[cost], run[score]) and math.isfinite(run[score])]
-        points[line] = [(run[cost], quantity.scale * run[score]) for run in scored]
-    front = pareto_front([point for line in points for point in points[line]], score.startswith("top1"))
-    if not front:
-        raise LookupError("none of these runs has a final score")
-    named = [line for line in points if len(points) <= _MOST_NAMED or {*points[line]} & {*front}]
-    labels = Labels(keys, named)
-    explanation = "Each point is one run. The grey line connects the runs that no cheaper run beats."
-    caption = captions.caption_of(frame, keys, explanation, x)
-    figure, [axis] = panels_of(1, labels, f"{quantity.title}: {captions.task_of(frame)}", caption)
-
-    def plot(points: list[tuple[float, float]], label: str, **look: Any) -> None:
-        axis.plot([cost for cost, _ in points], [score for _, score in points], label=label, **look)
-
-    for line in named:
-        missing = len(groups[line]) - len(points[line])
-        note = f" ({missing} of {len(groups[line])} without a score)" if missing else ""
-        plot(points.pop(line), labels.text(line) + note, **labels.look(line) | {"linestyle": "none"})
-    if points:
-        others = [point for line in points for point in points[line]]
-        plot(others, f"{len(points)} others", color="0.7", marker=".", linestyle="none", zorder=0)
-    plot(front, "best", color="0.5", linewidth=1, zorder=1.9)
-    show_spent(axis, unit, logarithmic=front[-1][0] > 0)
-    axis.set_xlabel(f"{label}s" if x in ("epoch", "step") else label)
-    return _complete(figure, quantity.label, caption)
-
-
-def pareto_front(points: Sequence[tuple[float, float]], higher_is_better: bool) -> list[tuple[float, float]]:
-    """Return the (cost, score) points that no point of equal or lower cost beats, cheapest first.
-
-    >>> pareto_front([(1, 9.0), (4, 5.0), (2, 7.0), (3, 8.0), (2, 7.5)], higher_is_better=False)
-    [(1, 9.0), (2, 7.0), (4, 5.0)]
-    """
-    sign = -1 if higher_is_better else 1
-    front: list[tuple[float, float]] = []
-    for cost, score in sorted(points, key=lambda point: (point[0], sign * point[1])):
-        if not front or sign * score < sign * front[-1][1]:
-            front.append((cost, score))
-    return front
-
-
 def _keys_across_nodes(frame: Frame, by: Sequence[str] | None) -> list[str]:
-    """Return the keys that define a line against nodes. Batch sizes that follow from the nodes are left out."""
-    keys = by or frames.row_keys(frame, ("method", "nodes"))
-    for key in ("global_batch_size", "batch_size"):
-        others = [other for other in keys if other != key]
-        if not by and not frames.differs(frame, key, within=others):
-            keys = others
+    """Return the keys that define a line against nodes."""
+    keys = by or captions.line_keys(frame)
     return frames.timed_apart(frame, [key for key in keys if key != "nodes"] or ["method"])
 
 

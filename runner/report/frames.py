@@ -138,6 +138,11 @@ def differs(frame: Frame, key: str, within: Sequence[str] = ()) -> bool:
     return len(rows) > len({row[1:] for row in rows})
 
 
+def tells_apart(frame: Frame, key: str, keys: Sequence[str]) -> bool:
+    """Return whether `key` splits a group of runs that agree in `keys`. Unlike in `differs`, null always counts."""
+    return key in frame and len(grouped(records(frame), [*keys, key])) > len(grouped(records(frame), keys))
+
+
 def timed_apart(frame: Frame, keys: Sequence[str]) -> list[str]:
     """Extend `keys` so that no mean mixes scales, clocks, provenance or times modelled for different models."""
     keys = [*keys, *(key for key in ("scale", "clock", "provenance") if key not in keys and differs(frame, key))]
@@ -264,3 +269,16 @@ def seeds_note(frame: Frame, by: Sequence[str]) -> list[str]:
     if len(grouped(records(frame), [*by, "seed"])) < len(frame):
         return ["Caution: some means include a seed twice, so another setting differs. Select runs with --where."]
     return []
+
+
+def cells_note(frame: Frame, by: Sequence[str]) -> list[str]:
+    """Warn if the cells of a grid differ in more than its rows and columns."""
+    mixed = [key for key in SHOWN if key not in by and differs(frame, key)]
+    return [f"Caution: the cells differ in {shorten(mixed)} too; narrow them down with --where."] if mixed else []
+
+
+def diverged_note(frame: Frame) -> list[str]:
+    runs = [run for run in records(frame) if run.get("diverged_at") is not None]
+    names = shorten([f"{run['method']} seed {run['seed']} at step {run['diverged_at']:g}" for run in runs], 4)
+    note = f"Diverged: {len(runs)} of {len(frame)} runs ({names}); --where diverged_at=null hides them."
+    return [note] if runs else []

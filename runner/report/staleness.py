@@ -7,13 +7,15 @@ from distsgd.runner.report.derived import Frame, records
 from distsgd.runner.runs.order import Key, grouped
 
 
+def counts_of(text: str) -> Counter[int]:
+    """Parse a summary's age:count pairs, such as "0:120,1:30"."""
+    return Counter({int(age): int(count) for age, count in (pair.split(":") for pair in text.split(",") if pair)})
+
+
 def folded(frame: Frame, keys: Sequence[str]) -> dict[Key, Counter[int]]:
-    """Add up the histograms of the runs that agree in `keys`. A summary stores age:count pairs, as in "0:120,1:30"."""
-    histograms: dict[Key, Counter[int]] = {}
-    for key, group in grouped((row for row in records(frame) if row.get("staleness")), keys).items():
-        for age, count in (pair.split(":") for row in group for pair in row["staleness"].split(",")):
-            histograms.setdefault(key, Counter())[int(age)] += int(count)
-    return histograms
+    """Add up the histograms of the runs that agree in `keys`."""
+    groups = grouped((row for row in records(frame) if row.get("staleness")), keys)
+    return {key: sum((counts_of(row["staleness"]) for row in rows), Counter[int]()) for key, rows in groups.items()}
 
 
 def mean(counts: Mapping[int, int]) -> float:

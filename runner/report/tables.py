@@ -11,7 +11,7 @@ from distsgd.runner.report.derived import Frame, records, share_settings, with_p
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import EVALUATED, header_of, metric_of
-from distsgd.runner.runs.order import grouped, is_number, natural_order, shorten
+from distsgd.runner.runs.order import grouped, is_number, natural_order
 from distsgd.runner.runs.run import Run
 
 _DEFAULT_VALUES = ("speedup_over_one", "epoch_time_s", "compute_share", "wait_share", "data_share", "bytes_sent")
@@ -122,9 +122,7 @@ def pivot(frame: Frame, rows: str, columns: str, values: Sequence[str] | None = 
     title += f": {metric_of(values[0]).header}" if len(values) == 1 else ""
     counts = sorted({row["runs"] for row in means})
     notes = [f"n = {counts[0]}{f' to {counts[-1]}' if len(counts) > 1 else ''} per cell."]
-    if mixed := [key for key in frames.SHOWN if key not in keys and frames.differs(frame, key)]:
-        notes.append(f"Caution: the cells differ in {shorten(mixed)} too; narrow them down with --where.")
-    notes += _notes(frame, keys, values, body)
+    notes += frames.cells_note(frame, keys) + _notes(frame, keys, values, body)
     return Table(f"{title}. {frames.setting_sentence(frame, keys)}", heads, body, notes)
 
 
@@ -143,10 +141,7 @@ def target_note(target: frames.Target, judged_by: Sequence[str] = ("top1",)) -> 
 
 
 def _notes(frame: Frame, keys: Sequence[str], values: Sequence[str], cells: list[list[Cell]]) -> list[str]:
-    runs, notes = records(frame), frames.seeds_note(frame, keys)
-    if diverged := [run for run in runs if run.get("diverged_at") is not None]:
-        names = shorten([f"{run['method']} seed {run['seed']} at step {run['diverged_at']:g}" for run in diverged], 4)
-        notes.append(f"Diverged: {len(diverged)} of {len(runs)} runs ({names}); --where diverged_at=null hides them.")
+    runs, notes = records(frame), frames.seeds_note(frame, keys) + frames.diverged_note(frame)
     if any(cell.std is not None for row in cells for cell in row):
         notes.append("± is the sample standard deviation over n runs.")
     notes += [note for explained, note in _EXPLANATIONS.items() if any(value in explained for value in values)]

@@ -19,12 +19,20 @@ _ENTRY = rb"(?m)^%b:.*\n(?:[ -].*\n|\n)*"
 
 
 @lru_cache(maxsize=1000)
-def _parse(text: bytes) -> dict[str, Any]:
+def parsed(text: bytes) -> Any:
     try:
         found = yaml.load(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))  # 10 times as fast
         if b"&" in text:  # refuse an anchor that contains itself
             json.dumps(found, default=str, skipkeys=True)
-    except (yaml.YAMLError, RecursionError) as error:
+    except RecursionError as error:
+        raise ValueError("nested too deeply") from error
+    return found
+
+
+def _parse(text: bytes) -> dict[str, Any]:
+    try:
+        found = parsed(text)
+    except yaml.YAMLError as error:
         raise ValueError(str(error)) from error
     if not isinstance(found, dict):
         raise ValueError("not a mapping")

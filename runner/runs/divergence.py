@@ -1,7 +1,8 @@
 """A run has diverged when a loss, or a parameter of any worker, becomes NaN or infinite."""
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from itertools import takewhile
 from typing import Any
 
 LOST = ("loss_mean_model", "consensus_distance", "consensus_distance_max")  # these are null after divergence
@@ -21,3 +22,14 @@ def without_scores(values: Mapping[str, Any]) -> dict[str, Any]:
     scores = {key for key, value in values.items() if key.startswith(("top1", "loss")) and value is not None}
     scores |= {*LOST, "loss_centre"}
     return {key: math.nan if key in scores else value for key, value in values.items()}
+
+
+def diverged_since(evaluations: Sequence[Mapping[str, Any]]) -> int | None:
+    """Return the step from which all evaluations show divergence, or None if the last one does not."""
+    diverged = list(takewhile(has_diverged, reversed(evaluations)))
+    return int(diverged[-1].get("step") or 0) if diverged else None
+
+
+def ends_runs(config: Mapping[str, Any]) -> bool:
+    """Return whether a run stops when it diverges."""
+    return bool(config["evaluation"].get("stop_diverged"))

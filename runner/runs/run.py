@@ -6,14 +6,13 @@ import re
 from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from functools import cached_property
-from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
 from distsgd.runner.identity import PROVENANCE, method, named_today
 from distsgd.runner.machine.locks import deserted, lock_file
 from distsgd.runner.runs import configured
-from distsgd.runner.runs.divergence import has_diverged, without_scores
+from distsgd.runner.runs.divergence import diverged_since, has_diverged, without_scores
 from distsgd.runner.runs.files import Row, json_or_problem
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import METRICS, score_key
@@ -93,8 +92,7 @@ class Run:
         values: Row = {"problem": "none" if self.timing_only else "supervised"} | summary
         values["evaluated_model"] = values.get("evaluated_model") or "mean"
         if "diverged_at" not in summary and has_diverged(summary):
-            diverged = list(takewhile(has_diverged, reversed(read_evaluations(self)[0]))) or [{}]
-            values["diverged_at"] = diverged[-1].get("step") or summary.get("iterations") or 0
+            values["diverged_at"] = diverged_since(read_evaluations(self)[0]) or summary.get("iterations") or 0
         if values.setdefault("diverged_at", None) is not None:
             values = without_scores(values)
         return values | own_scores(values)

@@ -1,0 +1,42 @@
+"""The environment variables that sbatch sees."""
+
+import contextlib
+import os
+from collections.abc import Iterator
+from typing import Any
+
+CONNECTION = ("SLURM_CONF", "SLURM_JWT", "SLURM_SACK_SOCKET")  # sbatch needs these variables to reach SLURM
+DEFAULTS = {  # option of sbatch -> the variables with which a site or a user sets its default
+    **{key: [f"SBATCH_{key.upper()}"] for key in ("account", "partition", "qos", "constraint", "reservation", "wckey")},
+    "mem": ["SBATCH_MEM_PER_NODE", "SBATCH_MEM_PER_CPU", "SBATCH_MEM_PER_GPU"],
+    "time": ["SBATCH_TIMELIMIT"],
+    "export": ["SBATCH_EXPORT"],
+    "clusters": ["SBATCH_CLUSTERS", "SLURM_CLUSTERS"],
+}
+
+
+def asked(parameters: dict[str, Any], option: str) -> Any:
+    """Return the job's value for an option of sbatch, or None."""
+    value = parameters.get(option)
+    return value if value is not None else (parameters.get("additional_parameters") or {}).get(option)
+
+
+def default(option: str) -> str | None:
+    """Return the environment's default for an option of sbatch."""
+    return next(filter(None, map(os.getenv, DEFAULTS.get(option, []))), None)
+
+
+@contextlib.contextmanager
+def fresh(parameters: dict[str, Any]) -> Iterator[None]:
+    """Hide the variables of SLURM and torch, except for defaults of options that the job leaves open.
+
+    sbatch passes the whole environment on. A job that is submitted from inside another one (salloc, a notebook) would
+    inherit that job's memory, cores, CPU binding and rendezvous address.
+    """
+    from submitit.helpers import clean_env
+
+    defaults = [name for option, names in DEFAULTS.items() if asked(parameters, option) is None for name in names]
+    kept = {name: os.environ[name] for name in (*CONNECTION, *defaults) if name in os.environ}
+    with clean_env([name for name in os.environ if name.startswith(("SINFO_", "TORCHELASTIC_"))]):
+        os.environ.update(kept)
+        yield
