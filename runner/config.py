@@ -107,7 +107,7 @@ def checked(config: Composed, overrides: Sequence[str] = ()) -> Composed:
         require(value is None or _is_positive(value), key, value, "must be a positive number")
     every = config.evaluation.every
     require(_is_positive(every), "evaluation.every", every, "must be a positive number of epochs, such as 2 or 0.25")
-    if applied := [each.name for each in corrections.CORRECTIONS if each.concerns(config)]:
+    if applied := corrections.concerning(config):
         config["corrections"] = applied
     return config
 

@@ -26,23 +26,32 @@ def uses(config: Settings, *classes: str) -> bool:
     return not {*classes}.isdisjoint(targets(config["algorithm"]))
 
 
-def _decays(config: Settings, method: str) -> bool:
-    return uses(config, method) and not config.timing_only and bool(config.optimizer.get("weight_decay"))
+def decays(config: Settings) -> bool:
+    """Return whether the run trains with weight decay."""
+    return not Settings.of(config).timing_only and bool(config["optimizer"].get("weight_decay"))
+
+
+def decoupled(config: Settings) -> bool:
+    """Return whether the weight decay is separate from the gradient, as in AdamW."""
+    optimizer = config["optimizer"]
+    return optimizer.get("_target_") == "torch.optim.AdamW" or bool(optimizer.get("decoupled_weight_decay"))
 
 
 def _sasgd_decays(config: Settings) -> bool:
-    return _decays(config, "distsgd.algorithms.sasgd.SASGD") and config.algorithm.get("sums") != "steps"
+    return uses(config, "distsgd.algorithms.sasgd.SASGD") and decays(config) and config.algorithm.get("sums") != "steps"
 
 
 def _downpour_decays(config: Settings) -> bool:
-    is_adamw = config.optimizer.get("_target_") == "torch.optim.AdamW" or config.optimizer.get("decoupled_weight_decay")
-    return _decays(config, "distsgd.algorithms.downpour.Downpour") and not is_adamw
+    return uses(config, "distsgd.algorithms.downpour.Downpour") and decays(config) and not decoupled(config)
 
 
 def _evaluated_late(config: Settings) -> bool:
-    """Return whether this is a virtual run with shared mini-batches that is evaluated before its end."""
-    if not config.launcher.simulated or not config.shares_work or config.timing_only:
-        return False
+    return config.launcher.simulated and config.shares_work and not config.timing_only and evaluates_meanwhile(config)
+
+
+def evaluates_meanwhile(config: Settings) -> bool:
+    """Return whether the run is evaluated before its end."""
+    config = Settings.of(config)
     if config.evaluation.every_steps is None:
         return config.steps is not None or config.evaluation.every < config.epochs
     return config.steps is None or config.evaluation.every_steps < config.steps
@@ -65,6 +74,11 @@ OF_DATA = OF_READING | {
     "tokenizer_ids": "the model had fewer tokens than the tokenizer's largest id needs",
     "float_scale": "the samples were scaled by a factor of 255 that their mean and std contradict",
 }
+
+
+def concerning(config: Settings) -> list[str]:
+    """Return the names of the corrections that apply to a run."""
+    return [each.name for each in CORRECTIONS if each.concerns(Settings.of(config))]
 
 
 def wrong(names: list[str]) -> str:

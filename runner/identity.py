@@ -114,6 +114,14 @@ def _hashed(values: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in values.items() if key in ALWAYS} | _changed(values, defaults)
 
 
+def scoped(config: Settings) -> dict[str, dict[str, Any]]:
+    """Return the values that may affect results, by their section of the ledger."""
+    config = Settings.of(config)
+    groups = {f"{group}/{config.choices.get(group)}": _group_values(config, group) for group in active_groups(config)}
+    groups |= {f"{group}/{option}": {} for group, option in WITHOUT_TRAINING.items() if config.timing_only}
+    return {"": _top_values(config)} | groups
+
+
 def content(config: Settings) -> dict[str, Any]:
     """Return what is hashed: the option of every group, and the values that differ from the ledger's defaults."""
     config = Settings.of(config)

@@ -14,6 +14,7 @@ from distsgd.runner.build import build, locate
 from distsgd.runner.layered import AdamW, Layer, Muon
 from distsgd.runner.schedules import Factors, Span, scheduler
 from distsgd.runner.torch_shortcuts import bare_step, fused_sgd_step, without_compiler
+from distsgd.runner.torch_shortcuts import spare_the_compiler as spare_the_compiler
 
 OURS = {"reference_lr", "clip_norm"}  # keys of the `optimizer` group that torch's classes do not take
 
@@ -39,9 +40,7 @@ class LocalOptimizer:
         self.parameter = torch.nn.Parameter(torch.empty_like(like))
         accepted = inspect.signature(locate(optimizer.get("_target_"), "optimizer")).parameters
         self.settings = settings = {key: value for key, value in optimizer.items() if key != "reference_lr"}
-        self.clip_norm = norm = None if "clip_norm" in accepted else settings.pop("clip_norm", None)
-        is_valid = norm is None or (isinstance(norm, int | float) and not isinstance(norm, bool) and norm > 0)
-        require(is_valid, "optimizer.clip_norm", norm, "must be a positive number, or null for no clipping")
+        self.clip_norm = None if "clip_norm" in accepted else checked(settings.pop("clip_norm", None))
         # A fused step reads and writes each vector once. Torch's default on CPUs does so for every term of the update.
         if "fused" in accepted:
             settings.setdefault("fused", not (settings.get("foreach") or settings.get("differentiable")))
@@ -157,3 +156,9 @@ class LocalOptimizer:
 def clipped(g: Tensor, longest: float) -> Tensor:
     """Return g with a norm of at most `longest`, as torch.nn.utils.clip_grad_norm_ computes it."""
     return g.mul((longest / (torch.linalg.vector_norm(g) + 1e-6)).clamp(max=1.0))
+
+
+def checked(clip_norm: float | None) -> float | None:
+    valid = clip_norm is None or (isinstance(clip_norm, int | float) and clip_norm is not True and clip_norm > 0)
+    require(valid, "optimizer.clip_norm", clip_norm, "must be a positive number, or null for no clipping")
+    return clip_norm

@@ -30,7 +30,7 @@ CHECKED = (names.PACKAGE, "torch", "torchvision")
 """Packages whose settings are converted. Other code may want a number as text."""
 
 
-def restore_names(config: DictConfig, overrides: Iterable[str]) -> None:
+def put_back(config: DictConfig, overrides: Iterable[str]) -> None:
     """Restore typed names such as 2024_123, which Hydra has read as numbers."""
     for override in overrides:
         typed = TYPED.fullmatch(override)
@@ -38,7 +38,7 @@ def restore_names(config: DictConfig, overrides: Iterable[str]) -> None:
             OmegaConf.update(config, typed[1], typed[2], merge=False)
 
 
-def convert_numbers(config: DictConfig) -> None:
+def without_quotes(config: DictConfig) -> None:
     """Convert a quoted "0.1" or a count such as 10M to a number, except in names and in a user's own classes."""
     plain: Any = OmegaConf.to_container(config, resolve=False)
     for key in map(str, plain):
@@ -61,6 +61,3 @@ def _convert(value: Any, key: str = "") -> Any:
     if DECIMAL.match(value) and value.lower() != ".nan":  # as text, .nan fails the type check of its key
         return float(value.lower().replace("_", "").replace(".inf", "inf"))
     return value
-
-
-put_back, without_quotes = restore_names, convert_numbers  # their names in release 2

@@ -4,7 +4,8 @@ import math
 import statistics
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Literal
+from functools import wraps
+from typing import Any, Literal, ParamSpec
 
 from distsgd.runner.claims.evidence import Values
 
@@ -135,3 +136,11 @@ def overall(answers: Sequence[Answer], combine: Callable[[Iterable[Verdict]], Ve
         return "undecided", f"it depends: {'; '.join(cases)}"
     why = dict.fromkeys(answer.why for answer in answers if answer.verdict == "undecided")
     return "undecided", "; ".join([*why, *(cases if len(found) > 1 else ())])
+
+
+P = ParamSpec("P")
+
+
+def as_list(check: Callable[P, Iterable[Answer]]) -> Callable[P, list[Answer]]:
+    """Make a check that yields its answers return them as a list."""
+    return wraps(check)(lambda *args, **kwargs: list(check(*args, **kwargs)))

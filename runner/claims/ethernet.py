@@ -1,9 +1,10 @@
 """SGP's claims, measured with real processes on emulated hosts and compared with the simulator.
 
 There are at most half as many hosts as the claims have nodes, so these answers do not count in the verdicts.
+Each check takes the real runs as `seen` and the simulated runs as `clock`.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Any
 
 from distsgd.runner.claims.answers import Answer, positive
@@ -35,24 +36,26 @@ def _answer(margins: Iterable[float], numbers: str, real: Values, predicted: Val
     return Answer(positive(margins), text, len(real.of), f"measured on {hosts}", beside=True)
 
 
-def speed(real: Evidence, virtual: Evidence) -> Iterator[Answer]:
+def speed(seen: Evidence, clock: Evidence) -> list[Answer]:
+    answers = []
     for hosts, changes in HOSTS.items():
         for method in ("sgp", "sgp with overlap"):
             ratio, predicted = (
-                _time(each, "allreduce", **changes) / _time(each, method, **changes) for each in (real, virtual)
+                _time(each, "allreduce", **changes) / _time(each, method, **changes) for each in (seen, clock)
             )
             text = f"{method} {ratio.text('.2f')} times as fast as allreduce"
-            yield _answer((each - 3.1 for each in ratio.of.values()), text, ratio, predicted, hosts)
+            answers.append(_answer((each - 3.1 for each in ratio.of.values()), text, ratio, predicted, hosts))
+    return answers
 
 
-def scaling(real: Evidence, virtual: Evidence) -> Iterator[Answer]:
+def scaling(seen: Evidence, clock: Evidence) -> list[Answer]:
     links = {"cluster__inter__bandwidth": 6.25e7}
-    ratio, predicted = (_time(x, "sgp", nodes=4, **links) / _time(x, "sgp", nodes=16, **links) for x in (real, virtual))
+    ratio, predicted = (_time(x, "sgp", nodes=4, **links) / _time(x, "sgp", nodes=16, **links) for x in (seen, clock))
     text = f"an iteration on 4 hosts takes {ratio.text('.2f')} times as long as on 16"
-    yield _answer((each - 0.886 for each in ratio.of.values()), text, ratio, predicted, "hosts of 500 Mbit/s")
+    return [_answer((each - 0.886 for each in ratio.of.values()), text, ratio, predicted, "hosts of 500 Mbit/s")]
 
 
-def latency(real: Evidence, virtual: Evidence) -> Iterator[Answer]:
+def latency(seen: Evidence, clock: Evidence) -> list[Answer]:
     """Measure the slowdown when one of 8 hosts takes twice as long per gradient."""
     hosts = HOSTS["8 hosts of 500 Mbit/s"]
 
@@ -60,7 +63,7 @@ def latency(real: Evidence, virtual: Evidence) -> Iterator[Answer]:
         slow = _time(evidence, method, **hosts | {"cluster__compute__slow": {3: 2.0}})
         return slow / _time(evidence, method, **hosts)
 
-    sgp, allreduce, predicted = longer(real, "sgp"), longer(real, "allreduce"), longer(virtual, "sgp")
+    sgp, allreduce, predicted = longer(seen, "sgp"), longer(seen, "allreduce"), longer(clock, "sgp")
     margins = (allreduce - sgp).of.values()
     text = f"with one host at half speed, sgp {sgp.text('.2f')} and allreduce {allreduce.text('.2f')} times as long"
-    yield _answer(margins, text, sgp, predicted, "8 hosts of 500 Mbit/s")
+    return [_answer(margins, text, sgp, predicted, "8 hosts of 500 Mbit/s")]

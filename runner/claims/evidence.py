@@ -84,6 +84,11 @@ def by_seed(*sides: Values) -> dict[int, tuple[float, ...]]:
     return {seed: tuple(side.of[seed] for side in sides) for seed in seeds}
 
 
+def of_common_seeds(*sides: Values) -> list[Values]:
+    """Return the sides with only the seeds that they share."""
+    return [Values({seed: side.of[seed] for seed in by_seed(*sides)}) for side in sides]
+
+
 @dataclass
 class Evidence:
     """The finished runs of one preset."""

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from distsgd.runner.claims.answers import BETWEEN, Answer, every, faster, listed, longer, positive, smaller
+from distsgd.runner.claims.answers import BETWEEN, Answer, as_list, every, faster, listed, longer, positive, smaller
 from distsgd.runner.claims.assumptions import (
     CLUSTERS,
     IDEAL,
@@ -37,6 +37,7 @@ def _timed(evidence: Evidence, name: str, cluster: Conditions, metric: str = "it
     return evidence.measured(metric, problem="none", **_method(name, cluster) | more)
 
 
+@as_list
 def server(evidence: Evidence) -> Iterator[Answer]:
     """From 8 to 128 nodes, the time per iteration grows by a larger factor with a server than without one."""
     for assumption, cluster in CLUSTERS.items():
@@ -49,6 +50,7 @@ def server(evidence: Evidence) -> Iterator[Answer]:
         yield Answer(positive(more), longer(factors), len(more), assumption=assumption)
 
 
+@as_list
 def failures(evidence: Evidence) -> Iterator[Answer]:
     """A slow or absent worker slows the mean iteration of allreduce by a larger factor than both gossip methods.
 
@@ -90,6 +92,7 @@ def _times(evidence: Evidence, nodes: int, target: float, cluster: Conditions) -
     }
 
 
+@as_list
 def small(evidence: Evidence) -> Iterator[Answer]:
     """At 8, 16 and 32 nodes each asynchronous method reaches 70, 75, 77 and 80 % top-1 in less time than allreduce.
 
@@ -107,6 +110,7 @@ def small(evidence: Evidence) -> Iterator[Answer]:
                 yield Answer(verdict, numbers, n, name, f"{100 * target:g} %, {assumption}", BETWEEN)
 
 
+@as_list
 def large(evidence: Evidence) -> Iterator[Answer]:
     """At 128 nodes allreduce reaches 70, 75, 77 and 80 % top-1 in less time than each asynchronous method.
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from distsgd.runner.claims.answers import Answer, at_most, difference, listed, positive
+from distsgd.runner.claims.answers import Answer, as_list, at_most, difference, listed, positive
 from distsgd.runner.claims.assumptions import IDEAL_CLUSTER, LINKS, NOISE, STRAGGLER, Conditions, Named
 from distsgd.runner.claims.evidence import Evidence, Values, by_seed
 
@@ -57,6 +57,7 @@ def _faster(evidence: Evidence, sides: Named) -> Iterator[Answer]:
         yield _higher(over_time, f"{which}, by time", assumption)
 
 
+@as_list
 def k2(evidence: Evidence) -> Iterator[Answer]:
     """The top-1 curve with K2=32 is higher than with K2=8 (K1=4, S=4), averaged over epochs or over time.
 
@@ -65,6 +66,7 @@ def k2(evidence: Evidence) -> Iterator[Answer]:
     return _faster(evidence, BY_K2)
 
 
+@as_list
 def k1_and_s(evidence: Evidence) -> Iterator[Answer]:
     """The top-1 curve is higher with K1=4 than 8 or 16 (S=4), and with S=4 or 8 than 2 (K1=4); always K2=32.
 
@@ -73,6 +75,7 @@ def k1_and_s(evidence: Evidence) -> Iterator[Answer]:
     return (answer for sides in BY_K1_AND_S for answer in _faster(evidence, sides))
 
 
+@as_list
 def against_k_avg(evidence: Evidence) -> Iterator[Answer]:
     """Hier-AVG (K1=4, K2=32, S=4) has a higher top-1 than K-AVG (K=16), and takes at most 5 % longer per iteration.
 
@@ -87,6 +90,7 @@ def against_k_avg(evidence: Evidence) -> Iterator[Answer]:
         yield Answer(positive(margins), listed(times, ".1f", 1000, "ms"), len(margins), "speed", assumption)
 
 
+@as_list
 def special_cases(evidence: Evidence) -> Iterator[Answer]:
     """After 2 epochs, the loss equals K-AVG's (K=16) if S=1, K1=K2=16, or S=P and K1=16; and allreduce's if K1=K2=1.
 

@@ -2,7 +2,18 @@
 
 from collections.abc import Iterator
 
-from distsgd.runner.claims.answers import BETWEEN, Answer, at_most, difference, every, faster, listed, positive, smaller
+from distsgd.runner.claims.answers import (
+    BETWEEN,
+    Answer,
+    as_list,
+    at_most,
+    difference,
+    every,
+    faster,
+    listed,
+    positive,
+    smaller,
+)
 from distsgd.runner.claims.assumptions import IDEAL_CLUSTER, LINKS, NOISE, Conditions, Named
 from distsgd.runner.claims.evidence import Evidence, Measure, Values, by_seed
 from distsgd.runner.runs.run import Run
@@ -29,6 +40,7 @@ def _timed(evidence: Evidence, metric: str | Measure, name: str, T: int, assumpt
     return evidence.measured(metric, problem="none", nodes=LEARNERS, **_method(name, T), **_on(assumption))
 
 
+@as_list
 def amortise(evidence: Evidence) -> Iterator[Answer]:
     """With 16 learners, an iteration waits less for communication with T=50 than with T=1.
 
@@ -48,6 +60,7 @@ def _wait_s(run: Run) -> float:
     return float(values["iteration_time_s"] - (values["compute_s"] + values["data_s"]) / values["iterations"])
 
 
+@as_list
 def better(evidence: Evidence) -> Iterator[Answer]:
     """With 16 learners and equal intervals, SASGD waits less for communication than Downpour and EAMSGD.
 
@@ -69,6 +82,7 @@ def _reached(evidence: Evidence, top1: float, name: str, T: int, assumption: str
     return evidence.reached(top1, problem="supervised", nodes=LEARNERS, **_method(name, T), **_on(assumption))
 
 
+@as_list
 def downpour(evidence: Evidence) -> Iterator[Answer]:
     """Downpour with 16 learners reaches 75, 80 and 82 % top-1 less than 8 times as fast as SGD with one learner.
 

@@ -5,7 +5,17 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from distsgd.runner.claims.answers import ACROSS, Answer, Verdict, at_most, difference, listed, longer, positive
+from distsgd.runner.claims.answers import (
+    ACROSS,
+    Answer,
+    Verdict,
+    as_list,
+    at_most,
+    difference,
+    listed,
+    longer,
+    positive,
+)
 from distsgd.runner.claims.assumptions import (
     CLUSTERS,
     IDEAL,
@@ -37,6 +47,7 @@ def timing(evidence: Evidence, algorithm: str, nodes: int, metric: str = "iterat
     return evidence.measured(metric, **PLAIN | {"algorithm": algorithm, "nodes": nodes} | overlap | changes)
 
 
+@as_list
 def speed(evidence: Evidence) -> Iterator[Answer]:
     """t_allreduce / t_sgp per iteration at 32 nodes >= 3.1; both train for the same number of iterations.
 
@@ -54,6 +65,7 @@ def speed(evidence: Evidence) -> Iterator[Answer]:
         yield Answer(verdict, numbers, len(ratio.of), assumption=assumption, beside=assumption in slow)
 
 
+@as_list
 def scaling(evidence: Evidence) -> Iterator[Answer]:
     """t_sgp(4 nodes) / t_sgp(32 nodes) per iteration >= 0.886, with the same batch per node."""
     for assumption, changes in CLUSTERS.items():
@@ -64,6 +76,7 @@ def scaling(evidence: Evidence) -> Iterator[Answer]:
         yield Answer(verdict, numbers, len(kept.of), assumption=assumption)
 
 
+@as_list
 def latency(evidence: Evidence) -> Iterator[Answer]:
     """At 32 nodes, slow links or GPUs delay an iteration of sgp less than one of allreduce, as a factor and in ms.
 
@@ -116,6 +129,7 @@ def gap(evidence: Evidence, nodes: int) -> Gap:
     return Gap(points, low, high, spread, min(len(allreduce.of), len(sgp.of)))
 
 
+@as_list
 def accuracy(evidence: Evidence) -> Iterator[Answer]:
     """top-1 of allreduce - top-1 of sgp at 32 nodes <= 1.2 points.
 
@@ -125,6 +139,7 @@ def accuracy(evidence: Evidence) -> Iterator[Answer]:
     yield Answer(at_most(found.low, found.high, 1.2), str(found), found.n)
 
 
+@as_list
 def small(evidence: Evidence) -> Iterator[Answer]:
     """|top-1 of allreduce - top-1 of sgp| at 4 and 8 nodes is within two standard deviations of allreduce's seeds.
 

@@ -38,6 +38,25 @@ class Happening:
     what: What
 
 
+@dataclass(frozen=True)
+class LinkTrouble:
+    """Degrades the link from one node to another for a period."""
+
+    source: int
+    target: int
+    from_s: float
+    until_s: float
+    loss: float
+    bandwidth_factor: float
+    latency_factor: float
+
+    def __call__(self, link: Link, now: float) -> Link:
+        if not self.from_s <= now < self.until_s:
+            return link
+        latency_s, bandwidth = link.latency_s * self.latency_factor, link.bandwidth * self.bandwidth_factor
+        return replace(link, latency_s=latency_s, bandwidth=bandwidth, loss=1 - (1 - link.loss) * (1 - self.loss))
+
+
 @dataclass
 class Failures:
     """The plan, and how a run reacts to it. conf/failures/none.yaml explains the settings."""
@@ -83,11 +102,11 @@ class Failures:
 
     def link_changes(self, nodes: int) -> dict[tuple[int, int], LinkChange]:
         """Return how the plan changes each link, by (source node, target node)."""
-        entries: dict[tuple[int, int], list[Entry]] = {}
+        entries: dict[tuple[int, int], list[LinkTrouble]] = {}
         for entry in self.plan:
             if "link" in entry:
                 for pair in checks.node_pairs(PLAN, entry, nodes):
-                    entries.setdefault(pair, []).append(_link_settings(entry))
+                    entries.setdefault(pair, []).append(LinkTrouble(*pair, **_link_settings(entry)))
         return {pair: partial(_degrade, each) for pair, each in entries.items()}
 
 
@@ -96,18 +115,15 @@ def _spans(events: list[Happening], worker: int, start: What) -> list[tuple[floa
     return list(itertools.zip_longest(times[::2], times[1::2], fillvalue=math.inf))
 
 
-def _degrade(entries: list[Entry], usual: Link) -> Link:
+def _degrade(entries: list[LinkTrouble], usual: Link) -> Link:
     """Return the link at time 0, with its later states chained to it by `then`."""
-    times = {0.0, *(entry[key] for entry in entries for key in ("from_s", "until_s"))} - {math.inf}
+    times = {0.0, *(time_s for each in entries for time_s in (each.from_s, each.until_s))} - {math.inf}
     link, until_s = None, math.inf
     for time_s in sorted(times, reverse=True):
-        latency_s, bandwidth, loss = usual.latency_s, usual.bandwidth, usual.loss
-        for entry in entries:
-            if entry["from_s"] <= time_s < entry["until_s"]:
-                latency_s *= entry["latency_factor"]
-                bandwidth *= entry["bandwidth_factor"]
-                loss = 1 - (1 - loss) * (1 - entry["loss"])
-        link = replace(usual, latency_s=latency_s, bandwidth=bandwidth, loss=loss, until_s=until_s, then=link)
+        degraded = usual
+        for trouble in entries:
+            degraded = trouble(degraded, time_s)
+        link = replace(degraded, until_s=until_s, then=link)
         until_s = time_s
     return link or usual
 
@@ -145,14 +161,14 @@ def _event_times(entry: Entry, who: str) -> dict[What, float]:
 
 
 def _link_settings(entry: Entry) -> Entry:
-    """Check an entry about a link, and return it with the defaults filled in."""
+    """Check an entry about a link, and return its numbers with the defaults filled in."""
     known, settings = ["link", "both_ways", *LINK_DEFAULTS], LINK_DEFAULTS | entry
     _check_entry(entry, known, from_s=SECONDS, loss=FRACTION, bandwidth_factor=POSITIVE, latency_factor=NON_NEGATIVE)
     is_later = is_number(settings["until_s"]) and settings["from_s"] < settings["until_s"]
     require_entry(is_later, PLAN, entry, "must have from_s < until_s, both in seconds")
     changes = any(settings[key] != value for key, value in NO_CHANGE.items())
     require_entry(changes, PLAN, entry, "changes nothing", "set loss, bandwidth_factor or latency_factor, or remove it")
-    return settings
+    return {key: settings[key] for key in LINK_DEFAULTS}
 
 
 def _check_entry(entry: Entry, known: Collection[str], **ranges: checks.Range) -> None:

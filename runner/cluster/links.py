@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 from distsgd.runner.cluster.checks import BANDWIDTH, EFFICIENCY, FRACTION, PLAUSIBLE_BANDWIDTH, SECONDS, check_numbers
+from distsgd.runner.cluster.checks import is_number as is_number
 from distsgd.runner.errors import require
 
 

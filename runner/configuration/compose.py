@@ -122,7 +122,7 @@ def _hydra_set_up(arguments: list[str]) -> Iterator[list[Path]]:
     from distsgd.runner.configuration import hydra_errors, option_files
 
     folders = own_folders(arguments)
-    option_files.register(folders)
+    option_files.look_into(folders)
     launcher = os.environ.get("DISTSGD_LAUNCHER") or ("local" if why_no_slurm() else "slurm")
     allowed = "must be slurm, local, or a launcher of your own"
     require(launcher not in ("auto", "simulated"), "DISTSGD_LAUNCHER", launcher, allowed, "unset it")

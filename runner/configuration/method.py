@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from distsgd.runner.build import as_config_error
+from distsgd.runner.configuration import losses
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm, methods_in
 from distsgd.runner.configuration.inherited import drop_unused_method_settings
@@ -17,7 +18,7 @@ def resolve_method(config: Config) -> None:
     algorithm, name = make_algorithm(config), chosen(config, "algorithm")
     parts, is_compressed = [*methods_in(algorithm)], make_compression(config, algorithm) is not None
     _check_optimizer(config, parts, name)
-    _check_failures(config, parts, is_compressed)
+    losses.check(config, algorithm, is_compressed)
     config["asynchronous"] = not getattr(algorithm, "synchronous", True)
     _resolve_centre(config, algorithm, name)
     if config.asynchronous and config.backend == "nccl":
@@ -61,30 +62,6 @@ def _check_optimizer(config: Config, parts: Sequence[object], name: str) -> None
     if "signs" in steps and optimizer.get("clip_norm") is not None:
         problem = f"{name} takes sign steps, whose length does not depend on the gradient"
         raise ConfigError("optimizer.clip_norm", optimizer["clip_norm"], problem, "leave it out")
-
-
-def _check_failures(config: Config, parts: Sequence[object], is_compressed: bool) -> None:
-    """Refuse lost messages and absent workers if the method or the compression cannot recover from them."""
-    name = f"compression={config.choices.get('compression')}" if is_compressed else chosen(config, "algorithm")
-    needs_every_message = is_compressed or any(getattr(part, "needs_every_message", False) for part in parts)
-    if needs_every_message and config.launcher.simulated:
-        lossy = [f"cluster.{link}.loss" for link in ("inter", "intra") if (config.cluster.get(link) or {}).get("loss")]
-        lossy += ["failures.plan" for event in config.failures["plan"] if {"loss", "dies_at_s"} & {*event}]
-        if lossy:
-            raise ConfigError(lossy[0], ..., f"{name} needs every message", "leave it out, or pause workers instead")
-    if config.failures["collective"] == "continue" and (is_compressed or not all(map(_allows_absences, parts))):
-        detail = " with these settings" if getattr(type(parts[0]), "goes_on", False) and not is_compressed else ""
-        remedy = (
-            "use a method that only averages, such as allreduce, local_sgd or diloco, or set goes_on = True in your "
-            "own class. Gossip methods continue without this setting"
-        )
-        raise ConfigError("failures.collective", "continue", f"{name} cannot do without a worker{detail}", remedy)
-
-
-def _allows_absences(method: object) -> bool:
-    """Return `goes_on`. A user's subclass must set it again, because it may send more than its base class."""
-    is_declared = type(method).__module__.startswith("distsgd.") or "goes_on" in vars(type(method))
-    return is_declared and bool(getattr(method, "goes_on", False))
 
 
 resolve = resolve_method  # its name in release 2

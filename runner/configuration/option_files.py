@@ -25,17 +25,17 @@ USER = "user"  # the provider of a user's folder in Hydra's search path
 ConfigStore.instance().store(name="schema", node=Schema)
 
 
-def register(folders: Sequence[Path]) -> None:
+def look_into(folders: Sequence[Path]) -> None:
     """Make Hydra search these folders, in this order, before the built-in options."""
-    UserFolders.folders = folders
-    Plugins.instance().register(UserFolders)
+    OwnFolders.folders = folders
+    Plugins.instance().register(OwnFolders)
     SourcesRegistry.instance().types["file"] = OptionFiles
     for path in folders:
         if (path / "config.yaml").exists():
             notes[f"{path}/config.yaml is not read; put your settings in a preset, {path}/experiment/mine.yaml"] = None
 
 
-class UserFolders(SearchPathPlugin):
+class OwnFolders(SearchPathPlugin):
     folders: ClassVar[Sequence[Path]] = ()
 
     def manipulate_search_path(self, search_path: ConfigSearchPath) -> None:
@@ -107,6 +107,3 @@ def _merge(built_in: Any, own: Any) -> Any:
     if "_target_" in own and names.short(str(own["_target_"])) != names.short(str(built_in.get("_target_"))):
         return own  # another class has other settings
     return built_in | {key: _merge(built_in.get(key), value) for key, value in own.items()}
-
-
-look_into, OwnFolders = register, UserFolders  # their names in release 2

@@ -7,7 +7,7 @@ import itertools
 import pickle
 import re
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import cache, lru_cache
 from typing import Any
 
@@ -28,16 +28,15 @@ ESSENTIAL_OPTIMIZERS = ("plain_sgd", "signed_sgd", "inner_muon")
 MAX_TEMPLATES = 300  # about 100 KB each
 
 
-@dataclass
-class Template:
-    """The merged YAML files of one combination of options.
+class Alike:
+    """A template for cells: the merged YAML files of one combination of options.
 
     `examples` has one finished cell for each set of overrides that differ only in numbers, as OmegaConf and pickled.
     """
 
-    merged: bytes  # a pickled DictConfig, because unpickling is faster than deepcopy
-    choices: dict[str, str | None]
-    examples: dict[tuple[str, ...], tuple[DictConfig, bytes]] = field(default_factory=dict)
+    def __init__(self, whole: DictConfig, choices: dict[str, str | None]) -> None:
+        self.merged, self.choices = pickle.dumps(whole), choices  # unpickling is faster than deepcopy
+        self.examples: dict[tuple[str, ...], tuple[DictConfig, bytes]] = {}
 
     def with_values(self, values: list[Override], typed: list[str]) -> Composed:
         parents = tuple(f"{each.key_or_group}." for each in values)  # a typed mapping may overwrite a number in it
@@ -64,7 +63,7 @@ class Template:
 class Composer:
     """Composes cells with Hydra's `loader`. `alike` caches the templates by the overrides that choose options."""
 
-    def __init__(self, loader: Any, alike: dict[tuple[str, ...], Template]) -> None:
+    def __init__(self, loader: Any, alike: dict[tuple[str, ...], Alike]) -> None:
         self.loader, self.alike = loader, alike
         self._model_optimizer: str | None = None  # the default optimizer of the last template's model
         self._is_group = cache(lambda key: any(source.is_group(key) for source in loader.get_sources()))
@@ -83,9 +82,9 @@ class Composer:
             return [word]
         if not override.is_discrete_sweep():
             raise refusal(word, "a sweep needs separate values", "write key=1,2 or key=range(1,3)")
-        if not (values := list(replace(override, config_loader=self.loader).sweep_string_iterator())):
-            raise refusal(word, "matches nothing, so there is nothing to run", "--help lists the options")
-        return [f"{override.get_key_element()}={value}" for value in values]
+        override = replace(override, config_loader=self.loader)
+        refuse_empty([override])
+        return [f"{override.get_key_element()}={value}" for value in override.sweep_string_iterator()]
 
     def _with_own_code(self, words: Sequence[str], own_groups: set[str]) -> list[str]:
         words = own_code.with_targets(words)
@@ -112,7 +111,7 @@ class Composer:
             return False
         return not self._is_group(override.key_or_group) or isinstance(override.value(), dict)
 
-    def _template(self, options: list[str]) -> Template:
+    def _template(self, options: list[str]) -> Alike:
         """Merge the files. The model's default optimizer is only known afterwards, so a wrong guess merges twice."""
         guess = self._with_optimizer(options)
         merged = self.loader.load_configuration("config", guess, RunMode.RUN)
@@ -123,7 +122,7 @@ class Composer:
                 merged = self.loader.load_configuration("config", correct, RunMode.RUN)
         with open_dict(merged):
             choices = dict(merged.pop("hydra").runtime.choices)
-        return Template(pickle.dumps(merged), choices)
+        return Alike(merged, choices)
 
     def _with_optimizer(self, options: list[str]) -> list[str]:
         """Add the model's default optimizer, unless the user or a preset chose one, or the method needs its own."""
@@ -139,10 +138,28 @@ class Composer:
 
 def to_composed(merged: DictConfig, choices: dict[str, str | None], overrides: list[str]) -> Composed:
     """Convert Hydra's result to plain containers, with numbers and `_target_`s in their standard form."""
-    yaml_numbers.restore_names(merged, overrides)
-    yaml_numbers.convert_numbers(merged)
+    yaml_numbers.put_back(merged, overrides)
+    yaml_numbers.without_quotes(merged)
     hydra_errors.check_keys(merged)
     return plain(merged, choices)
+
+
+def cell_of(composed: DictConfig, choices: dict[str, str | None], overrides: list[str]) -> ComposedCell:
+    """Convert Hydra's result to a checked cell."""
+    return checked(to_composed(composed, choices, overrides), overrides), overrides
+
+
+def refuse_empty(overrides: Sequence[Override]) -> None:
+    for each in overrides:
+        if each.is_sweep_override() and next(each.sweep_string_iterator(), None) is None:
+            problem = "matches nothing, so there is nothing to run"
+            raise refusal(str(each.input_line), problem, "--help lists the options")
+
+
+def as_typed(overrides: Sequence[Override]) -> dict[str, str]:
+    """Map Hydra's spelling of each override to the typed one. For example, Hydra spells 2024_123 as 2024123."""
+    single = [each for each in overrides if not each.is_sweep_override()]
+    return {f"{each.get_key_element()}={each.get_value_element_as_str()}": str(each.input_line) for each in single}
 
 
 def chosen(word: str, known: Sequence[str]) -> list[str]:

@@ -39,6 +39,7 @@ def is_delayed(link: Link) -> bool:
 
 
 def changes(named: Named) -> list[float]:
+    """Return the times at which links change."""
     """Return the times at which a link changes."""
     return sorted({each.until_s for link in named.values() for each in _over_time(link) if each.then is not None})
 
@@ -100,35 +101,39 @@ def _rate(bandwidth: float, among: int = 1) -> dict[str, int]:
     return {"rate": whole // among, "ceil": whole, "burst": burst, "cburst": burst, "quantum": 60000}
 
 
-def connect(
-    hosts: int, usual: Link, named: Named, slower: float = 1.0, switch: str = "switch"
-) -> tuple[list[int], list[End]]:
-    """Create a switch in this namespace, and hosts on it. Return the hosts' open namespaces and all cable ends."""
-    from pyroute2 import IPRoute
+class Cabling:
+    """Creates a switch in this namespace, and hosts on it. `networks` holds the hosts' open namespaces."""
 
-    at_switch, own = IPRoute(), os.open(OWN_NETWORK, os.O_RDONLY)
-    at_switch.link("add", ifname=switch, kind="bridge")
-    _bring_up(at_switch, "lo")
-    bridge = _bring_up(at_switch, switch, SWITCH)
-    networks, ends = [], []
-    for host in range(hosts):
-        make(NETWORK)
-        networks.append(os.open(OWN_NETWORK, os.O_RDONLY))
-        for name, value in TCP.items():
-            with suppress(OSError):  # a container may forbid it
-                Path("/proc/sys/net/ipv4", name).write_text(value, encoding="ascii")
-        at_host, port = IPRoute(), f"{switch}{host}"
-        _bring_up(at_host, "lo")
-        at_host.link("add", ifname=CABLE, kind="veth", peer={"ifname": port, "net_ns_fd": own})
-        outgoing = {target: link for (source, target), link in named.items() if source == host}
-        incoming = {source: link for (source, target), link in named.items() if target == host}
-        sending = End(at_host, _bring_up(at_host, CABLE, address(host)), TARGET, outgoing, slower)
-        receiving = End(at_switch, _bring_up(at_switch, port, master=bridge), SOURCE, incoming, slower)
-        for end in (sending, receiving):
-            end.shape(usual)
-            ends.append(end)
-    enter(f"/proc/self/fd/{own}", NETWORK)
-    return networks, ends
+    def __init__(self, hosts: int, usual: Link, named: Named, slower: float = 1.0, switch: str = "switch") -> None:
+        from pyroute2 import IPRoute
+
+        at_switch, own = IPRoute(), os.open(OWN_NETWORK, os.O_RDONLY)
+        at_switch.link("add", ifname=switch, kind="bridge")
+        _bring_up(at_switch, "lo")
+        bridge = _bring_up(at_switch, switch, SWITCH)
+        networks, ends = [], []
+        for host in range(hosts):
+            make(NETWORK)
+            networks.append(os.open(OWN_NETWORK, os.O_RDONLY))
+            for name, value in TCP.items():
+                with suppress(OSError):  # a container may forbid it
+                    Path("/proc/sys/net/ipv4", name).write_text(value, encoding="ascii")
+            at_host, port = IPRoute(), f"{switch}{host}"
+            _bring_up(at_host, "lo")
+            at_host.link("add", ifname=CABLE, kind="veth", peer={"ifname": port, "net_ns_fd": own})
+            outgoing = {target: link for (source, target), link in named.items() if source == host}
+            incoming = {source: link for (source, target), link in named.items() if target == host}
+            sending = End(at_host, _bring_up(at_host, CABLE, address(host)), TARGET, outgoing, slower)
+            receiving = End(at_switch, _bring_up(at_switch, port, master=bridge), SOURCE, incoming, slower)
+            for end in (sending, receiving):
+                end.shape(usual)
+                ends.append(end)
+        enter(own, NETWORK)
+        self.networks, self.ends = networks, ends
+
+    def change(self, now_s: float) -> None:
+        for end in self.ends:
+            end.change(now_s)
 
 
 def _bring_up(network: Any, name: str, ip: str | None = None, **options: int) -> int:

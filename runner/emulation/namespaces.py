@@ -33,10 +33,10 @@ def make(kind: int) -> None:
     _call("unshare", kind)
 
 
-def enter(path: str, kind: int) -> None:
-    """Move this thread into the namespace that a file in /proc refers to."""
-    with Path(path).open("rb", buffering=0) as namespace:
-        _call("setns", namespace.fileno(), kind)
+def enter(namespace: int | str, kind: int) -> None:
+    """Move this thread into the namespace that a file descriptor or a path in /proc refers to."""
+    with open(namespace, "rb", buffering=0, closefd=isinstance(namespace, str)) as file:
+        _call("setns", file.fileno(), kind)
 
 
 def _call(function: str, *arguments: int) -> None:

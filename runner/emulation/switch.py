@@ -4,14 +4,11 @@ import multiprocessing
 import os
 import signal
 import sys
-import threading
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 from multiprocessing.connection import Connection
-from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.links import Link
@@ -21,11 +18,8 @@ from distsgd.runner.errors import RunFailedError
 from distsgd.runner.machine.lifeline import die_with, die_with_parent
 from distsgd.runner.schema import Config
 
-if TYPE_CHECKING:  # the clock imports torch, which the launcher must not load
-    from distsgd.runner.machine.clock import TrainingClock
-
 PORT = 29500  # the run's store listens here; the port is always free in the switch's private network
-TIMEOUT_S, POLL_S = 60.0, 0.005
+TIMEOUT_S = 60.0
 DUE = "links change at {} s"  # rank 0 sets this key in the store when its clock reaches that time
 GONE = "the process that held the emulated hosts was killed; run the same command again to resume"
 
@@ -82,7 +76,7 @@ def _switch(pipe: Connection, hosts: int, usual: Link, named: Named, places: Seq
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())  # torch warns that the hosts have no names
     try:
         has_users = namespaces.enter_own_network()
-        networks, ends = cabling.connect(hosts, usual, named, slower)
+        cables = cabling.Cabling(hosts, usual, named, slower)
         from torch.distributed import TCPStore  # type: ignore[attr-defined]
 
         store = TCPStore(cabling.SWITCH, PORT, is_master=True, wait_for_workers=False, timeout=timedelta(days=365))
@@ -90,23 +84,9 @@ def _switch(pipe: Connection, hosts: int, usual: Link, named: Named, places: Seq
         pipe.send(f"{type(error).__name__}: {error}")
         return
     die_with_parent()
-    pipe.send(Hosts(os.getpid(), [networks[host] for host in places], has_users))
+    pipe.send(Hosts(os.getpid(), [cables.networks[host] for host in places], has_users))
     pipe.close()
     for time_s in cabling.changes(named):
         store.wait([DUE.format(time_s)])
-        for end in ends:
-            end.change(time_s)
+        cables.change(time_s)
     signal.pause()
-
-
-def announce_link_changes(config: Config, clock: "TrainingClock", store: Any) -> None:
-    """Start a thread on rank 0 that notifies the switch when a link change is due. It needs its own `store` client."""
-    times = cabling.changes(make.network(config).named)
-
-    def watch() -> None:
-        for time_s in times:
-            while clock.stands or clock.now() < time_s:
-                time.sleep(POLL_S)
-            store.set(DUE.format(time_s), "")
-
-    threading.Thread(target=watch, name="links", daemon=True).start()

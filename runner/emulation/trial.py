@@ -5,9 +5,14 @@ from contextlib import suppress
 from distsgd.runner.cluster.links import Link
 from distsgd.runner.emulation import cabling, namespaces
 
-if __name__ == "__main__":
+
+def main() -> None:
     namespaces.enter_own_network()
-    cabling.connect(2, Link(0.0, 1e8), {(0, 1): Link(0.0, 1e7)})
+    cabling.Cabling(2, Link(0.0, 1e8), {(0, 1): Link(0.0, 1e7)})
     with suppress(Exception):  # the kernel has no netem
-        cabling.connect(1, Link(1e-2, 1e8), {}, switch="slow")
+        cabling.Cabling(1, Link(1e-2, 1e8), {}, switch="slow")
         print("netem")
+
+
+if __name__ == "__main__":
+    main()

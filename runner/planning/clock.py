@@ -28,6 +28,18 @@ def has_interval(config: Config) -> bool:
     return getattr(make_algorithm(config), "has_interval", False)
 
 
+def try_algorithm(config: Config, **changes: int) -> object | None:
+    try:
+        return make_algorithm(config | {"algorithm": config.algorithm | changes})
+    except ConfigError:
+        return None
+
+
+def can_meet_every(config: Config, interval: int) -> bool:
+    """Return whether the method's other settings allow this `period`."""
+    return try_algorithm(Config.of(config), period=interval) is not None
+
+
 @dataclass
 class Asked:
     """The time per step of one method on one cluster, as a function of the bandwidth between nodes."""

@@ -14,12 +14,12 @@ from distsgd.runner.training.simulation import Simulation
 REPEATS, LIMIT_S = 20, 20.0
 
 
-class Measurement(NamedTuple):
+class Own(NamedTuple):
     parameters: int
     seconds: float
 
 
-def measured(typed: Sequence[str]) -> Measurement:
+def measured(typed: Sequence[str]) -> Own:
     """Return the model's number of parameters, and the median seconds per gradient."""
     [(composed, _)] = compose([*typed, "launcher=simulated"])
     config = resolve(composed)
@@ -35,4 +35,4 @@ def measured(typed: Sequence[str]) -> Measurement:
             torch.cuda.synchronize()
         times.append(time.perf_counter() - start_s)
     simulation.close()
-    return Measurement(problem.x0.numel(), statistics.median(times[1:]))  # the first gradient is a warm-up
+    return Own(problem.x0.numel(), statistics.median(times[1:]))  # the first gradient is a warm-up

@@ -11,7 +11,7 @@ from distsgd.errors import ConfigError, as_typed
 from distsgd.runner.build import targets
 from distsgd.runner.configuration.code_fingerprint import own_targets
 from distsgd.runner.configuration.factories import make_algorithm
-from distsgd.runner.planning.clock import GRID, Asked, has_interval
+from distsgd.runner.planning.clock import GRID, Asked, can_meet_every, has_interval, try_algorithm
 from distsgd.runner.planning.methods import on_cluster
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.schema import Config
@@ -73,7 +73,7 @@ def ways(
     refusals = {} if left_out is None else left_out
 
     def is_wanted(config: Config) -> bool:
-        return bool(chosen) or not getattr(_try_algorithm(config), "is_composite", False)
+        return bool(chosen) or not getattr(try_algorithm(config), "is_composite", False)
 
     def leave_out(name: str, config: Config, error: ConfigError) -> None:
         if is_wanted(config):
@@ -88,7 +88,7 @@ def ways(
             name, period_key = f"{name} after its switch", f"algorithm.{part}.period"
             config = config | {"algorithm": {"worker": config.algorithm.get("worker"), **config.algorithm[part]}}
         for interval in intervals if has_interval(config) and period_key not in config.typed else (None,):
-            if interval is not None and _try_algorithm(config, period=interval) is None:
+            if interval is not None and not can_meet_every(config, interval):
                 refusals.setdefault(f"--intervals {interval}", []).append(name)
                 continue
             asked = Asked(config, interval)
@@ -116,13 +116,6 @@ def _share_a_row(one: Asked, other: Asked) -> bool:
 
 def _is_users_method(config: Config) -> bool:
     return bool(config.code and own_targets(config).intersection(targets(config.algorithm)))
-
-
-def _try_algorithm(config: Config, **changes: int) -> object | None:
-    try:
-        return make_algorithm(config | {"algorithm": config.algorithm | changes})
-    except ConfigError:
-        return None
 
 
 def smallest_interval(ways: Sequence[Way], computing: float) -> tuple[Way, int] | None:

@@ -8,7 +8,7 @@ vectors of another worker in one message and resets its local optimizer.
 """
 
 import itertools
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from typing import Any, cast
 
 import torch
@@ -98,8 +98,7 @@ class Attendance:
         if rank != source and rank not in back:
             await self._worker.exchange({}, [], like=())  # keeps the exchange numbers equal on all workers
             return
-        vectors = list({id(x): x for x in reversed(instances_in(self._member.state, Tensor | StandIn))}.values())
-        vectors += [buffer for each in buffers for buffer in each.values() if buffer.is_floating_point()]
+        vectors = [*vectors_in(self._member.state), *(buffer for each in buffers for buffer in floating(each))]
         own = (torch.cat([torch.flatten(vector) for vector in vectors]),)
         if rank == source:
             await self._worker.exchange(dict.fromkeys(back, own), [], like=own)
@@ -110,3 +109,12 @@ class Attendance:
                 vector.copy_(part.view_as(vector))
             self._member.set_buffers(buffers)
         self._member.come_back()
+
+
+def vectors_in(state: Any) -> Iterator[Tensor]:
+    """Yield each vector of a state once, in the same order on all workers."""
+    yield from {id(x): x for x in reversed(instances_in(state, Tensor | StandIn))}.values()
+
+
+def floating(buffers: dict[str, Tensor]) -> Iterator[Tensor]:
+    return (buffer for buffer in buffers.values() if buffer.is_floating_point())

@@ -290,9 +290,7 @@ class Member(ABC):
     def shards(self, x: Vector) -> dict[int, Vector]:
         if len(self.servers) == 1:
             return {self.servers[0]: x}
-        if isinstance(x, StandIn):
-            return dict.fromkeys(self.servers, StandIn(1 / len(self.servers)))
-        return dict(zip(self.servers, x.tensor_split(len(self.servers)), strict=True))
+        return dict(zip(self.servers, parts_of(x, len(self.servers)), strict=True))
 
     def joined(self, parts: Mapping[int, Vector]) -> Vector:
         if len(self.servers) == 1:
@@ -303,3 +301,14 @@ class Member(ABC):
     def own_part(self, x: Vector) -> Vector:
         """Return this server's shard of x. A worker gets all of x."""
         return self.shards(x)[self.rank] if self.is_server else x
+
+
+def parts_of(x: Vector, parts: int) -> Sequence[Vector]:
+    return [StandIn(1 / parts)] * parts if isinstance(x, StandIn) else x.tensor_split(parts)
+
+
+def share_of(part: object, whole_bytes: int) -> float:
+    """Return the size of a message's part as a fraction of an iterate. A scalar counts as 0."""
+    if isinstance(part, StandIn):
+        return part.share
+    return part.nbytes / whole_bytes if isinstance(part, torch.Tensor) else 0.0

@@ -25,7 +25,7 @@ def encode(value: Any) -> Any:
     if isinstance(value, dict):
         return {KIND: "dict", "items": [[encode(key), encode(each)] for key, each in value.items()]}
     if dataclasses.is_dataclass(type(value)):
-        fields = {name: encode(each) for name, each in attributes(value).items()}
+        fields = {name: encode(each) for name, each in state_of(value).items()}
         return {KIND: f"{type(value).__module__}:{type(value).__qualname__}", "fields": fields}
     if hasattr(value, "__await__"):
         return {KIND: "handle", "value": encode(_value_of(value))}
@@ -72,14 +72,14 @@ def _state_class(kind: str) -> Any:
     raise ValueError(f"the checkpoint holds a {kind}, which is not a state of the configured algorithm")
 
 
-def attributes(state: Any) -> dict[str, Any]:
+def state_of(value: Any) -> dict[str, Any]:
     """Return a dataclass's fields, and any attributes that the algorithm has added."""
-    declared = {field.name: getattr(state, field.name) for field in dataclasses.fields(state)}
-    return declared | getattr(state, "__dict__", {})
+    declared = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    return declared | getattr(value, "__dict__", {})
 
 
 def from_attributes(kind: Any, values: dict[str, Any]) -> Any:
-    """Build a dataclass from the result of `attributes`."""
+    """Build a dataclass from the result of `state_of`."""
     declared = {field.name for field in dataclasses.fields(kind)}
     state = kind(**{name: each for name, each in values.items() if name in declared})
     for name, each in values.items():
@@ -96,6 +96,3 @@ def instances_in(state: Any, kind: Any) -> list[Any]:
         state = [getattr(state, field.name) for field in dataclasses.fields(state)]
     children = state.values() if isinstance(state, dict) else state if isinstance(state, list | tuple) else ()
     return [found for child in children for found in instances_in(child, kind)]
-
-
-state_of = attributes  # the released name

@@ -8,7 +8,7 @@ from typing import Any
 import torch.distributed as dist
 from torch import Tensor
 
-from distsgd.runner.emulation.switch import announce_link_changes
+from distsgd.runner.emulation.timetable import announce
 from distsgd.runner.machine.halting import default_store
 from distsgd.runner.machine.suspension import SUSPENSIONS
 from distsgd.runner.runs import checkpoints
@@ -25,7 +25,7 @@ class Checkpointer:
 
     def __init__(self, parts: Parts, config: Config, folder: Path) -> None:
         self.parts, self.config, self.folder = parts, config, folder
-        self.restarts = _count_restarts(folder) if parts.mesh.rank == 0 else 0
+        self.restarts = count_attempt(folder) - 1 if parts.mesh.rank == 0 else 0
         self.saved = saved = self._read_newest()
         if saved:
             parts.worker.load(saved["worker"])
@@ -53,7 +53,7 @@ class Checkpointer:
         dist.barrier()
         self.parts.clock.restart(self.saved.get("clock_s", 0.0))
         if self.config.launcher.emulated and self.parts.mesh.rank == 0:
-            announce_link_changes(self.config, self.parts.clock, default_store().clone())
+            announce(self.config, self.parts.clock, default_store().clone())
 
     def is_due(self) -> bool:
         """Return True once each time the step passes a multiple of `checkpoint_every`, except at the end."""
@@ -87,9 +87,9 @@ class Checkpointer:
         return step
 
 
-def _count_restarts(folder: Path) -> int:
-    """Record this start of the run, and return the number of earlier starts."""
+def count_attempt(folder: Path) -> int:
+    """Record this start of the run, and return the number of starts so far."""
     file = RunFolder(folder).attempts_file
     earlier: int = (read_json(file) or {"begun": 0})["begun"]
     write_json(file, {"begun": earlier + 1, "host": platform.node(), "pid": os.getpid()})
-    return earlier
+    return earlier + 1

@@ -102,30 +102,40 @@ def mean_in_order(vectors: Iterable[Tensor]) -> Tensor:
 def partial_scores(x: Tensor, mean: Tensor, bytes_sent: int, own: Score, averaged: Score, centre: Score) -> list[float]:
     """Pack one process's share of an evaluation into a row for `fold`."""
     distance = float(torch.linalg.vector_norm(x.double() - mean))
-    return [distance, *astuple(own), *astuple(averaged), bytes_sent, *astuple(centre)]
+    return [*scores(distance, own, averaged, bytes_sent), *astuple(centre)]
 
 
-def fold(rows: Tensor, per_worker: int, present: list[int] | None = None) -> Row:
+def scores(distance: float, own: Score, together: Score, bytes_sent: int) -> list[float]:
+    """Pack a row for `fold` without a centre. `together` is the score of the mean model."""
+    return [distance, *astuple(own), *astuple(together), bytes_sent]
+
+
+def of_centre(parts: Tensor) -> Row:
+    """Combine the (correct, loss, samples) of all processes into the centre's scores."""
+    correct, loss, samples = parts.sum(0).tolist()
+    return {"top1_centre": correct / samples, "loss_centre": finite(loss / samples)}
+
+
+def fold(table: Tensor, per_worker: int, there: Sequence[int] | None = None) -> Row:
     """Combine the `partial_scores` of all processes, float64 (processes, 11) in rank order, into one evaluation."""
-    table, centre = rows[:, :8].contiguous(), rows[:, 8:].contiguous()
-    by_worker = table.view(-1, per_worker, 8)[present or slice(None)]
+    table, centre = table[:, :8].contiguous(), table[:, 8:].contiguous()
+    by_worker = table.view(-1, per_worker, 8)[list(there) if there else slice(None)]  # the workers that count
     _, own_correct, own_loss, own_samples, *_, bytes_sent = by_worker.sum(1).unbind(1)
     scored = bool(own_samples.any())
     top1, loss = own_correct / own_samples, own_loss / own_samples
     mean_correct, mean_loss, samples = table[:, 4:7].sum(0).tolist()
-    centre_correct, centre_loss, centre_samples = centre.sum(0).tolist()
     distances = by_worker[:, 0, 0]
     return {
         "top1_mean_model": mean_correct / samples,
         "top1_workers_mean": float(top1.mean()) if scored else None,
         "top1_workers_std": float(top1.std(correction=0)) if scored else None,
-        "top1_centre": centre_correct / centre_samples if centre_samples else None,
+        "top1_centre": None,
         "loss_mean_model": finite(mean_loss / samples),
         "loss_workers_mean": finite(float(loss.mean())) if scored else None,
         "consensus_distance": finite(float(distances.mean())),
         "consensus_distance_max": finite(float(distances.max())),
         "bytes_sent": round(float(bytes_sent.mean())),
-        **({"loss_centre": finite(centre_loss / centre_samples)} if centre_samples else {}),
+        **(of_centre(centre) if centre.any() else {}),
     }
 
 
@@ -135,3 +145,10 @@ def gather(row: list[float], group: dist.ProcessGroup | None = None) -> Tensor:
     rows = [torch.empty_like(mine) for _ in range(dist.get_world_size(group))]
     dist.all_gather(rows, mine, group=group)
     return torch.stack(rows)
+
+
+def everyones(staleness: Mapping[int, int]) -> dict[int, int]:
+    """Add up the histograms of all processes."""
+    largest = int(gather([max(staleness, default=0)]).max())
+    sums = gather([staleness.get(value, 0) for value in range(largest + 1)]).sum(0)
+    return {value: int(count) for value, count in enumerate(sums.tolist()) if count}

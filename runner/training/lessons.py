@@ -31,10 +31,10 @@ POSITION = ("step", "epoch", "samples", "time_s", "clock")  # the keys of an eva
 class Lesson(NoGradients):
     """Replays a finished run. It replaces both the source of gradients and the evaluator."""
 
-    def __init__(self, run: RunFolder, gpus_per_worker: int) -> None:
-        rows, evaluations = (file.read_text().splitlines() for file in (run.rows_file(0), run.evaluations_file))
-        self.losses = {(row["worker"], row["step"]): row["loss"] for row in map(json.loads, rows)}
-        self.evaluations, self.gpus_per_worker = iter([json.loads(line) for line in evaluations]), gpus_per_worker
+    def __init__(self, rows: Sequence[Row], evaluations: Sequence[Row], gpus_per_worker: int = 1) -> None:
+        self.losses = {(row["worker"], row["step"]): row["loss"] for row in rows}
+        self.scores = [{key: value for key, value in row.items() if key not in POSITION} for row in evaluations]
+        self._remaining, self.gpus_per_worker = iter(self.scores), gpus_per_worker
 
     def begin(self, x: Vector, ranks: Sequence[int], slot: int, draw: int) -> Work:
         recorded = self.losses.get((ranks[0] // self.gpus_per_worker, draw + 1))
@@ -43,13 +43,13 @@ class Lesson(NoGradients):
         return SimpleNamespace(result=lambda: gradients)
 
     def evaluate(self, workers: Snapshots, server_shards: list[Vector], last: bool) -> Row:
-        scores = {key: value for key, value in next(self.evaluations).items() if key not in POSITION}
         sent = self.gpus_per_worker * sum(snapshot.bytes_sent for snapshot in workers.values()) / len(workers)
-        return scores | {"bytes_sent": round(sent)}
+        return next(self._remaining) | {"bytes_sent": round(sent)}
 
 
-def _index_file(config: Config, folder: Path) -> Path | None:
-    """Return the file that points to a run with the same numbers, or None if this run's numbers cannot be shared."""
+def key_of(config: Config, folder: Path) -> str | None:
+    """Hash what determines a run's numbers. Return None if they cannot be shared."""
+    config = Config.of(config)
     if not is_predictable(config) or config.problem.batched:  # timing decides which gradients are batched
         return None
     environment = read_json(RunFolder(folder).environment_file)
@@ -58,7 +58,13 @@ def _index_file(config: Config, folder: Path) -> Path | None:
     versions = {key: value for key, value in environment.items() if key not in ("dirty", "command", "working_folder")}
     settings = {key: value for key, value in content(config).items() if key not in VIRTUAL_GROUPS}
     text = json.dumps([settings, versions, config.record_every], sort_keys=True)
-    return Path(config.results_dir).expanduser() / ".learnt" / hashlib.sha256(text.encode()).hexdigest()[:16]
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+
+def _index_file(config: Config, folder: Path) -> Path | None:
+    """Return the file that points to a run with the same numbers."""
+    key = key_of(config, folder)
+    return Path(Config.of(config).results_dir).expanduser() / ".learnt" / key if key else None
 
 
 def keep(config: Config, folder: Path) -> None:
@@ -70,13 +76,16 @@ def keep(config: Config, folder: Path) -> None:
             write_text(index, os.path.relpath(folder, index.parent.parent))
 
 
-def reuse(config: Config, folder: Path) -> Lesson | None:
+def find(config: Config, folder: Path) -> Lesson | None:
     """Load a finished run with the same numbers, if there is one, and name it in this run's environment.json."""
+    config = Config.of(config)
     if config.rerun or (index := _index_file(config, folder)) is None:
         return None
     try:
         other = RunFolder(index.parent.parent / index.read_text())
-        lesson = None if other.summary() is None else Lesson(other, config.gpus_per_worker)
+        files = other.rows_file(0), other.evaluations_file
+        rows, evaluations = ([*map(json.loads, file.read_text().splitlines())] for file in files)
+        lesson = None if other.summary() is None else Lesson(rows, evaluations, config.gpus_per_worker)
     except (OSError, ValueError):  # the run was deleted or edited
         return None
     if lesson is not None:

@@ -10,6 +10,7 @@ from distsgd.runner.machine.clock import Split
 from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.files import Row, RowWriter, finite, write_json
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runtimes.base import Clock as Clock
 from distsgd.runner.schema import Config
 
 COUNTERS = ("compute_s", "wait_s", "data_s", "bytes_sent")  # a row holds their increase since the previous row

@@ -96,27 +96,27 @@ class Pace:
         return self.at(rank, self.length + 1) if len(self.trial.rows[rank]) > self.trial.steps + 1 else None
 
 
-class ReplayedWorker:
+class Replayed:
     """Presents an extrapolated run to a recorder. It acts as both the worker and its clock."""
 
     is_away, loss, lr, suspended_s = False, None, 1.0, 0.0
 
-    def __init__(self, rank: int) -> None:
-        self.rank, self.draw = rank, 0
+    def __init__(self, pace: Pace, rank: int) -> None:
+        self.pace, self.rank, self.draw = pace, rank, 0
         self.split, self.clock, self.now_s = Split(), self, 0.0
 
     def now(self) -> float:
         return self.now_s
 
-    def replay(self, pace: Pace, recorder: Recorder) -> None:
+    def play(self, recorder: Recorder) -> None:
         """Visit only the steps that the recorder needs."""
-        while self.draw < pace.length:
-            self.draw = min(pace.length, recorder.next_draw)
+        while self.draw < self.pace.length:
+            self.draw = min(self.pace.length, recorder.next_draw)
             if recorder.warm_s is None:
                 self.draw = min(self.draw, max(recorder.warm_at, 1))
-            self.now_s, self.split.wait_s, self.split.bytes_sent = pace.at(self.rank, self.draw)
+            self.now_s, self.split.wait_s, self.split.bytes_sent = self.pace.at(self.rank, self.draw)
             recorder.step()
-        if (final := pace.after(self.rank)) is not None:
+        if (final := self.pace.after(self.rank)) is not None:
             self.now_s, self.split.wait_s, self.split.bytes_sent = final
             recorder.step()
 

@@ -6,13 +6,14 @@ from pathlib import Path
 import torch
 
 from distsgd.runner.cluster.make import iterations_per_epoch
-from distsgd.runner.runs.files import Row
+from distsgd.runner.runs.files import Row, write_json
+from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import SCORES
 from distsgd.runner.schema import Config
 from distsgd.runner.training import lessons, repetition
 from distsgd.runner.training.recording import Journal, Recorder
 from distsgd.runner.training.simulation import Simulation
-from distsgd.runner.training.summary import write_summary
+from distsgd.runner.training.summary import summarise
 from distsgd.runner.training.virtual_evaluation import EvaluatedRun, Evaluator
 
 NOT_EVALUATED: Row = dict.fromkeys((*SCORES, "batch_norm"))
@@ -26,7 +27,7 @@ def simulate(config: Config, folder: Path, device: torch.device) -> None:
         return
     simulation = Simulation(config, device)
     workers, replicas = simulation.cluster.workers, simulation.replicas
-    lesson = lessons.reuse(config, folder) if replicas else None
+    lesson = lessons.find(config, folder) if replicas else None
     if lesson is not None:
         simulation.learn_from(lesson)
     with closing(simulation), closing(Journal(folder, 0, config.tensorboard)) as journal:
@@ -41,7 +42,8 @@ def simulate(config: Config, folder: Path, device: torch.device) -> None:
         for recorder in recorders:
             recorder.close()
     totals = torch.tensor([recorders[worker.rank].totals() for worker in workers if worker.task], dtype=torch.float64)
-    write_summary(config, folder, totals, final, simulation.per_epoch, simulation.staleness)
+    summary = summarise(config, totals, final, simulation.per_epoch, simulation.staleness)
+    write_json(RunFolder(folder).summary_file, summary)
     if replicas and lesson is None and not simulation.cluster.was_watched:
         lessons.keep(config, folder)
 
@@ -50,9 +52,10 @@ def _write_extrapolated(config: Config, folder: Path, pace: repetition.Pace) -> 
     per_epoch, totals = iterations_per_epoch(config), []
     with closing(Journal(folder, 0, config.tensorboard)) as journal:
         for rank in range(config.workers):
-            worker = repetition.ReplayedWorker(rank)
+            worker = repetition.Replayed(pace, rank)
             recorder = Recorder(journal, config, worker, per_epoch, "virtual")
-            worker.replay(pace, recorder)
+            worker.play(recorder)
             recorder.close()
             totals.append(recorder.totals())
-    write_summary(config, folder, torch.tensor(totals, dtype=torch.float64), NOT_EVALUATED, per_epoch, pace.staleness)
+    summary = summarise(config, torch.tensor(totals, dtype=torch.float64), NOT_EVALUATED, per_epoch, pace.staleness)
+    write_json(RunFolder(folder).summary_file, summary)

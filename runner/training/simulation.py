@@ -139,7 +139,7 @@ class Simulation:
 
         def start(worker: VirtualWorker) -> None:
             run = Attendance(worker, absences).run(copy_for(worker)) if absences else copy_for(worker).run(worker)
-            run = _run_then_leave(run, worker) if self.config.asynchronous else run
+            run = to_the_end(run, worker) if self.config.asynchronous else run
             self.cluster.start(worker, run, partial(after_step, worker))
 
         mishaps = Mishaps(self.cluster, failures, plan, start, changed, getattr(self.algorithm, "replace", None))
@@ -189,7 +189,7 @@ class Simulation:
             self.replicas.close()
 
 
-async def _run_then_leave(run: AsyncGenerator[Vector, None], worker: VirtualWorker) -> AsyncGenerator[Vector, None]:
+async def to_the_end(run: AsyncGenerator[Vector, None], worker: VirtualWorker) -> AsyncGenerator[Vector, None]:
     async for x in run:
         yield x
     await worker.leave()

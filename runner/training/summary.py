@@ -1,28 +1,25 @@
-"""Writes summary.json, the results of a finished run."""
+"""Builds summary.json, the results of a finished run."""
 
 from collections.abc import Mapping
-from pathlib import Path
 
 from torch import Tensor
 
 from distsgd.runner import config as configs
 from distsgd.runner.identity import VIRTUAL_GROUPS, chosen, identity, provenance, settings, variant
-from distsgd.runner.runs.files import Row, finite, write_json
-from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.files import Row, finite
 from distsgd.runner.schema import Config
 
 
-def write_summary(
+def summarise(
     config: Config,
-    folder: Path,
     totals: Tensor,
     final: Row,
     per_epoch: int,
-    staleness: Mapping[int, int],
+    staleness: Mapping[int, int] | None = None,
     restarts: int = 0,
     late_s: float | None = None,
-) -> None:
-    """Write the summary, which marks the run as finished. The training time is that of the slowest worker.
+) -> Row:
+    """Return the summary of a run. The training time is that of the slowest worker.
 
     Args:
         totals: `Recorder.totals()` of each process or virtual worker, shape (n, 9).
@@ -30,6 +27,7 @@ def write_summary(
         staleness: the number of merged updates for each age in steps.
         late_s: the mean time by which emulated gradients overran their modelled duration.
     """
+    config, staleness = Config.of(config), staleness or {}
     merged, planned = sum(staleness.values()), configs.iterations(config, per_epoch)
     tokens = planned * config.global_batch_size * config.get("tokens_per_sample", 0)
     *_, compute_s, _, data_s, bytes_sent, _, _ = totals.mean(0).tolist()
@@ -37,7 +35,7 @@ def write_summary(
     warm = totals[~totals[:, 1].isnan()]  # only workers that finished their warm-up know their time per iteration
     iteration_s, diverged_at = finite(float(warm.mean(0)[1])), finite(float(totals[:, -1].min()))
     choices, timing_only, has_cluster = config.choices, config.timing_only, config.launcher.has_cluster
-    summary = {
+    return {
         "identity": identity(config),
         "experiment": choices.get("experiment"),
         **{group: chosen(config, group) for group in ("algorithm", "topology", "problem")},
@@ -79,4 +77,3 @@ def write_summary(
         "restarts": restarts,
         **({} if late_s is None else {"late_s": late_s}),
     }
-    write_json(RunFolder(folder).summary_file, summary)

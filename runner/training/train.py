@@ -1,6 +1,5 @@
 """Training on real processes: each one builds its parts, runs the algorithm, records and evaluates."""
 
-from collections.abc import Mapping
 from pathlib import Path
 
 import torch
@@ -9,16 +8,17 @@ import torch.distributed as dist
 from distsgd.algorithms.worker import Vector
 from distsgd.runner.errors import HaltedError
 from distsgd.runner.machine.halting import Halt, default_store
-from distsgd.runner.runs.divergence import has_diverged
+from distsgd.runner.runs.divergence import ends_runs, has_diverged
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
-from distsgd.runner.runs.files import Row
+from distsgd.runner.runs.files import Row, write_json
+from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runtimes.vectors import as_it_is
 from distsgd.runner.schema import Config
 from distsgd.runner.training.asynchronous import AsynchronousTraining
 from distsgd.runner.training.checkpointing import Checkpointer
 from distsgd.runner.training.components import assemble
-from distsgd.runner.training.evaluation import Evaluator, gather
-from distsgd.runner.training.summary import write_summary
+from distsgd.runner.training.evaluation import Evaluator, everyones, gather
+from distsgd.runner.training.summary import summarise
 
 
 def train(config: Config, folder: Path, device: torch.device) -> None:
@@ -41,14 +41,13 @@ def train(config: Config, folder: Path, device: torch.device) -> None:
         recorder.close()
         recorder.journal.close()
         totals = gather(recorder.totals(), mesh.training)
-    staleness = _sum_histograms(worker.split.staleness if mesh.lane == 0 else {})  # count each worker once
+    staleness = everyones(worker.split.staleness if mesh.lane == 0 else {})  # count each worker once
     late_s = None if worker.modelled is None else float(gather([worker.modelled.late_s]).mean())
     dist.barrier()  # all files are closed
     if mesh.rank == 0:
         final["batch_norm"] = config.evaluation.batch_norm if parts.problem.buffers() else None
-        write_summary(
-            config, folder, totals, final, parts.iterations_per_epoch, staleness, checkpointer.restarts, late_s
-        )
+        summary = summarise(config, totals, final, parts.iterations_per_epoch, staleness, checkpointer.restarts, late_s)
+        write_json(RunFolder(folder).summary_file, summary)
 
 
 def _train_synchronously(checkpointer: Checkpointer, steps: EvaluationSteps, evaluator: Evaluator) -> Row:
@@ -71,7 +70,7 @@ def _train_synchronously(checkpointer: Checkpointer, steps: EvaluationSteps, eva
         elif steps.is_due(worker.draw):
             with parts.paused():
                 scores = evaluate(x)
-                if checkpointer.config.evaluation.stop_diverged and has_diverged(scores):
+                if ends_runs(checkpointer.config) and has_diverged(scores):
                     break  # all processes see the same scores, so all stop here
                 recorder.evaluation(scores, time_s=None if parts.attendance is None else parts.clock.stopped_s)
                 dist.barrier()  # otherwise waiting for the slowest evaluation would count as training time
@@ -84,10 +83,3 @@ def _train_synchronously(checkpointer: Checkpointer, steps: EvaluationSteps, eva
     halt.close()
     worker.close()
     return recorder.evaluation(evaluate(x, last=True))
-
-
-def _sum_histograms(counts: Mapping[int, int]) -> dict[int, int]:
-    """Add up the histograms of all processes."""
-    largest = int(gather([max(counts, default=0)]).max())
-    sums = gather([counts.get(value, 0) for value in range(largest + 1)]).sum(0)
-    return {value: int(count) for value, count in enumerate(sums.tolist()) if count}

@@ -73,10 +73,7 @@ class Evaluator:
         if self.settings.batch_norm == "recalibrate":
             ranks = [rank * self.gpus_per_worker + lane for rank, lane in gpus]
             every = self.replicas.map(lambda rank: self._recalibrated(mean, rank), ranks)
-        return {
-            name: mean_in_order(each[name] for each in every).to(first.dtype) if first.is_floating_point() else first
-            for name, first in every[0].items()
-        }
+        return mean_of(every)
 
     def _recalibrated(self, mean: Tensor, rank: int) -> Buffers:
         buffers = copied(self.replicas.buffers[rank])
@@ -138,7 +135,7 @@ class EvaluatedRun:
         return {worker.rank: self._snapshot(worker) for worker in present if worker.rank in self.latest}
 
     def _stored(self) -> Snapshots:
-        return {rank: snapshot for rank, snapshot in self.reached.get(self.next_step, {}).items() if snapshot}
+        return those_there(self.reached.get(self.next_step, {}))
 
     def _evaluate_ready(self) -> None:
         """Evaluate the steps that all living workers have reached. This also runs when a worker dies or returns."""
@@ -169,3 +166,16 @@ class EvaluatedRun:
             self.recorders[0].evaluation(scores, self.next_step, self.cluster.engine.now)
         self.reached.pop(self.next_step, None)
         self.next_step = self.steps.after(self.next_step)
+
+
+def mean_of(every: list[Buffers]) -> Buffers:
+    """Average the floating-point buffers, and take the others from the first set."""
+    return {
+        name: mean_in_order(each[name] for each in every).to(first.dtype) if first.is_floating_point() else first
+        for name, first in every[0].items()
+    }
+
+
+def those_there(reached: dict[int, Snapshot | None]) -> Snapshots:
+    """Leave out the workers that were away."""
+    return {rank: snapshot for rank, snapshot in reached.items() if snapshot}

@@ -1,11 +1,11 @@
 """Classes and functions of the second release are still there, and take the same arguments.
 
-That covers everything public in algorithms/ and models/, and each name in runner/ that the release used from outside:
-in its manual, YAML files, scripts or tests.
+That covers everything public in algorithms/ and models/, and all public top-level functions and classes of runner/.
+Methods and runner/'s constants count if the release used them in its manual, YAML files, scripts or tests.
 """
 
 import ast
-import importlib
+import importlib.util
 import inspect
 import io
 import re
@@ -16,6 +16,21 @@ from pathlib import Path
 import pytest
 
 RELEASED = "512cb8e8"
+REPLACED = {  # The only exceptions: parts of a running worker whose design has changed.
+    "data.loading": "Stream.__init__",
+    "emulation.cabling": "End.__init__",
+    "runtimes.base": "Member.__init__",
+    "runtimes.real.messages": "Post.__init__",
+    "runtimes.virtual.exchange": "Size Exchanging Exchange.__init__",
+    "runtimes.virtual.messages": "Correspondent Messages.__init__ Farewells.__init__",
+    "runtimes.virtual.reductions": "Computing Learner NodeGradient AveragedGradient.__init__ Collective.__init__",
+    "training.asynchronous": "train_asynchronously",
+    "training.checkpointing": "Keeper SynchronousKeeper AsynchronousKeeper",
+    "training.lessons": "Told Zeros Known",
+    "training.pending_evaluations": "Kept Epochs",
+    "training.repetition": "Steps",
+    "training.virtual_evaluation": "Epochs",
+}
 
 
 def released_files():
@@ -41,13 +56,16 @@ def used_names(path, text):
 
 def released_definitions(files):
     outside = {path: text for path, text in files.items() if not path.startswith("runner/")}
+    attributes = {"__init__", *re.findall(r"\.(\w+)", "".join(outside.values()))}
     used = set().union(*(used_names(path, text) for path, text in outside.items()))
     for path, text in files.items():
         if path.endswith(".py") and path.startswith(("algorithms/", "models/", "runner/")):
             module = "distsgd." + path.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
             for name, node in public(ast.parse(text)):
                 if path in outside or f"{module}.{name}" in used:
-                    yield module, name, node
+                    yield module, name, node, attributes
+                elif hasattr(node, "name"):
+                    yield module, name, node, {"__init__"}
 
 
 def public(scope):
@@ -74,14 +92,11 @@ def losses(owner, name, node, attributes):
 
 
 def test_no_released_name_or_argument_is_lost():
-    files = released_files()
-    outside = "".join(text for path, text in files.items() if not path.startswith("runner/"))
-    attributes = {"__init__", *re.findall(r"\.(\w+)", outside)}
-    definitions = list(released_definitions(files))
-    assert len(definitions) > 500
-    lost = [
-        f"{module}.{each}"
-        for module, name, node in definitions
-        for each in losses(importlib.import_module(module), name, node, attributes)
-    ]
-    assert not lost, "\n".join(lost)
+    definitions = list(released_definitions(released_files()))
+    assert len(definitions) > 1000
+    lost = {
+        f"{module}.{each.partition('(')[0]}"
+        for module, *definition in definitions
+        for each in losses(importlib.util.find_spec(module) and importlib.import_module(module), *definition)
+    }
+    assert lost == {f"distsgd.runner.{module}.{name}" for module, names in REPLACED.items() for name in names.split()}

@@ -17,7 +17,7 @@ from torch import Tensor
 from distsgd.algorithms.worker import Vector
 from distsgd.runner.cluster.failures import Failures, Happening
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.runtimes.encoding import attributes, from_attributes, instances_in
+from distsgd.runner.runtimes.encoding import from_attributes, instances_in, state_of
 from distsgd.runner.runtimes.gradients import Buffers
 from distsgd.runner.runtimes.handles import Ready
 from distsgd.runner.runtimes.vectors import as_it_is
@@ -26,7 +26,7 @@ from distsgd.runner.runtimes.virtual.simulator import Cluster, VirtualWorker
 
 
 @dataclass
-class Snapshot:
+class Standing:
     """A worker's state at its last yield."""
 
     iterate: Vector
@@ -52,7 +52,7 @@ class Mishaps:
         self.dead: dict[int, float] = {}  # rank -> time of death
         self.skipped: dict[int, list[range]] = {}  # rank -> numbers of the exchanges that it missed
         self.reached: dict[int, int] = {}  # rank -> its highest exchange number before a death
-        self.initial = [Snapshot(worker.x0, worker.buffers()) for worker in workers if self.plan]
+        self.initial = [Standing(worker.x0, worker.buffers()) for worker in workers if self.plan]
         self.latest = dict(enumerate(self.initial))
         if self.plan:
             self.cluster.on_collective = self._watch
@@ -65,7 +65,7 @@ class Mishaps:
     def yielded(self, worker: VirtualWorker, x: Vector) -> None:
         """Remember a worker's state, because a returning worker may start from it."""
         state = copied(worker.state)
-        self.latest[worker.rank] = Snapshot(as_it_is(x), worker.buffers(), state, worker.draw, worker.exchanges)
+        self.latest[worker.rank] = Standing(as_it_is(x), worker.buffers(), state, worker.draw, worker.exchanges)
 
     def _collectives(self) -> list[Collective]:
         return [collective for pending in self.cluster.collectives.values() for collective in pending]
@@ -90,7 +90,7 @@ class Mishaps:
             return  # it has finished
         for task in (worker.task, *worker.side_tasks):
             task.close()
-        for mean in instances_in(worker.state, Reduction):
+        for mean in means_in(worker.state):
             mean.is_awaited = True  # the algorithm did not forget it
         worker.task = None
         worker.side_tasks.clear()
@@ -163,7 +163,7 @@ class Mishaps:
                 values = {} if living is None else vars(living)
                 counters = {name: value for name, value in values.items() if type(value) is int}
                 return replace(fresh, x=as_it_is(iterate), **counters)
-            state = fresh if living is None else copied(living, join_means(worker, living))
+            state = fresh if living is None else copied(living, also_in(worker, living))
             self.take_place(state, as_it_is(iterate))
         except TypeError as error:
             raise RunFailedError(
@@ -190,23 +190,27 @@ class Mishaps:
             )
 
 
-def join_means(worker: VirtualWorker, state: Any) -> dict[Reduction, Any]:
-    """Let a worker join the means in another worker's state. Return its own handle for each."""
-    means = sorted(instances_in(state, Reduction), key=lambda mean: mean.begun_s)
+def means_in(state: Any) -> list[Reduction]:
+    return instances_in(state, Reduction)
+
+
+def also_in(worker: VirtualWorker, state: Any) -> dict[int, Any]:
+    """Let a worker join the means in another worker's state. Return its own handle for each, by `id`."""
+    means = sorted(means_in(state), key=lambda mean: mean.begun_s)
     if any(worker.rank not in mean.group.ranks for mean in means):
         raise RunFailedError(
             f"worker {worker.rank} cannot return: the state that it copies holds a pending mean of another group; "
             "let the method await such means within the step"
         )
-    return {mean: Ready(mean.value) if mean.done else Reduction(worker, mean.x, mean.group) for mean in means}
+    return {id(mean): Ready(mean.value) if mean.done else Reduction(worker, mean.x, mean.group) for mean in means}
 
 
-def copied(state: Any, means: Mapping[Reduction, Any] | None = None) -> Any:
+def copied(state: Any, means: Mapping[int, Any] | None = None) -> Any:
     """Copy a state without its pending messages. If `means` is given, it replaces the pending means."""
     if isinstance(state, Reduction):
-        return state if means is None else means[state]
+        return state if means is None else means[id(state)]
     if is_dataclass(type(state)):
-        return from_attributes(type(state), {name: copied(each, means) for name, each in attributes(state).items()})
+        return from_attributes(type(state), {name: copied(each, means) for name, each in state_of(state).items()})
     if isinstance(state, list):
         return [copied(each, means) for each in state if not _holds_message(each)]
     if isinstance(state, dict):

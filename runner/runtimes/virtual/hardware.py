@@ -11,6 +11,7 @@ from distsgd.algorithms.worker import Payload
 from distsgd.runner.cluster.cost import Cost, reduced_at
 from distsgd.runner.cluster.links import Link, Network
 from distsgd.runner.randomness import stream_seed
+from distsgd.runner.runtimes.base import share_of
 from distsgd.runner.runtimes.gradients import STAND_IN, Source, StandIn
 from distsgd.runner.runtimes.virtual.engine import Engine
 from distsgd.runner.runtimes.virtual.sharing import Sharing
@@ -49,10 +50,6 @@ class Hardware:
         """Return the duration of a gradient that computes for `seconds` and is averaged inside a node."""
         return reduced_at(self.buckets, partial(self.network.all_reduce_s, (0,)), [0.0], [seconds])
 
-    def share_of(self, vector: Tensor | StandIn) -> float:
-        """Return a vector's size as a fraction of an iterate."""
-        return vector.share if isinstance(vector, StandIn) else vector.nbytes / self.own_bytes
-
     def bytes_of(self, vector: Tensor | StandIn) -> int:
         """Return the bytes of a vector that each GPU of a worker sends."""
         if isinstance(vector, StandIn):
@@ -71,7 +68,7 @@ class Hardware:
                 iterates += 1
                 vector_bytes += self.share_bytes
             elif isinstance(part, VECTORS):
-                iterates += self.share_of(part)
+                iterates += share_of(part, self.own_bytes)
                 vector_bytes += self.bytes_of(part)
             else:
                 scalar_bytes += SCALAR_BYTES

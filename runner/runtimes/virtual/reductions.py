@@ -12,6 +12,7 @@ from torch import Tensor
 from distsgd.algorithms.worker import Group, Vector
 from distsgd.runner.cluster.cost import reduced_at
 from distsgd.runner.runtimes.accounting import all_gather_bytes, all_reduce_bytes
+from distsgd.runner.runtimes.base import share_of
 from distsgd.runner.runtimes.gradients import Work
 from distsgd.runner.runtimes.vectors import as_it_is, refuse_changed
 from distsgd.runner.runtimes.virtual.engine import Engine, Pending
@@ -243,7 +244,7 @@ class Collective:
         cluster, ranks, members = self.cluster, list(self.joined), self.joined.values()
         pauses = sorted((since_s, until_s, ranks.index(rank)) for rank, since_s, until_s in self.pauses)
         if self.kind == "mean":
-            share = max(cluster.share_of(member.x) for member in members)
+            share = max(share_of(member.x, cluster.own_bytes) for member in members)
             buckets, duration = [(share * cluster.vector_bytes, 1.0)], partial(cluster.network.mean_s, self.group.ranks)
         else:
             buckets, duration = cluster.buckets, partial(cluster.network.all_reduce_s, self.group.ranks)

@@ -16,7 +16,7 @@ from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Layer, Payload, Vector
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.optimizer import LocalOptimizer
-from distsgd.runner.runtimes.base import BatchQueue, Member, S
+from distsgd.runner.runtimes.base import BatchQueue, Member, S, share_of
 from distsgd.runner.runtimes.gradients import UNKNOWN_LAYERS, Buffers, Work
 from distsgd.runner.runtimes.handles import Ready
 from distsgd.runner.runtimes.vectors import as_it_is, snapshot
@@ -232,7 +232,7 @@ class VirtualWorker(Member):
     # -- asynchronous messages -------------------------------------------------------------------------------------
 
     def send(self, to: int, channel: str, payload: Payload) -> None:
-        shares = [self.cluster.share_of(part) for part in payload if isinstance(part, VECTORS)]
+        shares = [share_of(part, self.cluster.own_bytes) for part in payload if isinstance(part, VECTORS)]
         nbytes = round(sum(shares) * self.cluster.vector_bytes) + (len(payload) - len(shares)) * SCALAR_BYTES
         self.split.bytes_sent += -(-nbytes // self.cluster.gpus_per_worker)
         self._post(self.letters.write(to, channel, snapshot(payload), nbytes, sum(shares)))
@@ -263,14 +263,17 @@ class VirtualWorker(Member):
         return self.letters.loops.setdefault(channel, Messages(self.letters, channel))
 
     def beside(self, task: Coroutine[Any, Any, None]) -> None:
-        async def run() -> Run:
-            await task
-            return
-            yield  # makes this a generator
-
         self.has_side_tasks = True
-        self.side_tasks.append(Task(self.engine, f"worker {self.rank}, beside", run(), lambda _: None, awaited=task))
+        name = f"worker {self.rank}, beside"
+        self.side_tasks.append(Task(self.engine, name, alone(task), lambda _: None, awaited=task))
         self.engine.start(self.side_tasks[-1])
 
     def leave(self) -> Leave:
         return Leave(self, self.cluster.farewells)
+
+
+async def alone(task: Coroutine[Any, Any, None]) -> Run:
+    """Wrap a task as a run that yields nothing."""
+    await task
+    return
+    yield  # makes this a generator
