@@ -93,7 +93,8 @@ def table(
         raise ConfigError(missing, ..., "is missing", "a grid needs both, for example --rows method --columns nodes")
     require(rows is None or by is None, "--by", by, "cannot be combined with --rows", "use one or the other")
     runs = options.read(results_dir, experiment, where)
-    keys, shown, notes = [*names_in(by), *names_in(rows), *names_in(columns)], names_in(values), []
+    keys = [key for text in (by, rows, columns) for key in names_in(text) or ()]
+    shown, notes = names_in(values) or [], []
     frame = frames.summaries(runs, keys)
     if not mixed:
         frames.refuse_mixtures(frame, keys)

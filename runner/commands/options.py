@@ -185,6 +185,6 @@ def _runs_named(name: str, runs: Sequence[Run]) -> list[Run]:
     raise ConfigError("run", ..., f"there is no experiment, identity or folder {name!r}", hint)
 
 
-def names_in(text: str | None) -> list[str]:
+def names_in(text: str | None) -> list[str] | None:
     """Split a comma-separated option."""
-    return [name.strip() for name in (text or "").split(",") if name.strip()]
+    return None if text is None else [name.strip() for name in text.split(",") if name.strip()]
