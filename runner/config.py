@@ -89,7 +89,7 @@ def checked(config: Composed, overrides: Sequence[str] = ()) -> Composed:
     for group, option in config.choices.items():
         if ".." in str(option).split("/"):  # option names become part of a run's path
             raise ConfigError(group, option, f"must be below the folder {group}/ of conf or --config-dir")
-    problem, remedy = "contains all settings of an option", "use a plain name, as each method gets its own subfolder"
+    problem, remedy = "expands to a whole group of settings", "use a plain name; each method gets its own subfolder"
     require("'_target_'" not in config.results_dir, "results_dir", config.results_dir, problem, remedy)
     remedy = "begin your own file with `defaults: [slurm]` or `defaults: [local]`"
     require(has(config, "launcher.kind"), "launcher", config.choices.get("launcher"), "has no kind", remedy)

@@ -64,7 +64,7 @@ def list_runs(
     runs = [run for run in options.read(results_dir, experiment, where) if run.readable]
     if not (chosen := [run for run in runs if status in (None, run.status)]):
         statuses = ", ".join(sorted({run.status for run in runs}))
-        raise LookupError(f"no run is {status}; these are {statuses}" if runs else "none of these runs can be read")
+        raise LookupError(f"no run is {status}; found: {statuses}" if runs else "none of these runs can be read")
     _write_table(tables.run_list(chosen), table_format, output)
 
 

@@ -34,7 +34,7 @@ def make_network(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, 
     """Build the model of a `model` node. Its initial parameters and dropout masks depend only on the seed."""
     target, setting = locate(node.get("_target_"), "model"), ("model._target_", node["_target_"])
     if isinstance(target, nn.Module):
-        raise ConfigError(*setting, "is already built, so no seed applies", "name its class or a builder function")
+        raise ConfigError(*setting, "is a model instance, which cannot be seeded", "name its class or a function")
     with kept_generators():
         attempts = _argument_sets(target, node, shape, classes)
         for arguments in attempts:
@@ -71,6 +71,18 @@ def try_network(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, c
     `chosen` names the model and the dataset in messages: ("model=lenet", "dataset=digits").
     """
     return _trial(json.dumps(node), shape, classes, *chosen)
+
+
+def needs_two_samples(node: Mapping[str, Any], shape: tuple[int, ...], classes: int) -> bool:
+    """Return whether a BatchNorm layer would get only one value per channel from a batch of one sample."""
+    model = make_network(node, shape, classes, seed=0)
+    set_dropout_generator(model, torch.Generator())
+    try:
+        with kept_generators(), torch.no_grad():
+            model(blank(1, shape))
+    except Exception as error:  # a user's code can raise anything; the run reports other errors
+        return "more than 1 value per channel" in str(error)
+    return False
 
 
 def keeps_state(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, chosen: tuple[str, str]) -> bool:

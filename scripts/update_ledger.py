@@ -6,8 +6,8 @@
 Existing entries never change: see runner/identity.py. A new key of an existing option is also added to `<group>/*`, for
 users' options that inherit it.
 
-A new method needs no entry, and --check asks for none. Writing adds one. Its default settings then disappear from its
-label, and its runs get new identities once.
+A new method needs no entry, and gets one only if you name it: `update_ledger.py algorithm/mine`. Do that before its
+first release. Its default settings then disappear from its label, and its runs get new identities once.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def main() -> int:
     missing = 0
     for section, defaults in defaults_now().items():
         is_new = section not in content
-        if is_new and section.startswith("algorithm/") and "--check" in sys.argv[1:]:
+        if is_new and section.startswith("algorithm/") and section not in sys.argv[1:]:
             continue
         entries = content.setdefault(section, {})
         for key, default in defaults.items():

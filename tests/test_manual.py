@@ -77,7 +77,7 @@ def test_a_late_mean_and_a_compression_run_as_they_are_typed(tmp_path: Path) -> 
 def test_every_option_that_the_manual_names_exists() -> None:
     for page in PAGES:
         for group, option in re.findall(
-            r"\b(algorithm|topology|dataset|model|launcher)=(\w+)\b(?![\w.]*:)", page.read_text()
+            r"(?<![\w.])(algorithm|topology|dataset|model|launcher)=(\w+)\b(?![\w.]*:)", page.read_text()
         ):
             for name in option.split(","):
                 of_users = name in ("periodic_averaging", "mycluster", "shapes")

@@ -5,7 +5,7 @@ defaults:
 _target_: distsgd.algorithms.bmuf.BMUF
 worker: gpu
 period: 8                  # local steps in a block
-momentum: reset            # the local optimizer's state at the end of a block: keep (may diverge with this eta) | reset
+momentum: reset            # the local optimizer's state at the end of a block: keep (may diverge with a high block_momentum) | reset
 block_momentum: null       # eta; null: 1 - 1/N
 block_lr: 1.0              # zeta
 nesterov: false            # true: begin the next block at the look-ahead point

@@ -5,4 +5,4 @@ defaults:
 _target_: distsgd.algorithms.easgd.SyncEASGD
 worker: gpu
 tau: 4                     # steps between exchanges with the centre
-beta: 0.9                  # alpha x workers
+beta: 0.9                  # how far the centre moves towards the workers (alpha x workers)

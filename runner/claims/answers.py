@@ -83,7 +83,7 @@ def at_most(low: float, high: float, limit: float) -> Verdict:
 
 
 def smaller(a: Values, b: Values) -> Verdict:
-    """Test whether mean(a) < mean(b), wherever between two evaluations each time lies.
+    """Test whether mean(a) < mean(b), even in the worst case: times are known only between two evaluations.
 
     If a run never reached the target, there is no mean. Then every seed of one side must beat every seed of the other.
     """

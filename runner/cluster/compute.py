@@ -40,7 +40,7 @@ class Compute:
         check_numbers(KEY, vars(self), optional=True, seconds=SECONDS, sleep_low_s=SECONDS, sleep_high_s=SECONDS)
         check_numbers(KEY, vars(self), sigma=NON_NEGATIVE, transient_probability=FRACTION, transient_factor=ONE_OR_MORE)
         if (self.transient_probability > 0) != (self.transient_factor > 1):
-            problem = f"together with transient_factor={self.transient_factor} this slows nothing down"
+            problem = f"has no effect with transient_factor={self.transient_factor}"
             remedy = "set a probability above 0 and a factor above 1, or leave both out"
             raise ConfigError(f"{KEY}.transient_probability", self.transient_probability, problem, remedy)
         if self.sleep_low_s > self.sleep_high_s:

@@ -81,7 +81,7 @@ def user_errors() -> Iterator[None]:
 def is_folder(results_dir: Path) -> None:
     """Refuse a --results-dir that does not exist. Only the default may be missing."""
     if results_dir != Path("results") and not results_dir.is_dir():
-        raise ConfigError("--results-dir", results_dir, "is not a folder", "name the one that holds runs/")
+        raise ConfigError("--results-dir", results_dir, "is not a folder", "give the folder that contains runs/")
 
 
 def say(message: str | None = None, *more: str | None) -> None:

@@ -183,7 +183,7 @@ def import_code(config: Config) -> None:
 
 
 def _of_data(config: Config, dataset: Dataset) -> tuple[str, str] | None:
-    """Return the name and fingerprint of the user's data. Files passed to their other classes count as data too."""
+    """Return the name and fingerprint of the user's data. Files named in their classes' settings count too."""
     from distsgd.runner.data.fingerprint import of_content
 
     named = tuple(path for path in _paths(config.dataset) if path.exists())

@@ -215,7 +215,7 @@ class _Simulated(_Rules):
                 f"the parameters of {config.workers} virtual workers alone take {needed / 1e9:.3g} GB "
                 f"(gpus_per_node={config.gpus_per_node}), and there are {memory() / 1e9:.3g} GB here"
             )
-            raise ConfigError("nodes", config.nodes, problem, "use fewer, a smaller model, or problem=none for timings")
+            raise ConfigError("nodes", config.nodes, problem, "use fewer nodes, a smaller model, or problem=none")
 
     def check_resolved(self, config: Config) -> None:
         make.check(config)
@@ -345,7 +345,7 @@ def _check_optimizer(config: Config, steps_per_epoch: int) -> None:
 
 
 def _check_model(config: Config, dataset: "Dataset", launcher: _Rules) -> None:
-    from distsgd.runner.network import try_network
+    from distsgd.runner.network import needs_two_samples, try_network
 
     model, name = config.model, "=".join(_choice(config, "model"))
     if config.dry_run and model.get("weights") and model["_target_"].startswith("torchvision."):
@@ -355,6 +355,10 @@ def _check_model(config: Config, dataset: "Dataset", launcher: _Rules) -> None:
     if trial.keeps_state and config.problem.batched:
         problem = f"{name} has BatchNorm or dropout, which need a separate state for each worker"
         raise ConfigError("problem.batched", True, problem, "leave it out, or choose mlp or lenet")
+    one_at_a_time = config.batch_size == config.problem.accumulate
+    if one_at_a_time and trial.keeps_state and needs_two_samples(model, dataset.shape, dataset.classes):
+        problem = f"{name} has BatchNorm layers that cannot train on one sample at a time"
+        raise ConfigError("batch_size", config.batch_size, problem, f"use batch_size={2 * config.batch_size} or more")
     launcher.check_model(config, trial)
 
 

@@ -16,7 +16,7 @@ LOADERS = 4  # the default number of loader processes per training process
 
 
 def needs_torchvision(target: object) -> bool:
-    """Return whether the dataset with this `_target_` imports torchvision. We assume that a user's own does."""
+    """Return whether the dataset with this `_target_` imports torchvision. We assume that a user's dataset does."""
     return not str(target).startswith(BUILT_IN) or str(target).startswith(f"{BUILT_IN}imagenet.")
 
 

@@ -11,7 +11,7 @@ from distsgd.runner.data.fingerprint import of_nothing
 
 
 def digits(*, augment: bool = False, train_samples: int | None = None, test_samples: int | None = None) -> InMemory:
-    """Load 10 classes of images (1, 8, 8). Every fifth image is for testing (360), the rest for training (1,437)."""
+    """Load 1,797 handwritten digits as grey images of 8 x 8 pixels. Every fifth is held out for testing."""
     table = _table().copy()
     images = torch.from_numpy(table[:, :64].reshape(-1, 1, 8, 8))
     labels = torch.from_numpy(table[:, 64].astype(np.int64))

@@ -146,7 +146,7 @@ def of_table(content: str, path: Path, ending: str, reading: Reading) -> list[st
         rows = [(at, line.rstrip("\n").split("\t")) for at, line in enumerate(lines, 1) if at > start and line.strip()]
         if separator != "\t" or len(names) == 1 or '"' in lines[start] or {len(row) for _, row in rows} != {len(names)}:
             raise
-        reading.note("quotes in a tab-separated file do not enclose its cells, and are read as text", path)
+        reading.note("quotes in a tab-separated file are read as ordinary characters", path)
         reading.correct("text_markup")
     for line, row in rows if len(names) > 1 else ():
         spanned = lines[line - 1 : line + sum(cell.count("\n") for cell in row)]

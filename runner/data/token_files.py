@@ -40,7 +40,7 @@ def map_files(files: Split, vocabulary: int | None, bits: int | None = None) -> 
             raise bad_file(where, f"contains a negative token, {least}", remedy)
         if (largest := int(some.max(initial=0))) >= classes:
             problem = f"{where} contains the token {largest}, so the vocabulary size must be {largest + 1} or more"
-            remedy = f"set it to your tokenizer's. If the tokens are not {8 * tokens.parts[0].itemsize}-bit, {SET_BITS}"
+            remedy = f"use your tokenizer's size. If the tokens are not {8 * tokens.parts[0].itemsize}-bit, {SET_BITS}"
             raise ConfigError("dataset.vocabulary", vocabulary, problem, remedy)
         return tokens
 

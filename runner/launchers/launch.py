@@ -175,7 +175,7 @@ class Sweep:
             if run.done:
                 return finished_before(run.folder, run.config)
             launch(run.folder, run.config)
-            return f"node {node} has done its part"
+            return f"node {node} has finished"
         with locks.lock(run.folder) as acquired:
             if not acquired:
                 return "is running in another process, skipped"

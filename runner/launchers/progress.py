@@ -185,4 +185,4 @@ def _poll(progress: Progress, run: RunFolder, view: View, task: TaskID, done: th
             yield view.words()
             silence.broken(time.monotonic())
         left = "wall time left" if view.virtual else "left"
-        progress.update(task, completed=view.row.get("epoch", 0), words=view.words(), left=left)
+        progress.update(task, completed=view.row.get("epoch", 0), words=view.words(), left=left, refresh=last)

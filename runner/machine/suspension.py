@@ -55,7 +55,7 @@ class Suspensions:
         return time.perf_counter() - self.beat_s > LEAST_S
 
     def awake_s(self) -> float:
-        """Return `time.perf_counter()` minus this process's suspensions."""
+        """Return `time.perf_counter()` minus the time that this process was suspended."""
         while self.is_late:  # the next beat comes within milliseconds
             time.sleep(BEAT_S / 100)
         self.read_s = time.perf_counter()

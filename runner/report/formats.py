@@ -175,7 +175,7 @@ def terminal(table: Table, width: int | None = None, *, colour: bool | None = No
     lines += (line for row in rows for line in lines_of(row))
     notes = list(table.notes)
     if hidden := [header for i, header in enumerate(table.headers()) if i not in sizes]:
-        notes.append(f"No room here for: {', '.join(hidden)}. Widen the terminal, or use --format csv or json.")
+        notes.append(f"Hidden columns: {', '.join(hidden)}. Widen the terminal, or use --format csv or json.")
     return _paragraphs(table.title, "\n".join(lines), "\n".join(notes))
 
 

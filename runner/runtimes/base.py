@@ -149,7 +149,7 @@ class Member(ABC):
     has_claim = reserve_batch  # the released name
 
     def next_batch(self) -> tuple[int, int]:
-        """Use up a mini-batch. Return (slot, draw): the worker that would get it with equal shares, and its index."""
+        """Take the next mini-batch. Return (slot, draw): its owner under an equal split, and its index."""
         if self.batch_queue is None:
             if self.optimizer is not None and not self.optimizer.has_stepped:
                 self.move_schedule(self.draw)  # the algorithm may read `lr` and never call `descend`

@@ -149,7 +149,7 @@ def _refuse_misspelt_study(name: str, arguments: list[str]) -> None:
     papers = {each.partition("/")[0] for each in known}
     if name.partition("/")[0] in papers or get_close_matches(name.lower(), known, cutoff=0.8):
         has_folder = any(word.startswith(("--config-dir", "-cd")) for word in arguments)
-        where = "; studies must be in the project's conf/experiment, not in a --config-dir" if has_folder else ""
+        where = "; put studies in the checkout's conf/experiment; --config-dir is not searched" if has_folder else ""
         raise ConfigError("experiment", name, "there is no such study", nearest(name, known) + where)
 
 

@@ -45,8 +45,9 @@ def check(study: Study) -> None:
     """Refuse unknown settings and metrics in the study's table and figures, before any run starts."""
 
     def check_names(where: str, names: Sequence[str], known: Collection[str]) -> None:
+        takes_any_setting = where.startswith(("table", "figures: where"))  # dotted keys are looked up in the runs
         for name in names:
-            if name not in known and ("." not in name or where == "figures: by"):  # dotted keys are looked up in runs
+            if name not in known and not (takes_any_setting and "." in name):
                 raise file_error(study.name, f"{where}: {name}: is unknown", nearest(name, known))
 
     for key in study.table:
@@ -57,7 +58,8 @@ def check(study: Study) -> None:
     allowed = {"x": [*figures.X_AXES], "y": [*figures.QUANTITIES], "by": [*frames.SETTINGS], "published": ["slowmo"]}
     for figure in study.figures:
         for key, known in allowed.items():
-            check_names(f"figures: {key}", _names_in(figure, key), known)
+            value = figure.get(key, [])
+            check_names(f"figures: {key}", value if isinstance(value, list) else [value], known)
         for condition in figure.get("where", []):
             if "=" not in condition:
                 raise file_error(study.name, f"figures: where: {condition}: must be key=value, such as nodes=4")

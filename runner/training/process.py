@@ -29,7 +29,7 @@ from distsgd.runner.training.simulated_run import simulate
 from distsgd.runner.training.train import train
 
 AWAITABLES = r"\w*Request|\w*Gradient|Reduction|Composed|Exchange|Receipt|Receive|coroutine"
-NOT_AWAITED = re.compile(rf"('|must be Tensor, not )({AWAITABLES})\b")  # how these types appear in Python's errors
+NOT_AWAITED = re.compile(rf"('|must be Tensor, not |of type )({AWAITABLES})\b")  # as errors name these types
 
 
 def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedError | None:
@@ -80,7 +80,7 @@ def describe_error(error: BaseException) -> str:
     """Format an error, with advice if it points to a missing `await` or a timeout."""
     text = f"{type(error).__name__}: {error}"
     if isinstance(error, TypeError | AttributeError) and NOT_AWAITED.search(text):
-        text += "; a worker method has to be awaited: x = await worker.all_reduce(x, group)"
+        text += "; a worker method must be awaited: g = await worker.gradient(x), x = await worker.all_reduce(x, group)"
     if isinstance(error, RuntimeError) and "Timed out waiting" in text:
         text += "; another worker did not answer in time. If it is only slow, raise launcher.timeout_s"
     return text

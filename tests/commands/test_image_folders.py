@@ -52,7 +52,7 @@ def test_pictures_need_no_shared_memory(tmp_path: Path) -> None:
         pytest.skip(f"no private mounts here: {failed}")
     large = ("dataset.crop=160", "dataset.resize=160")  # 77 kB each
     typed = (str(BIN / "run-experiment"), *IMAGES, *large, "dataset.root=images", "dataset.loader_processes=2")
-    command = [*private, f'{small} && exec "$@"', "-", *typed, "launcher=local", "nodes=1"]
+    command = [*private, f'{small} && exec "$@"', "-", *typed, "launcher=local"]
     done = subprocess.run(command, cwd=tmp_path, env=environment(), timeout=PATIENCE_S, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     assert content(the_run(tmp_path) / "summary.json")["dataset"] == "imagenet"

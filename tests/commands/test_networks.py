@@ -55,7 +55,7 @@ def test_two_machines_meet(addresses: str, first: str, hosts: tuple[str, str], t
     for host, lines in zip("ab", hosts, strict=True):
         (tmp_path / f"hosts-{host}").write_text(f"{lines}\n")
     script = [TWO_MACHINES, addresses, TYPED.format(host="a", rank=0), TYPED.format(host="b", rank=1), JOIN]
-    run = (*SMALL, "algorithm=local_sgd", "nodes=2")  # allreduce would take 2 s longer to import
+    run = (*SMALL, "nodes=2")
     typed = [str(BIN / "run-experiment"), *run, "launcher=local", f"launcher.rendezvous={first}:29555"]
     done = subprocess.run(
         [*PRIVATE, "sh", "-c", "\n".join(script), "-", *typed], cwd=tmp_path, env=environment(), timeout=PATIENCE_S

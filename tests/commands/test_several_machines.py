@@ -50,7 +50,7 @@ def test_they_make_one_run(both: tuple[Path, list[Done]]) -> None:
     assert len(list(run.glob("rank-*.jsonl"))) == 4
     assert content(run / "summary.json")["workers"] == 2
     assert "(mean model)" in node_0.lines[-1]
-    assert f"node 1 has done its part  {run.relative_to(folder)}" in node_1.lines[-1]
+    assert f"node 1 has finished  {run.relative_to(folder)}" in node_1.lines[-1]
 
 
 def test_node_0_keeps_the_store_until_the_others_have_left_it(tmp_path: Path) -> None:

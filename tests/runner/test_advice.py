@@ -8,7 +8,7 @@ from harness import configure
 
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.advice import warnings
-from distsgd.runner.identity import method_name
+from distsgd.runner.identity import ledger, method_name
 from distsgd.runner.main import _main
 from distsgd.runner.runs.archives import COME_ALONG
 from distsgd.runner.runs.finding import finished
@@ -35,6 +35,7 @@ def losses(method, nodes):
 def beats_one_machine(config):
     name = method_name(config)
     if not (four := losses(SAME_AS.get(name, name), 4)):
+        assert f"algorithm/{config.choices['algorithm']}" not in ledger(), "only a new method may lack runs"
         pytest.skip(f"the study text/example has no run of {name}")
     return all(loss < losses("allreduce", 1)[seed] for seed, loss in four.items())
 

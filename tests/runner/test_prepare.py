@@ -176,3 +176,11 @@ def test_plain_dicts_are_resolved_in_place():
 def test_the_learning_rate_can_be_scaled_before_resolving():
     [(composed, _)] = compose(["nodes=4", "gpus_per_node=1", "batch_size=128"])
     assert scaled_lr(composed) == pytest.approx(0.2)
+
+
+def test_a_batch_of_one_is_refused_only_if_batch_norm_cannot_train_on_it():
+    line = ("dataset=synthetic", "dataset.shape=[3,32,32]", "device=cpu")
+    with refused("batch_size", 1, mentions="batch_size=2"):
+        configure(*line, "model=resnet18", "batch_size=1")
+    assert configure(*line, "model=resnet18", "batch_size=2").batch_size == 2
+    assert configure(*line, "model=resnet20", "batch_size=1").batch_size == 1

@@ -134,7 +134,7 @@ def test_a_list_on_a_narrow_terminal_leaves_columns_out_and_wraps_no_identity(tm
         assert any(identity in line for line in lines[:end])
     told = re.sub(r"\s+", " ", " ".join(lines[:end]))
     assert "SIGKILL" in told
-    hidden = [line for line in lines[end:] if line.startswith("No room here for: ")]
+    hidden = [line for line in lines[end:] if line.startswith("Hidden columns: ")]
     assert len(hidden) == (width < 200)
     if hidden:
         assert "when" in hidden[0]

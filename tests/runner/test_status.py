@@ -223,7 +223,7 @@ def test_a_narrow_terminal_leaves_out_and_cuts() -> None:
     assert screen(table, 40).splitlines()[2] == f"failed  12  {'c' * 27}…"
     narrow = screen(table, 30, colour=True).splitlines()
     assert narrow[2] == f"\x1b[31mfailed\x1b[0m  {'c' * 21}…"
-    assert narrow[-1].startswith("No room here for: bb.")
+    assert narrow[-1].startswith("Hidden columns: bb.")
 
 
 def test_what_is_imported(results: Path) -> None:

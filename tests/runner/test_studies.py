@@ -141,6 +141,9 @@ def test_a_quote_that_is_not_closed_is_told_by_file(conf: Path) -> None:
 
 
 WRONG_NAMES = {
+    "figures: [{x: algorithm.period}]": "x: algorithm.period",
+    "figures: [{y: 'top1,loss'}]": "y: top1,loss",
+    "figures: [{published: slowmo.csv}]": "published: slowmo.csv",
     "figures: [{x: nods, y: top1}]": ["figures: x: nods", "nodes?"],
     "figures: [{x: nodes, y: time_per_iteratio}]": ["figures: y", "time_per_iteration?"],
     "figures: [{x: nodes, where: [nodes]}]": ["figures: where: nodes", "key=value"],

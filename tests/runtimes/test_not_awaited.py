@@ -31,3 +31,9 @@ def test_other_errors_are_told_as_they_are() -> None:
     assert (
         process.describe_error(TypeError("'int' object is not callable")) == "TypeError: 'int' object is not callable"
     )
+
+
+def test_a_gradient_that_reaches_the_optimizer_without_await_gets_the_hint() -> None:
+    with pytest.raises(TypeError) as caught:
+        torch.zeros(1).grad = type(processes.GradientRequest.__name__, (), {})()
+    assert "await worker.gradient" in process.describe_error(caught.value)

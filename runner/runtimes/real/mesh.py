@@ -66,7 +66,7 @@ class Mesh:
         return worker * self.per_worker + self.lane
 
     def across(self, group: Group) -> dist.ProcessGroup:
-        """Return the process group of this lane in some workers. Its members create it on first use."""
+        """Return the process group that joins this process with its counterparts in other workers."""
         ranks = tuple(self.peer(worker) for worker in group.ranks)
         if ranks not in self.groups:
             self.groups[ranks] = new_group(list(ranks))

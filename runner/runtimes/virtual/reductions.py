@@ -277,7 +277,7 @@ class Collective:
     def describe(self) -> str:
         missing = [rank for rank in self.group.ranks if rank not in self.joined]
         who = ", ".join(map(str, missing[:8])) + (", ..." if len(missing) > 8 else "")
-        return f"the {self.kind} of {len(self.group.ranks)} workers; still to come: {who or 'nobody'}"
+        return f"the {self.kind} of {len(self.group.ranks)} workers; still waiting for: {who or 'nobody'}"
 
 
 def mean_gradient(parts: Sequence[Vector]) -> Vector:
