@@ -4,10 +4,8 @@ import codecs
 import json
 import re
 import sys
-from functools import cache
 from pathlib import Path
 
-from distsgd.runner.data.files import note, notes
 from distsgd.runner.errors import ConfigError, require
 
 INVALID_BYTE = re.compile("[\udc80-\udcff]")
@@ -15,6 +13,7 @@ SYMBOL_IN_A_WORD = re.compile(r"[^\W\d_][^\w\s’–—·…\x00-\x7f][^\W\d_]")
 ALPHABETS = ("äöüß", "àâæçèéêëîïôœùûüÿ", "áéíñóúü", "àáâãçéêíóôõúü", "äåæéöø", "àèéìòù")
 """The letters beyond a to z in German, French, Spanish, Portuguese, the Nordic languages and Italian."""
 GUESSED = "bytes that are not UTF-8 are read as Windows-1252; if that is wrong, save the text as UTF-8"
+_warned: set[Path | str] = set()
 
 
 def read_text(path: Path) -> str:
@@ -31,16 +30,11 @@ def decoded(data: bytes, path: Path, *, nearly: bool = False) -> str:
         text = (_nearly_utf8(data) if nearly else None) or _windows_1252(data, path)
         guessed = not data.startswith(text.encode())  # dropping a cut last character is not a guess
     require("\0" not in text, path, ..., "is not text (it contains null bytes)", "save it again, or restore a copy")
-    if guessed and not nearly:
-        _warn_once(path)
-    elif guessed and not any(GUESSED in line for line in notes):  # a corpus may have thousands of such files
-        note(f"{path} (and any similar files): {GUESSED}")
+    topic = "corpus" if nearly else path  # a corpus may have thousands of such files, and gets one warning
+    if guessed and topic not in _warned:
+        _warned.add(topic)
+        print(f"{path}{' (and any similar files)' if nearly else ''}: {GUESSED}", file=sys.stderr)
     return text.replace("\ufeff", "").replace("\r\n", "\n").replace("\r", "\n")
-
-
-@cache
-def _warn_once(path: Path) -> None:
-    print(f"{path}: {GUESSED}", file=sys.stderr)
 
 
 def _nearly_utf8(data: bytes) -> str | None:

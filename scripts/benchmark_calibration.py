@@ -74,7 +74,7 @@ class Case:
 
 TITLE = """# The calibrated clock against this machine: time per iteration
 
-`python scripts/benchmark_calibration.py`, whose head says what is compared; {about}. Medians over the rounds; ratio:
+`python scripts/benchmark_calibration.py`, whose docstring has the method; {about}. Medians over the rounds; ratio:
 predicted / measured.
 """
 HEAD = (

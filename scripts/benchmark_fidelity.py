@@ -173,8 +173,8 @@ def main() -> None:
     arguments = parser.parse_args()
     about = f"{os.cpu_count()} cores, torch {torch.__version__}, load average at the start {os.getloadavg()[0]:.1f}"
     lines = [
-        "# The virtual clock against the world: time per iteration\n",
-        f"`python scripts/benchmark_fidelity.py`, whose head says what is compared; {about}.\n",
+        "# Simulated and measured time per iteration\n",
+        f"`python scripts/benchmark_fidelity.py`, whose docstring has the method; {about}.\n",
         HEAD,
     ]
     print("\n".join(lines), flush=True)

@@ -73,7 +73,7 @@ def main() -> None:
     ]
     columns += [Column(share, f"{share} %") for share in SHARES]
     notes = [f"Printed / ours, in Gbit/s. Of {every} values {met} are the same, {near} the next one up or down."]
-    title = "Bandwidth that a share of computing needs, as printed and by the virtual clock"
+    title = "Bandwidth needed for a given utilisation: published and simulated"
     text = markdown(Table(title, columns, cells, notes))
     (ROOT / "results/published_bandwidth.md").write_text(text, encoding="utf-8")
     print(text)

@@ -48,7 +48,7 @@ def make_compression(config: Config, algorithm: object) -> "Compression | None":
     if not sends <= compression.suits:
         sent = " and ".join(KINDS[kind] for kind in sorted(sends))
         others = "" if "early changes" in sends else ", top_k, random_k or sign"
-        raise refusal(f"cannot compress {sent}, which {method} sends", f"use bfloat16, int8 or int4{others}")
+        raise refusal(f"cannot compress {sent}, which {method} sends", f"use bfloat16, int8, int4{others}")
     if "early changes" in sends:
         require(not compression.feedback, "compression.feedback", True, f"{method} has no error feedback", "use false")
         if (share := getattr(compression, "share", 0.0)) * config.workers >= 2:

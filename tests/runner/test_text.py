@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 from refusals import refused
 
-from distsgd.runner.data.files import notes
 from distsgd.runner.text import decoded, read_text
 
 WORDS = 'title: "Größe – l’été, señor, São, Ångström: 50 %"\nnodes: 4\n'
@@ -76,11 +75,10 @@ def test_a_guess_is_reported_once(saved, capsys):
     assert "Windows-1252" in line
 
 
-def test_a_corpus_gets_one_note_about_guesses():
-    notes.clear()
+def test_a_corpus_gets_one_note_about_guesses(monkeypatch, capsys):
+    monkeypatch.setattr("distsgd.runner.text._warned", set())
     decoded("Größ".encode()[:-1], Path("cut.txt"), nearly=True)
     for name in ("a.txt", "b.txt"):
         decoded(WORDS.encode("cp1252"), Path(name), nearly=True)
-    line, _ = notes.popitem()
+    [line] = capsys.readouterr().err.splitlines()
     assert line.startswith("a.txt")
-    assert not notes
