@@ -9,6 +9,7 @@ from distsgd.runner.commands import following, options
 from distsgd.runner.commands.calibrate import calibrate
 from distsgd.runner.commands.claims import claims
 from distsgd.runner.commands.options import Experiment, Format, ResultsDir, Where, names_in, option, user_errors
+from distsgd.runner.commands.pack import pack
 from distsgd.runner.commands.plan import plan
 from distsgd.runner.commands.plotting import plot
 from distsgd.runner.commands.recommend import recommend
@@ -196,6 +197,7 @@ app.command(context_settings={"ignore_unknown_options": True})(calibrate)
 app.command(context_settings={"ignore_unknown_options": True})(plan)
 app.command(context_settings={"ignore_unknown_options": True})(recommend)
 app.command()(report)
+app.command()(pack)
 following.register(app)
 
 

@@ -19,6 +19,7 @@
   steps: null
   tokens: null
   evaluation.every_steps: null
+  precision: auto
 algorithm/allreduce:
   _target_: algorithms.allreduce.AllReduce
   worker: node
@@ -116,6 +117,7 @@ dataset/imagenet:
   crop: 224
   resize: 256
   held_out: null
+  reader: auto
 dataset/synthetic:
   _target_: runner.data.synthetic.synthetic
   shape:
@@ -1031,6 +1033,7 @@ dataset/*:
   by_name: true
   token_bits: null
   held_out: null
+  reader: auto
 algorithm/error_reset:
   _target_: algorithms.error_reset.ErrorReset
   worker: node

@@ -20,6 +20,7 @@ from distsgd.runner.config import select
 from distsgd.runner.configuration.code_fingerprint import OURS as OURS
 from distsgd.runner.configuration.code_fingerprint import check as check
 from distsgd.runner.configuration.code_fingerprint import is_own, of_code, own_targets
+from distsgd.runner.configuration.loaders import default_loaders
 from distsgd.runner.data import load as load_dataset
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.identity import GROUPS, PROVENANCE, UNKNOWN, content, flat, following_from_steps
@@ -148,7 +149,7 @@ def check_data(config: Config, dataset: Dataset) -> None:
 
 def load_checked(config: Config, rank: int = 0) -> Dataset:
     """Load the data in a process of a run, which may have waited in a queue or a sweep. Rank 0 calls `check_data`."""
-    dataset = load_dataset(config.dataset)
+    dataset = load_dataset(config.dataset, default_loaders(config))
     if rank == 0 and hasattr(dataset, "fingerprint"):
         check_data(config, dataset)
     elif rank == 0 and config.launcher.on_slurm:  # this takes a second copy: drawing batches may change a user's class

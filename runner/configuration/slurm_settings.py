@@ -12,6 +12,7 @@ from typing import Any
 
 from distsgd.runner.build import build
 from distsgd.runner.data import LOADERS
+from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.machine.slurm import why_no_slurm
 from distsgd.runner.schema import Config
@@ -114,6 +115,9 @@ def resolve(config: Config) -> None:
     if launcher.cpus_per_task is not None and launcher.cpus_per_task < given.threads_per_worker:
         problem = f"is more than launcher.cpus_per_task={launcher.cpus_per_task}"
         raise ConfigError("threads_per_worker", given.threads_per_worker, problem, "raise or remove cpus_per_task")
+    if launcher.cpus_per_task is None and given.device != "cpu" and given.dataset.get("loader_processes", 0) is None:
+        cores = given.threads_per_worker + LOADERS
+        note(f"each GPU gets {cores} cores to read images; if it waits for data, raise launcher.cpus_per_task")
     gres = re.fullmatch(r"gpu(?::[^:,]+)??(?::(\d+))?", launcher.gres or "")
     if gres and given.device != "cpu" and int(gres[1] or 1) < gpus:
         problem = f"has {gres[1] or 1} GPUs per node for gpus_per_node={gpus} processes"

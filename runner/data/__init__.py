@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.build import build
-from distsgd.runner.data.files import downloads, found_whole
+from distsgd.runner.data.files import default_loaders, downloads, found_whole
 from distsgd.runner.errors import require
 from distsgd.runner.randomness import kept_generators, seed_generators
 
@@ -12,7 +12,8 @@ if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
 
 BUILT_IN = "distsgd.runner.data."
-LOADERS = 4  # the default number of loader processes per training process
+LOADERS = 4  # the loader processes that a SLURM task requests cores for, and the most that feed a CPU by default
+GPU_LOADERS = 32  # the most that feed a GPU by default
 
 
 def needs_torchvision(target: object) -> bool:
@@ -41,10 +42,14 @@ def prepare(node: Mapping[str, Any], *, dry_run: bool = False) -> "Dataset":
     return dataset
 
 
-def load(node: Mapping[str, Any]) -> "Dataset":
-    """Build the dataset in a training process. Unlike `prepare`, this never downloads and skips the slow checks."""
-    token = found_whole.set(True)
+def load(node: Mapping[str, Any], loaders: int | None = None) -> "Dataset":
+    """Build the dataset in a training process. Unlike `prepare`, this never downloads and skips the slow checks.
+
+    `loaders` is the number of loader processes to start if `dataset.loader_processes` is null.
+    """
+    token, loaders_token = found_whole.set(True), default_loaders.set(loaders)
     try:
         return prepare({**node, "download": False} if "download" in node else node)
     finally:
         found_whole.reset(token)
+        default_loaders.reset(loaders_token)

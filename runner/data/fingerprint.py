@@ -62,12 +62,17 @@ def unless_published(parts: Iterable[object], *published: str) -> str | None:
 
 def of_images(listing: Listing) -> str:
     """Hash the names of all images and the content of a sample. Refuse a damaged image in that sample."""
-    parts: list[object] = [listing.classes]
-    for images in (listing.train, listing.val):
-        parts += [hashlib.sha256(images.names.tobytes()).hexdigest(), np.bincount(images.labels).tolist()]
     paths = listing.some(MOST_FILES)
     contents = of_files(paths, MOST_BYTES // len(paths))
     try_some(paths)
+    return of_listing(listing, contents)
+
+
+def of_listing(listing: Listing, contents: object) -> str:
+    """Hash the classes and names of all images, together with a description of their content."""
+    parts: list[object] = [listing.classes]
+    for images in (listing.train, listing.val):
+        parts += [hashlib.sha256(images.names.tobytes()).hexdigest(), np.bincount(images.labels).tolist()]
     return of_content(*parts, contents)
 
 

@@ -55,6 +55,10 @@ class Listing(NamedTuple):
         size = len(self.train.labels)
         return self.train.path(number) if number < size else self.val.path(number - size)
 
+    def holding_out(self, held: np.ndarray | None) -> "Listing":
+        """Make the training images in the mask `held` the validation images. None changes nothing."""
+        return self if held is None else Listing(self.classes, self.train.where(~held), self.train.where(held))
+
     def some(self, most: int) -> list[str]:
         """Return the paths of up to `most` evenly spaced images."""
         size = len(self.train.labels) + len(self.val.labels)
@@ -66,12 +70,24 @@ def listed(root: Path, held_out: float | None = None) -> Listing:
 
     Class folders may have subfolders. If they are directly in `root`, the share `held_out` of each is for validation.
     """
+    listing = unsplit(root, held_out)
+    return listing.holding_out(held_images(root, listing, held_out))
+
+
+def unsplit(root: Path, held_out: float | None = None) -> Listing:
+    """List the images, but hold none out yet. If `root` has no val/ folder, all are training images."""
     train, val = root / "train", root / "val"
     try:
         if _is_flat(root):
-            return _split(root, held_out or HELD_OUT)
+            classes = _class_folders(root)
+            images = _gathered(root, [*classes], _by_folder(classes))
+            for name, size in zip(classes, np.bincount(images.labels), strict=True):
+                if size < 2:
+                    remedy = "a class needs one to train on and one to hold out"
+                    raise DataError(classes[name], ..., "has only one image", remedy)
+            return Listing([*classes], images, images.where(np.zeros(len(images.labels), dtype=bool)))
         if held_out is not None and val.is_dir():
-            raise DataError(val, ..., "is already the validation set", f"leave out dataset.held_out={held_out}")
+            raise _already_split(root, held_out)
         classes, val_classes = _class_folders(train), _class_folders(val)
         names = [*classes]
         if len(names) < 2:
@@ -103,22 +119,31 @@ def _has_both(folder: Path) -> bool:
     return (folder / "train").is_dir() and (folder / "val").is_dir()
 
 
-def _split(root: Path, share: float) -> Listing:
-    """Hold out a share of each class. A hash of the file names picks the same images for every seed and machine."""
-    classes = _class_folders(root)
-    images = _gathered(root, [*classes], _by_folder(classes))
+def held_images(root: Path, listing: Listing, held_out: float | None) -> np.ndarray | None:
+    """Return a mask of the training images to hold out, or None if there are validation images already.
+
+    A hash of the file names picks the same share of each class for every seed and machine.
+    """
+    classes, images, val = listing
+    if len(val.labels):
+        if held_out is not None:
+            raise _already_split(root, held_out)
+        return None
+    share = held_out or HELD_OUT
     names = (normalize("NFC", os.fsdecode(name)).encode(errors="replace") for name in images.names)
     keys = np.array([hashlib.sha256(name).digest() for name in names])
     held, start = np.zeros(len(keys), dtype=bool), 0
-    for folder, size in zip(classes.values(), np.bincount(images.labels).tolist(), strict=True):
-        if size < 2:
-            raise DataError(folder, ..., "has only one image", "a class needs one to train on and one to hold out")
+    for size in np.bincount(images.labels).tolist():
         count = min(max(1, round(share * size)), size - 1)
         held[start + np.argsort(keys[start : start + size], kind="stable")[:count]] = True
         start += size
     sizes = f"training on {(~held).sum():,} images and holding out {held.sum():,} for evaluation"
     note(f"{root} has {len(classes)} classes and no val/ folder: {sizes} (dataset.held_out={share} of each class)")
-    return Listing([*classes], images.where(~held), images.where(held))
+    return held
+
+
+def _already_split(root: Path, held_out: float) -> DataError:
+    return DataError(root / "val", ..., "is already the validation set", f"leave out dataset.held_out={held_out}")
 
 
 def _class_folders(part: Path) -> dict[str, str]:
@@ -146,6 +171,8 @@ def _missing(part: Path) -> DataError:
     root = part.parent
     if root.is_file():
         return DataError(root, ..., "is a file, not a folder", "unpack it, and set dataset.root to the new folder")
+    if not root.exists() and Path(f"{root}.packed").is_file():
+        return DataError(root, ..., "does not exist", f"did you mean dataset.root={root}.packed?")
     if not root.exists():
         similar = get_close_matches(root.name, [each.name for each in root.parent.glob("*") if each.is_dir()])
         remedy = f"did you mean {root.with_name(similar[0])}?" if similar else LAYOUT

@@ -2,23 +2,27 @@
 
 import copy
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import cached_property
 from pathlib import Path
 from typing import Self
 
+import numpy as np
 import torch
 from torch import Tensor
 
-from distsgd.runner.data import LOADERS
+from distsgd.runner.data import LOADERS, packing
+from distsgd.runner.data.cropping import Crops, Files, Store
 from distsgd.runner.data.dataset import Batch, Batches, Normalisation, batch_ranges
-from distsgd.runner.data.files import base, note
-from distsgd.runner.data.fingerprint import of_images
-from distsgd.runner.data.folders import listed
-from distsgd.runner.data.loading import Readers, Source, Stream
+from distsgd.runner.data.files import base, default_loaders, found_whole, note
+from distsgd.runner.data.fingerprint import of_images, of_listing
+from distsgd.runner.data.folders import Listing, held_images, listed
+from distsgd.runner.data.loading import Reader, Readers, Source, Stream
+from distsgd.runner.data.packed import Pack, Part, is_packed
 from distsgd.runner.data.sampling import QueuedBatches, Sampler
 from distsgd.runner.errors import DataError, require
+from distsgd.runner.machine.devices import on_device
 from distsgd.runner.machine.resources import cores
 
 SMALL_IMAGES, SMALL_BYTES = 5000, 32e6  # reading a dataset this small is faster than starting loader processes
@@ -32,8 +36,9 @@ def imagenet(
     resize: int = 256,
     loader_processes: int | None = None,
     held_out: float | None = None,
+    reader: str = "auto",
 ) -> "ImageFolders":
-    """List the images in a folder. conf/dataset/imagenet.yaml explains the arguments.
+    """List the images in a folder or a packed file. conf/dataset/imagenet.yaml explains the arguments.
 
     As in Goyal et al. 2017 (arXiv:1706.02677), training images get a random resized crop and a flip. Test images are
     scaled so that their shorter side is `resize`, and are then cropped in the centre.
@@ -42,6 +47,7 @@ def imagenet(
     require(resize >= crop, "dataset.resize", resize, f"must be at least dataset.crop={crop}", "set both")
     require((loader_processes or 0) >= 0, "dataset.loader_processes", loader_processes, "must be 0 or more")
     require(held_out is None or 0 < held_out < 1, "dataset.held_out", held_out, "must be between 0 and 1, such as 0.1")
+    require(reader in ("auto", "pillow"), "dataset.reader", reader, "must be auto or pillow")
     if resize >= 2 * crop:
         note(
             f"dataset.crop={crop}: test images are resized to {resize} pixels, and the model sees only the central "
@@ -50,7 +56,13 @@ def imagenet(
     folder = base(root) if root is not None else base(None) / "imagenet"
     try:
         return ImageFolders(
-            folder, augment=augment, crop=crop, resize=resize, loader_processes=loader_processes, held_out=held_out
+            folder,
+            augment=augment,
+            crop=crop,
+            resize=resize,
+            loader_processes=loader_processes,
+            held_out=held_out,
+            reader=reader,
         )
     except DataError as error:
         path = error.key if root is None else error.key.removeprefix(f"{folder}/")
@@ -58,7 +70,7 @@ def imagenet(
 
 
 class ImageFolders:
-    """A `Dataset` whose images stay on disk."""
+    """A `Dataset` whose images stay on disk, in a folder or in a packed file."""
 
     def __init__(
         self,
@@ -69,21 +81,32 @@ class ImageFolders:
         resize: int,
         loader_processes: int | None,
         held_out: float | None = None,
+        reader: str = "auto",
     ) -> None:
-        from torchvision.transforms import v2
-
-        self._listing = listed(folder, held_out)
-        names, train, val = self._listing
-        self.classes, self.shape, self._device = len(names), (3, crop, crop), torch.device("cpu")
-        plain = v2.Compose([v2.Resize(resize), v2.CenterCrop(crop), v2.PILToTensor()])
-        random = v2.Compose([v2.RandomResizedCrop(crop), v2.RandomHorizontalFlip(), v2.PILToTensor()])
-        sources = {"train": Source(train, random if augment else plain), "val": Source(val, plain)}
+        self._pack = Pack(folder) if is_packed(folder) else None
+        if self._pack is None:
+            self._listing = listed(folder, held_out)
+            stores: Sequence[Store] = Files(self._listing.train), Files(self._listing.val)
+        else:
+            require(reader == "auto", "dataset.reader", reader, "cannot read a packed file", "leave it out")
+            if not found_whole.get():
+                packing.check(self._pack, resize)
+            self._listing, stores = _split(self._pack, held_out)
+        self.classes, self.shape, self._device = len(self._listing.classes), (3, crop, crop), torch.device("cpu")
+        sources: Mapping[str, Reader]
+        if reader == "pillow":
+            sources = _with_pillow(self._listing, crop, resize, augment)
+        else:
+            train, val = stores
+            sources = {"train": Crops(train, crop, resize, augment), "val": Crops(val, crop, resize, augment=False)}
         if loader_processes is None:
-            loader_processes = 0 if self._is_small() else LOADERS
+            loader_processes = 0 if self._is_small() else default_loaders.get() or LOADERS
         self._readers = Readers(sources, 3 * crop * crop, min(loader_processes, cores()))  # more would be slower
         self._normalise = Normalisation(255, (0.485, 0.456, 0.406), (0.229, 0.224, 0.225)).to(None, torch.float32)
 
     def _is_small(self) -> bool:
+        if self._pack is not None:
+            return self._pack.count <= SMALL_IMAGES and bool(self._pack.offsets[-1] <= SMALL_BYTES)
         count, paths = len(self._listing.train.labels) + len(self._listing.val.labels), self._listing.some(100)
         sizes = (Path(path).stat().st_size for path in paths if os.access(path, os.R_OK))
         return count <= SMALL_IMAGES and sum(sizes) / len(paths) * count <= SMALL_BYTES
@@ -106,7 +129,7 @@ class ImageFolders:
 
     @cached_property
     def _fingerprint(self) -> str:
-        return of_images(self._listing)
+        return of_images(self._listing) if self._pack is None else of_listing(self._listing, self._pack.contents())
 
     def to(self, device: str | torch.device | None = None, dtype: torch.dtype | None = None) -> Self:
         other = copy.copy(self)
@@ -130,4 +153,19 @@ class ImageFolders:
 
     def finish(self, pixels: Tensor, labels: Tensor) -> Batch:
         """Move a batch to the device as bytes, and normalise it there."""
-        return self._normalise(pixels.to(self._device, non_blocking=True)), labels.to(self._device)
+        return self._normalise(on_device(pixels, self._device)), on_device(labels, self._device)
+
+
+def _split(pack: Pack, held_out: float | None) -> tuple[Listing, Sequence[Store]]:
+    """Return the listing and the training and validation images of a packed file. The split is that of its folder."""
+    held = held_images(pack.path, pack.listing, held_out)
+    is_val = np.arange(pack.count) >= len(pack.listing.train.labels) if held is None else held
+    return pack.listing.holding_out(held), [Part(pack, np.flatnonzero(mask)) for mask in (~is_val, is_val)]
+
+
+def _with_pillow(listing: Listing, crop: int, resize: int, augment: bool) -> dict[str, Source]:
+    from torchvision.transforms import v2
+
+    plain = v2.Compose([v2.Resize(resize), v2.CenterCrop(crop), v2.PILToTensor()])
+    random = v2.Compose([v2.RandomResizedCrop(crop), v2.RandomHorizontalFlip(), v2.PILToTensor()])
+    return {"train": Source(listing.train, random if augment else plain), "val": Source(listing.val, plain)}

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from multiprocessing import forkserver, resource_tracker
 from multiprocessing.context import BaseContext
 from multiprocessing.util import Finalize
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 import torch
@@ -23,23 +23,30 @@ from torch import Tensor
 from distsgd.runner.data import pictures
 from distsgd.runner.data.dataset import Batch
 from distsgd.runner.data.folders import Images
+from distsgd.runner.data.handover import Handover
 from distsgd.runner.errors import DataError
 from distsgd.runner.machine.lifeline import die_with_parent
+from distsgd.runner.machine.memory import keep_freed_memory
 from distsgd.runner.machine.sockets import make_room
 from distsgd.runner.randomness import seeded_torch
 
 AHEAD_BYTES = 1 << 28  # the limit on prefetched pixels, for all streams of a dataset together
+LEAST_AHEAD = 32  # a prefetched batch is cut into parts of at least this many images, as each part has a cost
 WARNINGS = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGTERM)  # a scheduler sends these to all processes of a job
 
 
+class Reader(Protocol):
+    def read(self, seed: int, epoch: int, numbers: Sequence[int]) -> np.ndarray:
+        """Return uint8 pixels (B, 3, H, W). An image's augmentation depends only on (seed, epoch, number)."""
+
+
 class Source(NamedTuple):
-    """Image files, and the torchvision transform that turns each into a uint8 tensor (3, H, W)."""
+    """A `Reader` of image files, with the torchvision transform that turns a Pillow image into a tensor (3, H, W)."""
 
     images: Images
     transform: Any
 
     def read(self, seed: int, epoch: int, numbers: Sequence[int]) -> np.ndarray:
-        """Return the pixels (B, 3, H, W). An image's augmentation depends only on (seed, epoch, number)."""
         pixels = []
         for number in numbers:
             image = pictures.read(self.images.path(number))
@@ -52,10 +59,9 @@ class Readers:
     """The loader processes of a dataset. All its streams share them, because there may be many virtual workers.
 
     They start with the first stream and end with the last. With 0 processes, the calling thread reads the images.
-    Pixels travel through pipes: /dev/shm is small in containers, and receiving a tensor through it is no faster.
     """
 
-    def __init__(self, sources: Mapping[str, Source], image_bytes: int, processes: int) -> None:
+    def __init__(self, sources: Mapping[str, Reader], image_bytes: int, processes: int) -> None:
         self.sources, self.image_bytes, self.processes = sources, image_bytes, processes
         self.streams = self.images_ahead = 0
         self.lock = threading.RLock()
@@ -64,7 +70,8 @@ class Readers:
     def join(self) -> None:
         self.streams += 1
         if self.processes and self._pool is None:
-            self._pool = ProcessPoolExecutor(self.processes, _context(), _start, (self.sources,))
+            self._handover = Handover()
+            self._pool = ProcessPoolExecutor(self.processes, _context(), _start, (self.sources, self._handover))
             self._threads = ThreadPoolExecutor(2, "batches")
 
     def leave(self) -> None:
@@ -73,6 +80,7 @@ class Readers:
             if self.streams == 0 and self._pool is not None:
                 self._pool.shutdown(cancel_futures=True)
                 self._threads.shutdown(cancel_futures=True)
+                self._handover.close()
                 self._pool = None
 
     def wait_until_ready(self) -> None:
@@ -87,21 +95,31 @@ class Readers:
         depth = max(1, 2 * self.processes // self.streams) if self.processes else 0
         return pending < depth and self.images_ahead * self.image_bytes < AHEAD_BYTES
 
-    def request(self, source: str, seed: int, epoch: int, numbers: Sequence[int], pinned: bool) -> Callable[[], Tensor]:
-        """Divide a batch among all processes. Return a function that waits for its uint8 pixels (B, 3, H, W)."""
+    def request(
+        self, source: str, seed: int, epoch: int, numbers: Sequence[int], pinned: bool, least: int = 1
+    ) -> Callable[[], Tensor]:
+        """Divide a batch among the processes, in parts of at least `least` images.
+
+        Return a function that waits for its uint8 pixels (B, 3, H, W).
+        """
         if self._pool is None:
             return lambda: torch.from_numpy(self.sources[source].read(seed, epoch, numbers))
-        share = -(-len(numbers) // self.processes)
-        starts = range(0, len(numbers), share)
+        share = max(least, -(-len(numbers) // self.processes))
+        place = self._handover.reserve(len(numbers) * self.image_bytes)
         with self._reporting_kills():
-            parts = [self._pool.submit(_read, source, seed, epoch, numbers[at : at + share]) for at in starts]
-        return self._threads.submit(self._concatenate, parts, pinned).result
+            parts = [
+                self._pool.submit(_read, source, seed, epoch, numbers[at : at + share], place[at * self.image_bytes])
+                for at in range(0, len(numbers), share)
+            ]
+        return self._threads.submit(self._collect, parts, place, pinned).result
 
-    def _concatenate(self, parts: Sequence[Future[np.ndarray]], pinned: bool) -> Tensor:
+    def _collect(self, parts: Sequence[Future[tuple[int, ...]]], place: range, pinned: bool) -> Tensor:
+        """Wait until the loaders have written a batch, and copy it into a new tensor."""
         with self._reporting_kills():
-            pixels = [torch.from_numpy(part.result()) for part in parts]
-        shape = sum(map(len, pixels)), *pixels[0].shape[1:]
-        return torch.cat(pixels, out=torch.empty(shape, dtype=torch.uint8, pin_memory=pinned))
+            shapes = [part.result() for part in parts]  # after an error, `place` stays reserved for the other parts
+        pixels = torch.empty(len(place), dtype=torch.uint8, pin_memory=pinned)
+        self._handover.take(place, pixels.numpy())
+        return pixels.view(-1, *shapes[0])
 
     @contextmanager
     def _reporting_kills(self) -> Iterator[None]:
@@ -148,7 +166,7 @@ class Stream:
             wait_for_pixels, numbers = self._pending.popleft()
             self.readers.images_ahead -= len(numbers)
             while self.prefetch and self.readers.may_prefetch(len(self._pending)):
-                if not self._request(self._next + len(self._pending)):
+                if not self._request(self._next + len(self._pending), LEAST_AHEAD):
                     break
         return self.finish(wait_for_pixels(), self.labels[list(numbers)])
 
@@ -166,13 +184,13 @@ class Stream:
             # That must happen before the pool's queue closes, at priority 10.
             self._leave = Finalize(self, self.readers.leave, exitpriority=100)
 
-    def _request(self, draw: int) -> bool:
+    def _request(self, draw: int, least: int = 1) -> bool:
         """Start reading a batch. Return False if there is no such batch."""
         if (selected := self.select(draw)) is None:
             return False
         epoch, numbers = selected
         self.readers.images_ahead += len(numbers)
-        pixels = self.readers.request(self.source, self.seed, epoch, numbers, pinned=self.device.type == "cuda")
+        pixels = self.readers.request(self.source, self.seed, epoch, numbers, self.device.type == "cuda", least)
         self._pending.append((pixels, numbers))
         return True
 
@@ -181,16 +199,18 @@ class Stream:
         self._pending.clear()
 
 
-_sources: Mapping[str, Source]  # set in each loader process
+_sources: Mapping[str, Reader]  # these two are set in each loader process
+_handover: Handover
 
 
-def _start(sources: Mapping[str, Source]) -> None:
+def _start(sources: Mapping[str, Reader], handover: Handover) -> None:
     """Set up a loader process. It ignores signals to the whole job, and ends with its training process."""
-    global _sources
-    _sources = sources
+    global _sources, _handover
+    _sources, _handover = sources, handover
     for number in (signal.SIGINT, *WARNINGS):
         signal.signal(number, signal.SIG_IGN)
     die_with_parent()
+    keep_freed_memory()
     torch.set_num_threads(1)
 
 
@@ -200,8 +220,11 @@ def _answer_after(seconds: float) -> int:
     return os.getpid()
 
 
-def _read(source: str, seed: int, epoch: int, numbers: Sequence[int]) -> np.ndarray:
-    return _sources[source].read(seed, epoch, numbers)
+def _read(source: str, seed: int, epoch: int, numbers: Sequence[int], at: int) -> tuple[int, ...]:
+    """Hand over the pixels of these images, and return the shape of one."""
+    pixels = _sources[source].read(seed, epoch, numbers)
+    _handover.put(pixels, at)
+    return pixels.shape[1:]
 
 
 def _context() -> BaseContext:

@@ -1,5 +1,6 @@
 """Decode image files."""
 
+import io
 import os
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from distsgd.runner.data.files import bad_file, note
+from distsgd.runner.errors import DataError
 
 if TYPE_CHECKING:
     from PIL import Image
@@ -19,19 +21,20 @@ ENDINGS = (
 )
 OTHERS = (".heic", ".heif", ".jxl", ".svg", ".dng", ".cr2", ".cr3", ".nef", ".arw")  # Pillow cannot read these
 TRIED_BYTES = 1 << 23
+REPLACE = "replace or delete it"
 
 
-def read(path: str) -> "Image.Image":
-    """Return an image in 8-bit RGB.
+def read(path: str, content: bytes | None = None) -> "Image.Image":
+    """Return an image in 8-bit RGB. `content` holds the file's bytes, if the caller has read them already.
 
     Like torchvision, this takes the first frame of an animation, and ignores transparency and the EXIF orientation.
     Unlike torchvision, it scales 16-bit images to 8 bits.
     """
     from PIL import Image, UnidentifiedImageError
 
-    remedy = "replace or delete it"
+    remedy = REPLACE
     try:
-        with Path(path).open("rb") as file:
+        with Path(path).open("rb") if content is None else io.BytesIO(content) as file:
             image: Image.Image = Image.open(file)
             if image.mode in ("I", "F") or image.mode.startswith("I;16"):
                 has_16 = image.mode.startswith("I;16") or image.format in ("PNG", "PPM")  # these have no 32-bit form
@@ -47,7 +50,11 @@ def read(path: str) -> "Image.Image":
         why, remedy = str(error), "save it with 8 or 16 bits per pixel"
     except Exception as error:  # Pillow's decoders can raise almost anything
         why = str(error).partition("\n")[0] or type(error).__name__
-    raise bad_file(path, f"cannot be read as an image ({why})", remedy)
+    raise unreadable(path, why, remedy)
+
+
+def unreadable(path: str, why: str, remedy: str = REPLACE) -> DataError:
+    return bad_file(path, f"cannot be read as an image ({why})", remedy)
 
 
 class _UnknownWhiteError(ValueError):

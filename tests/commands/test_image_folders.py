@@ -75,3 +75,17 @@ def test_in_a_small_folder_it_is_told_before_the_run(tmp_path: Path, here: Calla
     assert "train/dark/3.png cannot be read as an image" in done.stderr
     assert len(done.stderr.splitlines()) == 1
     assert not runs(tmp_path)
+
+
+def test_a_folder_is_packed_checked_and_trained_on(tmp_path: Path) -> None:
+    root = make(tmp_path / "images")
+    first, again = (
+        type_in("pack", each, "--size=20", cwd=tmp_path, command="experiments") for each in ("images/", str(root))
+    )
+    assert (first.status, again.status) == (0, 0), first.stderr + again.stderr
+    assert ["up to date" in each.stdout for each in (first, again)] == [False, True]
+    shutil.rmtree(root)
+    learning = ("optimizer.lr=0.05", "schedule=constant", first.stdout.split()[-1])
+    done = type_in(*IMAGES, *learning, "launcher=simulated", "cluster=laptop", cwd=tmp_path)
+    assert "top-1 100.00 %" in done.lines[-1], done.stderr
+    assert content(the_run(tmp_path) / "summary.json")["data"] == "images.packed"
