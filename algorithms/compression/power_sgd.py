@@ -44,6 +44,10 @@ class PowerSGD(Compression):
             raise ConfigError("compression.rank", self.rank, "must be 1 or more")
 
     async def mean(self, worker: Worker, x: Vector, group: Group, memory: Memory) -> Vector:
+        if not isinstance(x, Tensor):  # problem=none has no real vectors
+            for _ in "PQ":
+                await worker.all_reduce(x[: math.ceil(self.share_by_shape(worker.layers) / 2 * x.numel())], group)
+            return x
         thin = [layer for layer in worker.layers if self.pays(layer)]
         whole = [layer for layer in worker.layers if not self.pays(layer)]
         if not thin:

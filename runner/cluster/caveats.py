@@ -7,6 +7,7 @@ from distsgd.runner.cluster.rings import NCCL_IN_FLIGHT
 from distsgd.runner.schema import Config
 
 NOTICEABLE = 1.1
+FASTEST_TCP = 2.5e9  # bytes per second, as in conf/cluster/cloud_25g.yaml
 
 
 def caveats(config: Config) -> Iterator[str]:
@@ -15,6 +16,12 @@ def caveats(config: Config) -> Iterator[str]:
             "cost=resnet50_v100 takes 271 ms, a whole iteration of a 2019 system; "
             "for the GPU alone (87 ms), use cost=resnet50_v100_fp32"
         )
+    if (
+        config.nodes > 1
+        and config.cluster["inter"].get("window_bytes")
+        and make.network(config).inter.rate() > FASTEST_TCP
+    ):
+        yield "TCP rarely carries more than 20 Gbit/s; without RDMA, do not assume a higher bandwidth"
     if config.nodes == 1 or config.cluster["reduction"] != "ring" or "cluster.reduction" in config.typed:
         return
     name, link = f"cluster={config.choices.get('cluster')}", make.network(config).inter

@@ -82,6 +82,25 @@ def cost_overrides(words: list[str], parameters: str | None, seconds: float | No
     return [f"cost.{key}={value}" for key, value in given.items() if value]
 
 
+def _layer_overrides(words: list[str]) -> list[str]:
+    """Give PowerSGD the shapes of the layers: those of the cost's network, of the model, or else of a GPT."""
+    from distsgd.runner.configuration.compose import compose
+    from distsgd.runner.identity import BY_SHAPE
+    from distsgd.runner.planning import measuring
+
+    if not any(key_of(word) == "compression" for word in words):
+        return []
+    [(config, _)] = compose([word for word in words if not key_of(word).startswith("algorithm.")])
+    if (config.compression or {}).get("_target_") not in BY_SHAPE or config.cost["network"]:
+        return []
+    if any(key_of(word) in ("model", "model._target_") for word in words):
+        shapes = measuring.shapes_of(words)
+    else:
+        shapes = measuring.shapes_of_a_gpt(config.cost["message_bytes"] / 4)
+        typer.echo("the compression assumes the layers of a GPT of this size; add model=... for your own", err=True)
+    return [f"cost.network={{_target_:distsgd.runner.training.proportions.of_shapes,shapes:{shapes}}}"]
+
+
 def _length(steps: str | None, samples: str | None, batch: str | None) -> float | None:
     """Return the steps of the whole run. For a number of samples, return the steps that one machine would need."""
     if samples is None and batch is None:
@@ -130,6 +149,7 @@ def plan(
         chosen = [name.strip() for name in methods.split(",")] if methods else None
         left_out: dict[str, list[str]] = {}
         words += cost_overrides(words, parameters, seconds)
+        words += _layer_overrides(words)
         words = [word for word in words if key_of(word).partition(".")[0] not in ("model", "dataset")]
         ways = planning.ways(words, chosen, [*map(int, every)], left_out)
         config = ways[0].asked.config

@@ -35,9 +35,10 @@ def make_compression(config: Config, algorithm: object) -> "Compression | None":
     check_compression(compression, algorithm, config.workers, name, method)
     if getattr(algorithm, "sends", None) == {"differences"} and "compression.feedback" in config.typed:
         raise ConfigError("compression.feedback", ..., f"{method} corrects compression errors itself", "leave it out")
-    if config.timing_only and not isinstance(compression, Encoding):
-        problem = "needs the model's layers, and problem=none has no model"
-        raise ConfigError("compression", name, problem, "use e.g. int8 or top_k")
+    has_layers = hasattr(compression, "share_by_shape") and config.cost.get("network")
+    if config.timing_only and not (isinstance(compression, Encoding) or has_layers):
+        problem = "needs the shapes of the layers, which a plan or problem=none only knows from cost.network"
+        raise ConfigError("compression", name, problem, "choose a cost that has one, or use e.g. int8 or top_k")
     return compression
 
 

@@ -1,4 +1,4 @@
-"""The switch process owns the emulated hosts. They disappear when it and the run's processes have exited."""
+"""The switch process owns the emulated hosts. They disappear once the switch and all workers have exited."""
 
 import multiprocessing
 import os

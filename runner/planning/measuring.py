@@ -8,7 +8,11 @@ from typing import NamedTuple
 import torch
 
 from distsgd.runner.configuration.compose import compose
+from distsgd.runner.configuration.factories import make_model
+from distsgd.runner.configuration.inherited import drop_unused_settings
 from distsgd.runner.configuration.resolve import resolve
+from distsgd.runner.data import prepare
+from distsgd.runner.schema import Config
 from distsgd.runner.training.simulation import Simulation
 
 REPEATS, LIMIT_S = 20, 20.0
@@ -36,3 +40,16 @@ def measured(typed: Sequence[str], seconds: float | None = None) -> Own:
         times.append(time.perf_counter() - start_s)
     simulation.close()
     return Own(problem.x0.numel(), seconds or statistics.median(times[1:]))  # the first gradient is a warm-up
+
+
+def shapes_of(typed: Sequence[str]) -> list[list[int]]:
+    """Return the shapes of the model's trainable parameters."""
+    config = Config(compose(typed)[0][0])
+    drop_unused_settings(config)
+    return [[*each.shape] for each in make_model(config, prepare(config.dataset)).parameters() if each.requires_grad]
+
+
+def shapes_of_a_gpt(parameters: float) -> list[list[int]]:
+    """Return the matrices of one block of a GPT of this size, whose width is 64 times its depth as in GPT-2."""
+    width = round((64 * parameters / 12) ** (1 / 3))
+    return [[3 * width, width], [width, width], [4 * width, width], [width, 4 * width]]

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 
 SHARES = (0.5, 0.8, 0.9, 0.95, 0.99)  # the table gives the bandwidth needed to compute for these shares of the time
 TARGET = 0.9  # the share that the figure and the advice on intervals aim for
+ENOUGH = 0.8  # a well-known method that reaches this share is advised before any other
 BIT = 1 / 8
-FASTEST_TCP = 20e9 * BIT  # as in conf/cluster/cloud_25g.yaml
 LINES = 8  # the most lines in the figure
 ALIKE = 2e-3  # methods share a row if their step times differ by at most this fraction
 BASELINE, PERIODIC_BASELINE = "allreduce", "local_sgd"
@@ -133,6 +133,8 @@ def smallest_interval(ways: Sequence[Way], computing: float) -> tuple[Way, int] 
 def advice(ways: Sequence[Way], nodes: int) -> str:
     """Name the simplest way to keep the machines busy, or else the fastest one."""
     steady = [way for way in ways if not way.asked.config.asynchronous] or ways  # others may be fast by not averaging
+    usual = [way for way in steady if way.names[0] in WELL_KNOWN and way.computing >= ENOUGH]
+    steady = usual or steady  # methods that hide more of the waiting apply late updates, and often learn less
     if busy := [way for way in steady if way.computing >= TARGET]:
         way = min(busy, key=lambda way: (BASELINE not in way.names, way.asked.steps_between or 1))
     else:
@@ -205,8 +207,6 @@ def _assumptions(config: Config) -> list[str]:
             notes.append(
                 f"Delays and overheads limit an all-reduce to {rate / link['bandwidth']:.0%} of the link speed."
             )
-    if link.get("window_bytes") and network.inter.rate() > FASTEST_TCP:
-        notes.append(f"TCP rarely carries more than {speed(FASTEST_TCP)}. Without RDMA, plan with --bandwidth 20G.")
     return notes + [f"{note}." for note in caveats(config)]
 
 

@@ -114,6 +114,8 @@ class Answer:
                 f"Your model is {task.shrinkage:,.{1 if task.shrinkage < 10 else 0}f} times as large. Only its time "
                 "and message size were used, so tune its learning rate yourself."
             )
+        if task.is_stand_in and self.winner.get("compression") == "power_sgd":
+            notes.append("A small model can flatter PowerSGD by a fifth, so also try the next method in the table.")
         notes += self._real_run()
         if (alone := self.means.get(self.race.alone)) and (together := self.means.get(self.race.allreduce)):
             notes.append(

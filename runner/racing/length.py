@@ -53,8 +53,10 @@ def _step_s(task: Task) -> float:
 def _measured_s(task: Task, alone: Candidate) -> float:
     config, ends_s = resolve(composed([*task.line(alone, 40, 0), "launcher.threads=1"])), []
 
+    clock = time.perf_counter if config.device == "cuda" else time.process_time  # other load must not be remembered
+
     def stepped(*_: object) -> None:
-        ends_s.append(time.perf_counter())
+        ends_s.append(clock())
         if len(ends_s) > 2 and ends_s[-1] - ends_s[0] > 2:  # seconds; a large model needs no more steps
             simulation.cluster.engine.stop()
 

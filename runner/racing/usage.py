@@ -17,6 +17,8 @@ def command(task: Task, winner: Candidate, steps: float | None) -> str:
     is_modelled = bool({"launcher=simulated", "launcher=emulated"} & {*task.typed})
     words = without(task.typed, *(() if is_modelled else ONLY_SIMULATED))
     words = [*winner.words, *(overridden(words, ["nodes=1"]) if winner.method == ALONE else words)]
+    if "launcher=emulated" in words and task.config.cluster["reduction"] == "nccl":
+        words = overridden(words, ["cluster.reduction=gloo"])  # emulated hosts cannot use NCCL
     if "gpus_per_node=1" not in words and ":" not in winner.method:
         words.append("algorithm.worker=node")
     if task.is_text and not task.has_typed("model"):

@@ -29,7 +29,7 @@ from distsgd.runner.runtimes.virtual.failure_injection import Mishaps
 from distsgd.runner.runtimes.virtual.messages import LocalBatchQueue
 from distsgd.runner.runtimes.virtual.simulator import Cluster, VirtualWorker
 from distsgd.runner.schema import Config
-from distsgd.runner.training.proportions import whole_bytes
+from distsgd.runner.training.proportions import modelled_layers, whole_bytes
 
 OnStep = Callable[[VirtualWorker, Vector], None]
 
@@ -66,6 +66,8 @@ class Simulation:
         )
         if problem is not None:
             self.cluster.layers = placed(problem.layers)
+        elif hasattr(compression, "share_by_shape"):
+            self.cluster.layers = modelled_layers(config)
         graph = make_graph(config, self.algorithm, self.size, self.per_epoch)
         everyone = Group(tuple(range(self.size)))
         draws = configs.iterations(config, self.per_epoch) if steps is None else steps

@@ -51,6 +51,11 @@ def test_a_small_model_races_itself_and_keeps_its_learning_rate():
     assert {"optimizer.lr=0.01", "steps=77"} < {*shlex.split(usage.command(task, ONE, 77.2))}
 
 
+def test_a_command_for_emulated_hosts_does_not_ask_for_nccl():
+    words = shlex.split(usage.command(task_of("dataset=digits launcher=emulated cluster.reduction=nccl"), ONE, None))
+    assert [word for word in words if word.startswith("cluster.reduction")] == ["cluster.reduction=gloo"]
+
+
 def test_one_machine_is_not_the_slow_one():
     track = Track(task_of("dataset=digits cluster.compute.slow={0:3.0}"), 0)
     assert track.pace(ONE).seconds == pytest.approx(0.1)

@@ -45,7 +45,7 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "launchers": "machine runs emulation configuration training",
     "studies": "runs configuration report",
     "claims": "runs report studies",
-    "planning": "cluster configuration report training",
+    "planning": "data cluster configuration report training",
     "racing": "machine data runs cluster configuration report training launchers planning",
     "commands": "machine data runs cluster emulation configuration runtimes.real launchers report studies claims "
     "planning racing",

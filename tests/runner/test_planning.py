@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import math
 from functools import cache
 
 import pytest
+import torch
+from harness import configure
 from matplotlib.figure import Figure
 from typer.testing import CliRunner
 
@@ -18,6 +21,7 @@ from distsgd.runner.errors import ConfigError
 from distsgd.runner.experiments import app
 from distsgd.runner.identity import ledger
 from distsgd.runner.planning.clock import Asked, has_interval
+from distsgd.runner.planning.measuring import shapes_of_a_gpt
 from distsgd.runner.planning.methods import TIMES_ALONE, on_cluster
 from distsgd.runner.planning.plan import Budget, advice, figure, smallest_interval, table, ways
 from distsgd.runner.training.simulation import Simulation
@@ -321,6 +325,32 @@ def test_the_time_of_a_gradient_decides_between_allreduce_and_sgp(tmp_path, no_f
 def test_the_advice_is_the_shortest_interval_that_keeps_the_machines_busy():
     assert "local_sgd with an interval of 200" in advice(ways(CLUSTER, ["allreduce", "local_sgd"], [10, 200, 500]), 4)
     assert advice(ways(CLUSTER, ["allreduce"], [10]), 4).startswith("Use one machine")
+
+
+def test_the_advice_prefers_a_well_known_method_that_is_almost_as_busy():
+    methods = ["local_sgd", "eager_diloco"]
+    assert "local_sgd" in advice(ways(CLUSTER, methods, [100]), 4)  # 87 % against 100 %
+    assert "eager_diloco" in advice(ways(CLUSTER, methods, [20]), 4)
+
+
+def test_power_sgd_is_planned_with_the_bytes_that_training_sends(tmp_path, no_figure):
+    shared = ("compression=power_sgd", "model=mlp", "model.hidden=[512]", "cluster=10gbe", "cluster.inter.latency_s=0")
+    options = ("--nodes", "2", "--bandwidth", "1M", "--seconds", "0.1", "--methods", "allreduce", "--format", "json")
+    [planned] = json.loads(experiments(*shared, *options, "--figure", str(tmp_path / "a.png")).stdout)["rows"]
+    cluster = ("nodes=2", "gpus_per_node=1", "cluster.inter.bandwidth=125000", "cost.seconds_per_gradient=0.1")
+    simulation = Simulation(configure(*shared, *cluster, "launcher=simulated", "device=cpu"), torch.device("cpu"), 1)
+    with contextlib.closing(simulation):
+        simulation.run(lambda *_: None)
+    assert planned["step_s"] == pytest.approx(simulation.cluster.engine.now, rel=0.005)
+    assert planned["step_s"] > 0.2
+
+
+def test_without_a_model_power_sgd_assumes_a_gpt_and_says_so(tmp_path, no_figure):
+    done = experiments(
+        *WORKLOAD, "compression=power_sgd", "--methods", "allreduce", "--figure", str(tmp_path / "a.png")
+    )
+    assert (done.exit_code, "GPT" in done.stderr) == (0, True)
+    assert sum(map(math.prod, shapes_of_a_gpt(12 * 12 * 768**2))) == 12 * 768**2  # a block of GPT-2
 
 
 def test_a_model_can_be_named_by_its_target(tmp_path, no_figure):
