@@ -126,16 +126,16 @@ def squares(shape: tuple[int, ...], longest: int) -> tuple[int, int, int, int]:
 def transform(x: Tensor, shape: tuple[int, int, int, int], back: bool = False) -> Tensor:
     """Transform a flat layer (p a q b,) into its chunks' cosine coefficients (p q, a b), or `back`."""
     p, a, q, b = shape
-    A, B = cosines(a).to(x), cosines(b).to(x)
+    A, B = cosines(a, x.dtype, x.device), cosines(b, x.dtype, x.device)
     if back:
         return (A.T @ x.view(p, q, a, b) @ B).transpose(1, 2).flatten()
     return (A @ x.view(p, a, q, b).transpose(1, 2) @ B.T).view(p * q, a * b)
 
 
 @lru_cache(maxsize=1000)
-def cosines(length: int) -> Tensor:
+def cosines(length: int, dtype: torch.dtype = torch.float64, device: torch.device | None = None) -> Tensor:
     """Return the orthonormal DCT-II matrix."""
     k = torch.arange(length, dtype=torch.float64)
     matrix = torch.cos(torch.pi / length * (k + 0.5) * k[:, None]) * math.sqrt(2 / length)
     matrix[0] /= math.sqrt(2)
-    return matrix
+    return matrix.to(device, dtype)

@@ -41,7 +41,7 @@ class SPARTA(Stepwise):
         x = worker.descend(s.x, await worker.gradient(s.x))
         number = math.ceil(self.share * x.numel())
         if isinstance(x, Tensor):
-            places = random_places(x.numel(), number, worker.random("places", s.k)).to(x.device)
+            places = random_places(x.numel(), number, worker.random("places", s.k), x.device)
             x = x.index_copy(0, places, await worker.all_reduce(x[places], worker.everyone))
         else:  # problem=none has no real vectors
             await worker.all_reduce(x[:number], worker.everyone)

@@ -251,7 +251,7 @@ class Algorithm(Protocol):
             These can be compressed. The default, "parameters", cannot.
         goes_on: it can continue while workers are absent, because it only takes means and awaits each at once.
 
-    For `distsgd.DistributedOptimizer`. Subclasses do not inherit it:
+    For GPUs and for `distsgd.DistributedOptimizer`. Subclasses do not inherit it:
         steps_in_place: it only passes each gradient to `descend`, and never reads the old x afterwards. The optimizer
             then works on the model directly, which saves two copies per step.
 

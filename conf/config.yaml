@@ -28,6 +28,8 @@ batch_size: null           # per GPU (per process on a CPU); null: min(32, train
 seed: 0
 device: auto               # auto | cpu | cuda
 backend: auto              # auto | gloo | nccl; gloo with device=cuda stages messages through the host
+precision: auto            # auto: on GPUs bfloat16, and torch.compile for long runs; on CPUs float32 |
+                           # bfloat16 | tf32 | float32 (for exact comparisons). See docs/guide.md
 threads_per_worker: 1      # CPU threads of each process; changes rounding
 
 evaluation:
@@ -48,7 +50,7 @@ results_dir: results       # relative to the current directory
 rerun: false               # run again even if this run has finished
 dry_run: false             # print what would be run, and write nothing
 checkpoint_every: null     # iterations between checkpoints; null: only when a scheduler sends a signal
-record_every: null         # iterations between rows of rank-*.jsonl; null: 1, or more in simulations
+record_every: null         # iterations between rows of rank-*.jsonl; null: 1, 10 on GPUs, or more in simulations
 warmup_iterations: null    # iterations left out of mean times; null: 10, or 0 in simulations
 tensorboard: false         # like recording.tracker=tensorboard, and works next to another tracker
 

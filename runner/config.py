@@ -15,6 +15,7 @@ from distsgd.runner.schema import Composed, Config, Settings
 CHOICES = {
     "device": ("auto", "cpu", "cuda"),
     "backend": ("auto", "gloo", "nccl"),
+    "precision": ("auto", "bfloat16", "tf32", "float32"),
     "evaluation.batch_norm": ("own", "average", "recalibrate"),
     "evaluation.model": ("auto", "mean", "workers", "centre"),
     "evaluation.own": ("always", "end"),

@@ -29,7 +29,7 @@ WITHOUT_TRAINING = {"dataset": "digits", "model": "mlp"}
 """With problem=none these groups have no effect, so the identity always holds these options."""
 OUTSIDE = {
     "choices", "typed", "colon_targets", "servers", "asynchronous", "evaluated_model",
-    "judged_by", "tokens_per_sample", "bytes_per_token",
+    "judged_by", "tokens_per_sample", "bytes_per_token", "speedups", "flops_per_sample",
     "launcher", "results_dir", "rerun", "dry_run", "checkpoint_every", "data",
     "record_every", "warmup_iterations", "tensorboard", "recording",
     "cluster.compute.trace",  # its content is hashed as trace_sha256
@@ -209,7 +209,7 @@ def settings(config: Settings) -> str:
 def settings_told(config: Settings) -> list[str]:
     """Return the same as `settings`, as a list."""
     config = Settings.of(config)
-    hidden = {*ALWAYS, *PROVENANCE, *following_from_steps(config)}
+    hidden = {*ALWAYS, *PROVENANCE, "precision", *following_from_steps(config)}
     changed = _changed(_top_values(config), ledger()[""])
     lr = config.optimizer.get("lr")
     has_own_lr = not follows_rule(config) and lr != ledger_entry(config, "optimizer").get("lr")

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor, nn
+from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.nn.parameter import is_lazy
 
 from distsgd.models.layers import dropout_layers, key_dropout, set_dropout_generator
@@ -83,6 +84,45 @@ def needs_two_samples(node: Mapping[str, Any], shape: tuple[int, ...], classes: 
     except Exception as error:  # a user's code can raise anything; the run reports other errors
         return "more than 1 value per channel" in str(error)
     return False
+
+
+class Profile(NamedTuple):
+    """What decides how a model can be sped up on a GPU."""
+
+    flops: int  # per sample. A backward pass counts as two forward passes, as is usual for MFU
+    has_dropout: bool
+    takes_channels_last: bool  # it has convolutions, and does not `view` their output
+    takes_bfloat16: bool
+
+
+@lru_cache(maxsize=16)
+def profile(frozen: str, shape: tuple[int, ...], classes: int) -> Profile:
+    """Run the model of a JSON node on blank samples. It must have passed `try_network`."""
+    from torch.utils.flop_counter import FlopCounterMode
+
+    node = json.loads(frozen)
+    model = make_network(node, shape, classes, seed=0).eval()
+    # Under no_grad, torch's transformer takes a path that is not counted. So we only drop the activations.
+    dropping = torch.autograd.graph.saved_tensors_hooks(lambda _: None, lambda packed: packed)
+    with kept_generators(), sdpa_kernel(SDPBackend.MATH), dropping, FlopCounterMode(display=False) as counter:
+        model(blank(1, shape))
+    is_ours = node["_target_"].startswith("distsgd.models.")
+    has_convolutions = len(shape) == 3 and any(isinstance(layer, nn.Conv2d) for layer in model.modules())
+
+    def survives(inputs: Tensor, autocast: bool) -> bool:
+        try:
+            with kept_generators(), torch.no_grad(), torch.autocast("cpu", torch.bfloat16, enabled=autocast):
+                model(inputs)
+        except Exception:  # a user's code can raise anything
+            return False
+        return True
+
+    return Profile(
+        flops=3 * counter.get_total_flops(),
+        has_dropout=any(layer.p for layer in dropout_layers(model)),
+        takes_channels_last=has_convolutions and survives(blank(2, shape).to(memory_format=torch.channels_last), False),
+        takes_bfloat16=is_ours or survives(blank(1, shape), True),
+    )
 
 
 def keeps_state(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, chosen: tuple[str, str]) -> bool:

@@ -42,7 +42,8 @@ class LocalOptimizer:
         self.settings = settings = {key: value for key, value in optimizer.items() if key != "reference_lr"}
         self.clip_norm = None if "clip_norm" in accepted else checked(settings.pop("clip_norm", None))
         # A fused step reads and writes each vector once. Torch's default on CPUs does so for every term of the update.
-        if "fused" in accepted:
+        lacks_kernel = like.is_cuda and optimizer["_target_"].endswith(".Adagrad")  # in torch 2.8
+        if "fused" in accepted and not lacks_kernel:
             settings.setdefault("fused", not (settings.get("foreach") or settings.get("differentiable")))
         extra = {"layers": layers} if "layers" in accepted else {}
         self.optimizer: torch.optim.Optimizer = build(settings, "optimizer", [self.parameter], **extra)
@@ -75,7 +76,7 @@ class LocalOptimizer:
         """
 
         def end_point(decay: float) -> float:
-            x = torch.nn.Parameter(torch.ones_like(self.parameter[:1]))
+            x = torch.nn.Parameter(torch.ones(1, dtype=self.parameter.dtype))
             optimizer = build({**self.settings, "weight_decay": decay}, "optimizer", [x])
             for _ in range(2):  # the second step has momentum
                 x.grad = -decay * x.detach()
@@ -116,11 +117,14 @@ class LocalOptimizer:
                 with torch.no_grad():
                     self._bare_step(self.optimizer)
             x, self.parameter.grad = self.parameter.data, None
+        self.count_step()
+        return x
+
+    def count_step(self) -> None:
         self.has_stepped = True
         if not self.paced:
             self.scheduler.step()
             self.steps += 1
-        return x
 
     def forget(self) -> None:
         """Reset the optimizer's state, such as momentum."""

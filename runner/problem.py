@@ -13,6 +13,7 @@ from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.models.layers import dropout_layers
 from distsgd.runner.layered import Layer
+from distsgd.runner.precision import compiles, set_arithmetic, speedups_on
 from distsgd.runner.randomness import generator, seeded_torch
 from distsgd.runner.schema import Config
 
@@ -31,6 +32,7 @@ class Problem:
 
     x holds the trainable parameters in the order of `model.parameters()`. With `channels_last`, convolution weights
     are stored as (out, height, width, in). The model's parameters are views of x, so changing x copies nothing.
+    `images_last` gives only the images that format. Convolutions then use the same fast kernels, and x keeps its order.
     """
 
     def __init__(
@@ -44,9 +46,11 @@ class Problem:
         channels_last: bool = False,
         accumulate: int = 1,
         compile: bool = False,  # noqa: A002  the name that people know from torch
+        images_last: bool = False,
     ) -> None:
         self.seed, self.device, self.dtype = seed, torch.device(device), dtype
         self.channels_last, self.accumulate = channels_last, accumulate
+        self.images_last = images_last or channels_last
         self.model = model.to(self.device, dtype)
         if channels_last:
             self.model.to(memory_format=torch.channels_last)
@@ -58,6 +62,10 @@ class Problem:
         self.draws: bool | None = None  # whether the model uses torch's global generator; known after one gradient
         self.autocast = None if autocast is None else getattr(torch, autocast)
         self.forward: nn.Module = cast("nn.Module", torch.compile(self.model)) if compile else self.model
+        self._plain_loss = self._loss = cross_entropy if autocast is None else _cross_entropy_in_float32
+        if compile and self.device.type == "cuda":  # logits of text take gigabytes; this saves their float32 copy
+            self._loss = torch.compile(self._plain_loss)
+        self._x: Tensor | None = None  # the parameters are views of this
         self.x0 = self.flatten([p.detach() for p in self.parameters])
 
     @cached_property
@@ -79,14 +87,23 @@ class Problem:
             pieces = [piece.permute(0, 2, 3, 1) if piece.dim() == 4 else piece for piece in pieces]
         return torch.cat([piece.reshape(-1) for piece in pieces])
 
-    def look_at(self, x: Tensor) -> None:
-        """Make the model's parameters views of x."""
-        for parameter, piece, shape in zip(self.parameters, x.split(self.sizes), self.shapes, strict=True):
+    def views(self, x: Tensor) -> list[Tensor]:
+        """Return one view of a flat vector for each parameter. This is the inverse of `flatten`."""
+        views = []
+        for piece, shape in zip(x.split(self.sizes), self.shapes, strict=True):
             if self.channels_last and len(shape) == 4:
                 out, channels, height, width = shape
-                parameter.data = piece.view(out, height, width, channels).permute(0, 3, 1, 2)
+                views.append(piece.view(out, height, width, channels).permute(0, 3, 1, 2))
             else:
-                parameter.data = piece.view(shape)
+                views.append(piece.view(shape))
+        return views
+
+    def look_at(self, x: Tensor) -> None:
+        """Make the model's parameters views of x."""
+        if x is not self._x:
+            for parameter, view in zip(self.parameters, self.views(x), strict=True):
+                parameter.data = view
+            self._x = x
 
     def gradient(
         self,
@@ -101,13 +118,46 @@ class Problem:
         `reducer` is the model wrapped in DDP, which averages the gradient during the backward pass. `reduced` is called
         when that is done.
         """
+        if reducer is not None:
+            loss = self.backward(x, batch, key, reducer, reduced)
+            return loss, self.flatten(p.grad for p in self.parameters if p.grad is not None)
+        pieces: tuple[Tensor, ...] = ()
+
+        def add(loss: Tensor) -> None:
+            nonlocal pieces
+            gradients = torch.autograd.grad(loss, self.parameters)
+            pieces = tuple(map(torch.add, pieces, gradients)) if pieces else gradients
+
+        return self._passes(x, batch, key, None, add), self.flatten(pieces)
+
+    def backward(
+        self,
+        x: Tensor,
+        batch: tuple[Tensor, Tensor],
+        key: tuple[int, ...] = (),
+        reducer: DistributedDataParallel | None = None,
+        reduced: Callable[[], None] | None = None,
+    ) -> Tensor:
+        """Like `gradient`, but return only the loss. The gradient stays in each parameter's `grad`."""
+        for parameter in self.parameters:
+            parameter.grad = None
+        loss = self._passes(x, batch, key, reducer, Tensor.backward)
+        if reducer is not None and reduced is not None:
+            reduced()
+        return loss
+
+    def _passes(
+        self,
+        x: Tensor,
+        batch: tuple[Tensor, Tensor],
+        key: tuple[int, ...],
+        reducer: DistributedDataParallel | None,
+        backward: Callable[[Tensor], object],
+    ) -> Tensor:
+        """Run a forward and a backward pass on each part of the batch. Return the mean loss."""
         self.look_at(x)
         self._set_training(True)
-        if reducer is not None:
-            for parameter in self.parameters:
-                parameter.grad = None
         losses: list[Tensor] = []
-        pieces: tuple[Tensor, ...] = ()
         parts = [batch]
         if self.accumulate > 1:
             parts = [*zip(*(each.chunk(self.accumulate) for each in batch), strict=True)]
@@ -115,20 +165,12 @@ class Problem:
             is_last = number == len(parts) - 1
             with contextlib.nullcontext() if reducer is None or is_last else reducer.no_sync():
                 with self._seeded((*key, number) if number else key):
-                    loss = cross_entropy(self._logits(inputs, reducer or self.forward), targets)
+                    loss = self._loss(self._logits(inputs, reducer or self.forward), targets)
                 if len(parts) > 1:
                     loss = loss / len(parts)
                 losses.append(loss.detach())
-                if reducer is None:
-                    gradients = torch.autograd.grad(loss, self.parameters)
-                    pieces = tuple(map(torch.add, pieces, gradients)) if pieces else gradients
-                else:
-                    loss.backward()
-        if reducer is not None:
-            if reduced is not None:
-                reduced()
-            pieces = tuple(p.grad for p in self.parameters if p.grad is not None)
-        return sum(losses[1:], losses[0]), self.flatten(pieces)
+                backward(loss)
+        return sum(losses[1:], losses[0])
 
     def gradients(self, xs: Tensor, images: Tensor, labels: Tensor) -> tuple[Tensor, Tensor]:
         """Return the losses (W,) and gradients (W, d) at W vectors `xs` (W, d), each on its own batch (W, B, ...).
@@ -157,7 +199,7 @@ class Problem:
         samples = 0
         for images, labels in batches:
             logits = self._logits(images, self.model)
-            loss += cross_entropy(logits, labels, reduction="sum").double()
+            loss += self._plain_loss(logits, labels, reduction="sum").double()
             correct += (logits.argmax(-1) == labels).sum()
             samples += labels.numel()
         return Score(int(correct), float(loss), samples)
@@ -183,12 +225,12 @@ class Problem:
         return {name: buffer for name, buffer in self.model.named_buffers() if buffer.is_floating_point()}
 
     def _logits(self, images: Tensor, forward: Callable[[Tensor], Tensor]) -> Tensor:
-        if self.channels_last and images.dim() == 4:
+        if self.images_last and images.dim() == 4:
             images = images.contiguous(memory_format=torch.channels_last)
         if self.autocast is None:
             return forward(images)
         with torch.autocast(self.device.type, self.autocast):
-            return forward(images).float()
+            return forward(images)
 
     def _set_training(self, training: bool) -> None:
         if self.model.training != training:  # train() visits every module, which would slow down each step
@@ -220,15 +262,24 @@ def cross_entropy(logits: Tensor, labels: Tensor, reduction: str = "mean") -> Te
     return nn.functional.cross_entropy(logits, labels, reduction=reduction)
 
 
+def _cross_entropy_in_float32(logits: Tensor, labels: Tensor, reduction: str = "mean") -> Tensor:
+    return cross_entropy(logits.float(), labels, reduction)
+
+
 def make_problem(config: Config, model: nn.Module, device: torch.device | str) -> Problem:
-    config = Config.of(config)
+    """Build the problem with the speed-ups that the device supports. On a GPU, this sets torch's global switches."""
+    config, device = Config.of(config), torch.device(device)
+    speedups = speedups_on(config, device)
+    if device.type == "cuda":
+        set_arithmetic(config, speedups)
     return Problem(
         model,
         seed=config.seed,
         device=device,
         dtype=getattr(torch, config.problem.dtype),
-        autocast=config.problem.autocast,
+        autocast="bfloat16" if "bfloat16" in speedups else config.problem.autocast,
         channels_last=config.problem.channels_last,
         accumulate=config.problem.accumulate,
-        compile=config.problem.compile,
+        compile=compiles(config, device),
+        images_last="channels_last" in speedups,
     )

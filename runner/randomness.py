@@ -19,11 +19,6 @@ if TYPE_CHECKING:
     import torch
     from torch import Tensor
 
-_TWO_64 = 1 << 64
-# SplitMix64's constants (Steele, Lea, Flood, OOPSLA 2014), as the signed numbers that torch.int64 holds.
-_GAMMA = 0x9E3779B97F4A7C15 - _TWO_64
-_FACTOR_1 = 0xBF58476D1CE4E5B9 - _TWO_64
-_FACTOR_2 = 0x94D049BB133111EB - _TWO_64
 _GLOBAL_GENERATOR = threading.RLock()  # all threads of a process share torch's generator
 
 
@@ -83,18 +78,10 @@ def seed_generators(seed: int, purpose: str, *keys: int) -> None:
 
 
 def uniform(seed: int, purpose: str, key: int | Tensor, *keys: int | Tensor) -> Tensor:
-    """Hash each combination of keys to a multiple of 2**-53 in [0, 1), as float64. CPU and CUDA give equal results.
+    """Hash each combination of keys to a multiple of 2**-53 in [0, 1), as float64. See `algorithms.hashing`."""
+    from distsgd.algorithms.hashing import hashed
 
-    Keys are ints or int64 tensors, which broadcast. With one key, the result is output number `key` of SplitMix64.
-    Each further key starts a new SplitMix64 from that output.
-    """
-    import torch
-
-    bits = torch.tensor(stream_seed(seed, purpose))
-    for each in (key, *keys):
-        # int64 wraps around, which is SplitMix64's arithmetic modulo 2**64.
-        bits = _finalise(bits + (torch.tensor(each) if isinstance(each, int) else each) * _GAMMA)
-    return _shift(bits, 11).double() * 2.0**-53
+    return hashed(stream_seed(seed, purpose), key, *keys)
 
 
 def shuffled(places: Tensor, size: int, seed: int, purpose: str, *keys: int) -> Tensor:
@@ -119,14 +106,3 @@ def shuffled(places: Tensor, size: int, seed: int, purpose: str, *keys: int) -> 
     while (beyond := found >= size).any():
         found[beyond] = permute(found[beyond])
     return found
-
-
-def _finalise(z: Tensor) -> Tensor:
-    z = (z ^ _shift(z, 30)) * _FACTOR_1
-    z = (z ^ _shift(z, 27)) * _FACTOR_2
-    return z ^ _shift(z, 31)
-
-
-def _shift(z: Tensor, places: int) -> Tensor:
-    """Shift right and fill with zeros. Torch's >> would copy the sign bit."""
-    return (z >> places) & ((1 << (64 - places)) - 1)

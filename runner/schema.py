@@ -64,6 +64,7 @@ class Schema:
     seed: int = 0
     device: str = "auto"
     backend: str = "auto"
+    precision: str = "auto"
     threads_per_worker: int = 1
     evaluation: EvaluationSchema = field(default_factory=EvaluationSchema)
     server: ServerSchema = field(default_factory=ServerSchema)
@@ -188,6 +189,7 @@ class Settings(_Attributes, dict[str, Any]):
     seed: int
     device: str
     backend: str | None
+    precision: str = "auto"
     threads_per_worker: int
     results_dir: str
     rerun: bool
@@ -249,6 +251,8 @@ class Config(Settings):
     judged_by: str | None = None  # "loss" for text
     tokens_per_sample: int  # only for text
     bytes_per_token: float | None = None
+    speedups: Sequence[str] = ()  # what `precision` switches on, if the device supports it
+    flops_per_sample: int | None = None  # of a forward and a backward pass; only counted for GPUs
     data: str | None = None
     data_fingerprint: str | None = None
 

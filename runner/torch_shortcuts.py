@@ -102,7 +102,8 @@ def lazy_copy(x: Tensor) -> Tensor:
 
 def is_untouched(copy: Tensor) -> bool:
     """Return whether a lazy copy is unchanged and still shares the memory of its original."""
-    return HAS_LAZY_COPIES and copy._version == 0 and torch._C._is_cow_tensor(copy)  # type: ignore[attr-defined]
+    is_unchanged = HAS_LAZY_COPIES and copy.is_cpu and copy._version == 0
+    return is_unchanged and torch._C._is_cow_tensor(copy)  # type: ignore[attr-defined]
 
 
 def version(x: object) -> int:

@@ -12,11 +12,11 @@ from distsgd.runner.optimizer import OURS
 from distsgd.runner.schema import Config
 
 
-def optimizer_of(model: nn.Module, config: Config) -> torch.optim.Optimizer:
+def optimizer_of(model: nn.Module, config: Config, fused: bool | None = None) -> torch.optim.Optimizer:
     """Return torch's SGD for images. For text, return fused AdamW with weight decay on matrices only."""
     settings = {k: v for k, v in config["optimizer"].items() if k not in {"_target_", *OURS}}
     if config.get("judged_by") != "loss":
-        return torch.optim.SGD(model.parameters(), **settings)
+        return torch.optim.SGD(model.parameters(), fused=fused, **settings)
     matrices: dict[str, Any] = {"params": [p for p in model.parameters() if p.dim() > 1]}
     rest: dict[str, Any] = {"params": [p for p in model.parameters() if p.dim() <= 1], "weight_decay": 0.0}
     return torch.optim.AdamW([matrices, rest], fused=True, **settings)

@@ -15,8 +15,12 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Encoding, Memory
+from distsgd.algorithms.hashing import hashed
 from distsgd.algorithms.worker import Group, Vector, Worker
 from distsgd.errors import ConfigError
+
+CPU = torch.device("cpu")
+FEW_PLACES = 4096  # a CPU draws these sooner than it could launch the kernels
 
 
 @dataclass
@@ -79,7 +83,7 @@ class RandomK(Sparse):
         return zeros.index_copy_(1, self.places(like, stream), sent[0])
 
     def places(self, rows: Tensor, stream: Random) -> Tensor:
-        return random_places(rows.shape[1], self.count(rows), stream).to(rows.device)
+        return random_places(rows.shape[1], self.count(rows), stream, rows.device)
 
     async def mean(self, worker: Worker, x: Vector, group: Group, memory: Memory) -> Vector:
         if not isinstance(x, Tensor):  # problem=none has no real vectors
@@ -94,9 +98,16 @@ class RandomK(Sparse):
         return torch.zeros_like(x).index_copy_(0, places, received)
 
 
-def random_places(length: int, number: int, stream: Random) -> Tensor:
-    """Return ascending random indices, one from each of `number` equal slices. The cost does not grow with `length`."""
-    generator = torch.Generator().manual_seed(stream.getrandbits(63))
-    begin = torch.arange(number + 1) * length // number
-    inside = torch.rand(number, generator=generator, dtype=torch.float64) * begin.diff()
-    return begin[:-1] + inside.long()
+def random_places(length: int, number: int, stream: Random, device: torch.device = CPU) -> Tensor:
+    """Return ascending random indices, one from each of `number` equal slices. The cost does not grow with `length`.
+
+    A GPU draws many indices itself, because a CPU would take as long as a gradient. It gets other ones than a CPU.
+    """
+    seed, on_gpu = stream.getrandbits(63), device.type != "cpu" and number > FEW_PLACES
+    counted = torch.arange(number + 1, device=device if on_gpu else CPU)
+    if on_gpu:
+        draws = hashed(seed, counted[1:])
+    else:
+        draws = torch.rand(number, generator=torch.Generator().manual_seed(seed), dtype=torch.float64)
+    begin = counted * length // number
+    return (begin[:-1] + (draws * begin.diff()).long()).to(device, non_blocking=True)

@@ -1,4 +1,5 @@
 # Train the model on the dataset with the cross-entropy loss. These keys set how gradients are computed.
+# On GPUs, `precision` switches on autocast, channels_last and compile, unless you type the key on the command line.
 kind: supervised
 dtype: float32             # float32 | float64 (exactness tests)
 autocast: null             # null | bfloat16: mixed precision in the forward pass

@@ -17,7 +17,7 @@ from distsgd.runner.build import build, locate, misplaced, nearest
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration import letters
 from distsgd.runner.configuration.compressing import check_compression
-from distsgd.runner.configuration.factories import methods_in
+from distsgd.runner.configuration.factories import methods_in, steps_in_place
 from distsgd.runner.configuration.graphs import checked_graph
 from distsgd.runner.schema import Node
 from distsgd.runner.yaml_files import read_yaml
@@ -41,7 +41,7 @@ class Method:
 
     @cached_property
     def steps_in_place(self) -> bool:
-        return all(vars(type(part)).get("steps_in_place") for part in methods_in(self.algorithm))
+        return steps_in_place(self.algorithm)
 
     @property
     def classes(self) -> str:

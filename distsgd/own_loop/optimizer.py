@@ -220,6 +220,7 @@ class DistributedOptimizer(Optimizer):
         `wait_s` is the time spent waiting for messages.
         """
         worker = self._stepper.worker
+        worker.clock.now()  # counts the waits that a GPU has not reached yet
         return {
             "steps": worker.draw,
             "bytes_sent": worker.split.bytes_sent,

@@ -30,9 +30,11 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
     boundary = stepper.boundary("state_dict()")
     if layout.per_worker > 1 and instances_in(boundary.state, Request | Composed):
         stepper.watch.meet("state_dict()", layout.row)  # each process receives a share of the messages in flight
+    worker.clock.now()  # counts the waits that a GPU has not reached yet
     counted = worker.split.state()
     with stepper.watch:
         state = encode(boundary.state)
+    worker.clock.now()
     worker.split.wait_s = counted["wait_s"]
     x, statistics = own or (flat.read(), flat.statistics())
     x = next((each for each in instances_in(boundary.state, Tensor) if _equal(each, x)), x)  # store it only once

@@ -13,7 +13,7 @@ from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.inner import Inner
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.method import Method
-from distsgd.runner.machine.clock import TrainingClock
+from distsgd.runner.machine.clock import clock_for
 from distsgd.runner.runtimes.encoding import instances_in
 from distsgd.runner.runtimes.handles import Composed
 from distsgd.runner.runtimes.real.driver import drive
@@ -56,8 +56,7 @@ class LoopWorker(ProcessWorker):
     def __init__(self, layout: Layout, inner: Inner, method: Method, steps_per_epoch: int | None, seed: int) -> None:
         if not method.synchronous:
             layout.allow_asynchronous_messages()
-        device = inner.flat.device
-        clock = TrainingClock(torch.cuda.current_stream(device).synchronize if device.type == "cuda" else None)
+        clock = clock_for(inner.flat.device)
         super().__init__(
             layout,
             problem=cast("Any", inner.flat),
@@ -123,7 +122,7 @@ class LoopWorker(ProcessWorker):
         return self._exchanges[-1]
 
     def mean_of(self, x: Vector, group: Group) -> MeanRequest:
-        request = MeanRequest(self, x, group)  # it makes its own copy
+        request = super().mean_of(x, group)
         self._means += request.works
         return request
 

@@ -1,16 +1,18 @@
 """`experiments doctor --gpu`: checks that each method reaches the same loss on GPUs as on CPUs."""
 
+import os
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from distsgd.runner.commands.findings import Finding
 from distsgd.runner.runs.folder import RunFolder
 
-SMALL = ("nodes=2", "steps=12", "model.hidden=[16]", "problem.dtype=float64", "evaluation.own=end", "launcher=local")
+SMALL = ("nodes=2", "steps=12", "model.hidden=[16]", "evaluation.own=end", "launcher=local")
+EXACT = "problem.dtype=float64"
 TOLERANCE = 1e-6  # relative
 TIMEOUT_S = 300
 
@@ -40,18 +42,23 @@ def numbers(device: str = "cuda") -> Iterator[Finding]:
     backend = "nccl" if gpus > 1 else "gloo"  # gloo lets two processes share a GPU
     names = methods()
     with tempfile.TemporaryDirectory() as place:
-        on_gpu = _runs(names, Path(place, "gpu"), f"device={device}", f"backend={backend}")
-        on_cpu = _runs(names, Path(place, "cpu"), "device=cpu")
+        on_gpu = final_losses(names, Path(place, "gpu"), EXACT, f"device={device}", f"backend={backend}")
+        on_cpu = final_losses(names, Path(place, "cpu"), EXACT, "device=cpu")
         for method in names:
             yield _compared(method, on_gpu[method], on_cpu[method], backend)
 
 
-def _runs(names: Sequence[str], place: Path, *typed: str) -> dict[str, float | str]:
+def final_losses(
+    names: Sequence[str], place: Path, *typed: str, variables: Mapping[str, str] | None = None
+) -> dict[str, float | str]:
     """Run the methods, and return the final loss or the error of each."""
     sweep = ["-m", f"algorithm={','.join(names)}", *SMALL, *typed, f"results_dir={place}"]
     command = [sys.executable, "-c", "from distsgd.runner.main import main; main()", *sweep]
+    environment = {**os.environ, **(variables or {})}
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, stdin=subprocess.DEVNULL)
+        done = subprocess.run(
+            command, capture_output=True, text=True, timeout=TIMEOUT_S, stdin=subprocess.DEVNULL, env=environment
+        )
         error = (done.stderr.strip().splitlines() or ["the run did not start"])[-1]
     except subprocess.TimeoutExpired:
         error = f"timed out after {TIMEOUT_S} s"

@@ -13,12 +13,14 @@ from pathlib import Path
 from distsgd.runner.launchers.queue import Job
 from distsgd.runner.launchers.tail import Tail
 from distsgd.runner.report.formats import Cell, Column, Table
+from distsgd.runner.runs import configured
 from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import duration, score_key
 from distsgd.runner.runs.order import natural_order
 from distsgd.runner.runs.run import ACTIVE, Run
+from distsgd.runner.runs.throughput import speed_so_far
 
 TAIL_BYTES = 4096  # enough for more than ten rows
 IN_TITLE = ("algorithm", "nodes", "gpus_per_node", "seed", "experiment", "+experiment", "launcher", "results_dir")
@@ -36,6 +38,7 @@ COLUMNS = (
     Column("epoch", "epoch", "count"),
     Column("time", "time", "count", spare=6),
     Column("left", "left", "count", spare=1),
+    Column("speed", "speed", spare=4),
     Column("job_left", "job's limit", "count", spare=7),
     Column("restarts", "restarts", "count", spare=4),
     Column("top1", "top-1 (%)", "accuracy", spare=2),
@@ -85,6 +88,7 @@ def _row(run: Run, job: Job | None, overrides: Sequence[str]) -> Row:
         "clock": values.get("clock"),
         "time_s": values.get("training_time_s"),
         "left_s": None,
+        "speed": None,
         "job_left": job.left if job and status == "running" else None,
         "restarts": run.state.get("restarts") or 0,
         **{kind: values.get(kind) if kind == judged_by else None for kind in ("top1", "loss")},
@@ -103,9 +107,14 @@ def _add_progress(row: Row, run: Run, judged_by: str) -> None:
     if evaluations := tail(files.evaluations_file):
         score = evaluations[-1].get(score_key(judged_by, run.values.get("evaluated_model")))
         row[judged_by] = math.nan if has_diverged(evaluations[-1]) else score
-    if records := [record for record in (*tail(files.rows_file(0)), *evaluations) if "step" in record]:
+    rows = tail(files.rows_file(0))
+    if records := [record for record in (*rows, *evaluations) if "step" in record]:
         last = max(records, key=lambda record: record["step"])
         row |= {key: last.get(key) for key in ("epoch", "time_s", "clock")}
+    if row["status"] == "running" and row["clock"] == "wall":
+        with suppress(LookupError, TypeError, ValueError, ZeroDivisionError):  # too few rows, or a damaged file
+            rate = (rows[-1]["samples"] - rows[0]["samples"]) / (rows[-1]["time_s"] - rows[0]["time_s"])
+            row["speed"] = speed_so_far(files, configured.whole(files.config_file), rate)
     if row["status"] == "running" and row["epoch"] and row["epochs"]:
         with suppress(ValueError):  # state.json has no valid time
             wall_s = row["time_s"]

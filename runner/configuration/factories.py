@@ -53,6 +53,11 @@ def methods_in(algorithm: Algorithm) -> Iterator[Algorithm]:
             yield from methods_in(getattr(algorithm, name))
 
 
+def steps_in_place(algorithm: Algorithm) -> bool:
+    """Return whether a method and all methods inside it declare `steps_in_place` in their own class."""
+    return all(vars(type(part)).get("steps_in_place") for part in methods_in(algorithm))
+
+
 def make_optimizer(config: Config, iterations_per_epoch: int, problem: Problem, *, serves: bool) -> LocalOptimizer:
     """Return the local optimizer of a worker or a server."""
     from distsgd.runner.optimizer import LocalOptimizer

@@ -14,7 +14,7 @@ from distsgd.runner import data, names
 from distsgd.runner.build import renamed
 from distsgd.runner.cluster import make
 from distsgd.runner.config import iterations, scaled_lr, select
-from distsgd.runner.configuration import inherited, provenance, run_length, slurm_settings
+from distsgd.runner.configuration import inherited, provenance, run_length, slurm_settings, speedups
 from distsgd.runner.configuration.factories import make_algorithm, make_sampler, make_span
 from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.configuration.method import resolve_method
@@ -43,13 +43,16 @@ def resolve(composed: Composed) -> Config:
     _check_trackers(config)
     resolve_method(config)  # this imports torch, so the quick checks come first
     launcher.resolve_device(config)
+    speedups.check(config)
+    if not config.launcher.simulated:  # a row makes the host wait for the GPU
+        _fill(config, record_every=10 if config.device == "cuda" else 1)
     dataset = None if config.timing_only else _dataset(config)
     steps_per_epoch = _resolve_batches(config, dataset)
     run_length.convert_to_epochs(config, steps_per_epoch)
     make_graph(config, make_algorithm(config), config.workers, steps_per_epoch)
     if dataset is not None:
         _check_optimizer(config, steps_per_epoch)
-        _check_model(config, dataset, launcher)
+        _check_model(config, dataset, launcher, steps_per_epoch)
     launcher.check_resolved(config)
     earlier = _run_with_colons(config, colon_targets, dataset)
     _record_provenance(config, dataset)
@@ -114,7 +117,7 @@ class _Rules:
     """A launcher's defaults and checks. This base class has those that all real processes share."""
 
     def resolve_settings(self, config: Config) -> None:
-        _fill(config, gpus_per_node=1, record_every=1, warmup_iterations=10)
+        _fill(config, gpus_per_node=1, warmup_iterations=10)
         require(not config.timing_only, "problem", "none", "only simulates time", "add launcher=simulated")
         remedy = "add launcher=simulated, or leave it out"
         require(not config.problem.batched, "problem.batched", True, "is for virtual workers", remedy)
@@ -345,7 +348,7 @@ def _check_optimizer(config: Config, steps_per_epoch: int) -> None:
         raise ConfigError("optimizer._target_", config.optimizer["_target_"], problem) from error
 
 
-def _check_model(config: Config, dataset: "Dataset", launcher: _Rules) -> None:
+def _check_model(config: Config, dataset: "Dataset", launcher: _Rules, steps_per_epoch: int) -> None:
     from distsgd.runner.network import needs_two_samples, try_network
 
     model, name = config.model, "=".join(_choice(config, "model"))
@@ -361,6 +364,7 @@ def _check_model(config: Config, dataset: "Dataset", launcher: _Rules) -> None:
         problem = f"{name} has BatchNorm layers that cannot train on one sample at a time"
         raise ConfigError("batch_size", config.batch_size, problem, f"use batch_size={2 * config.batch_size} or more")
     launcher.check_model(config, trial)
+    speedups.choose(config, model, dataset, iterations(config, steps_per_epoch))
 
 
 def _check_trackers(config: Config) -> None:

@@ -15,6 +15,7 @@ from distsgd.runner.data.fingerprint import of_tensors
 from distsgd.runner.data.sampling import Sampler
 from distsgd.runner.data.scaling import check_finite, scale_of
 from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.machine.devices import on_device
 from distsgd.runner.randomness import uniform
 
 Batch = tuple[Tensor, Tensor]
@@ -162,7 +163,7 @@ class InMemory:
     def train_batch(self, indices: Tensor, *, seed: int, epoch: int) -> Batch:
         """Return the samples at `indices` (B,). Their augmentation does not depend on the batch or the worker."""
         images, labels = self._train
-        indices = indices.to(images.device, non_blocking=True)
+        indices = on_device(indices, images.device)
         pixels = images.index_select(0, indices)
         if self.crop_padding or self.flip:
             draws = uniform(seed, "augmentation", epoch, indices[:, None], torch.arange(3, device=pixels.device))

@@ -13,6 +13,7 @@ from distsgd.runner.data.dataset import Batch, Batches, Direct, batch_ranges, ch
 from distsgd.runner.data.fingerprint import of_tensors
 from distsgd.runner.data.sampling import Sampler
 from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.machine.devices import on_device
 from distsgd.runner.randomness import generator
 
 MOST_LOGITS = 1 << 25  # limits the size of an evaluation batch to 128 MB of float32 logits
@@ -157,7 +158,7 @@ class Tokens:
             yield self._samples(self.test, chosen * self.length)
 
     def _samples(self, tokens: Row, begins: Numbers) -> Batch:
-        rows = torch.from_numpy(tokens.windows(begins, self.length + 1)).to(self._device, non_blocking=True)
+        rows = on_device(torch.from_numpy(tokens.windows(begins, self.length + 1)), self._device)
         return rows[:, :-1].contiguous(), rows[:, 1:].contiguous()
 
 

@@ -5,6 +5,7 @@ import shlex
 import signal
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
+from functools import partial
 from itertools import groupby
 from pathlib import Path
 
@@ -25,6 +26,7 @@ from distsgd.runner.runs.files import Row, unwritable
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.runs.metrics import EVALUATED, duration, late_share, score_key, score_written
 from distsgd.runner.runs.run import ACTIVE
+from distsgd.runner.runs.throughput import speed_so_far, speed_written
 from distsgd.runner.schema import Cell, Config
 
 Launch = Callable[[Path, Config], None]  # trains the run in a folder to its end; see `local.launch`
@@ -197,6 +199,7 @@ class Sweep:
                 run.report(self.console, note)
             judged_by, in_steps = config.judged_by or "top1", bool(config.steps or config.tokens)
             view = View(config.epochs, config.evaluation.every, config.evaluated_model, judged_by, in_steps)
+            view.speed = partial(speed_so_far, files, config)
             with shown(run.folder, run.heading, view, self.progress):
                 launch(run.folder, config)
             summary, state = files.summary(), files.state()
@@ -219,7 +222,7 @@ class Sweep:
 
 
 def outcome(summary: Row) -> str:
-    """Describe a finished run by its score and its time per epoch."""
+    """Describe a finished run by its score, its time per epoch and its throughput."""
     model, judged_by = summary["evaluated_model"], summary.get("judged_by")
     epoch_s, score = summary["epoch_time_s"], summary[score_key(judged_by, model)]
     if epoch_s is None:
@@ -227,6 +230,8 @@ def outcome(summary: Row) -> str:
     else:
         time = f"{duration(epoch_s)} of virtual time" if summary["clock"] == "virtual" else f"{epoch_s:.3g} s"
         time += " per epoch"
+    if summary["clock"] == "wall" and (summary.get("images_per_s") or summary.get("tokens_per_s")):
+        time += f"  {speed_written(summary, on_gpus='gpu' in summary)}"
     if late := late_share(summary):
         time += f"; gradients took {100 * late:.0f} % longer than configured: raise launcher.slower"
     if summary.get("diverged_at") is not None:

@@ -3,7 +3,7 @@
 import math
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -48,6 +48,7 @@ class View:
         self.evaluation: Row | None = None
         self.rate = 0.0  # samples per second
         self.evaluating: Row | None = None  # the step and epoch of a slow evaluation in progress
+        self.speed: Callable[[float], str] = "{:,.0f} samples/s".format
         self._noted: Row | None = None
 
     @property
@@ -116,7 +117,7 @@ class View:
         if self.virtual:
             parts.append(f"virtual time {duration(place['time_s'])}")
         elif self.rate:
-            parts.append(f"{self.rate:,.0f} samples/s")
+            parts.append(self.speed(self.rate))
         return "  ".join(parts)
 
 

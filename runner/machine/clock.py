@@ -1,11 +1,12 @@
 """Measures the wall time of training, and the parts of it spent waiting."""
 
 import threading
-from collections import Counter
+import time
+from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 
@@ -43,6 +44,8 @@ class TrainingClock:
     the factor by which an emulated run is slowed down.
     """
 
+    waits_for_gpu = False  # whether `now` is too slow to call in every step
+
     def __init__(self, synchronize: Callable[[], None] | None = None, slower: float = 1.0) -> None:
         self.synchronize, self.slower = synchronize or (lambda: None), slower
         self.start_s = SUSPENSIONS.awake_s()
@@ -56,7 +59,22 @@ class TrainingClock:
 
     def now(self) -> float:
         self.synchronize()
+        return self._host_s()
+
+    def _host_s(self) -> float:
         return (SUSPENSIONS.awake_s() - self.start_s) / self.slower
+
+    def mark(self) -> Any:
+        """Return the start of a wait, for `count_wait` or `count_data`."""
+        return self.now()
+
+    def count_wait(self, split: Split, since: Any) -> None:
+        """Count the time since a `mark` as waiting for messages. It is in the split after the next `now`."""
+        split.wait_s += self.waited_s(self.now() - since)
+
+    def count_data(self, split: Split, since: Any) -> None:
+        """Count the time since a `mark` as waiting for data."""
+        split.data_s += self.now() - since
 
     @property
     def suspended_s(self) -> float:
@@ -85,8 +103,61 @@ class TrainingClock:
         self.stands = False
 
 
+class Moment(NamedTuple):
+    event: Any  # a CUDA event
+    uncounted_s: float  # grows while the training clock stands or the process is suspended
+
+
+class GpuClock(TrainingClock):
+    """Times waits with CUDA events, so that the host can launch kernels ahead of the GPU.
+
+    A wait is the time between two events, during which the GPU computes nothing. Only `now` blocks the host. It waits
+    for the compute stream alone, so messages stay in flight.
+    """
+
+    waits_for_gpu = True
+
+    def __init__(self, device: torch.device, slower: float = 1.0) -> None:
+        super().__init__(self._catch_up, slower)
+        self.device, self._lock = device, threading.Lock()
+        self._waits: deque[tuple[Split, bool, Moment, Moment]] = deque()  # the flag says whether it was for data
+
+    def mark(self) -> Moment:
+        uncounted_s = -self._host_s() * self.slower + time.perf_counter()
+        event = torch.cuda.Event(enable_timing=True)
+        event.record(torch.cuda.current_stream(self.device))
+        return Moment(event, uncounted_s)
+
+    def count_wait(self, split: Split, since: Moment) -> None:
+        self._waits.append((split, False, since, self.mark()))
+        self._count_finished()
+
+    def count_data(self, split: Split, since: Moment) -> None:
+        self._waits.append((split, True, since, self.mark()))
+        self._count_finished()
+
+    def _catch_up(self) -> None:
+        torch.cuda.current_stream(self.device).synchronize()
+        self._count_finished()
+
+    def _count_finished(self) -> None:
+        with self._lock:
+            while self._waits and self._waits[0][3].event.query():
+                split, is_data, start, end = self._waits.popleft()
+                passed_s = start.event.elapsed_time(end.event) / 1000 - (end.uncounted_s - start.uncounted_s)
+                seconds = max(0.0, passed_s) / self.slower
+                if is_data:
+                    split.data_s += seconds
+                else:
+                    split.wait_s += self.waited_s(seconds)
+
+
+def clock_for(device: torch.device, slower: float = 1.0) -> TrainingClock:
+    return GpuClock(device, slower) if device.type == "cuda" else TrainingClock(None, slower)
+
+
 class Mark:
-    """Marks a point in the device's work without waiting for the device."""
+    """Marks a point in the device's work. Only released code uses this; see `TrainingClock.mark`."""
 
     def __init__(self, device: torch.device) -> None:
         self.cuda = device.type == "cuda"

@@ -22,10 +22,20 @@ OF_VIRTUAL_RUNS = ("cluster", "cost", "failures")  # null in real runs, which th
 # These settings get a column whenever the runs differ in them.
 SHOWN = (
     *("experiment", "dataset", "model", "clock", *OF_VIRTUAL_RUNS, "gpus_per_node", "batch_size", "epochs"),
-    *("optimizer", "schedule", "sampling", "batch_norm"),
+    *("optimizer", "schedule", "sampling", "batch_norm", "precision"),
 )
 # These get a column only if they do not follow from other columns. `settings` holds all other non-default values.
-_IF_NEEDED = ("topology", "launcher", "global_batch_size", "lr", "device", "backend", "evaluated_model", "settings")
+_IF_NEEDED = (
+    "topology",
+    "launcher",
+    "global_batch_size",
+    "lr",
+    "device",
+    "gpu",
+    "backend",
+    "evaluated_model",
+    "settings",
+)
 _FOLLOWS_FROM = {"topology": ["method"], "lr": ["method", "global_batch_size"], "settings": ["method"]}
 # All settings that can define a row or a line.
 SETTINGS = (
@@ -42,6 +52,7 @@ _PHRASES = {
     "global_batch_size": "global batch {}",
     "epochs": "{} epoch(s)",
     "batch_norm": "batch norm statistics: {}",
+    "precision": "{}",
     "launcher": "{} launcher",
     "clock": "{} clock",
     **{key: key + " {}" for key in OF_VIRTUAL_RUNS},
@@ -203,7 +214,7 @@ def setting_sentence(frame: Frame, besides: Iterable[str] = ()) -> str:
         values = sorted(frame[key].dropna().unique(), key=natural_order)
         given_in_steps = key == "epochs" and any(value % 1 for value in values)
         in_columns = key in ("nodes", "global_batch_size", "settings") and len(values) > 1
-        if values not in ([], [""], ["none"]) and not given_in_steps and not in_columns:
+        if values not in ([], [""], ["none"], ["float32"]) and not given_in_steps and not in_columns:
             text = phrase.format(shorten([f"{value:g}" if isinstance(value, float) else value for value in values]))
             parts.append(re.sub(r"\((e?s)\)", "" if values == [1] else r"\1", text))
     return ", ".join(parts)

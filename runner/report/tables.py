@@ -13,6 +13,7 @@ from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import EVALUATED, header_of, metric_of
 from distsgd.runner.runs.order import grouped, is_number, natural_order
 from distsgd.runner.runs.run import Run
+from distsgd.runner.runs.throughput import SPEEDS
 
 _DEFAULT_VALUES = ("speedup_over_one", "epoch_time_s", "compute_share", "wait_share", "data_share", "bytes_sent")
 _SPARE = {"method": 2, "workers": 2, "seed": 3, "evaluated_model": 3, "model": 5, "dataset": 6}  # see Column.spare
@@ -24,6 +25,7 @@ _EXPLANATIONS = {
     ("speedup", "scaling_efficiency"): (
         "Speed-up and scaling efficiency compare throughput with the same method's run on the fewest workers."
     ),
+    ("mfu",): "MFU is the model's FLOP per second as a share of the GPUs' peak for dense 16-bit matrix products.",
     ("staleness_mean",): "Staleness is the mean age of an update when it is applied, in steps or server updates.",
     ("speedup_over_one",): baseline.NOTE,
 }
@@ -157,9 +159,9 @@ def _notes(frame: Frame, keys: Sequence[str], values: Sequence[str], cells: list
 def _default_values(frame: Frame) -> list[str]:
     """Choose the usual values, except those that no run has."""
     runs = records(frame)
-    values = [
-        key for key in (*frames.shown_scores(runs), *_DEFAULT_VALUES) if any(run.get(key) is not None for run in runs)
-    ]
+    speeds = SPEEDS if any(run.get("device") == "cuda" and run.get("clock") == "wall" for run in runs) else ()
+    usual = *frames.shown_scores(runs), *speeds, *_DEFAULT_VALUES
+    values = [key for key in usual if any(run.get(key) is not None for run in runs)]
     return [*values, "staleness_mean"] if any((run.get("staleness_mean") or 0) > 0 for run in runs) else values
 
 

@@ -34,6 +34,12 @@ METRICS = {
     "time_to_target_s": Metric("time to target (s)", "seconds"),  # see --target
     "bytes_to_target": Metric("sent to target", "bytes to"),
     "samples_per_s": Metric("samples per second", "number"),
+    "images_per_s": Metric("images/s", "number"),
+    "images_per_s_per_gpu": Metric("images/s per GPU", "number"),  # per process on CPUs
+    "tokens_per_s": Metric("tokens/s", "number"),
+    "tokens_per_s_per_gpu": Metric("tokens/s per GPU", "number"),
+    "tflops_per_gpu": Metric("TFLOP/s per GPU", "number"),
+    "mfu": Metric("MFU (%)", "share"),
     "speedup": Metric("speed-up", "number"),  # throughput relative to the same method's smallest run
     "speedup_over_one": Metric("speed-up over one machine", "number"),  # compares the times to the same score
     "scaling_efficiency": Metric("scaling efficiency (%)", "share"),

@@ -17,6 +17,7 @@ from distsgd.runner.runs.files import Row, json_or_problem
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import METRICS, score_key
 from distsgd.runner.runs.order import is_number, shorten
+from distsgd.runner.runs.throughput import rates_of
 from distsgd.runner.text import read_text
 
 STATUSES = ("queued", "running", "finished", "failed", "interrupted")
@@ -28,7 +29,7 @@ _TEXTS = (
     *("algorithm", "variant", "settings", "experiment", "topology", "dataset", "model", "problem", "launcher"),
     *("clock", "cluster", "cost", "failures", "time_as_for", "batch_norm", "evaluated_model", "judged_by"),
 )
-_OPTIONAL_TEXTS = ("optimizer", "schedule", "sampling", "data", *PROVENANCE)
+_OPTIONAL_TEXTS = ("optimizer", "schedule", "sampling", "precision", "data", *PROVENANCE)
 _SUMMARY_TYPES: list[tuple[tuple[str, ...], str, Callable[[Any], object]]] = [
     (_TEXTS, "text", lambda value: type(value) is str),
     (COUNTS, "a whole number", lambda value: type(value) is int),
@@ -89,7 +90,9 @@ class Run:
 
     def _results(self, summary: Row) -> Row:
         """Add the scores of the evaluated model, and the keys that older summaries lack."""
-        values: Row = {"problem": "none" if self.timing_only else "supervised"} | summary
+        values: Row = {"problem": "none" if self.timing_only else "supervised"} | rates_of(summary) | summary
+        typed = re.search(r"problem\.(?:dtype|autocast)=(float64|bfloat16)", summary.get("settings") or "")
+        values.setdefault("precision", typed[1] if typed else "float32")
         values["evaluated_model"] = values.get("evaluated_model") or "mean"
         if "diverged_at" not in summary and has_diverged(summary):
             values["diverged_at"] = diverged_since(read_evaluations(self)[0]) or summary.get("iterations") or 0

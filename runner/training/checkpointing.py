@@ -18,6 +18,7 @@ from distsgd.runner.schema import Config
 from distsgd.runner.training.components import Parts
 from distsgd.runner.training.evaluation import gather
 from distsgd.runner.training.recording import Journal, Recorder
+from distsgd.runner.training.summary import gpu_of
 
 
 class Checkpointer:
@@ -25,7 +26,7 @@ class Checkpointer:
 
     def __init__(self, parts: Parts, config: Config, folder: Path) -> None:
         self.parts, self.config, self.folder = parts, config, folder
-        self.restarts = count_attempt(folder) - 1 if parts.mesh.rank == 0 else 0
+        self.restarts = count_attempt(folder, gpu_of(config)) - 1 if parts.mesh.rank == 0 else 0
         self.saved = saved = self._read_newest()
         if saved:
             parts.worker.load(saved["worker"])
@@ -87,9 +88,9 @@ class Checkpointer:
         return step
 
 
-def count_attempt(folder: Path) -> int:
+def count_attempt(folder: Path, gpu: str | None = None) -> int:
     """Record this start of the run, and return the number of starts so far."""
     file = RunFolder(folder).attempts_file
     earlier: int = (read_json(file) or {"begun": 0})["begun"]
-    write_json(file, {"begun": earlier + 1, "host": platform.node(), "pid": os.getpid()})
+    write_json(file, {"begun": earlier + 1, "host": platform.node(), "pid": os.getpid(), "gpu": gpu})
     return earlier + 1

@@ -12,16 +12,24 @@ from distsgd.algorithms.worker import Algorithm, Vector
 from distsgd.runner.cluster import make
 from distsgd.runner.config import iterations
 from distsgd.runner.configuration.compressing import make_compression
-from distsgd.runner.configuration.factories import make_algorithm, make_model, make_optimizer, make_sampler
+from distsgd.runner.configuration.factories import (
+    make_algorithm,
+    make_model,
+    make_optimizer,
+    make_sampler,
+    steps_in_place,
+)
 from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.configuration.provenance import load_checked
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.data.loading import Stream
 from distsgd.runner.data.sampling import QueuedBatches, Sampler
-from distsgd.runner.machine.clock import TrainingClock
+from distsgd.runner.machine.clock import TrainingClock, clock_for
+from distsgd.runner.precision import speedups_on
 from distsgd.runner.problem import Problem, make_problem
 from distsgd.runner.runtimes.attendance import Attendance
 from distsgd.runner.runtimes.real.driver import iterates
+from distsgd.runner.runtimes.real.in_place import InPlaceSteps
 from distsgd.runner.runtimes.real.mesh import Mesh, SharedBatchQueue
 from distsgd.runner.runtimes.real.modelled import Modelled
 from distsgd.runner.runtimes.real.processes import ProcessWorker
@@ -94,9 +102,7 @@ def assemble(config: Config, device: torch.device) -> Parts:
     per_epoch = sampler.iterations_per_epoch
     algorithm = make_algorithm(config)
     compression = make_compression(config, algorithm)
-    # Wait only for the compute stream, so that messages stay in flight while the clock is read.
-    synchronize = (lambda: torch.cuda.current_stream().synchronize()) if device.type == "cuda" else None
-    clock = TrainingClock(synchronize, config.launcher.slower or 1.0)
+    clock = clock_for(device, config.launcher.slower or 1.0)
     modelled, absences = None, None
     if config.launcher.emulated:
         own_bytes = whole_bytes(config, problem, algorithm, compression)
@@ -119,5 +125,8 @@ def assemble(config: Config, device: torch.device) -> Parts:
         modelled=modelled,
     )
     worker.compress(compression, algorithm)
+    reads_gradients = compression is not None and "gradients" in getattr(algorithm, "sends", ())
+    if "in_place" in speedups_on(config, device) and steps_in_place(algorithm) and not reads_gradients:
+        worker.in_place = InPlaceSteps.of(worker.optimizer, problem)
     attendance = Attendance(worker, absences) if absences else None
     return Parts(mesh, dataset, sampler, batches, problem, algorithm, clock, worker, attendance, batch_queue)

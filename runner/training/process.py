@@ -77,12 +77,17 @@ def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedEr
 
 
 def describe_error(error: BaseException) -> str:
-    """Format an error, with advice if it points to a missing `await` or a timeout."""
+    """Format an error, with advice if it points to a missing `await`, a timeout or a speed-up."""
     text = f"{type(error).__name__}: {error}"
     if isinstance(error, TypeError | AttributeError) and NOT_AWAITED.search(text):
         text += "; a worker method must be awaited: g = await worker.gradient(x), x = await worker.all_reduce(x, group)"
     if isinstance(error, RuntimeError) and "Timed out waiting" in text:
         text += "; another worker did not answer in time. If it is only slow, raise launcher.timeout_s"
+    if type(error).__module__.startswith(("torch._dynamo", "torch._inductor")):
+        cause = next(iter(str(error).strip().splitlines()), type(error).__name__)
+        return f"torch.compile failed ({cause}); add problem.compile=false"
+    if isinstance(error, RuntimeError | TypeError) and "BFloat16" in text:
+        text += "; the model may not support autocast, so try precision=tf32"
     return text
 
 

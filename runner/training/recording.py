@@ -95,6 +95,8 @@ class Recorder:
         self.lost: dict[str, int] = {}  # the step since which the "loss" or the "iterate" has been NaN or infinite
         self.warm_s: float | None = None  # the end of the warm-up
         self._begin_warm_up()
+        self.is_behind = False  # the clock was not read in the last step
+        self.skips_steps = getattr(worker.clock, "waits_for_gpu", False) and not config.asynchronous
         self.end_s = self.wait_s = self.data_s = 0.0  # these include waiting for messages after the last step
 
     def state(self) -> Row:
@@ -128,8 +130,20 @@ class Recorder:
         return min(epoch_end, draw + SAMPLE - (draw - offset) % SAMPLE)
 
     def step(self) -> None:
-        """Record a step. Call this whenever the algorithm yields."""
-        draw, split = self.worker.draw, self.worker.split
+        """Record a step. Call this whenever the algorithm yields. On a GPU, only a row makes the host wait."""
+        draw = self.worker.draw
+        ends_warm_up = self.warm_s is None and draw >= self.warm_at
+        self.is_behind = self.skips_steps and draw < self.next_draw and not ends_warm_up
+        if not self.is_behind:
+            self._read_clock()
+
+    def catch_up(self) -> None:
+        """Count the steps since the last row. Call this before an evaluation or a checkpoint."""
+        if self.is_behind:
+            self._read_clock()
+
+    def _read_clock(self) -> None:
+        draw, split, self.is_behind = self.worker.draw, self.worker.split, False
         self.end_s, self.wait_s, self.data_s = self.worker.clock.now(), split.wait_s, split.data_s
         if self.worker.is_away:
             return

@@ -2,12 +2,20 @@
 
 from collections.abc import Mapping
 
+import torch
 from torch import Tensor
 
 from distsgd.runner import config as configs
 from distsgd.runner.identity import VIRTUAL_GROUPS, chosen, identity, provenance, settings, variant
+from distsgd.runner.precision import precision_on
 from distsgd.runner.runs.files import Row, finite
+from distsgd.runner.runs.throughput import throughput
 from distsgd.runner.schema import Config
+
+
+def gpu_of(config: Config) -> str | None:
+    """Return the name of this process's GPU."""
+    return torch.cuda.get_device_name() if config.device == "cuda" else None
 
 
 def summarise(
@@ -35,6 +43,8 @@ def summarise(
     warm = totals[~totals[:, 1].isnan()]  # only workers that finished their warm-up know their time per iteration
     iteration_s, diverged_at = finite(float(warm.mean(0)[1])), finite(float(totals[:, -1].min()))
     choices, timing_only, has_cluster = config.choices, config.timing_only, config.launcher.has_cluster
+    gpu = gpu_of(config)
+    speed = throughput(config, config.global_batch_size / iteration_s, gpu) if iteration_s and not timing_only else {}
     return {
         "identity": identity(config),
         "experiment": choices.get("experiment"),
@@ -49,6 +59,8 @@ def summarise(
         **{group: choices[group] if has_cluster else None for group in VIRTUAL_GROUPS},
         "time_as_for": configs.time_as_for(config) if has_cluster else None,
         "device": config.device,
+        **({"gpu": gpu} if gpu else {}),
+        "precision": precision_on(config, torch.device(config.device)),
         "backend": config.backend,
         "nodes": config.nodes,
         "gpus_per_node": config.gpus_per_node,
@@ -67,6 +79,7 @@ def summarise(
         "training_time_s": training_s,
         "epoch_time_s": None if iteration_s is None else iteration_s * per_epoch,
         "iteration_time_s": iteration_s,
+        **speed,
         "compute_s": compute_s,
         "wait_s": training_s - compute_s - data_s,
         "data_s": data_s,

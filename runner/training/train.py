@@ -73,6 +73,7 @@ def _train_synchronously(checkpointer: Checkpointer, steps: EvaluationSteps, eva
         if worker.draw >= steps.last:
             x = as_it_is(x)
         elif steps.is_due(worker.draw):
+            recorder.catch_up()
             with parts.paused():
                 scores = evaluate(x)
                 if ends_runs(checkpointer.config) and has_diverged(scores):
@@ -81,10 +82,12 @@ def _train_synchronously(checkpointer: Checkpointer, steps: EvaluationSteps, eva
                 dist.barrier()  # otherwise waiting for the slowest evaluation would count as training time
         is_due, halts = checkpointer.is_due(), halt.is_at(worker.draw)
         if is_due or halts:
+            recorder.catch_up()
             with parts.paused():
                 step = checkpointer.save(x)
             if halts:
                 raise HaltedError(step, halt.number)
+    recorder.catch_up()
     halt.close()
     worker.close()
     return recorder.evaluation(evaluate(x, last=True))

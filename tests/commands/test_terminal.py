@@ -55,9 +55,9 @@ def test_a_bar_on_a_terminal(tmp_path: Path) -> None:
     assert status == 0, drawn
     frames = re.split(r"[\r\n]+", drawn)
     # The bar has no top-1 during an evaluation, which may be the last frame.
-    [*_, shown] = [frame for frame in frames if "samples/s" in frame and "top-1" in frame]
+    [*_, shown] = [frame for frame in frames if "images/s" in frame and "top-1" in frame]
     assert re.search(
-        r"sgp 2 nodes seed 0 .* \d:\d\d:\d\d left epoch \d+\.\d/40  loss \S+  top-1 \d+\.\d %  [\d,]+ samples/s",
+        r"sgp 2 nodes seed 0 .* \d:\d\d:\d\d left epoch \d+\.\d/40  loss \S+  top-1 \d+\.\d %  [\d,]+ images/s",
         shown,
     ), shown
     summary = content(the_run(tmp_path) / "summary.json")
@@ -98,7 +98,7 @@ def test_a_bar_of_a_virtual_run(tmp_path: Path) -> None:
     shown = [frame for frame in re.split(r"[\r\n]+", drawn) if "wall time left" in frame]
     words = r"\d:\d\d:\d\d wall time left epoch \d+\.\d/40  loss \S+  top-1 \d+\.\d %  virtual time \d\S* s"
     assert re.search(rf"sgp 4 nodes x 2 seed 0 .* {words}", shown[-1]), shown[-1]
-    assert "samples/s" not in drawn
+    assert "images/s" not in drawn
 
 
 def test_a_bar_of_a_run_for_the_time_only(tmp_path: Path) -> None:

@@ -40,7 +40,7 @@ def test_what_differs_or_fails_is_told_with_its_numbers(monkeypatch):
         [{"sgp": 1.0, "diloco": "out of memory", "dpsgd": 0.5}, {"sgp": 1.1, "diloco": 1.0, "dpsgd": 0.5 + 1e-9}]
     )
     monkeypatch.setattr(gpu_numbers, "methods", lambda: ["sgp", "diloco", "dpsgd"])
-    monkeypatch.setattr(gpu_numbers, "_runs", lambda *_: next(ways))
+    monkeypatch.setattr(gpu_numbers, "final_losses", lambda *_: next(ways))
     differs, failed, same = numbers("cpu")
     assert "sgp, gloo: its loss is 1.0 on a GPU, and 1.1 on a CPU" in differs.what
     assert "diloco on a GPU, gloo: has not finished: out of memory" in failed.what

@@ -60,10 +60,11 @@ LOAD_TORCH = {
     "randomness",
     "torch_shortcuts",
     "machine.clock",
+    "machine.devices",
     "machine.halting",
 }
 """Only the processes of a run import these."""
-FOUNDATIONS = {"__init__", "worker", "topology", "topologies", "stepwise", "blocks", "fragments", "pace"}
+FOUNDATIONS = {"__init__", "worker", "topology", "topologies", "stepwise", "blocks", "fragments", "pace", "hashing"}
 """The files in algorithms/ that hold no method."""
 METHODS = sorted({path.stem for path in (ROOT / "algorithms").glob("*.py")} - FOUNDATIONS)
 METHOD_FILES = sorted((ROOT / "conf/algorithm").glob("*.yaml"))

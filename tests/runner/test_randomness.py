@@ -3,12 +3,14 @@
 import random
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
+from distsgd.algorithms.compression.sparsification import random_places
 from distsgd.runner.randomness import generator, shuffled, stream_seed, uniform
 
 int64 = st.integers(-(2**63), 2**63 - 1)
@@ -105,3 +107,16 @@ def test_a_shuffle_is_like_a_random_one():
 def test_uniform_is_equal_on_cuda():
     keys = torch.tensor([random.Random(0).getrandbits(63) for _ in range(1000)])
     assert torch.equal(uniform(1, "x", 2, keys), uniform(1, "x", 2, keys.cuda()).cpu())
+
+
+@pytest.mark.parametrize(("length", "number"), [(10**6, 5000), (7919, 7919), (10**6 + 3, 333_333)])
+def test_places_drawn_as_on_a_gpu_are_one_per_slice_and_even(monkeypatch, length, number):
+    gpu, arange = SimpleNamespace(type="cuda"), torch.arange
+    monkeypatch.setattr(torch, "arange", lambda end, device: arange(end))
+    monkeypatch.setattr(torch.Tensor, "to", lambda x, *_, **__: x)
+    places, again, other = (random_places(length, number, random.Random(seed), gpu) for seed in (1, 1, 2))
+    begin = arange(number + 1) * length // number
+    assert ((begin[:-1] <= places) & (places < begin[1:])).all()
+    assert torch.equal(places, again)
+    assert torch.equal(places, other) == (length == number)
+    assert float(((places - begin[:-1] + 0.5) / begin.diff()).mean()) == pytest.approx(0.5, abs=0.02)

@@ -11,34 +11,35 @@ from distsgd.algorithms.worker import Payload
 from distsgd.runner.runtimes.real.driver import Request
 from distsgd.runner.runtimes.real.mesh import Mesh
 from distsgd.runner.runtimes.real.wire import Wire
-from distsgd.runner.runtimes.vectors import snapshot
+from distsgd.runner.runtimes.vectors import as_it_is
 
+Works = list[dist.Work]
 MOST_PARTS = 8  # tags per exchange: one for each vector, one for all scalars, and one for the padding
 
 
-def wait_for(works: list[dist.Work]) -> None:
+def wait_for(works: Works) -> None:
     for work in works:
         work.wait()
 
 
-def _post(operations: list[tuple[bool, Tensor, int, int]], mesh: Mesh) -> list[dist.Work]:
-    """Start sends and receives, each given as (is_send, tensor, peer, tag)."""
+def _post(operations: list[tuple[bool, Tensor, int, int]], mesh: Mesh) -> tuple[Works, Works, Works]:
+    """Start each (is_send, tensor, peer, tag). Return gloo's receives, gloo's sends and NCCL's batch."""
     group = mesh.neighbours or dist.group.WORLD
     assert group is not None
-    if mesh.host_staged:  # gloo has no batches, so torch's checks of a batch would only take time
-        return [
-            (group.send if is_send else group.recv)([part], dist.get_group_rank(group, peer), tag)
-            for is_send, part, peer, tag in operations
-        ]
-    batch = [
-        dist.P2POp(dist.isend if is_send else dist.irecv, part, peer, group, tag)
-        for is_send, part, peer, tag in operations
-    ]
-    return dist.batch_isend_irecv(batch)
+    receives: Works = []
+    sends: Works = []
+    batch = []
+    for is_send, part, peer, tag in operations:
+        if not part.is_cpu:
+            batch.append(dist.P2POp(dist.isend if is_send else dist.irecv, part, peer, group, tag))
+        else:  # gloo has no batches, so torch's checks of a batch would only take time
+            start, works = (group.send, sends) if is_send else (group.recv, receives)
+            works.append(start([part], dist.get_group_rank(group, peer), tag))
+    return receives, sends, dist.batch_isend_irecv(batch) if batch else []
 
 
 class Exchange(Request[dict[int, Payload]]):
-    """The handle that `Worker.exchange` returns. All its sends and receives are posted as one batch."""
+    """The handle that `Worker.exchange` returns. All its sends and receives are posted at once."""
 
     def __init__(
         self,
@@ -53,8 +54,8 @@ class Exchange(Request[dict[int, Payload]]):
         self.wire = wire
         self.device = next((part.device for part in layout if isinstance(part, Tensor)), torch.device("cpu"))
         self.layout = [part.numel() if isinstance(part, Tensor) else None for part in layout]
-        # Neighbours often share one payload. It needs a snapshot, because gloo and NCCL read it later.
-        packed = {id(payload): self._pack(snapshot(payload)) for payload in outgoing.values()}
+        payloads = {id(payload): payload for payload in outgoing.values()}  # neighbours often share one
+        packed = {key: self._pack(payload) for key, payload in payloads.items()}
         self.sent = {j: packed[id(payload)] for j, payload in outgoing.items()}
         example = packed.get(id(layout)) or self._pack(layout)
         self.received = {j: [torch.empty_like(part) for part in example] for j in incoming}
@@ -68,19 +69,18 @@ class Exchange(Request[dict[int, Payload]]):
             for place, part in enumerate([*parts, *padding])
         ]
         assert all(len(parts) < MOST_PARTS for parts in self.received.values()), "tags of two exchanges would collide"
-        works = _post(operations, wire.mesh) if operations else []
-        receiving = sum(len(parts) + len(padding) for parts in self.received.values())
-        if not wire.mesh.host_staged:
-            receiving = len(works)  # NCCL returns one work for the whole batch
-        self.receives, self.sends = works[:receiving], works[receiving:]
+        self.receives, self.sends, self.batch = _post(operations, wire.mesh)
         wire.split.bytes_sent += sum(part.nbytes for parts in self.sent.values() for part in [*parts, *padding])
 
     def _pack(self, payload: Payload) -> list[Tensor]:
-        """Return the tensors to send: this process's share of each vector, then all scalars as float64."""
-        home = self.wire.mesh.home(self.device)
-        parts = [self.wire.share(part).to(home) for part in payload if isinstance(part, Tensor)]
+        """Return the tensors to send: a copy of this process's share of each vector, then all scalars as float64.
+
+        Scalars always travel between hosts. Reading them from a GPU would make the host wait for it in every step.
+        """
+        vectors = (part for part in payload if isinstance(part, Tensor))
+        parts = [as_it_is(self.wire.share(x)) if x.is_cpu else self.wire.copied_share(x) for x in vectors]
         scalars = [part for part in payload if not isinstance(part, Tensor)]
-        return parts + ([torch.tensor(scalars, dtype=torch.float64, device=home)] if scalars else [])
+        return parts + ([torch.tensor(scalars, dtype=torch.float64)] if scalars else [])
 
     def _unpack(self, parts: list[Tensor]) -> Payload:
         scalars = iter(parts[-1].tolist() if None in self.layout else [])
@@ -95,15 +95,12 @@ class Exchange(Request[dict[int, Payload]]):
             self.watched.result()
         else:
             wait_for(self.receives)
+        wait_for(self.batch)  # only the GPU waits for NCCL
         return {j: self._unpack(parts) for j, parts in self.received.items()}
 
     @property
     def arrived(self) -> bool:
         if self._wait is None:
-            here = True
-        elif self.wire.mesh.host_staged:
-            self.watched = self.watched or self.wire.watcher.submit(wait_for, self.receives)
-            here = self.watched.done()
-        else:
-            here = all(work.is_completed() for work in self.receives)
-        return self.wire.agreed(here)
+            return self.wire.agreed(True)
+        self.watched = self.watched or self.wire.watcher.submit(wait_for, self.receives)
+        return self.wire.agreed(self.watched.done() and all(work.is_completed() for work in self.batch))

@@ -19,7 +19,7 @@ from torch.nn.parallel import DistributedDataParallel
 from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Layer, Payload, Vector
 from distsgd.runner.layered import placed
-from distsgd.runner.machine.clock import Mark, TrainingClock
+from distsgd.runner.machine.clock import TrainingClock
 from distsgd.runner.machine.suspension import SUSPENSIONS
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.problem import Problem
@@ -27,11 +27,12 @@ from distsgd.runner.runtimes.accounting import all_reduce_bytes
 from distsgd.runner.runtimes.base import BatchQueue, Member, Saved
 from distsgd.runner.runtimes.real.driver import Request, drive
 from distsgd.runner.runtimes.real.exchange import Exchange, wait_for
+from distsgd.runner.runtimes.real.in_place import IN_THE_MODEL, InPlaceSteps
 from distsgd.runner.runtimes.real.mesh import Mesh, new_group
 from distsgd.runner.runtimes.real.messages import Letters, Post, Receipt
 from distsgd.runner.runtimes.real.modelled import Modelled
 from distsgd.runner.runtimes.real.wire import Wire
-from distsgd.runner.runtimes.vectors import as_it_is, refuse_changed
+from distsgd.runner.runtimes.vectors import refuse_changed
 from distsgd.runner.torch_shortcuts import version
 
 Batches = Callable[[int], tuple[Tensor, Tensor]]
@@ -64,7 +65,7 @@ class MeanRequest(Request[Vector]):
 
     def __init__(self, worker: "ProcessWorker", x: Vector, group: Group) -> None:
         wire, workers, length, device = worker.wire, len(group.ranks), x.numel(), x.device
-        share = wire.share(x).clone().to(worker.mesh.home(device))
+        share = wire.copied_share(x)
         wire.sit_out_pause()
         parts = [share, *wire.padding([share])]
         under_way = [dist.all_reduce(part, group=worker.mesh.across(group), async_op=True) for part in parts]
@@ -133,7 +134,9 @@ class ProcessWorker(Member):
         self.outbox: deque[list[dist.Work]] = deque()
         self.loss = torch.zeros(())
         self._reducer: tuple[Group | None, DistributedDataParallel] | None = None
-        self._backward_done: Mark | None = None
+        self._backward_done: Any = None  # the clock's mark at the end of the backward pass
+        self._has_hook = False
+        self.in_place: InPlaceSteps | None = None
 
     @cached_property
     def layers(self) -> Sequence[Layer]:
@@ -156,6 +159,7 @@ class ProcessWorker(Member):
         self._reducer = None
         waited_s = self.split.wait_s
         saved = super().save()  # waits for pending handles, which must not count as waiting time
+        self.clock.now()
         saved["split"]["wait_s"] = self.split.wait_s = waited_s
         return saved
 
@@ -190,30 +194,42 @@ class ProcessWorker(Member):
         return self._gradient_of(x, number, mean_over)
 
     def _gradient_of(self, x: Vector, number: int, mean_over: Group | None) -> Vector:
-        started_s = self.clock.now()
+        started_s, start = 0.0 if self.modelled is None else self.clock.now(), self.clock.mark()
         batch = self.batches(number)
-        loaded_s = self.clock.now()
+        self.clock.count_data(self.split, start)
         reducer = self._reducer_for(mean_over)
         draw, slot = (number, self.rank) if self.batch_queue is None else divmod(number, self.size)
         if self.modelled is not None:
             beside = None if mean_over is None or reducer is None else self.mesh.across(mean_over)
             self.modelled.begin(self.gradients if self.batch_queue is not None else draw, started_s, reducer, beside)
-        self.loss, g = self.problem.gradient(x, batch, (slot, self.mesh.lane, draw), reducer, self._note_reduced)
-        self.split.data_s += loaded_s - started_s
+        key = slot, self.mesh.lane, draw
+        if self.in_place is None:
+            self.loss, g = self.problem.gradient(x, batch, key, reducer, self._note_reduced)
+        else:
+            self.loss, g = self.problem.backward(x, batch, key, reducer, self._note_reduced), IN_THE_MODEL
         if self.modelled is not None:
             self.split.wait_s += self.modelled.end()
         if reducer is not None:
             ranks = self.mesh.per_worker * (1 if mean_over is None else len(mean_over.ranks))
-            sent = [g, *(self.wire.padding([g]) if mean_over is not None else ())]
+            sent = [x, *(self.wire.padding([x]) if mean_over is not None else ())]
             self.split.count_sent(sum(all_reduce_bytes(part.nbytes, ranks) for part in sent))
         return g
+
+    def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:
+        if self.in_place is not None and g is IN_THE_MODEL:
+            return self.in_place.descend(x)
+        return super().descend(x, g, prepared)
+
+    def _note_backward_done(self, _: Tensor) -> None:
+        self._backward_done = None if self._reducer is None else self.clock.mark()
 
     def _note_reduced(self) -> None:
         """Count the time that DDP took after the backward pass as waiting, because nothing overlapped it."""
         if self.modelled is not None:
             self.modelled.reduced()
         if self._backward_done is not None:
-            self.split.wait_s += self.clock.waited_s(self._backward_done.elapsed_s() / self.clock.slower)
+            self.clock.count_wait(self.split, self._backward_done)
+            self._backward_done = None
 
     def _reducer_for(self, group: Group | None) -> DistributedDataParallel | None:
         """Return torch's DDP for the processes whose gradients are averaged, or None for a single process.
@@ -239,10 +255,9 @@ class ProcessWorker(Member):
         reducer = DistributedDataParallel(
             self.problem.forward, process_group=processes, gradient_as_bucket_view=True, init_sync=False, **OWN_BUFFERS
         )
-        if self._backward_done is None:
-            self._backward_done = Mark(self.problem.device)
-            first = self.problem.parameters[0]  # its gradient is the last that the backward pass computes
-            first.register_hook(self._backward_done.set)
+        if not self._has_hook:  # the first parameter's gradient is the last that the backward pass computes
+            self.problem.parameters[0].register_hook(self._note_backward_done)
+            self._has_hook = True
         return reducer
 
     # -- communicating ---------------------------------------------------------------------------------------------
@@ -260,7 +275,7 @@ class ProcessWorker(Member):
         return exchange
 
     def mean_of(self, x: Vector, group: Group) -> MeanRequest:
-        return MeanRequest(self, as_it_is(x), group)
+        return MeanRequest(self, x, group)
 
     # -- asynchronous messages -------------------------------------------------------------------------------------
 

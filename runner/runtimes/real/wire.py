@@ -28,8 +28,12 @@ class Wire:
         if self.mesh.per_worker == 1:
             return x
         length = -(-x.numel() // self.mesh.per_worker)
-        padded = torch.nn.functional.pad(x, (0, length * self.mesh.per_worker - x.numel()))
-        return padded.narrow(0, self.mesh.lane * length, length)
+        own = x[self.mesh.lane * length :][:length]
+        return own if len(own) == length else torch.nn.functional.pad(own, (0, length - len(own)))
+
+    def copied_share(self, x: Vector) -> Tensor:
+        """Return a copy of `share`, on the device from which the backend sends it."""
+        return self.share(x).to(self.mesh.home(x.device), copy=True)
 
     def padding(self, parts: Iterable[Tensor]) -> list[Tensor]:
         """Return the zeros that bring a message to its modelled size."""
@@ -59,9 +63,9 @@ class Wire:
 
     def timed(self, wait: Callable[[], S]) -> S:
         """Call `wait` and count its duration as waiting time."""
-        started_s = self.clock.now()
+        start = self.clock.mark()
         value = wait()
-        self.split.wait_s += self.clock.waited_s(self.clock.now() - started_s)
+        self.clock.count_wait(self.split, start)
         return value
 
     filling, stand = padding, sit_out_pause  # the released names

@@ -1,0 +1,70 @@
+"""Turns `precision` into a list of speed-ups, and explains them. The machine that does this needs no GPU."""
+
+import json
+from typing import TYPE_CHECKING
+
+from distsgd.runner.data.files import notes
+from distsgd.runner.errors import require
+from distsgd.runner.precision import compiler_error
+from distsgd.runner.schema import Config, Node
+
+if TYPE_CHECKING:
+    from distsgd.runner.data.dataset import Dataset
+
+COMPILES_FROM = 1e17
+"""FLOP per GPU. That is 13 minutes on an A100 at 40 % of its peak, and compiling takes a minute or two."""
+OVERRIDES = {"bfloat16": "problem.autocast", "channels_last": "problem.channels_last", "compile": "problem.compile"}
+WORDS = {"bfloat16": "bfloat16 autocast", "tf32": "TF32", "channels_last": "channels_last", "compile": "torch.compile"}
+
+
+def check(config: Config) -> None:
+    """Refuse settings that contradict `precision`. Drop a precision without effect, so that it makes no new run."""
+    precision, problem = config.precision, config.problem
+    if precision in ("tf32", "float32"):
+        require(not problem.autocast, "precision", precision, "contradicts problem.autocast", "leave one out")
+    if precision != "auto":
+        require(problem.dtype == "float32", "precision", precision, "contradicts problem.dtype", "leave one out")
+    if precision == "bfloat16":
+        require(not problem.batched, "precision", precision, "cannot be combined with problem.batched", "leave one out")
+    if config.timing_only or (config.device == "cpu" and precision != "bfloat16"):
+        if precision == "tf32":
+            notes["precision=tf32: has no effect without a GPU"] = None
+        config["precision"] = "auto"
+    if problem.compile and not config.launcher.on_slurm and (error := compiler_error(config.device)):
+        raise error
+
+
+def choose(config: Config, model: Node, dataset: "Dataset", steps: int) -> None:
+    """Fill in `speedups` and `flops_per_sample`, and add a note that names the speed-ups."""
+    if config.device == "cpu" and config.precision == "auto":
+        return
+    from distsgd.runner.network import profile
+
+    found = profile(json.dumps(model), dataset.shape, dataset.classes)
+    is_usable = found.takes_bfloat16 or config.precision != "bfloat16"
+    require(is_usable, "precision", "bfloat16", "the model fails under torch.autocast", "use tf32 or float32")
+    if config.device == "cpu":
+        config["speedups"] = ["bfloat16"]
+        return
+    config["flops_per_sample"] = found.flops
+    if config.precision == "float32" or config.problem.dtype != "float32":
+        return
+    is_long = found.flops * config.batch_size * steps >= COMPILES_FROM
+    may_compile = config.precision == "auto" and not config.launcher.has_cluster
+    suits = {
+        "bfloat16": config.precision != "tf32" and found.takes_bfloat16 and not config.problem.batched,
+        "tf32": True,
+        "channels_last": found.takes_channels_last and not config.problem.batched,
+        "compile": may_compile and is_long and not found.has_dropout,
+        "in_place": True,
+    }
+    left_to_us = {name for name in suits if OVERRIDES.get(name) not in config.typed or name == config.precision}
+    config["speedups"] = chosen = [name for name in suits if suits[name] and name in left_to_us]
+    parts = [f"{', '.join(WORDS[name] for name in chosen if name in WORDS)} on GPUs that have bfloat16 (not V100, T4)"]
+    if not found.takes_bfloat16:
+        parts.append("the model fails under autocast")
+    if may_compile and "compile" in left_to_us and not config.problem.compile:
+        short = "the run is too short to pay for torch.compile"
+        long = "dropout prevents torch.compile" if found.has_dropout else "compiling delays the first step by minutes"
+        parts.append(long if is_long else short)
+    notes[f"precision={config.precision}: {'; '.join(parts)}. precision=float32 gives exact comparisons"] = None

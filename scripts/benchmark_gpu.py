@@ -1,0 +1,195 @@
+"""Check distsgd on this machine's GPU in about ten minutes, and print a report that you can send us.
+
+    python scripts/benchmark_gpu.py                  # on a node with a GPU that nothing else uses
+    python scripts/benchmark_gpu.py --device cpu     # rehearses the script with tiny models
+
+1. `experiments doctor --gpu` compares every synchronous method with the CPU, in float64.
+2. Ten methods run with the default precision, on two processes that share one GPU.
+3. ResNet-50 and GPT-2 take turns with a hand-written loop that has the same model, batches and speed-ups.
+
+The first two run while the models compile. The exit status is 1 if a check fails or a target is missed.
+"""
+
+import argparse
+import contextlib
+import itertools
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import numpy as np
+import torch
+import torch.distributed as dist
+from configuring import configure
+from plain_training import optimizer_of
+from torch import Tensor
+from torch.nn.functional import cross_entropy
+
+from distsgd.runner import version
+from distsgd.runner.commands.gpu_numbers import final_losses
+from distsgd.runner.configuration.factories import make_model
+from distsgd.runner.precision import compiles, precision_on
+from distsgd.runner.runs.throughput import peak_flops, speed_written, throughput
+from distsgd.runner.schema import Config
+from distsgd.runner.training.components import Parts, assemble
+from distsgd.runner.training.recording import Journal, Recorder
+from distsgd.runner.training.summary import gpu_of
+
+METHODS = "allreduce sgp dpsgd local_sgd diloco streaming_diloco slowmo noloco choco sparta"
+TOLERANCE = 0.02  # of the loss, between bfloat16 and a CPU's float32
+SLOWEST = 1.03  # our time, as a multiple of the hand-written loop's
+ON_AN_A100 = {"images_per_s": 2400, "tokens_per_s": 150_000}
+Line = tuple[bool, str]  # whether a check passed, and what it found
+
+
+def doctor(device: str, folder: Path) -> list[Line]:
+    command = [sys.executable, "-c", "from distsgd.runner.experiments import main; main()", "doctor"]
+    done = subprocess.run([*command, *["--gpu"] * (device == "cuda")], cwd=folder, capture_output=True, text=True)
+    lines = (done.stdout + done.stderr).strip().splitlines()
+    failures = [(False, line.removeprefix("failed").strip()) for line in lines if line.startswith("failed")]
+    agreeing = sum("computes the same" in line for line in lines)
+    return [*failures, (done.returncode == 0, f"experiments doctor: {lines[-1]}; {agreeing} methods agree in float64")]
+
+
+def methods(names: list[str], device: str, folder: Path) -> list[Line]:
+    one_gpu = {"CUDA_VISIBLE_DEVICES": f"GPU-{torch.cuda.get_device_properties(0).uuid}"} if device == "cuda" else {}
+    fast = "precision=auto" if device == "cuda" else "precision=bfloat16"
+    ours = final_losses(names, folder / "fast", f"device={device}", "backend=gloo", fast, variables=one_gpu)
+    exact = final_losses(names, folder / "exact", "device=cpu")
+    lines = []
+    for name in names:
+        a, b = ours[name], exact[name]
+        if isinstance(a, str) or isinstance(b, str):
+            lines.append((False, f"{name}: {a if isinstance(a, str) else b}"))
+        else:
+            lines.append((abs(a - b) <= TOLERANCE * b, f"{name}: loss {a:.4f}, and {b:.4f} in float32 on a CPU"))
+    return lines
+
+
+def models(device: str, folder: Path) -> dict[str, str]:
+    """Return the settings of each model. The data are made up, and the batches fit the GPU's memory."""
+    for name, count in (("train", 4_000_000), ("val", 10_000)):
+        np.random.default_rng(0).integers(50257, size=count, dtype=np.uint16).tofile(folder / f"{name}.bin")
+    text, images = f"dataset=text dataset.root={folder}/*.bin", "dataset=synthetic dataset.test_samples=8"
+    if device == "cpu":
+        return {
+            "ResNet-20": f"{images} dataset.train_samples=64 model=resnet20 batch_size=2",
+            "tiny GPT": f"{text} dataset.length=8 model=gpt model.layers=1 model.width=8 batch_size=2",
+        }
+    gigabytes = torch.cuda.get_device_properties(0).total_memory / 1e9
+    batch = 16 if gigabytes > 38 else 8 if gigabytes > 22 else 4
+    images += " dataset.shape=[3,224,224] dataset.classes=1000 dataset.train_samples=2048"
+    return {
+        "ResNet-50": f"{images} model=resnet50 batch_size={16 * batch}",
+        "GPT-2 124M": f"{text} dataset.length=1024 model=gpt2_small batch_size={batch}",
+    }
+
+
+def our_steps(config: Config, parts: Parts, folder: Path) -> Iterator[None]:
+    with contextlib.closing(Journal(folder, 0)) as journal:
+        recorder = Recorder(journal, config, parts.worker, parts.iterations_per_epoch, "wall")
+        for _ in parts.iterates():
+            recorder.step()
+            yield
+
+
+def hand_written_steps(config: Config, parts: Parts) -> Iterator[None]:
+    device, problem = parts.problem.device, parts.problem
+    layout = torch.channels_last if problem.images_last else torch.contiguous_format
+    model = make_model(config, parts.dataset).to(device, memory_format=layout)  # type: ignore[call-overload]
+    optimizer = optimizer_of(model, config, fused=True)
+
+    def loss_of(inputs: Tensor, targets: Tensor) -> Tensor:
+        with torch.autocast(device.type, torch.bfloat16, enabled=problem.autocast is not None):
+            return cross_entropy(model(inputs).flatten(0, targets.dim() - 1), targets.flatten())
+
+    forward: Callable[[Tensor, Tensor], Tensor] = torch.compile(loss_of) if compiles(config, device) else loss_of
+    for inputs, targets in map(parts.batches, itertools.count()):
+        forward(inputs.contiguous(memory_format=layout), targets).backward()
+        if (longest := config.optimizer.get("clip_norm")) is not None:
+            torch.nn.utils.clip_grad_norm_(model.parameters(), longest)
+        optimizer.step()
+        optimizer.zero_grad()
+        yield
+
+
+class Pair:
+    """Our training loop and the hand-written one, compiled and warmed up."""
+
+    def __init__(self, name: str, config: Config, steps: int, folder: Path) -> None:
+        self.name, self.config, self.steps = name, config, steps
+        self.device = torch.device("cuda", 0) if config.device == "cuda" else torch.device("cpu")
+        parts = assemble(config, self.device)
+        self.loops = our_steps(config, parts, folder), hand_written_steps(config, parts)
+        self.turn()
+
+    def turn(self) -> list[float]:
+        """Return each loop's seconds per step."""
+        seconds = []
+        for loop in self.loops:
+            start_s = time.perf_counter()
+            for _ in range(self.steps):
+                next(loop)
+            getattr(torch, self.device.type).synchronize()
+            seconds.append((time.perf_counter() - start_s) / self.steps)
+        return seconds
+
+    def measure(self, turns: int) -> Iterator[Line]:
+        config, gpu, times = self.config, gpu_of(self.config), [self.turn() for _ in range(turns)]
+        ratios = [ours / theirs for ours, theirs in times]
+        ratio, spread = statistics.median(ratios), f"{min(ratios):.3f} to {max(ratios):.3f}, target {SLOWEST}"
+        yield ratio <= SLOWEST or not gpu, f"{self.name}: {ratio:.3f} of the hand-written loop's time ({spread})"
+        speed = throughput(config, config.batch_size / statistics.median(ours for ours, _ in times), gpu)
+        key = next(key for key in ON_AN_A100 if key in speed)
+        target = ON_AN_A100[key] * (peak_flops(gpu) or 0) / (peak_flops("A100") or 1)
+        compiled = ", compiled" if compiles(config, self.device) else ""
+        setting = f"batch {config.batch_size}, {precision_on(config, self.device)}{compiled}"
+        goal = f"target {target:,.0f}" if target else "no target, because the peak is unknown"
+        yield speed[key] >= target, f"{self.name}: {speed_written(speed, bool(gpu))}; {setting}; {goal}"
+
+
+def checks(device: str, folder: Path) -> Iterator[Line]:
+    is_real = device == "cuda"
+    torch.set_num_threads(1)  # as in a run
+    dist.init_process_group("gloo", init_method=f"file://{folder}/store", rank=0, world_size=1)
+    with ThreadPoolExecutor(2) as pool:
+        names = METHODS.split()[: None if is_real else 2]
+        others, pairs = [pool.submit(doctor, device, folder), pool.submit(methods, names, device, folder)], []
+        for name, typed in models(device, folder).items():
+            print(f"preparing {name}", file=sys.stderr)
+            long = "nodes=1 launcher=local steps=1M schedule=constant"  # long enough to be compiled
+            try:
+                config = configure(*f"{typed} {long} device={device}".split())
+                pairs.append(Pair(name, config, 20 if is_real else 2, Path(tempfile.mkdtemp(dir=folder))))
+            except Exception as error:  # the other results are still worth reporting
+                yield False, f"{name}: {type(error).__name__}: {error}"
+        for other in others:
+            yield from other.result()
+    for pair in pairs:
+        yield from pair.measure(turns=7)
+    dist.destroy_process_group()
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--device", choices=["cuda", "cpu"], default="cuda")
+    device, start_s, failed = parser.parse_args().device, time.monotonic(), 0
+    if device == "cuda" and not torch.cuda.is_available():
+        parser.error("torch sees no GPU here; `experiments doctor` says why, and --device cpu rehearses this script")
+    machine = f"{torch.cuda.device_count()} x {torch.cuda.get_device_name()}" if device == "cuda" else "a CPU"
+    print(f"distsgd {version.full()}, torch {torch.__version__}, CUDA {torch.version.cuda}, {machine}", flush=True)
+    with tempfile.TemporaryDirectory() as folder:
+        for passed, text in checks(device, Path(folder)):
+            failed += not passed
+            print(f"{'ok' if passed else 'FAILED':7}{text}", flush=True)
+    print(f"{failed} failed, in {(time.monotonic() - start_s) / 60:.1f} minutes. Please report all lines above.")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
