@@ -18,7 +18,7 @@ LARGEST = 65_500  # pixels: the longest side of a JPEG
 def pack(
     folder: Annotated[Path, typer.Argument(help="An image folder, as for dataset.root.", show_default=False)],
     size: Annotated[int, typer.Option(help="Scale larger images down to this shorter side, in pixels.")] = 256,
-    decoded: Annotated[bool, option("Store pixels, not JPEGs: faster, but ten times as large.", "--decoded")] = False,
+    decoded: Annotated[bool, option("Store pixels, not JPEGs: faster, but many times larger.", "--decoded")] = False,
     output: Annotated[Path | None, output_option("FOLDER.packed")] = None,
 ) -> None:
     """Pack an image folder into one file that is faster to read.
@@ -28,9 +28,12 @@ def pack(
     """
     with user_errors():
         require(1 <= size <= LARGEST, "--size", size, f"must be between 1 and {LARGEST:,}")
-        from distsgd.runner.data.packed import ENDING, is_packed
+        import torch
+
+        from distsgd.runner.data.packed import ENDING, is_packed, unfinished
         from distsgd.runner.data.packing import Packer
 
+        torch.set_num_threads(1)  # the packer has a thread per core
         source = folder.expanduser().absolute()
         source = source.resolve() if source.name == ".." else source
         is_folder = not (source.is_file() and is_packed(source))
@@ -44,6 +47,8 @@ def pack(
             if why := packer.why_outdated() if existed else "is new":
                 say(f"{path} {why}, so it is written again" if existed else None)
                 packer.write()
+            elif (draft := unfinished(packer.path)).exists():
+                say(f"{draft} is from another `experiments pack`; delete it unless that is still running")
         facts = (
             f"{packer.count:,} images of {len(packer.listing.classes):,} classes, {path.stat().st_size / 1e6:,.1f} MB"
         )
@@ -60,13 +65,13 @@ def _progress() -> Iterator[Callable[[str, int, int], None]]:
     console = Console(stderr=True)
     columns = *Progress.get_default_columns(), MofNCompleteColumn()
     bar = Progress(*columns, console=console, transient=True, disable=not console.is_terminal)
-    tasks = {}
+    task = bar.add_task("listing", total=None)
 
     def show(activity: str, done: int, total: int) -> None:
-        if activity not in tasks:
-            tasks[activity] = bar.add_task(activity, total=total, completed=done)
-        if done % 16 == 0 or done == total:
-            bar.update(tasks[activity], completed=done)
+        if done % 16 == 0:
+            if bar.tasks[0].description != activity:
+                bar.reset(task, completed=done)  # the estimate of the time starts again
+            bar.update(task, description=activity, completed=done, total=total)
         if bar.disable and total >= 10_000 and done % (total // 10) == 0:
             say(f"{activity}: {done:,} of {total:,} images")
 

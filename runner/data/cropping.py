@@ -49,7 +49,7 @@ class Crops(NamedTuple):
         return batch
 
     def _central(self, pixels: np.ndarray) -> np.ndarray:
-        pixels = decoding.with_shorter_side(pixels, self.resize)
+        pixels = decoding.scaled(pixels, *decoding.with_shorter_side(pixels, self.resize))
         top, left = (round((side - self.crop) / 2) for side in pixels.shape[:2])
         return pixels[top : top + self.crop, left : left + self.crop]
 

@@ -62,13 +62,13 @@ def scaled(pixels: np.ndarray, height: int, width: int) -> np.ndarray:
     """Scale with Pillow's bilinear filter. Only the rounding differs."""
     if pixels.shape[:2] == (height, width):
         return pixels
-    batch = torch.from_numpy(np.require(pixels, requirements="CW")).unsqueeze(0).permute(0, 3, 1, 2)
+    batch = torch.from_numpy(np.require(pixels, requirements=["C", "W"])).unsqueeze(0).permute(0, 3, 1, 2)
     result = torch.nn.functional.interpolate(batch, (height, width), mode="bilinear", antialias=True)
-    return result.numpy()[0].transpose(1, 2, 0)
+    return result[0].permute(1, 2, 0).numpy()
 
 
-def with_shorter_side(pixels: np.ndarray, side: int) -> np.ndarray:
-    """Scale an image as torchvision's `Resize(side)` does."""
+def with_shorter_side(pixels: np.ndarray, side: int) -> tuple[int, int]:
+    """Return the height and width that torchvision's `Resize(side)` would give the image."""
     height, width = pixels.shape[:2]
     shorter = min(height, width)
-    return scaled(pixels, side * height // shorter, side * width // shorter)
+    return side * height // shorter, side * width // shorter

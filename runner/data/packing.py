@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import BinaryIO, TypeVar
 
 import numpy as np
+from PIL import Image
 
 from distsgd.runner.data import decoding, packed
 from distsgd.runner.data.files import note
@@ -91,7 +92,7 @@ class Packer:
         file.truncate(offsets[-1] if missing.start else 0)
         file.write(b"" if missing.start else self._header)
         self._check_room(missing)
-        for record in _in_order(self._record, missing, cores()):
+        for record in _in_order(self._record, missing, min(cores(), READERS)):
             offsets.append(offsets[-1] + file.write(record))
             self.progress("packing", len(offsets) - 1, self.count)
         about, arrays = packed.index_of(self.listing, self.folder, offsets, source=self._place)
@@ -132,20 +133,17 @@ class Packer:
 
     def _record(self, number: int) -> bytes:
         """Scale and encode one image. A file that needs neither is stored as it is."""
-        from PIL import Image
-
         path = self.listing.path(number)
         stamp, original = _stamp(path, self.folder), decoding.content(path)  # in this order, an edit is noticed
         pixels, content = decoding.decode(original, path), original
-        if is_large := min(pixels.shape[:2]) > self.size:
-            pixels = decoding.with_shorter_side(pixels, self.size)
-        if self.decoded:
-            content = pixels.tobytes()
-        elif is_large:
-            kind = "JPEG" if max(pixels.shape) <= LONGEST else "PNG"
-            Image.fromarray(pixels).save(encoded := io.BytesIO(), kind, quality=QUALITY)
-            content = encoded.getvalue()
         height, width, _ = pixels.shape
+        if min(height, width) > self.size:
+            height, width = decoding.with_shorter_side(pixels, self.size)
+            # Crops are scaled once more. With the bilinear filter both times, they would be blurred and cost accuracy.
+            image = Image.fromarray(pixels).resize((width, height), Image.Resampling.LANCZOS)
+            content = image.tobytes() if self.decoded else _encoded(image)
+        elif self.decoded:
+            content = pixels.tobytes()
         checksums = packed.checksum(height, width, content), zlib.crc32(original)
         return RECORD.pack(len(content), height, width, *checksums, stamp) + content
 
@@ -189,6 +187,11 @@ def _difference(pack: Pack, listing: Listing, folder: Path) -> str | None:
         for old, new in zip(pack.listing[1:], listing[1:], strict=True)
     )
     return None if is_same else f"images in {folder} were renamed, moved or relabelled"
+
+
+def _encoded(image: Image.Image) -> bytes:
+    image.save(file := io.BytesIO(), "JPEG" if max(image.size) <= LONGEST else "PNG", quality=QUALITY)
+    return file.getvalue()
 
 
 def _is_empty_file(path: Path) -> bool:

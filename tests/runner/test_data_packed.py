@@ -95,14 +95,14 @@ def test_without_scaling_the_batches_are_those_of_the_folder(layout, decoded, tm
         assert same(everything(path, held_out=held_out), everything(root, held_out=held_out))
 
 
-def test_large_images_are_scaled_as_for_evaluation_and_small_ones_are_kept(root):
-    expected = everything(root, augment=False)
-    assert same(everything(pack(root, 20, True), augment=False), expected)
-    x, y = everything(path := pack(root), augment=False)
-    assert torch.equal(y, expected[1])
-    assert (x.float() - expected[0]).abs().mean() < 4
-    sizes = [Pack(path).pixels(number).shape[1::-1] for number in range(6)]
-    assert sizes == [(26, 20), (20, 41), (20, 20), (9, 14), (20, 20), (16, 60)]
+def test_large_images_are_scaled_and_small_ones_are_kept(root):
+    decoded, encoded = Pack(pack(root, 20, True)), Pack(path := pack(root))
+    sizes = [(26, 20), (20, 41), (20, 20), (9, 14), (20, 20), (16, 60)]
+    for number, (size, original) in enumerate(zip(sizes, sorted(root.glob("train/a/*")), strict=True)):
+        with Image.open(original) as image:
+            expected = np.asarray(image.resize(size, Image.Resampling.LANCZOS), int)
+        assert np.array_equal(decoded.pixels(number), expected)
+        assert np.abs(encoded.pixels(number) - expected).mean() < 4
     assert Pack(path).content(3) == (root / "train/a/3.png").read_bytes()
 
 
