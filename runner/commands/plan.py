@@ -13,6 +13,7 @@ from distsgd.runner import quantities
 from distsgd.runner.commands.options import Format, text_of, user_errors
 from distsgd.runner.configuration.typed import key_of, settings, without_folders
 from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.planning.surviving import DISK, Hazard
 
 BITS_A_SECOND = re.compile(r"(bits?(/s|ps)?|bps|b?/s)\s*$", re.IGNORECASE)
 BYTES_A_SECOND = re.compile(r"B(ps|/[sS])\s*$")
@@ -21,6 +22,14 @@ FIGURES = (".png", ".pdf", ".svg")
 Bandwidth = Annotated[str | None, Option(help="Link speed in bit/s: 1G, 100M. Default: the cluster's.")]
 Parameters = Annotated[str | None, Option(help="Model size: 30M, 7B. Or add model=... to measure it.")]
 Seconds = Annotated[float | None, Option(help="Time per step on one machine. Or add model=... to time it.")]
+RESTART_S = 300.0
+FailuresPerHour = Annotated[float | None, Option(help="Failures per machine and hour: 0.1 is one in 10 hours.")]
+RestartSeconds = Annotated[
+    float | None, Option(help=f"Time from a failure until the machine can train again. Default: {RESTART_S:g}.")
+]
+CheckpointSeconds = Annotated[
+    float | None, Option(help=f"Time to write a checkpoint. Default: its size at {DISK / 1e6:g} MB/s per machine.")
+]
 
 
 def quantity(text: str, option: str, example: str, unit: str = "") -> float:
@@ -39,6 +48,16 @@ def quantity(text: str, option: str, example: str, unit: str = "") -> float:
 def check_figure(figure: Path) -> None:
     is_image = figure.suffix.lower() in FIGURES and not figure.is_dir()
     require(is_image, "--figure", figure, f"must be a file that ends in {', '.join(FIGURES)}")
+
+
+def hazard_of(per_hour: float | None, restart_s: float | None, checkpoint_s: float | None) -> Hazard | None:
+    """Check the options about failures. Return None if there are none."""
+    given = {"--failures-per-hour": per_hour, "--restart-seconds": restart_s, "--checkpoint-seconds": checkpoint_s}
+    for option, value in given.items():
+        if value is not None:
+            require(1e-9 <= value <= 1e9, option, f"{value:g}", "must be a number above 0", "or leave it out")
+            require(per_hour, option, f"{value:g}", "needs a failure rate", "add one, such as --failures-per-hour 0.1")
+    return Hazard(per_hour, restart_s or RESTART_S, checkpoint_s) if per_hour else None
 
 
 def cluster_overrides(
@@ -126,6 +145,9 @@ def plan(
     batch: Annotated[str | None, Option(help="Samples or tokens per step and machine, for --samples.")] = None,
     price_per_hour: Annotated[float | None, Option(help="Hourly price of one machine. Adds the total price.")] = None,
     watts: Annotated[float | None, Option(help="Power draw of one machine. Adds the total energy.")] = None,
+    failures_per_hour: FailuresPerHour = None,
+    restart_seconds: RestartSeconds = None,
+    checkpoint_seconds: CheckpointSeconds = None,
     table_format: Annotated[Format, Option("--format", help="Format of the table.")] = Format.terminal,
     figure: Annotated[Path, Option(help="Where to save the plot of utilization against bandwidth.")] = Path("plan.png"),
 ) -> None:
@@ -139,6 +161,7 @@ def plan(
 
         words, length = cluster_overrides(typed or (), nodes, bandwidth, methods), _length(steps, samples, batch)
         check_figure(figure)
+        hazard = hazard_of(failures_per_hour, restart_seconds, checkpoint_seconds)
         for option, value in {"--seconds": seconds, "--price-per-hour": price_per_hour, "--watts": watts}.items():
             if value is not None:
                 require(0 < value < math.inf, option, f"{value:g}", "must be a number above 0")
@@ -151,7 +174,7 @@ def plan(
         words += cost_overrides(words, parameters, seconds)
         words += _layer_overrides(words)
         words = [word for word in words if key_of(word).partition(".")[0] not in ("model", "dataset")]
-        ways = planning.ways(words, chosen, [*map(int, every)], left_out)
+        ways = planning.ways(words, chosen, [*map(int, every)], left_out, hazard)
         config = ways[0].asked.config
         if length is not None and samples is not None:
             length /= config.nodes  # the machines share the samples
@@ -159,7 +182,8 @@ def plan(
             f"{config.nodes} nodes on links of {planning.speed(config.cluster['inter']['bandwidth'])}, "
             f"{1e3 * ways[0].asked.gradient_s:g} ms per gradient, model of {config.cost['message_bytes'] / 1e6:g} MB"
         )
-        table = planning.table(ways, config.nodes, planning.Budget(length, price_per_hour, watts), title, left_out)
+        budget = planning.Budget(length, price_per_hour, watts)
+        table = planning.table(ways, config.nodes, budget, title, left_out, hazard)
         is_prose = table_format in (Format.terminal, Format.markdown)
         typer.echo(planning.advice(ways, config.nodes) + "\n", err=not is_prose)
         typer.echo(text_of(table, table_format), nl=False)

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 
 NOT_TYPED = {
     **dict.fromkeys(("algorithm", "compression", "topology"), ("the race chooses this", "--methods limits the choice")),
-    **dict.fromkeys(("dry_run", "rerun", "failures"), ("does not apply to a race", "leave it out")),
+    **dict.fromkeys(("dry_run", "rerun"), ("does not apply to a race", "leave it out")),
+    "failures": ("does not apply to a race", "leave it out, or use --failures-per-hour"),
     "experiment": ("a race takes no preset", "type its dataset and model instead"),
 }
 CLOSING_S = 10.0  # kept for the table and the figure
@@ -47,6 +48,9 @@ def recommend(
         list[str] | None, Option(metavar="KEY=VALUE", help="A setting for the race only: model.width=64. Repeatable.")
     ] = None,
     race_steps: Annotated[int | None, Option(help="Steps per run in round 2. Default: what fits.", min=32)] = None,
+    failures_per_hour: plan.FailuresPerHour = None,
+    restart_seconds: plan.RestartSeconds = None,
+    checkpoint_seconds: plan.CheckpointSeconds = None,
     table_format: Annotated[Format, Option("--format", help="Format of the answer.")] = Format.terminal,
     figure: Annotated[Path, Option(help="Where to save the plot of loss against time.")] = Path("race.png"),
 ) -> None:
@@ -60,6 +64,7 @@ def recommend(
         for name, value in numbers.items():
             require(value is None or 0 < value < math.inf, f"--{name}", value, "must be a number above 0")
         plan.check_figure(figure)
+        hazard = plan.hazard_of(failures_per_hour, restart_seconds, checkpoint_seconds)
         words = plan.cluster_overrides(_checked(typed or ()), nodes, bandwidth, None, "recommend")
         words = in_full(words, lambda line: [line])
         keys = {key_of(word).partition(".")[0] for word in words}
@@ -85,7 +90,7 @@ def recommend(
         limits = Limits(target, hours and 3600 * hours, composed(words).steps, gigabytes and 1e9 * gigabytes)
         steps = race_steps or length.fitting(task, minutes)
         local.warm_up([task.config])
-        contest = Race(Track(task, end_s - time.monotonic()), steps, limits, chosen)
+        contest = Race(Track(task, end_s - time.monotonic(), hazard), steps, limits, chosen)
         say(f"Racing for at most {minutes:g} minutes. If you stop it, the same command continues.")
         try:
             with _progress(contest):
@@ -131,7 +136,8 @@ def _print(answer: "Answer", table_format: Format) -> None:
 
     task, limits, reached = answer.task, answer.race.limits, answer.means.get(answer.winner)
     steps = limits.real_steps(reached) if reached and (limits.seconds or not task.is_stand_in) else None
-    command, own_loop = usage.command(task, answer.winner, steps), usage.own_loop(task, answer.winner)
+    outlook = answer.race.track.outlook(answer.winner)
+    command, own_loop = usage.command(task, answer.winner, steps, outlook), usage.own_loop(task, answer.winner)
     table = text_of(answer.table(), table_format)
     if table_format == Format.json:
         parts = {"recommendation": answer.sentence(), "command": command, "own_loop": own_loop}

@@ -44,7 +44,7 @@ def measured(typed: Sequence[str], seconds: float | None = None) -> Own:
 
 def shapes_of(typed: Sequence[str]) -> list[list[int]]:
     """Return the shapes of the model's trainable parameters."""
-    config = Config(compose(typed)[0][0])
+    config = Config(compose([*typed])[0][0])
     drop_unused_settings(config)
     return [[*each.shape] for each in make_model(config, prepare(config.dataset)).parameters() if each.requires_grad]
 

@@ -14,7 +14,9 @@ from distsgd.runner.cluster.caveats import caveats
 from distsgd.runner.configuration.code_fingerprint import own_targets
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.planning.clock import GRID, Asked, can_meet_every, has_interval, try_algorithm
+from distsgd.runner.planning.jobs import job_of
 from distsgd.runner.planning.methods import on_cluster
+from distsgd.runner.planning.surviving import Hazard, Outlook, better
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.schema import Config
 
@@ -45,6 +47,7 @@ class Way:
     names: list[str]
     asked: Asked
     fixed: list[str] = field(default_factory=list)  # the methods whose interval `--intervals` does not change
+    outlook: Outlook | None = None  # under failures, if the plan has any
 
     @property
     def interval(self) -> int | None:
@@ -53,6 +56,16 @@ class Way:
     @property
     def computing(self) -> float:
         return self.asked.gradient_s / self.asked.step_s()
+
+    @property
+    def step_s(self) -> float:
+        """The time per step, including the time lost to failures."""
+        return self.asked.step_s() / (self.outlook.share if self.outlook else 1)
+
+    @property
+    def useful(self) -> float:
+        """The share of the time spent on steps that no failure undoes."""
+        return self.asked.gradient_s / self.step_s
 
     @property
     def title(self) -> str:
@@ -66,6 +79,7 @@ def ways(
     chosen: Sequence[str] | None,
     intervals: Sequence[int],
     left_out: dict[str, list[str]] | None = None,
+    hazard: Hazard | None = None,
 ) -> list[Way]:
     """Time the `chosen` methods at each interval, and return the rows of the plan, fastest first.
 
@@ -95,9 +109,10 @@ def ways(
                 refusals.setdefault(f"--intervals {interval}", []).append(name)
                 continue
             asked = Asked(config, interval)
-            alike = next((way for way in found if _share_a_row(way.asked, asked)), None)
+            new = Way([], asked, outlook=better(job_of(asked), hazard) if hazard else None)
+            alike = next((way for way in found if _share_a_row(way.asked, asked) and _fail_alike(way, new)), None)
             if alike is None:
-                found.append(alike := Way([], asked))
+                found.append(alike := new)
             alike.names.append(name)
             if interval is None and asked.steps_between:
                 alike.fixed.append(name)
@@ -106,7 +121,7 @@ def ways(
         raise ConfigError("--intervals", ",".join(map(str, intervals)), problem, "use a longer interval")
     for way in found:
         way.names.sort(key=lambda name: (WELL_KNOWN.index(name) if name in WELL_KNOWN else len(WELL_KNOWN), name))
-    return sorted(found, key=lambda way: (way.asked.step_s(), way.interval or 0))
+    return sorted(found, key=lambda way: (way.step_s, way.interval or 0))
 
 
 def _share_a_row(one: Asked, other: Asked) -> bool:
@@ -115,6 +130,12 @@ def _share_a_row(one: Asked, other: Asked) -> bool:
         return False
     links = (None, 10 * one.config.cluster["inter"]["bandwidth"])
     return all(math.isclose(one.step_s(link), other.step_s(link), rel_tol=ALIKE) for link in links)
+
+
+def _fail_alike(one: Way, other: Way) -> bool:
+    if one.outlook is None or other.outlook is None:
+        return True
+    return one.outlook.setting == other.outlook.setting and math.isclose(one.step_s, other.step_s, rel_tol=ALIKE)
 
 
 def _is_users_method(config: Config) -> bool:
@@ -133,13 +154,15 @@ def smallest_interval(ways: Sequence[Way], computing: float) -> tuple[Way, int] 
 def advice(ways: Sequence[Way], nodes: int) -> str:
     """Name the simplest way to keep the machines busy, or else the fastest one."""
     steady = [way for way in ways if not way.asked.config.asynchronous] or ways  # others may be fast by not averaging
-    usual = [way for way in steady if way.names[0] in WELL_KNOWN and way.computing >= ENOUGH]
+    usual = [way for way in steady if way.names[0] in WELL_KNOWN and way.useful >= ENOUGH]
     steady = usual or steady  # methods that hide more of the waiting apply late updates, and often learn less
-    if busy := [way for way in steady if way.computing >= TARGET]:
+    if busy := [way for way in steady if way.useful >= TARGET]:
         way = min(busy, key=lambda way: (BASELINE not in way.names, way.asked.steps_between or 1))
     else:
-        way = max(steady, key=lambda way: way.computing)
-    name, gain = way.names[0] + (f" with an interval of {way.interval}" if way.interval else ""), nodes * way.computing
+        way = max(steady, key=lambda way: way.useful)
+    name, gain = way.names[0] + (f" with an interval of {way.interval}" if way.interval else ""), nodes * way.useful
+    if way.outlook:
+        name += f" {'and' if way.interval else 'with'} {way.outlook.setting}"
     if gain <= 1:
         return f"Use one machine, or longer --intervals: {name} has only {gain:.2f} times its throughput."
     return (
@@ -149,7 +172,12 @@ def advice(ways: Sequence[Way], nodes: int) -> str:
 
 
 def table(
-    ways: Sequence[Way], nodes: int, budget: Budget, title: str, left_out: Mapping[str, Sequence[str]] | None = None
+    ways: Sequence[Way],
+    nodes: int,
+    budget: Budget,
+    title: str,
+    left_out: Mapping[str, Sequence[str]] | None = None,
+    hazard: Hazard | None = None,
 ) -> Table:
     columns = [
         Column("methods", "methods", wraps=True),
@@ -159,6 +187,8 @@ def table(
         Column("gain", "gain", "number"),
         *(Column(f"gbit_s_{share:.0%}", f"{share:.0%}", "number") for share in SHARES),
     ]
+    if hazard:
+        columns += [Column("gain_with_failures", "gain with failures", "number"), Column("strategy", "strategy")]
     columns += [Column("hours", "hours", "number")] if budget.steps else []
     columns += [Column("price", "price", "number")] if budget.steps and budget.price else []
     columns += [Column("kwh", "kWh", "number")] if budget.steps and budget.watts else []
@@ -167,8 +197,9 @@ def table(
         step_s = way.asked.step_s()
         row: list[Any] = [", ".join(way.names), way.asked.steps_between, step_s, way.computing, nodes * way.computing]
         row += [_gbits(way.asked.needed(share)) for share in SHARES]
+        row += [nodes * way.useful, way.outlook.setting] if way.outlook else []
         if budget.steps:
-            hours = budget.steps * step_s / 3600
+            hours = budget.steps * way.step_s / 3600
             row += [hours]
             row += [hours * nodes * budget.price] if budget.price else []
             row += [hours * nodes * budget.watts / 1000] if budget.watts else []
@@ -179,6 +210,12 @@ def table(
         "Gain is throughput relative to one machine. It ignores accuracy: longer intervals often learn less per step.",
         "Columns 50% to 99% give the bandwidth in Gbit/s needed to compute for that share of the time (–: impossible).",
     ]
+    if hazard:
+        totals = ", and so do the totals" if budget.steps else ""
+        notes.append(
+            f"Gain with failures uses the better strategy{totals}. It compares with a machine that never fails."
+        )
+        notes += hazard.notes()
     if fixed := [name for way in ways for name in way.fixed]:
         notes.append(f"These methods use their configured interval, not --intervals: {', '.join(sorted(fixed))}.")
     if (found := smallest_interval(ways, TARGET)) is not None:

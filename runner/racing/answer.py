@@ -78,7 +78,8 @@ class Answer:
     def title(self) -> str:
         config = self.task.config
         links = speed(config.cluster["inter"]["bandwidth"])
-        return f"Simulated time to a loss of {self.race.target:.3f} on {config.nodes} machines with {links} links"
+        where = f"{config.nodes} machines with {links} links" + (" and failures" if self.race.track.hazard else "")
+        return f"Simulated time to a loss of {self.race.target:.3f} on {where}"
 
     def table(self) -> Table:
         columns = [
@@ -88,12 +89,16 @@ class Answer:
             Column("bytes_sent", "sent per machine", "bytes"),
             Column("lr", "learning rate", "count"),
         ]
+        if self.race.track.hazard:
+            columns += [Column("lost_to_failures", "lost to failures (%)", "share"), Column("strategy", "strategy")]
         rows = []
         for each in self.ranked:
             mean, seconds = self.means.get(each), self.seconds[each]
             time = Cell(fmean(seconds), stdev(seconds) if mean and seconds[1:] else None, len(seconds))
             rest = (round(mean.steps), mean.bytes_sent) if mean else (None, None)
             rows.append([Cell(each.title), time, *map(Cell, rest), Cell(each.lr)])
+            if outlook := self.race.track.outlook(each):
+                rows[-1] += [Cell(1 - outlook.share), Cell(outlook.setting)]
         return Table(self.title, columns, rows, [*self._grounds(), *self._omissions()])
 
     def _grounds(self) -> list[str]:
@@ -122,6 +127,9 @@ class Answer:
                 f"On infinitely fast links, AllReduce would be {_short(alone.steps / together.steps)} times as fast as "
                 "one machine. Longer runs usually gain more and allow longer intervals."
             )
+        if hazard := self.race.track.hazard:
+            notes += ["The runs had no failures. Their times include what the better strategy loses on average."]
+            notes += hazard.notes()
         ping_ms = 2e3 * config.cluster["inter"]["latency_s"]
         ping = "the regions' ping times" if config.cluster.get("regions") else f"a ping time of {ping_ms:g} ms"
         notes.append(f"The clock assumes {ping}. It leaves out the time to compress and the optimizer's step.")

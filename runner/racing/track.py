@@ -18,6 +18,9 @@ from distsgd.runner.errors import DistsgdError, InterruptedRunError
 from distsgd.runner.launchers.launch import Launch, Sweep, raising_on_signals
 from distsgd.runner.launchers.planned_runs import PlannedRun
 from distsgd.runner.launchers.progress import bars
+from distsgd.runner.planning.clock import Asked
+from distsgd.runner.planning.jobs import job_of
+from distsgd.runner.planning.surviving import Hazard, Outlook, better
 from distsgd.runner.racing.candidates import PERIOD, Candidate
 from distsgd.runner.racing.ladder import Point
 from distsgd.runner.racing.task import Task
@@ -37,8 +40,9 @@ class Heat(NamedTuple):
 
 
 class Track:
-    def __init__(self, task: Task, seconds: float) -> None:
-        self.task, self.begun_s, self.seconds = task, time.monotonic(), seconds
+    def __init__(self, task: Task, seconds: float, hazard: Hazard | None = None) -> None:
+        self.task, self.begun_s, self.seconds, self.hazard = task, time.monotonic(), seconds, hazard
+        self._outlooks: dict[tuple[str, ...], Outlook] = {}
         self.results: dict[Heat, Point] = {}
         self.problems: dict[Candidate, str] = {}  # why a candidate cannot run
         self.skipped: set[Heat] = set()  # for lack of time
@@ -66,14 +70,28 @@ class Track:
         sent = sum(worker.split.bytes_sent for worker in simulation.cluster.workers) / config.workers
         return Point(1, simulation.cluster.engine.now / steps, sent / steps, math.nan)
 
+    def outlook(self, candidate: Candidate) -> Outlook | None:
+        """Return the candidate's better strategy under failures, or None if the race has none."""
+        key = (candidate.method, *candidate.words)
+        if self.hazard and key not in self._outlooks and (pace := self.pace(candidate)):
+            [(config, _)] = self._cells([Heat(candidate, 2 * max(8, candidate.get(PERIOD) or 0))])
+            asked = Asked(config | {"cost": self.task.config.cost})  # the size of the user's model
+            self._outlooks[key] = better(job_of(asked, pace.seconds), self.hazard)
+        return self._outlooks.get(key)
+
     def run(self, heats: Sequence[Heat], share: float = 1.0) -> None:
         """Add these runs to `results`, in order. Start none once this share of the time is used."""
         heats = [heat for heat in dict.fromkeys(heats) if heat not in self.results]
         cells = dict(zip(heats, self._cells(heats), strict=True))
         folders = {heat: run_folder(config) for heat, (config, _) in cells.items()}
         by_folder = {folder: heat for heat, folder in folders.items()}
-        if missing := [cells[heat] for heat in heats if not self._collect(heat, folders[heat])]:
-            sweep = _QuietSweep(missing, lambda: self.left_s(share) > 0, lambda at: self._collect(by_folder[at], at))
+        shares = {heat: outlook.share if (outlook := self.outlook(heat.candidate)) else 1.0 for heat in heats}
+
+        def collect(heat: Heat) -> bool:
+            return self._collect(heat, folders[heat], shares[heat])
+
+        if missing := [cells[heat] for heat in heats if not collect(heat)]:
+            sweep = _QuietSweep(missing, lambda: self.left_s(share) > 0, lambda at: collect(by_folder[at]))
             with raising_on_signals(), _stopping_after(self.left_s()):
                 sweep.run_together(missing)
         for heat in heats:
@@ -86,11 +104,12 @@ class Track:
         lines = [self.task.line(*heat) for heat in heats]
         return [(resolve(config), typed) for [(config, typed)] in compose_all(lines)]
 
-    def _collect(self, heat: Heat, folder: Path) -> bool:
+    def _collect(self, heat: Heat, folder: Path, share: float) -> bool:
+        """Read a finished run. `share` is the part of its throughput that failures leave."""
         if (summary := RunFolder(folder).summary()) is None:
             return False
         loss = own_scores(summary)["loss"] if summary["diverged_at"] is None else None
-        seconds, sent = summary["training_time_s"], summary["bytes_sent"]
+        seconds, sent = summary["training_time_s"] / share, summary["bytes_sent"]
         self.results[heat] = Point(heat.steps, seconds, sent, math.inf if loss is None else loss)
         self.on_result()
         return True

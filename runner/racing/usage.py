@@ -6,13 +6,14 @@ import shlex
 from typing import Any
 
 from distsgd.runner.configuration.resolve import resolve
+from distsgd.runner.planning.surviving import Outlook
 from distsgd.runner.racing.candidates import ALONE, BY_SPEED, RANK, Candidate
 from distsgd.runner.racing.task import ONLY_SIMULATED, Task, composed, overridden, without
 
 GPTS = {"gpt": 1e6, "gpt_10m": 1e7, "gpt_30m": 3e7, "gpt2_small": 1.2e8, "diloco_400m": 4e8}  # by their rough size
 
 
-def command(task: Task, winner: Candidate, steps: float | None) -> str:
+def command(task: Task, winner: Candidate, steps: float | None, outlook: Outlook | None = None) -> str:
     """`steps` is the length that fits the user's hours, or that reached the target if the model itself was raced."""
     is_modelled = bool({"launcher=simulated", "launcher=emulated"} & {*task.typed})
     words = without(task.typed, *(() if is_modelled else ONLY_SIMULATED))
@@ -28,8 +29,10 @@ def command(task: Task, winner: Candidate, steps: float | None) -> str:
     words.append(f"optimizer={winner.optimizer}")
     if not task.is_stand_in:
         words = overridden(words, [f"optimizer.lr={winner.lr:.6g}", f"batch_size={task.config.batch_size}"])
+    if outlook and not (outlook.checkpoint_every and "launcher=simulated" in words):  # it has no checkpoints
+        words = overridden(words, [outlook.setting])
     if steps and not task.has_typed("steps", "epochs", "tokens"):
-        words.append(f"steps={max(1, round(steps))}")
+        words.append(f"steps={max(1, round(steps / (outlook.present if outlook else 1)))}")  # absences need more
     return shlex.join(["run-experiment", *dict.fromkeys(words)])
 
 

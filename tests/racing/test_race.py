@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from refusals import refused
 
+from distsgd.runner.planning.surviving import Hazard, Outlook
 from distsgd.runner.racing import ladder
 from distsgd.runner.racing.answer import Answer
 from distsgd.runner.racing.candidates import ALONE, PERIOD
@@ -146,3 +147,11 @@ def test_the_rounds_share_the_time_that_tuning_leaves(monkeypatch):
 def test_many_hours_on_little_data_get_a_warning():
     notes = [" ".join(answer({"sgp": 3}, seconds=seconds).table().notes) for seconds in (100, 30000)]
     assert ["overfit" in each for each in notes] == [False, True]
+
+
+def test_the_table_names_each_strategy_only_with_failures():
+    found = answer({"diloco": 3})
+    calm, track = found.table(), found.race.track
+    track.hazard, track.outlook = Hazard(1, 60), lambda candidate: Outlook(0.75, 100)
+    more = [[cell.value for cell in row[len(calm.columns) :]] for row in found.table().rows]
+    assert more == [[0.25, "checkpoint_every=100"]] * len(calm.rows)

@@ -14,10 +14,11 @@ from distsgd.own_loop.method import make_method
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.experiments import app
+from distsgd.runner.planning.surviving import Hazard
 from distsgd.runner.racing import length, usage
 from distsgd.runner.racing.candidates import ALONE, Candidate, field, variations
 from distsgd.runner.racing.task import make_task
-from distsgd.runner.racing.track import Track, _stopping_after
+from distsgd.runner.racing.track import Heat, Track, _stopping_after
 
 CLUSTER = "nodes=4 gpus_per_node=1 cluster=10gbe cluster.inter.bandwidth=1.25e8 cluster.inter.latency_s=0"
 LARGE = "cost.message_bytes=120000000 cost.seconds_per_gradient=0.1"
@@ -173,3 +174,15 @@ def test_power_sgd_is_charged_about_the_bytes_of_the_large_model():
     of_width_512 = 4 * 16 * 512 / (12 * 512**2)  # a block's rows and columns, over its weights
     assert of_width_512 < share < 2 * of_width_512
     assert "compression.rank=4" in usage.command(task, power, None)
+
+
+def test_failures_lengthen_the_times_of_a_race_and_its_command_has_the_strategy():
+    task, diloco = task_of("dataset=digits"), Candidate("diloco", "sgd", 0.1).but({"algorithm.period": 4})
+    track, compressed = Track(task, 600, Hazard(0.5, 300)), diloco.but({"compression": "int8"})
+    track.run([heat := Heat(diloco, 8)])
+    assert track.results[heat].seconds == pytest.approx(8 * track.pace(diloco).seconds / track.outlook(diloco).share)
+    for each, key in {diloco: "failures.collective", compressed: "checkpoint_every", ONE: "checkpoint_every"}.items():
+        outlook = track.outlook(each)
+        words = shlex.split(usage.command(task, each, 1000, outlook))[1:]
+        assert outlook.setting.startswith(key)
+        assert {outlook.setting, f"steps={round(1000 / outlook.present)}"} < {*words}

@@ -40,12 +40,14 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "configuration": "machine data runs cluster emulation",
     "runtimes": "machine data",
     "runtimes.real": "machine cluster runtimes",
+    "runtimes.elastic": "runs runtimes.real",
     "runtimes.virtual": "cluster runtimes",
-    "training": "machine data runs cluster emulation configuration runtimes runtimes.real runtimes.virtual",
+    "training": "machine data runs cluster emulation configuration runtimes runtimes.real runtimes.elastic "
+    "runtimes.virtual",
     "launchers": "machine runs emulation configuration training",
     "studies": "runs configuration report",
     "claims": "runs report studies",
-    "planning": "data cluster configuration report training",
+    "planning": "data cluster configuration report runtimes training",
     "racing": "machine data runs cluster configuration report training launchers planning",
     "commands": "machine data runs cluster emulation configuration runtimes.real launchers report studies claims "
     "planning racing",

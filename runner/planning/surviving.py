@@ -1,0 +1,120 @@
+"""The throughput under random failures, if a run restarts from a checkpoint and if it survives them.
+
+Each machine fails independently at a constant rate, and is ready again after a fixed time. docs/failures.md lists what
+this leaves out.
+"""
+
+import math
+from dataclasses import dataclass
+from typing import NamedTuple
+
+DISK = 2e8  # bytes per second at which each machine writes and reads its checkpoint
+OPTIMIZER_VECTORS = 2  # in a checkpoint, as for Adam
+LEAST = 1e-12  # a share is never 0, so that times stay finite
+SAFE_S = 24 * 3600  # surviving is advised only if all machines are away at once less often than this
+
+
+@dataclass(frozen=True)
+class Hazard:
+    """How machines fail."""
+
+    per_hour: float  # failures of one running machine
+    restart_s: float  # from a failure until the machine is ready to train again
+    checkpoint_s: float | None = None  # to write or read a checkpoint; by default from its size
+    detection_s: float = 10.0  # until the others notice; 0 if only the process is killed
+
+    @property
+    def rate(self) -> float:
+        return self.per_hour / 3600
+
+    @property
+    def up(self) -> float:
+        """The share of the time that one machine is running."""
+        return 1 / (1 + self.rate * self.restart_s)
+
+    def notes(self) -> list[str]:
+        """Return the assumptions, for the notes below a table."""
+        seconds = f"takes {self.checkpoint_s:g} s" if self.checkpoint_s else f"is written at {DISK / 1e6:g} MB/s"
+        return [
+            f"Each machine fails every {1 / self.per_hour:.3g} hours on average. The others notice within "
+            f"{self.detection_s:g} s, and it is ready again after {self.restart_s:g} s. A checkpoint {seconds}.",
+            "With checkpoint_every, a failure stops all machines, and they repeat the steps since the last checkpoint.",
+            "With failures.collective=continue, the others train on. Only some methods can, and none with compression. "
+            f"It is not advised if all machines would be away at once within {SAFE_S / 3600:g} hours on average.",
+        ]
+
+
+@dataclass(frozen=True)
+class Job:
+    """A run's times without failures."""
+
+    nodes: int
+    interval: int  # steps between two meetings
+    step_s: float  # including its part of a meeting
+    meeting_s: float
+    handover_s: float | None  # to send the state to a returning machine; None if the method cannot survive
+    state_bytes: float  # of one machine's checkpoint
+
+
+class Outlook(NamedTuple):
+    """What a strategy achieves."""
+
+    share: float  # of the throughput without failures
+    checkpoint_every: int | None = None  # None if the run survives
+    present: float = 1.0  # the share of the machines whose steps reach a meeting
+    lasts_s: float = math.inf  # the mean time until all machines are away at once
+
+    @property
+    def setting(self) -> str:
+        """The strategy as a setting for run-experiment."""
+        return f"checkpoint_every={self.checkpoint_every}" if self.checkpoint_every else "failures.collective=continue"
+
+
+def restarting(job: Job, hazard: Hazard, every: int | None = None) -> Outlook:
+    """Any failure stops the run. Once all machines are up, they read the last checkpoint and repeat the steps since.
+
+    By default, checkpoints are written at the best interval, rounded to two digits.
+    """
+    rate, checkpoint_s = job.nodes * hazard.rate, hazard.checkpoint_s or job.state_bytes / DISK
+    if every is None:
+        best = _best_work(rate * checkpoint_s) / rate / job.step_s
+        every = max(1, round(float(f"{best:.2g}")))
+    work, cost = rate * every * job.step_s, rate * checkpoint_s  # in units of the mean time to the next failure
+    saved = math.exp(-work - 2 * cost) / -math.expm1(-work - cost)  # the mean number of checkpoints until then
+    return Outlook(max(LEAST, hazard.up**job.nodes * saved * work), every)
+
+
+def _best_work(cost: float) -> float:
+    """Return the w that maximizes w / (exp(w + cost) - 1), by Newton's method. It is near sqrt(2 cost)."""
+    work = min(1.0, math.sqrt(2 * cost))
+    for _ in range(8):
+        work -= (work + math.expm1(-work - cost)) / -math.expm1(-work - cost)
+    return work
+
+
+def surviving(job: Job, hazard: Hazard) -> Outlook:
+    """The others train on. A machine's steps count if it runs from one meeting to the end of the next.
+
+    Each failure stalls the others until they notice it, while they repeat a broken meeting, and for the handover.
+    """
+    assert job.handover_s is not None
+    usual_s = job.interval * job.step_s
+    local_s, detection_s = usual_s - job.meeting_s, min(hazard.detection_s, hazard.restart_s)
+    hidden_s = min(detection_s, local_s)  # the most of the detection that local steps can hide
+    waiting_s = detection_s - hidden_s * (local_s - hidden_s / 2) / usual_s
+    stall_s = waiting_s + job.meeting_s**2 / (2 * usual_s) + job.handover_s
+    round_s = usual_s
+    for _ in range(200):  # stalls lengthen a round, so that more machines fail in it
+        round_s = usual_s - job.nodes * hazard.up * math.expm1(-hazard.rate * round_s) * stall_s
+    present = hazard.up * math.exp(-hazard.rate * round_s)
+    last_fails = job.nodes * hazard.up * hazard.rate * (1 - present) ** (job.nodes - 1)  # per second
+    return Outlook(present * usual_s / round_s, None, present, 1 / last_fails if last_fails else math.inf)
+
+
+def better(job: Job, hazard: Hazard) -> Outlook:
+    """Return the faster of the strategies that the run can use."""
+    restart = restarting(job, hazard)
+    if job.handover_s is None or job.nodes == 1:
+        return restart
+    survive = surviving(job, hazard)
+    return survive if survive.share > restart.share and survive.lasts_s >= SAFE_S else restart

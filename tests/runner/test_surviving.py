@@ -1,0 +1,127 @@
+"""The model of throughput under failures, against the simulator and against random draws, and its use in a plan."""
+
+import json
+import random
+from contextlib import closing
+from dataclasses import replace
+from functools import cache
+
+import pytest
+import torch
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from refusals import refused
+from typer.testing import CliRunner
+
+from distsgd.runner.commands.plan import hazard_of
+from distsgd.runner.experiments import app
+from distsgd.runner.planning.clock import Asked
+from distsgd.runner.planning.jobs import job_of
+from distsgd.runner.planning.methods import on_cluster
+from distsgd.runner.planning.plan import ways
+from distsgd.runner.planning.surviving import Hazard, Job, better, restarting, surviving
+from distsgd.runner.training.simulation import Simulation
+
+CLUSTER = (
+    *("nodes=6", "gpus_per_node=1", "cluster=10gbe", "cluster.inter.latency_s=0", "cluster.inter.bandwidth=1.25e8"),
+    *("cost.message_bytes=125000000", "cost.seconds_per_gradient=2"),
+)
+JOB = Job(nodes=4, interval=10, step_s=1.2, meeting_s=2, handover_s=4, state_bytes=1e9)
+
+
+@cache
+def configured(method, *typed):
+    [(_, config)] = on_cluster([*CLUSTER, *typed], [method])
+    return config
+
+
+def outages(hazard, nodes, until_s):
+    """Draw when each machine fails."""
+    draw, found = random.Random(0), []
+    for node in range(nodes):
+        now = 0.0
+        while (now := now + draw.expovariate(hazard.rate)) < until_s:
+            found.append({"worker": node, "dies_at_s": now, "returns_at_s": (now := now + hazard.restart_s)})
+    return found
+
+
+@pytest.mark.parametrize(("method", "interval", "restart_s"), [("local_sgd", 8, 5), ("allreduce", 1, 40)])
+def test_surviving_agrees_with_the_simulator(method, interval, restart_s):
+    config, steps, present = configured(method), 1200, []
+    job = replace(job_of(Asked(config)), handover_s=1)  # a timing-only state is one vector
+    hazard = Hazard(15, restart_s, detection_s=0)
+    plan = outages(hazard, job.nodes, 3 * steps * job.step_s)
+    config |= {"failures": config.failures | {"plan": plan, "collective": "continue"}}
+    with closing(Simulation(config, torch.device("cpu"), steps)) as simulation:
+        simulation.cluster.workers[0].meet = lambda there: present.append(len(there.ranks) / job.nodes)
+        simulation.run(lambda worker, x: None)
+    end_s = simulation.cluster.engine.now
+    drawn = sum(each["dies_at_s"] < end_s for each in plan)
+    expected = surviving(job, replace(hazard, per_hour=3600 * drawn / (job.nodes * end_s - drawn * restart_s)))
+    assert 1 - sum(present) / len(present) == pytest.approx(1 - expected.present, rel=0.15)
+    assert 1 - sum(present) * interval * job.step_s / end_s == pytest.approx(1 - expected.share, rel=0.15)
+
+
+@pytest.mark.parametrize(("per_hour", "every"), [(2, 50), (20, 10), (20, 40)])
+def test_restarting_agrees_with_random_draws(per_hour, every):
+    hazard, end_s, up_s, saved = Hazard(per_hour, 60, checkpoint_s=5), 4e6, 0.0, 0
+    for each in sorted(outages(hazard, JOB.nodes, end_s), key=lambda each: each["dies_at_s"]):
+        saved += max(0, each["dies_at_s"] - up_s - 5) // (every * JOB.step_s + 5)
+        up_s = max(up_s, each["returns_at_s"])
+    assert restarting(JOB, hazard, every).share == pytest.approx(saved * every * JOB.step_s / end_s, rel=0.04)
+
+
+@settings(max_examples=50)
+@given(st.floats(1e-9, 1e9), st.floats(1e-3, 1e6), st.floats(1e-9, 1e6))
+def test_more_failures_never_help_and_no_checkpoint_interval_is_better(per_hour, restart_s, checkpoint_s):
+    hazard = Hazard(per_hour, restart_s, checkpoint_s)
+    best = restarting(JOB, hazard)
+    assert 0 < best.share <= better(JOB, hazard).share <= 1
+    for every in (2 * best.checkpoint_every, max(1, best.checkpoint_every // 2)):
+        assert restarting(JOB, hazard, every).share <= best.share * 1.01
+    for strategy in (restarting, surviving):
+        assert strategy(JOB, replace(hazard, per_hour=2 * per_hour)).share <= strategy(JOB, hazard).share * 1.001
+
+
+def test_a_slow_handover_or_the_risk_of_losing_all_machines_makes_restarting_better():
+    assert better(JOB, Hazard(1, 60)).setting == "failures.collective=continue"
+    assert better(replace(JOB, handover_s=600), Hazard(1, 60)).checkpoint_every
+    pair, hazard = replace(JOB, nodes=2), Hazard(1, 600)
+    assert surviving(pair, hazard).share > better(pair, hazard).share
+
+
+def test_the_handover_has_the_state_and_the_last_mean():
+    assert job_of(Asked(configured("diloco"), 100)).handover_s == pytest.approx(4)
+    assert job_of(Asked(configured("diloco", "compression=int8"), 100)).handover_s is None
+
+
+def test_methods_share_a_row_only_if_failures_cost_them_the_same():
+    rows = [ways(CLUSTER, ["local_sgd", "diloco"], [10], hazard=hazard) for hazard in (None, Hazard(5, 30))]
+    assert [[way.names for way in each] for each in rows] == [[["local_sgd", "diloco"]], [["local_sgd"], ["diloco"]]]
+
+
+def test_a_plan_names_each_strategy_and_its_hours_include_failures(tmp_path):
+    typed = "--nodes 4 --parameters 30M --seconds 1 --steps 3600 --intervals 10 --methods diloco,eager_diloco"
+    more = ["--failures-per-hour", "0.5", "--format", "json", "--figure", str(tmp_path / "plan.svg")]
+    done = CliRunner().invoke(app, ["plan", *typed.split(), *more])
+    rows = json.loads(done.stdout)["rows"]
+    strategies = [(row["methods"], row["strategy"].partition("=")[0]) for row in rows]
+    assert strategies == [("diloco", "failures.collective"), ("eager_diloco", "checkpoint_every")]
+    assert [row["hours"] * row["gain_with_failures"] for row in rows] == pytest.approx([4, 4])
+    assert all(row["gain_with_failures"] < row["gain"] for row in rows)
+    assert rows[0]["strategy"] in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("values", "key"),
+    [
+        ((0, None, None), "--failures-per-hour"),
+        ((float("nan"), None, None), "--failures-per-hour"),
+        ((1, -1, None), "--restart-seconds"),
+        ((None, 60, None), "--restart-seconds"),
+        ((None, None, 5), "--checkpoint-seconds"),
+    ],
+)
+def test_wrong_options_are_refused(values, key):
+    with refused(key):
+        hazard_of(*values)
