@@ -32,6 +32,7 @@ class DPSGD(Stepwise):
     order: Literal["adapt_with_combine", "adapt_then_combine"] = "adapt_with_combine"
 
     topology: ClassVar[Literal["doubly_stochastic"]] = "doubly_stochastic"
+    gossips = True
     cycle = 1
 
     async def step(self, worker: Worker, s: State) -> None:

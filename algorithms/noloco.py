@@ -38,7 +38,7 @@ class NoLoCo(Blocks):
     outer_lr: float = 0.7
 
     sends = frozenset({"parameters"})
-    goes_on = False
+    goes_on, gossips = False, True
     cycle = None  # pairs are drawn at random
     paper_symbols: ClassVar[Symbols] = {
         "H": "period",

@@ -39,6 +39,7 @@ class QuasiGlobal(Stepwise):
 
     topology = "doubly_stochastic"
     optimizer_steps = "plain"
+    gossips = True
     cycle = 1
     weak_on_text = "plain steps", "dpsgd"
 

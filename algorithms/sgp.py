@@ -51,7 +51,7 @@ class SGP(Stepwise):
 
     topology: ClassVar[Literal["column_stochastic"]] = "column_stochastic"
     paper_symbols: ClassVar[Symbols] = {"tau": "overlap"}
-    steps_in_place = True
+    steps_in_place = gossips = True
 
     def __post_init__(self) -> None:
         if self.overlap < 0:
@@ -69,12 +69,15 @@ class SGP(Stepwise):
         s.x, s.z = worker.descend(s.x, g), None
 
         P, i = worker.graph.at(s.k), worker.rank
-        kept = P.own[i]
-        share = {p: (p * s.x, p * s.w) for p in P.outgoing[i].values() if p != kept}
+        kept, out = P.own[i], P.outgoing[i]
+        if absent := worker.absent:  # our choice: keep their shares, or w would shrink until the steps explode
+            kept += sum(p for j, p in out.items() if j in absent)
+            out = {j: p for j, p in out.items() if j not in absent}
+        share = {p: (p * s.x, p * s.w) for p in out.values() if p != kept}
         s.x *= kept  # safe in place: `descend` returned a new vector. On a regular graph it is also the message.
         s.w *= kept
         share[kept] = like = s.x, s.w
-        outgoing: dict[int, Payload] = {j: share[p] for j, p in P.outgoing[i].items()}
+        outgoing: dict[int, Payload] = {j: share[p] for j, p in out.items()}
         s.in_flight.append((s.k, worker.exchange(outgoing, P.incoming[i], like)))
 
         # Select the due messages once, because `arrived` can change at any time.

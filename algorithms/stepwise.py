@@ -35,6 +35,7 @@ class Stepwise(ABC):
     needs_every_message: ClassVar[bool] = False  # it cannot recover from a lost message
     begins_alike: ClassVar[bool] = False  # all workers must have the same x when it starts
     goes_on: ClassVar[bool] = False  # it can continue while workers are absent
+    gossips: ClassVar[bool] = False  # it only exchanges with neighbours, and can lose one
     optimizer_steps: ClassVar[Literal["any", "plain", "signs"]] = "any"  # "plain" and "signs" forbid optimizer momentum
     cycle: ClassVar[int | None] = None  # its pattern of communication repeats after so many steps; None: unknown
 

@@ -94,6 +94,10 @@ class Worker(Protocol):
         """The workers on this node, including this one."""
 
     @property
+    def absent(self) -> Collection[int]:
+        """The workers that are known to be gone. It is empty unless failures.collective=continue."""
+
+    @property
     def servers(self) -> tuple[int, ...]:
         """The ranks of the parameter servers, which follow the workers' ranks. Empty for a method without `serve`."""
 
@@ -250,6 +254,7 @@ class Algorithm(Protocol):
             with `since`, awaited at once), "early changes" (awaited steps later) or "differences" (`compressed`).
             These can be compressed. The default, "parameters", cannot.
         goes_on: it can continue while workers are absent, because it only takes means and awaits each at once.
+        gossips: it can do so because it only exchanges with neighbours, and copes with a missing message.
 
     For GPUs and for `distsgd.DistributedOptimizer`. Subclasses do not inherit it:
         steps_in_place: it only passes each gradient to `descend`, and never reads the old x afterwards. The optimizer

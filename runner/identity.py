@@ -29,7 +29,7 @@ WITHOUT_TRAINING = {"dataset": "digits", "model": "mlp"}
 """With problem=none these groups have no effect, so the identity always holds these options."""
 OUTSIDE = {
     "choices", "typed", "colon_targets", "servers", "asynchronous", "evaluated_model",
-    "judged_by", "tokens_per_sample", "bytes_per_token", "speedups", "flops_per_sample",
+    "judged_by", "tokens_per_sample", "bytes_per_token", "speedups", "flops_per_sample", "gossips",
     "launcher", "results_dir", "rerun", "dry_run", "checkpoint_every", "data",
     "record_every", "warmup_iterations", "tensorboard", "recording",
     "cluster.compute.trace",  # its content is hashed as trace_sha256

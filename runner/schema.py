@@ -14,6 +14,7 @@ Node = dict[str, Any]
 """The settings of a group. The keys depend on the class or function that `_target_` names."""
 Count = int | float | str | None
 """A whole number that may be written as 10k."""
+DETECTION_S = 10.0
 
 
 @dataclass
@@ -220,6 +221,16 @@ class Settings(_Attributes, dict[str, Any]):
         return self.problem.kind == "none"
 
     @property
+    def is_elastic(self) -> bool:
+        """Whether real processes may fail and return. A failure plan only makes them pretend to."""
+        return self.failures.get("collective") == "continue" and not (self.launcher.simulated or self.failures["plan"])
+
+    @property
+    def detection_s(self) -> float:
+        """After how many seconds of silence a real process counts as gone."""
+        return float(self.failures["detection_s"] or DETECTION_S)
+
+    @property
     def shares_work(self) -> bool:
         """Whether workers draw mini-batches from a common pool, so that fast workers take more."""
         return self.algorithm.get("budget") == "shared"
@@ -251,6 +262,7 @@ class Config(Settings):
     judged_by: str | None = None  # "loss" for text
     tokens_per_sample: int  # only for text
     bytes_per_token: float | None = None
+    gossips: bool = False  # with failures.collective=continue: the method loses a neighbour instead of shrinking a mean
     speedups: Sequence[str] = ()  # what `precision` switches on, if the device supports it
     flops_per_sample: int | None = None  # of a forward and a backward pass; only counted for GPUs
     data: str | None = None

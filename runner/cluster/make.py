@@ -133,7 +133,7 @@ def failures(config: Config) -> Failures:
 
 def absences(config: Config) -> list[list[tuple[float, float]]] | None:
     """Return when each worker is dead, if the others continue without it (failures.collective=continue)."""
-    if (plan := failures(config)).collective != "continue":
+    if (plan := failures(config)).collective != "continue" or Config.of(config).gossips:
         return None
     return [plan.absences(rank, config.workers, workers_per_node(config)) for rank in range(config.workers)]
 

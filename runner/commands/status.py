@@ -14,11 +14,12 @@ from distsgd.runner.launchers.queue import Job
 from distsgd.runner.launchers.tail import Tail
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.runs import configured
+from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import duration, score_key
-from distsgd.runner.runs.order import natural_order
+from distsgd.runner.runs.order import natural_order, shorten
 from distsgd.runner.runs.run import ACTIVE, Run
 from distsgd.runner.runs.throughput import speed_so_far
 
@@ -35,6 +36,7 @@ COLUMNS = (
     Column("run", "run", wraps=True),
     Column("job", "job", spare=3),
     Column("where", "nodes or queue", spare=5),
+    Column("present", "workers present", spare=2),
     Column("epoch", "epoch", "count"),
     Column("time", "time", "count", spare=6),
     Column("left", "left", "count", spare=1),
@@ -83,6 +85,7 @@ def _row(run: Run, job: Job | None, overrides: Sequence[str]) -> Row:
         "run": " ".join([title(values), *overrides]),
         "job": (RunFolder(run.folder).job() or {}).get("job") if run.submitted else None,
         "where": where,
+        "present": None,
         "epoch": None if run.summary is None else values.get("epochs"),
         "epochs": values.get("epochs"),
         "clock": values.get("clock"),
@@ -103,11 +106,15 @@ def _row(run: Run, job: Job | None, overrides: Sequence[str]) -> Row:
 
 def _add_progress(row: Row, run: Run, judged_by: str) -> None:
     """Fill in an unfinished run's latest score and epoch, and its remaining time at the speed so far."""
-    files = RunFolder(run.folder)
+    files, first = RunFolder(run.folder), 0
+    if row["status"] == "running" and (present := Board(run.folder).present()):
+        first, workers = present[0], run.values.get("workers") or 0
+        absent = shorten([rank for rank in range(workers) if rank not in present])
+        row["present"] = f"{len(present)} of {workers}" + (f" (not {absent})" if len(present) < workers else "")
     if evaluations := tail(files.evaluations_file):
         score = evaluations[-1].get(score_key(judged_by, run.values.get("evaluated_model")))
         row[judged_by] = math.nan if has_diverged(evaluations[-1]) else score
-    rows = tail(files.rows_file(0))
+    rows = tail(files.rows_file(first))
     if records := [record for record in (*rows, *evaluations) if "step" in record]:
         last = max(records, key=lambda record: record["step"])
         row |= {key: last.get(key) for key in ("epoch", "time_s", "clock")}

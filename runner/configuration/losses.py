@@ -18,16 +18,31 @@ def check(config: Config, algorithm: Any, is_compressed: bool) -> None:
         lossy += ["failures.plan" for event in config.failures["plan"] if {"loss", "dies_at_s"} & {*event}]
         if lossy:
             raise ConfigError(lossy[0], ..., f"{name} needs every message", "leave it out, or pause workers instead")
-    if config.failures["collective"] == "continue" and (is_compressed or not all(map(_allows_absences, parts))):
+    if config.failures["collective"] != "continue":
+        return
+    if not is_compressed and gossips(algorithm):
+        config["gossips"] = True
+    elif is_compressed or not goes_on(algorithm):
         detail = " with these settings" if getattr(type(parts[0]), "goes_on", False) and not is_compressed else ""
         remedy = (
-            "use a method that only averages, such as allreduce, local_sgd or diloco, or set goes_on = True in your "
-            "own class. Gossip methods continue without this setting"
+            "use a method that only averages (allreduce, local_sgd, diloco) or only gossips (sgp, dpsgd, noloco), "
+            "or set goes_on = True in your own class"
         )
         raise ConfigError("failures.collective", "continue", f"{name} cannot do without a worker{detail}", remedy)
 
 
-def _allows_absences(method: object) -> bool:
-    """Return `goes_on`. A user's subclass must set it again, because it may send more than its base class."""
-    is_declared = type(method).__module__.startswith("distsgd.") or "goes_on" in vars(type(method))
-    return is_declared and bool(getattr(method, "goes_on", False))
+def gossips(algorithm: Any) -> bool:
+    """Return whether a method only talks to neighbours, and can lose one."""
+    parts = [*methods_in(algorithm)]
+    return _declares(algorithm, "gossips") and all(_declares(each, "gossips") or not each.sends for each in parts)
+
+
+def goes_on(algorithm: Any) -> bool:
+    """Return whether a method only takes means, and can leave out a worker."""
+    return all(_declares(part, "goes_on") for part in methods_in(algorithm))
+
+
+def _declares(method: object, attribute: str) -> bool:
+    """A user's subclass must set the attribute again, because it may send more than its base class."""
+    is_declared = type(method).__module__.startswith("distsgd.") or attribute in vars(type(method))
+    return is_declared and bool(getattr(method, attribute, False))

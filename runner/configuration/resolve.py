@@ -54,6 +54,8 @@ def resolve(composed: Composed) -> Config:
         _check_optimizer(config, steps_per_epoch)
         _check_model(config, dataset, launcher, steps_per_epoch)
     launcher.check_resolved(config)
+    if config.is_elastic:
+        _check_elastic(config)
     earlier = _run_with_colons(config, colon_targets, dataset)
     _record_provenance(config, dataset)
     if earlier and not exists(run_folder(config)):
@@ -246,7 +248,17 @@ def _refuse_cluster(config: Config) -> None:
         require(config.choices.get(group) in (None, "none"), group, config.choices.get(group), problem, remedy)
     for key in ("cost.message_bytes", "cost.seconds_per_gradient", "failures.plan"):
         require(not select(config, key), key, ..., problem, remedy)
-    require(config.failures["collective"] != "continue", "failures.collective", "continue", problem, remedy)
+    if config.is_elastic:
+        config["elastic"] = True  # `failures` is not part of such a run's identity, but surviving changes its results
+
+
+def _check_elastic(config: Config) -> None:
+    make.failures(config)
+    problem = f"workers of {config.gpus_per_worker} processes cannot leave"
+    require(config.gpus_per_worker == 1, "failures.collective", "continue", problem, "add algorithm.worker=gpu")
+    detection = f"a worker that is silent for {config.detection_s:g} s (failures.detection_s) is left out"
+    staged = "; messages are staged through the host" if config.device == "cuda" else ""
+    notes[f"failures.collective=continue: {detection}{staged}"] = None
 
 
 def _use_this_machine(config: Config, processes: int) -> int:

@@ -38,8 +38,9 @@ def check(config: Config) -> None:
         if link.rate() < link.bandwidth * link.efficiency:
             key, problem = f"{link.key}.window_bytes", "the kernel chooses the TCP window of emulated hosts"
             raise ConfigError(key, link.window_bytes, problem, f"set it and cluster.regions to null, {SIMULATE}")
-    if config.failures["collective"] != "continue":
-        remedy = f"add failures.collective=continue, pause the worker instead (pauses_at_s, resumes_at_s), {SIMULATE}"
+    if config.failures["collective"] != "continue" or config.gossips:
+        first = "kill its process" if config.gossips else "add failures.collective=continue"
+        remedy = f"{first}, pause the worker instead (pauses_at_s, resumes_at_s), {SIMULATE}"
         for entry in config.failures["plan"]:
             require_entry("dies_at_s" not in entry, "failures.plan", entry, "the others would wait forever", remedy)
     elif config.gpus_per_worker > 1:

@@ -18,9 +18,11 @@ from distsgd.runner.emulation.switch import Hosts, hosts_of
 from distsgd.runner.errors import InterruptedRunError, RunFailedError
 from distsgd.runner.launchers import fork_server
 from distsgd.runner.launchers.failures import error_of, first_failure
-from distsgd.runner.launchers.rendezvous import meet, store_kept
+from distsgd.runner.launchers.rendezvous import meet, store_kept, wait_for_node_0
+from distsgd.runner.launchers.supervisor import supervise
 from distsgd.runner.machine.open_files import allow_many
 from distsgd.runner.machine.sockets import make_room
+from distsgd.runner.runs import tracking
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config, Settings
 
@@ -52,6 +54,8 @@ def _may_send_gradients(method: str) -> bool:
 
 def launch(folder: Path, config: Config) -> None:
     """Train the run in `folder` to its end. No process is left after a `RunFailedError` or `InterruptedRunError`."""
+    if Config.of(config).is_elastic:
+        return _launch_elastic(folder, config)
     from torch.distributed.elastic.multiprocessing.api import DefaultLogsSpecs, SignalException
     from torch.distributed.elastic.multiprocessing.errors import ChildFailedError
     from torch.distributed.launcher.api import LaunchConfig, elastic_launch
@@ -97,6 +101,17 @@ def launch(folder: Path, config: Config) -> None:
         logging.disable(logging.NOTSET)
         for number, handler in handlers.items():
             signal.signal(number, handler)
+
+
+def _launch_elastic(folder: Path, config: Config) -> None:
+    first = (config.launcher.node_rank or 0) * config.gpus_per_node
+    ranks = range(first, first + config.gpus_per_node) if config.launcher.rendezvous else range(config.ranks)
+    with hosts_of(config) if config.launcher.emulated else contextlib.nullcontext() as hosts:
+        if config.launcher.node_rank:
+            wait_for_node_0(folder, config)
+        if not supervise(folder, ranks, hosts):
+            raise InterruptedRunError(signal.SIGUSR2)
+    tracking.catch_up(config, folder)  # no worker is sure to live long enough to feed a tracker
 
 
 def main_rank_on_host(folder: str, hosts: Hosts | None) -> None:

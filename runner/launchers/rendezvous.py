@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from distsgd.runner.errors import RunFailedError
+from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.files import Row, read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config
@@ -66,6 +67,16 @@ def store_kept(folder: Path, config: Config) -> Iterator[None]:
     while time.monotonic() < deadline and not all((read_json(path) or {}).get("left") for path in others):
         time.sleep(POLL_S)
     del store
+
+
+def wait_for_node_0(folder: Path, config: Config) -> None:
+    """Wait until the run is under way. With failures.collective=continue, nobody waits for this machine."""
+    if RunFolder(folder).status() != "running":
+        print(f"waiting for node 0 to start the run. {_advice(folder, [0])}", flush=True)
+    if not any(
+        RunFolder(folder).status() in ("running", "finished") or Board(folder).present() for _ in _polls(folder, config)
+    ):
+        raise _absent(folder, [0], config)
 
 
 def publish_address(folder: Path, attempt: Row, host: str) -> None:

@@ -59,9 +59,10 @@ class TrainingClock:
 
     def now(self) -> float:
         self.synchronize()
-        return self._host_s()
+        return self.host_s()
 
-    def _host_s(self) -> float:
+    def host_s(self) -> float:
+        """Like `now`, but without waiting for the device."""
         return (SUSPENSIONS.awake_s() - self.start_s) / self.slower
 
     def mark(self) -> Any:
@@ -123,7 +124,7 @@ class GpuClock(TrainingClock):
         self._waits: deque[tuple[Split, bool, Moment, Moment]] = deque()  # the flag says whether it was for data
 
     def mark(self) -> Moment:
-        uncounted_s = -self._host_s() * self.slower + time.perf_counter()
+        uncounted_s = -self.host_s() * self.slower + time.perf_counter()
         event = torch.cuda.Event(enable_timing=True)
         event.record(torch.cuda.current_stream(self.device))
         return Moment(event, uncounted_s)

@@ -25,6 +25,10 @@ _EXPLANATIONS = {
     ("speedup", "scaling_efficiency"): (
         "Speed-up and scaling efficiency compare throughput with the same method's run on the fewest workers."
     ),
+    ("present_share", "steps_lost", "time_lost_s"): (
+        "Steps lost are the steps of single workers that never reached the model. Time lost is the longest that a "
+        "worker waited in all for failed and returning workers."
+    ),
     ("mfu",): "MFU is the model's FLOP per second as a share of the GPUs' peak for dense 16-bit matrix products.",
     ("staleness_mean",): "Staleness is the mean age of an update when it is applied, in steps or server updates.",
     ("speedup_over_one",): baseline.NOTE,
@@ -160,7 +164,7 @@ def _default_values(frame: Frame) -> list[str]:
     """Choose the usual values, except those that no run has."""
     runs = records(frame)
     speeds = SPEEDS if any(run.get("device") == "cuda" and run.get("clock") == "wall" for run in runs) else ()
-    usual = *frames.shown_scores(runs), *speeds, *_DEFAULT_VALUES
+    usual = *frames.shown_scores(runs), *speeds, *_DEFAULT_VALUES, "present_share", "steps_lost", "time_lost_s"
     values = [key for key in usual if any(run.get(key) is not None for run in runs)]
     return [*values, "staleness_mean"] if any((run.get("staleness_mean") or 0) > 0 for run in runs) else values
 

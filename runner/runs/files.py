@@ -98,12 +98,17 @@ class RowWriter:
     """Appends rows to a .jsonl file, and flushes every `flush_s` seconds so that others can follow the run.
 
     A resumed run passes `kept`, the file's size in bytes at the checkpoint. Everything after that is cut off.
+    With `goes_on`, only a row is cut off that a killed writer has left unfinished.
     """
 
-    def __init__(self, path: Path, flush_s: float = 0.25, kept: int | None = None) -> None:
+    def __init__(self, path: Path, flush_s: float = 0.25, kept: int | None = None, goes_on: bool = False) -> None:
         with writing(path):
             self.file: IO[str] = path.open("a", buffering=1 << 16, encoding="utf-8")
         self.path = path
+        if goes_on:
+            with path.open("rb") as file:
+                start = file.seek(max(0, self.file.tell() - BLOCK))
+                kept = start + file.read().rfind(b"\n") + 1
         if kept is not None:
             self.file.truncate(min(kept, self.file.tell()))
             self.file.seek(0, os.SEEK_END)

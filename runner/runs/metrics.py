@@ -53,6 +53,9 @@ METRICS = {
     "data_s": Metric("data (s)", "seconds"),
     "bytes_sent": Metric("sent per worker", "bytes"),
     "staleness_mean": Metric("staleness", "number"),
+    "present_share": Metric("workers present (%)", "share"),
+    "steps_lost": Metric("steps lost", "count"),  # of single workers
+    "time_lost_s": Metric("time lost to failures (s)", "seconds"),
     "restarts": Metric("restarts", "count"),
     "suspended_s": Metric("suspended (s)", "seconds"),
     "diverged_at": Metric("diverged at step", "count"),

@@ -12,6 +12,7 @@ from typing import Any
 from distsgd.runner.identity import PROVENANCE, method, named_today
 from distsgd.runner.machine.locks import deserted, lock_file
 from distsgd.runner.runs import configured
+from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.divergence import diverged_since, has_diverged, without_scores
 from distsgd.runner.runs.files import Row, json_or_problem
 from distsgd.runner.runs.folder import RunFolder
@@ -157,7 +158,8 @@ def read(folder: Path, group: str, inside: Container[str]) -> Run:
     status = state.get("status", "unknown")
     if not isinstance(status, str) or status == "finished":
         problem = f"{folder}: state.json says {status!r}, but there is no summary.json"
-    if status in ACTIVE and not submitted and deserted(folder):  # a SLURM job runs without its launcher
+    is_carried_on = "team" in inside and status in ACTIVE and Board(folder).present()  # by other machines
+    if status in ACTIVE and not (submitted or is_carried_on) and deserted(folder):  # a SLURM job needs no launcher
         status, state = "interrupted", state | {"reason": DESERTED}
     # A launcher makes log/ first, and holds the lock until it has written a state.
     if "state.json" not in inside and "log" in inside and (deserted(folder) or not lock_file(folder).exists()):

@@ -49,7 +49,7 @@ class Attendance:
         return Composed(self._mean(as_it_is(x), group))
 
     async def _gradient(self, x: Vector, group: Group | None) -> Vector:
-        present = None if group is None else await self._vote(group)
+        present = None if group is None else await self._vote(group, ahead=1)
         if self._is_away() if present is None else self._member.rank not in present.ranks:  # its vote is binding
             self._member.next_batch()
             return torch.zeros_like(x)
@@ -74,8 +74,8 @@ class Attendance:
         now = self._member.clock.now()
         return any(since_s <= now < until_s for since_s, until_s in self._absences[rank])
 
-    async def _vote(self, group: Group) -> Group:
-        """Return the members of a group that are present. All members must call this."""
+    async def _vote(self, group: Group, ahead: int = 0) -> Group:
+        """Return the members of a group that are present. All must call this, `ahead` steps before the mean."""
         votes = torch.zeros(2, len(group.ranks))
         if not self._is_away():  # an absent worker runs ahead, so it votes too early to know who is back
             votes[0, group.ranks.index(self._member.rank)] = 1
@@ -89,6 +89,7 @@ class Attendance:
                     f"{self._member.clock.now():.6g} s after the start, so none is up to date; see failures.plan"
                 )
             self._returning = ranks[0], back
+            self._member.missed.count(self._member.draw + ahead, [rank for rank in group.ranks if rank not in ranks])
             self._member.meet(Group(tuple(ranks)))
         return Group(tuple(ranks))
 

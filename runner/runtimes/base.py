@@ -3,7 +3,7 @@
 import math
 import random
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, Protocol, TypeVar, cast
 
@@ -20,6 +20,7 @@ from distsgd.runner.randomness import stream_seed
 from distsgd.runner.runtimes.encoding import decode, encode
 from distsgd.runner.runtimes.gradients import STAND_IN, Buffers, StandIn
 from distsgd.runner.runtimes.handles import Composed
+from distsgd.runner.runtimes.missed import Missed
 from distsgd.runner.runtimes.vectors import as_it_is
 
 S = TypeVar("S")
@@ -56,6 +57,7 @@ class Member(ABC):
     clock: Clock
 
     counters: ClassVar[tuple[str, ...]]  # the attributes that a checkpoint stores
+    absent: ClassVar[Collection[int]] = ()
 
     def __post_init__(self) -> None:
         self.size = len(self.everyone.ranks)
@@ -72,6 +74,7 @@ class Member(ABC):
         self.has_side_tasks = False
         self.dropped_a_mean = False  # the algorithm called all_reduce and never awaited it
         self.is_away = False  # see `runner.runtimes.attendance`
+        self.missed = Missed()
         self.compression: Compression | None = None
         self._overlaps_means = False  # the algorithm awaits compressed means some steps later
         self._uses_compression = True  # False until a user's algorithm has shown that it does

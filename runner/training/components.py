@@ -86,10 +86,12 @@ class Parts:
         return iterates(run, worker.post.turn if worker.post is not None else None)
 
 
-def assemble(config: Config, device: torch.device) -> Parts:
+def assemble(
+    config: Config, device: torch.device, mesh: Mesh | None = None, kind: type[ProcessWorker] = ProcessWorker
+) -> Parts:
     """Build this process's parts. All processes of the process group must call this together."""
     config = Config.of(config)
-    mesh = Mesh(config.gpus_per_worker, str(config.backend), config.servers, config.asynchronous)
+    mesh = mesh or Mesh(config.gpus_per_worker, str(config.backend), config.servers, config.asynchronous)
     assert mesh.ranks == config.ranks, f"{mesh.ranks} training processes, expected {config.ranks}"
     dataset = load_checked(config, mesh.rank)
     problem = make_problem(config, make_model(config, dataset), device)
@@ -107,8 +109,9 @@ def assemble(config: Config, device: torch.device) -> Parts:
     if config.launcher.emulated:
         own_bytes = whole_bytes(config, problem, algorithm, compression)
         modelled, absences = _modelled(config, mesh.worker, problem, own_bytes, clock), make.absences(config)
+        absences = absences if kind is ProcessWorker else None
     batch_queue = SharedBatchQueue(iterations(config, per_epoch) * mesh.workers) if shared else None
-    worker = ProcessWorker(
+    worker = kind(
         mesh,
         problem,
         batches,

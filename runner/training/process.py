@@ -25,6 +25,7 @@ from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runtimes.real.group import process_group
 from distsgd.runner.schema import Config
+from distsgd.runner.training.elastic import train_elastically
 from distsgd.runner.training.simulated_run import simulate
 from distsgd.runner.training.train import train
 
@@ -57,11 +58,13 @@ def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedEr
         device = _device(config)
         if config.launcher.simulated:
             simulate(config, run.path, device)
+        elif config.is_elastic:
+            train_elastically(config, run.path, device, rank)
         else:
             with process_group(config):
                 train(config, run.path, device)
     except HaltedError as halted:
-        if rank == 0 and not config.launcher.on_slurm:  # a SLURM task writes the state itself
+        if rank == 0 and not (config.launcher.on_slurm or config.is_elastic):  # their launchers write the state
             run.write_state("interrupted", str(halted), halted=str(halted))
         _kill_loaders()
         return halted

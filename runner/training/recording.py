@@ -42,13 +42,16 @@ class Journal:
     """Writes rank-<process>.jsonl. Process 0 also writes evaluations.jsonl.
 
     To resume, pass the `state()` of a checkpoint as `saved`. Rows written after that checkpoint are removed.
+    A worker that may fail and return (`goes_on`) keeps its earlier rows, and does not own the evaluations.
     """
 
-    def __init__(self, folder: Path, process: int, tensorboard: bool = False, saved: Row | None = None) -> None:
+    def __init__(
+        self, folder: Path, process: int, tensorboard: bool = False, saved: Row | None = None, goes_on: bool = False
+    ) -> None:
         kept = saved or {"rows": 0, "evaluations": 0}
-        self.rows = RowWriter(RunFolder(folder).rows_file(process), kept=kept["rows"])
+        self.rows = RowWriter(RunFolder(folder).rows_file(process), kept=kept["rows"], goes_on=goes_on)
         self.evaluations: RowWriter | None = None
-        if process == 0:
+        if process == 0 and not goes_on:
             self.evaluations = RowWriter(RunFolder(folder).evaluations_file, flush_s=0.0, kept=kept["evaluations"])
         self.evaluating_file = RunFolder(folder).evaluating_file
         self.tracking = ExitStack()

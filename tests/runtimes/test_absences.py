@@ -36,7 +36,7 @@ def test_at_least_one_worker_must_be_present():
         play(timing(10, 2, "algorithm=allreduce", CONTINUE, plan))
 
 
-@pytest.mark.parametrize("option", ["sgp", "noloco", "streaming_diloco"])
+@pytest.mark.parametrize("option", ["slowmo_sgp", "gossip_pga", "gradient_tracking", "streaming_diloco"])
 def test_methods_that_need_each_worker_are_refused(option):
     with refused("failures.collective", "continue", mentions=option):
         configure(*VIRTUAL, f"algorithm={option}", "nodes=4", CONTINUE)

@@ -20,6 +20,7 @@ from distsgd.runner.errors import RunFailedError
 from distsgd.runner.runtimes.encoding import from_attributes, instances_in, state_of
 from distsgd.runner.runtimes.gradients import Buffers
 from distsgd.runner.runtimes.handles import Ready
+from distsgd.runner.runtimes.missed import Missed
 from distsgd.runner.runtimes.vectors import as_it_is
 from distsgd.runner.runtimes.virtual.reductions import Collective, Reduction
 from distsgd.runner.runtimes.virtual.simulator import Cluster, VirtualWorker
@@ -51,6 +52,8 @@ class Mishaps:
         self.engine, workers = self.cluster.engine, self.cluster.workers
         self.dead: dict[int, float] = {}  # rank -> time of death
         self.skipped: dict[int, list[range]] = {}  # rank -> numbers of the exchanges that it missed
+        self.missed = Missed()
+        self.absent: set[int] = set()  # the dead whose death has been detected
         self.reached: dict[int, int] = {}  # rank -> its highest exchange number before a death
         self.initial = [Standing(worker.x0, worker.buffers()) for worker in workers if self.plan]
         self.latest = dict(enumerate(self.initial))
@@ -58,6 +61,8 @@ class Mishaps:
             self.cluster.on_collective = self._watch
             for worker in workers:
                 worker.never_comes = partial(self._never_comes, worker.rank)
+                if self.failures.collective == "continue" and any(each.what == "dies" for each in self.plan):
+                    vars(worker).update(absent=self.absent, missed=self.missed)
         actions = {"dies": self._die, "returns": self._return, "pauses": self._pause, "resumes": self._resume}
         for each in self.plan:
             self.engine.at(each.time_s, actions[each.what], workers[each.worker])
@@ -65,6 +70,7 @@ class Mishaps:
     def yielded(self, worker: VirtualWorker, x: Vector) -> None:
         """Remember a worker's state, because a returning worker may start from it."""
         state = copied(worker.state)
+        self.missed.count(worker.draw, self.dead)
         self.latest[worker.rank] = Standing(as_it_is(x), worker.buffers(), state, worker.draw, worker.exchanges)
 
     def _collectives(self) -> list[Collective]:
@@ -111,6 +117,7 @@ class Mishaps:
     def _detected(self, death: tuple[VirtualWorker, float]) -> None:
         worker, died_s = death
         if self.dead.get(worker.rank) == died_s:
+            self.absent.add(worker.rank)
             self.cluster.farewells.note_death(worker.rank)
             self._release(worker.rank, lambda number: number > worker.exchanges)
 
@@ -141,6 +148,7 @@ class Mishaps:
         own, first = self.latest[worker.rank], self.initial[worker.rank]
         source = {"neighbour": peer, "checkpoint": own, "initial": first}[self.failures.return_state]
         worker.begin_again = partial(self._returning_state, worker, peer.state, source.iterate)
+        self.absent.discard(worker.rank)
         self.cluster.farewells.note_return(worker.rank)
         worker.set_buffers(source.buffers)
         worker.split.wait_s += self.engine.now - self.dead.pop(worker.rank)

@@ -1,0 +1,90 @@
+"""The files through which the workers of a run with `failures.collective=continue` find each other.
+
+team/worker-00003.json   a card: the worker's name, address and step. The worker rewrites it as long as it lives
+team/view-00000012.json  who takes part. The view with the highest number counts
+
+A worker gets a new name whenever it starts or rejoins. Anyone may propose the next view, and the file system lets only
+one of them create it. So there is no coordinator whose failure could stop the run.
+"""
+
+import contextlib
+import json
+import os
+import platform
+import time
+import uuid
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from distsgd.runner.runs.files import Row, read_json, write_json, writing
+
+FRESH_S = 30.0  # for readers outside the run, a worker is there if its card is younger than this
+
+
+class View(NamedTuple):
+    number: int
+    members: dict[int, str]  # rank -> name, in ascending ranks
+    why: str = ""
+    start: int | None = None  # if set, all members begin at this checkpoint, or at 0
+
+
+NO_VIEW = View(-1, {})
+
+
+class Board:
+    def __init__(self, folder: Path) -> None:
+        self.path = folder / "team"
+
+    def write_card(self, rank: int, **card: Any) -> None:
+        with writing(self.path):
+            self.path.mkdir(parents=True, exist_ok=True)
+        process = {"machine": platform.node(), "pid": os.getpid(), "time": time.time()}
+        write_json(self._card_file(rank), {"rank": rank, **process, **card})
+
+    def card(self, rank: int) -> Row:
+        return read_json(self._card_file(rank)) or {}
+
+    def withdraw(self, rank: int) -> None:
+        self._card_file(rank).unlink(missing_ok=True)
+
+    def newest(self, known: View = NO_VIEW) -> View:
+        """Return the current view. Passing an earlier one saves reading it again."""
+        number = known.number
+        with contextlib.suppress(OSError), os.scandir(self.path) as entries:  # this also refreshes NFS's cache
+            if known is NO_VIEW:
+                number = max((int(each.name[5:-5]) for each in entries if each.name.startswith("view-")), default=-1)
+        while self._view_file(number + 1).exists():
+            number += 1
+        return known if number == known.number else self.view(number)
+
+    def view(self, number: int) -> View:
+        found = json.loads(self._view_file(number).read_bytes())
+        return View(number, {int(rank): name for rank, name in found["members"].items()}, found["why"], found["start"])
+
+    def propose(self, view: View) -> bool:
+        """Create a view, unless another worker has just used its number. Return whether it was created."""
+        draft = self.path / f".draft-{uuid.uuid4().hex}"
+        write_json(draft, view._replace(members=dict(sorted(view.members.items())))._asdict() | {"time": time.time()})
+        try:
+            with contextlib.suppress(FileExistsError):
+                os.link(draft, self._view_file(view.number))
+            return draft.stat().st_nlink == 2  # on NFS, the answer to `link` may be lost
+        finally:
+            draft.unlink()
+
+    def present(self) -> list[int]:
+        """Return the ranks that take part and whose cards are fresh."""
+        cards = {rank: (name, self.card(rank)) for rank, name in self.newest().members.items()}
+        return [rank for rank, (name, card) in cards.items() if card.get("name") == name and is_fresh(card)]
+
+    def _card_file(self, rank: int) -> Path:
+        return self.path / f"worker-{rank:05d}.json"
+
+    def _view_file(self, number: int) -> Path:
+        return self.path / f"view-{number:08d}.json"
+
+
+def is_fresh(card: Row) -> bool:
+    if card.get("machine") == platform.node() and not Path(f"/proc/{card['pid']}").exists():
+        return False
+    return bool(time.time() - card.get("time", 0) < FRESH_S)

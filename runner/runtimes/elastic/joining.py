@@ -1,0 +1,129 @@
+"""How a worker gets into the team: with the others at the start, or later with the state of a living worker."""
+
+import io
+import time
+from collections.abc import Callable
+from typing import Any
+
+import torch
+
+from distsgd.runner.errors import RunFailedError
+from distsgd.runner.runs.board import NO_VIEW
+from distsgd.runner.runtimes.elastic.team import ExcludedError, Seat, Team, named
+
+State = dict[str, Any]  # tensors and plain containers
+START_S = 60.0  # a run starts without the workers that have not appeared by then; they join later
+DEAD_AFTER = 3  # the whole team counts as dead if no card has changed for this many times detection_s
+SHORTEST_DEATH_S = 8.0
+
+
+def join(
+    seat: Seat, checkpoint: Callable[[], int | None], is_over: Callable[[], bool]
+) -> tuple[Team, State | int] | None:
+    """Return this worker's team and a living worker's state, or the step of the checkpoint at which all begin.
+
+    `checkpoint` returns the step of the newest checkpoint. If `is_over` becomes true first, this returns None.
+    """
+    signs = _SignsOfLife(seat)
+    while not is_over():
+        team = Team(seat)
+        try:
+            start = _admitted(team, signs, checkpoint, is_over)
+            team.has_state = True
+            return team, start
+        except ExcludedError:  # try again with a new name and new connections
+            team.close()
+        except BaseException:
+            team.close()
+            raise
+    return None
+
+
+def admit(team: Team, state: Callable[[], State], *, from_neighbour: bool) -> list[int]:
+    """Send this worker's state to the waiting workers that it is responsible for, and return their ranks.
+
+    The first member is responsible, or in gossip the next one in rank. The others need not agree on anything: they
+    cannot finish their next mean without this worker, and it has entered the new view by then.
+    """
+    view, waiting = team.view, team.waiting()
+
+    def donor(rank: int) -> int:
+        return min(view.members, key=lambda member: (member - rank) % team.seat.size if from_neighbour else member)
+
+    mine = {rank: name for rank, name in waiting.items() if donor(rank) == team.rank}
+    if not mine or view.members.get(team.rank) != team.name:
+        return []
+    torch.save(state(), file := io.BytesIO())
+    if not team.change(view, view.members | mine, f"{named([*mine])} joined"):
+        return []
+    for name in mine.values():
+        team.links.send(name, ("state",), [torch.frombuffer(file.getbuffer(), dtype=torch.uint8)])
+    return [*mine]
+
+
+class _SignsOfLife:
+    """Watches the members' cards. They tell a worker that is cut off from one whose whole team is dead."""
+
+    def __init__(self, seat: Seat) -> None:
+        self.seat, self.times, self.changed_s = seat, list[object](), time.monotonic()
+
+    def are_gone(self, members: dict[int, str]) -> bool:
+        cards = ((name, self.seat.board.card(rank)) for rank, name in members.items())
+        times: list[object] = [card["time"] for name, card in cards if card.get("name") == name]
+        if times != self.times:
+            self.times, self.changed_s = times, time.monotonic()
+        return not times or time.monotonic() - self.changed_s > max(
+            SHORTEST_DEATH_S, DEAD_AFTER * self.seat.detection_s
+        )
+
+
+def _admitted(
+    team: Team, signs: _SignsOfLife, checkpoint: Callable[[], int | None], is_over: Callable[[], bool]
+) -> State | int:
+    seat, begun_s = team.seat, time.monotonic()
+    connected_s = begun_s
+    while not team.is_member:
+        view, reachable = team.view, team.reachable()
+        if team.failure is not None:
+            raise team.failure
+        if {*view.members.values()} <= {*reachable.values()}:
+            connected_s = time.monotonic()
+        if is_over() or time.monotonic() - connected_s > 2 * DEAD_AFTER * seat.detection_s:
+            raise ExcludedError
+        everyone = reachable | {team.rank: team.name}
+        if view is NO_VIEW:
+            is_time = len(everyone) == seat.size or time.monotonic() - begun_s > min(START_S, seat.timeout_s)
+            if is_time and team.refresh() is NO_VIEW:
+                team.change(view, everyone, f"{named(sorted(everyone))} started", checkpoint() or 0)
+        elif signs.are_gone(view.members) and not is_over() and team.refresh() is view:
+            if (step := checkpoint()) is None:
+                raise RunFailedError(
+                    "all workers that had the current state are gone, and there is no checkpoint; "
+                    "set checkpoint_every to survive that"
+                )
+            team.change(view, everyone, f"{named(sorted(everyone))} resumed from step {step}", step)
+        with team.changed:
+            team.changed.wait(team.beat_s)
+    return _first_state(team)
+
+
+def _first_state(team: Team) -> State | int:
+    board, entered = team.seat.board, team.current()
+    while entered.number and (before := board.view(entered.number - 1)).members.get(team.rank) == team.name:
+        entered = before
+    if entered.start is not None:
+        return entered.start
+    donors = [team.links.peer(name) for name in before.members.values()]
+
+    def arrived() -> Any:
+        if (
+            found := next((peer.inbox.pop(("state",)) for peer in donors if ("state",) in peer.inbox), None)
+        ) is not None:
+            return found[0]
+        if not {*before.members.values()} <= {*team.current().members.values()} or any(x.is_lost for x in donors):
+            raise ExcludedError  # the one who has left may be the donor
+        return None
+
+    content = io.BytesIO(team.wait(arrived, "the state of another worker").numpy())
+    state: State = torch.load(content, map_location="cpu", weights_only=True)
+    return state

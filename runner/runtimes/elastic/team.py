@@ -1,0 +1,183 @@
+"""Tracks which workers take part. A thread sends heartbeats, and proposes a view without those that are silent."""
+
+import platform
+import threading
+import time
+import uuid
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple, TypeVar
+
+from distsgd.runner.errors import RunFailedError
+from distsgd.runner.runs.board import NO_VIEW, Board, View
+from distsgd.runner.runtimes.elastic.links import Key, Links, Peer
+
+T = TypeVar("T")
+LONGEST_BEAT_S = 0.5
+BEATS_PER_CARD = 4
+MAJORITY_FIRST = 0.6  # those who hear most members act after this share of detection_s, so the cut-off side loses
+
+
+class ExcludedError(Exception):
+    """The others have gone on without this worker, so it has to join again."""
+
+
+class Seat(NamedTuple):
+    """Where and how one worker takes part."""
+
+    board: Board
+    rank: int
+    size: int  # the number of seats
+    host: str | None  # the address to listen on; None: all, and the others use this machine's name
+    detection_s: float
+    timeout_s: float
+
+
+class Team:
+    """One life of a worker: its name, its connections and the current view."""
+
+    def __init__(self, seat: Seat) -> None:
+        self.seat, self.rank, self.name = seat, seat.rank, uuid.uuid4().hex
+        self.view = NO_VIEW
+        self.step = self.exchanges = 0  # the worker sets these
+        self.has_state = False  # only a worker with the current state may exclude others
+        self.on_message: Callable[[Peer, Key], None] = lambda *_: None
+        self.failure: BaseException | None = None
+        self.beat_s = min(LONGEST_BEAT_S, seat.detection_s / 10)
+        self._names: dict[int, str] = {}  # from the cards
+        self._wake, self._is_closed = threading.Event(), False
+        self.links = Links(self.name, seat.host or "", self._received, self._wake.set)
+        self.changed = self.links.changed
+        self._thread = threading.Thread(target=self._watch, name="team", daemon=True)
+        self._thread.start()
+
+    @property
+    def is_member(self) -> bool:
+        return self.view.members.get(self.rank) == self.name
+
+    def current(self) -> View:
+        """Return the view, which includes this worker."""
+        if (view := self.view).members.get(self.rank) != self.name:
+            raise ExcludedError
+        return view
+
+    def wait(self, find: Callable[[], T | None], what: str) -> T:
+        """Call `find` whenever something has changed, until it returns a value."""
+        deadline_s = time.monotonic() + self.seat.timeout_s
+        with self.changed:
+            while (found := find()) is None:
+                if self.failure is not None:
+                    raise self.failure
+                if time.monotonic() > deadline_s:
+                    raise RunFailedError(
+                        f"worker {self.rank} waited for {what} longer than the timeout of {self.seat.timeout_s:g} s; "
+                        "if another worker is only slow, raise timeout_s"
+                    )
+                self.changed.wait(self.beat_s)
+        return found
+
+    def reachable(self) -> dict[int, str]:
+        """Return the other workers that this one has heard from lately, members or not."""
+        peers = {rank: self.links.peer(name) for rank, name in self._names.copy().items()}
+        return {rank: peer.name for rank, peer in peers.items() if peer.status and not self._is_silent(peer, 0.5)}
+
+    def waiting(self) -> dict[int, str]:
+        """Return the workers that are connected to all members, and wait to be admitted."""
+        view = self.view
+        if len(view.members) == self.seat.size:
+            return {}
+        outside = {rank: name for rank, name in self.reachable().items() if rank not in view.members}
+        members = {*view.members.values()}
+        return {rank: name for rank, name in outside.items() if members <= {*self.links.peer(name).status["hears"]}}
+
+    def change(self, after: View, members: dict[int, str], why: str, start: int | None = None) -> bool:
+        """Propose the view that follows `after`. Return whether it was accepted."""
+        is_accepted = self.seat.board.propose(View(after.number + 1, members, why, start))
+        self.refresh()
+        self._wake.set()  # tell the others
+        return is_accepted
+
+    def refresh(self) -> View:
+        newest = self.seat.board.newest(self.view)
+        with self.changed:
+            if newest.number > self.view.number:
+                before, self.view = {*self.view.members.values()}, newest
+                for name in {*newest.members.values()} - before - {self.name}:
+                    self.links.peer(name).heard_s = time.monotonic()
+                for name in before - {*newest.members.values(), self.name}:
+                    self.links.drop(peer := self.links.peer(name))
+                    peer.inbox.clear()
+                self.changed.notify_all()
+            return self.view
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._wake.set()
+        self._thread.join()
+        self.links.close()
+        if self.seat.board.card(self.rank).get("name") == self.name:
+            self.seat.board.withdraw(self.rank)
+
+    def _received(self, peer: Peer, key: Key, parts: list[Any]) -> None:
+        if key == ("beat",):
+            [peer.status] = parts
+            if peer.status["view"] > self.view.number:
+                self._wake.set()
+        else:
+            peer.inbox[key] = parts
+            self.on_message(peer, key)
+        self.changed.notify_all()
+
+    def _watch(self) -> None:
+        beats, last_s = 0, time.monotonic()
+        try:
+            while not self._is_closed:
+                if beats % BEATS_PER_CARD == 0:
+                    host = self.seat.host or platform.node()
+                    self.seat.board.write_card(
+                        self.rank, name=self.name, host=host, port=self.links.port, step=self.step
+                    )
+                self._connect(self.refresh())
+                self._send_beats()
+                if (overslept_s := time.monotonic() - last_s - 2 * self.beat_s) > 0:  # the others are not to blame
+                    for peer in [*self.links.peers.values()]:
+                        peer.heard_s = min(time.monotonic(), peer.heard_s + overslept_s)
+                beats, last_s = beats + 1, time.monotonic()
+                self._exclude_the_silent()
+                self._wake.wait(self.beat_s)
+                self._wake.clear()
+        except BaseException as error:  # the worker's next wait raises it
+            self.failure = error
+
+    def _connect(self, view: View) -> None:
+        for rank in range(self.seat.size):
+            name = self._names.get(rank)
+            is_known = name is not None and name == view.members.get(rank) and not self.links.peer(name).is_lost
+            if rank != self.rank and not is_known and (card := self.seat.board.card(rank)):
+                if name not in (None, card["name"], view.members.get(rank)):
+                    self.links.drop(self.links.peer(str(name)))
+                self._names[rank] = card["name"]
+                self.links.dial(card["name"], card["host"], card["port"])
+
+    def _send_beats(self) -> None:
+        status = {"view": self.view.number, "exchanges": self.exchanges, "hears": [*self.reachable().values()]}
+        for name in self._names.values():
+            if self.links.peer(name).outbox.empty():
+                self.links.send(name, ("beat",), [status])
+
+    def _is_silent(self, peer: Peer, share: float) -> bool:
+        return peer.is_lost or time.monotonic() - peer.heard_s > share * self.seat.detection_s
+
+    def _exclude_the_silent(self) -> None:
+        view = self.view
+        if not self.has_state or view.members.get(self.rank) != self.name:
+            return
+        others = {rank: self.links.peer(name) for rank, name in view.members.items() if rank != self.rank}
+        quiet = sum(self._is_silent(peer, MAJORITY_FIRST / 2) for peer in others.values())
+        share = MAJORITY_FIRST if 2 * quiet < len(view.members) else 1 - self.beat_s / self.seat.detection_s
+        if gone := [rank for rank, peer in others.items() if self._is_silent(peer, share)]:
+            staying = {rank: name for rank, name in view.members.items() if rank not in gone}
+            self.change(view, staying, f"{named(gone)} left")
+
+
+def named(ranks: Sequence[int]) -> str:
+    return f"worker{'s' * (len(ranks) > 1)} {', '.join(map(str, ranks))}"
