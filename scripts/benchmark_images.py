@@ -7,7 +7,7 @@ speed     Images per CPU second, beside torchvision's ImageFolder and DataLoader
 scale     Time and memory for up to 1.3 million tiny images. This needs 1 GB of disk, and hard links.
 learning  Top-1 and loss of a small network after training with each reader.
 
-All images are made up. Times are CPU seconds. Other work on the machine still slows every reader, so compare the ratios.
+All images are made up. Times are CPU seconds. Other work on the machine slows all readers, so compare ratios.
 """
 
 from __future__ import annotations
