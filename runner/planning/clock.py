@@ -78,7 +78,7 @@ class Asked:
     def _simulate(self, bandwidth: float | None) -> float:
         config, cost = self.config, dict(self.config.cost)
         if bandwidth is not None:
-            config = config | {"cluster": _with_bandwidth(config.cluster, bandwidth)}
+            config = config | {"cluster": with_bandwidth(config.cluster, bandwidth)}
         if config.cluster["inter"]["latency_s"] < 1e-3 and not config.cluster.get("regions"):  # each bucket pays it
             cost["bucket_bytes"] = max(cost["bucket_bytes"], (cost["message_bytes"] or 0) // BUCKETS)
         if self.interval is None:
@@ -132,7 +132,7 @@ def _steady_step_s(config: Config, period: int) -> float:
     return (ends_s[2 * half] - ends_s[half]) / half  # the first half is a warm-up
 
 
-def _with_bandwidth(cluster: dict[str, Any], bandwidth: float) -> dict[str, Any]:
+def with_bandwidth(cluster: dict[str, Any], bandwidth: float) -> dict[str, Any]:
     changed = {"inter": cluster["inter"] | {"bandwidth": bandwidth}}
     if cluster.get("reduction_link") is not None:
         share = cluster["reduction_link"]["bandwidth"] / cluster["inter"]["bandwidth"]

@@ -1,12 +1,15 @@
 """Describes a configured run for the model in `surviving.py`."""
 
+from collections.abc import Callable
 from contextlib import closing
+from dataclasses import replace
 
 import torch
 from torch import Tensor
 
 from distsgd.algorithms.worker import Vector
 from distsgd.runner.cluster import make
+from distsgd.runner.cluster.caveats import FASTEST_TCP
 from distsgd.runner.configuration import losses
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.errors import ConfigError
@@ -19,18 +22,19 @@ from distsgd.runner.training.lessons import Lesson
 from distsgd.runner.training.simulation import Simulation
 
 
-def job_of(asked: Asked, step_s: float | None = None) -> Job:
-    """Return the times of a method on its cluster. `step_s` is its time per step, if that is known already."""
-    config, interval, step_s = asked.config, asked.steps_between or 1, step_s or asked.step_s()
-    vectors, nbytes = _vectors(asked), config.cost["message_bytes"]
-    handover_s = None
-    if config.nodes > 1 and _can_survive(asked):
-        link = make.network(config).link(0, config.workers - 1, 0)
-        sent = (vectors + 1) * nbytes * make.workers_per_node(config)  # the state and the last mean
-        handover_s = link.latency_s + sent / link.rate(config.gpus_per_worker)
-    meeting_s = interval * max(0.0, step_s - asked.gradient_s)
+def job_of(asked: Asked, step_s_at: Callable[[float | None], float] | None = None) -> Job:
+    """Return the times of a method on its cluster. `step_s_at` replaces `asked.step_s`."""
+    config, interval, step_s_at = asked.config, asked.steps_between or 1, step_s_at or asked.step_s
+    step_s, vectors, nbytes = step_s_at(None), _vectors(asked), config.cost["message_bytes"]
     saved = (vectors + OPTIMIZER_VECTORS) * nbytes * config.gpus_per_node  # each process writes its own copy
-    return Job(config.nodes, interval, step_s, meeting_s, handover_s, saved)
+    job = Job(config.nodes, interval, step_s, interval * max(0.0, step_s - asked.gradient_s), None, saved)
+    if config.nodes == 1 or config.gpus_per_worker > 1 or not _can_survive(asked):
+        return job
+    link = make.network(config).link(0, config.workers - 1, 0)
+    last_mean = 0 if getattr(asked.algorithm, "gossips", False) else 1
+    handover_s = link.latency_s + (vectors + last_mean) * nbytes * config.gpus_per_node / min(link.rate(), FASTEST_TCP)
+    slower_s = step_s_at(FASTEST_TCP) - step_s if config.cluster["inter"]["bandwidth"] > FASTEST_TCP else 0.0
+    return replace(job, handover_s=handover_s, slower_s=max(0.0, slower_s))
 
 
 def _can_survive(asked: Asked) -> bool:

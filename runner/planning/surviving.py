@@ -40,6 +40,7 @@ class Hazard:
             f"{self.detection_s:g} s, and it is ready again after {self.restart_s:g} s. A checkpoint {seconds}.",
             "With checkpoint_every, a failure stops all machines, and they repeat the steps since the last checkpoint.",
             "With failures.collective=continue, the others train on. Only some methods can, and none with compression. "
+            "Its messages go over TCP through the host. "
             f"It is not advised if all machines would be away at once within {SAFE_S / 3600:g} hours on average.",
         ]
 
@@ -54,6 +55,7 @@ class Job:
     meeting_s: float
     handover_s: float | None  # to send the state to a returning machine; None if the method cannot survive
     state_bytes: float  # of one machine's checkpoint
+    slower_s: float = 0.0  # what a step of a surviving run takes longer, because it cannot use RDMA
 
 
 class Outlook(NamedTuple):
@@ -98,17 +100,19 @@ def surviving(job: Job, hazard: Hazard) -> Outlook:
     Each failure stalls the others until they notice it, while they repeat a broken meeting, and for the handover.
     """
     assert job.handover_s is not None
-    usual_s = job.interval * job.step_s
-    local_s, detection_s = usual_s - job.meeting_s, min(hazard.detection_s, hazard.restart_s)
+    usual_s, meeting_s = job.interval * (job.step_s + job.slower_s), job.meeting_s + job.interval * job.slower_s
+    local_s, detection_s = usual_s - meeting_s, min(hazard.detection_s, hazard.restart_s)
     hidden_s = min(detection_s, local_s)  # the most of the detection that local steps can hide
     waiting_s = detection_s - hidden_s * (local_s - hidden_s / 2) / usual_s
-    stall_s = waiting_s + job.meeting_s**2 / (2 * usual_s) + job.handover_s
+    stall_s = waiting_s + meeting_s**2 / (2 * usual_s) + job.handover_s
     round_s = usual_s
     for _ in range(200):  # stalls lengthen a round, so that more machines fail in it
         round_s = usual_s - job.nodes * hazard.up * math.expm1(-hazard.rate * round_s) * stall_s
     present = hazard.up * math.exp(-hazard.rate * round_s)
     last_fails = job.nodes * hazard.up * hazard.rate * (1 - present) ** (job.nodes - 1)  # per second
-    return Outlook(present * usual_s / round_s, None, present, 1 / last_fails if last_fails else math.inf)
+    return Outlook(
+        present * job.interval * job.step_s / round_s, None, present, 1 / last_fails if last_fails else math.inf
+    )
 
 
 def better(job: Job, hazard: Hazard) -> Outlook:

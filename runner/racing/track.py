@@ -6,6 +6,7 @@ import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -18,7 +19,7 @@ from distsgd.runner.errors import DistsgdError, InterruptedRunError
 from distsgd.runner.launchers.launch import Launch, Sweep, raising_on_signals
 from distsgd.runner.launchers.planned_runs import PlannedRun
 from distsgd.runner.launchers.progress import bars
-from distsgd.runner.planning.clock import Asked
+from distsgd.runner.planning.clock import Asked, with_bandwidth
 from distsgd.runner.planning.jobs import job_of
 from distsgd.runner.planning.surviving import Hazard, Outlook, better
 from distsgd.runner.racing.candidates import PERIOD, Candidate
@@ -26,7 +27,7 @@ from distsgd.runner.racing.ladder import Point
 from distsgd.runner.racing.task import Task
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import own_scores
-from distsgd.runner.schema import Cell
+from distsgd.runner.schema import Cell, Config
 from distsgd.runner.training.lessons import Lesson
 from distsgd.runner.training.simulation import Simulation
 
@@ -58,26 +59,27 @@ class Track:
 
     def pace(self, candidate: Candidate) -> Point | None:
         """Return the time and the bytes of one step, without training. Return None if the candidate cannot run."""
-        steps = 2 * max(8, candidate.get(PERIOD) or 0)
         try:
-            [(config, _)] = self._cells([Heat(candidate, steps)])
-            with closing(Simulation(config, torch.device("cpu"))) as simulation:
-                simulation.learn_from(Lesson([], []))
-                simulation.run(lambda worker, x: None)
+            return _pace(self._short_run(candidate))
         except DistsgdError as error:
             self.problems[candidate] = str(error)
             return None
-        sent = sum(worker.split.bytes_sent for worker in simulation.cluster.workers) / config.workers
-        return Point(1, simulation.cluster.engine.now / steps, sent / steps, math.nan)
 
     def outlook(self, candidate: Candidate) -> Outlook | None:
         """Return the candidate's better strategy under failures, or None if the race has none."""
         key = (candidate.method, *candidate.words)
-        if self.hazard and key not in self._outlooks and (pace := self.pace(candidate)):
-            [(config, _)] = self._cells([Heat(candidate, 2 * max(8, candidate.get(PERIOD) or 0))])
-            asked = Asked(config | {"cost": self.task.config.cost})  # the size of the user's model
-            self._outlooks[key] = better(job_of(asked, pace.seconds), self.hazard)
+        if self.hazard and key not in self._outlooks:
+            config = self._short_run(candidate)
+            asked = Asked(config | {"cost": self.task.config.cost})  # with the size of the user's model
+            job = job_of(asked, lambda bandwidth: _pace(config, bandwidth).seconds)
+            if "gpus_per_node=1" not in self.task.typed:  # a worker of several processes cannot leave
+                job = replace(job, handover_s=None)
+            self._outlooks[key] = better(job, self.hazard)
         return self._outlooks.get(key)
+
+    def _short_run(self, candidate: Candidate) -> Config:
+        [(config, _)] = self._cells([Heat(candidate, 2 * max(8, candidate.get(PERIOD) or 0))])
+        return config
 
     def run(self, heats: Sequence[Heat], share: float = 1.0) -> None:
         """Add these runs to `results`, in order. Start none once this share of the time is used."""
@@ -113,6 +115,17 @@ class Track:
         self.results[heat] = Point(heat.steps, seconds, sent, math.inf if loss is None else loss)
         self.on_result()
         return True
+
+
+def _pace(config: Config, bandwidth: float | None = None) -> Point:
+    if bandwidth is not None:
+        config = config | {"cluster": with_bandwidth(config.cluster, bandwidth)}
+    with closing(Simulation(config, torch.device("cpu"))) as simulation:
+        simulation.learn_from(Lesson([], []))
+        simulation.run(lambda worker, x: None)
+    workers = simulation.cluster.workers
+    sent, steps = sum(worker.split.bytes_sent for worker in workers) / config.workers, workers[0].draws
+    return Point(1, simulation.cluster.engine.now / steps, sent / steps, math.nan)
 
 
 class _QuietSweep(Sweep):

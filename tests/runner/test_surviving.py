@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from refusals import refused
 from typer.testing import CliRunner
 
+from distsgd.runner.cluster.caveats import FASTEST_TCP
 from distsgd.runner.commands.plan import hazard_of
 from distsgd.runner.experiments import app
 from distsgd.runner.planning.clock import Asked
@@ -93,6 +94,13 @@ def test_a_slow_handover_or_the_risk_of_losing_all_machines_makes_restarting_bet
 def test_the_handover_has_the_state_and_the_last_mean():
     assert job_of(Asked(configured("diloco"), 100)).handover_s == pytest.approx(4)
     assert job_of(Asked(configured("diloco", "compression=int8"), 100)).handover_s is None
+    assert job_of(Asked(configured("diloco", "gpus_per_node=2", "algorithm.worker=node"), 100)).handover_s is None
+
+
+def test_on_rdma_a_surviving_run_pays_for_tcp_even_without_failures():
+    asked = Asked(configured("local_sgd", "cluster.inter.bandwidth=5e10"), 1)
+    assert surviving(job_of(asked), Hazard(1e-9, 60)).share == pytest.approx(asked.step_s() / asked.step_s(FASTEST_TCP))
+    assert better(job_of(asked), Hazard(1e-3, 60)).checkpoint_every
 
 
 def test_methods_share_a_row_only_if_failures_cost_them_the_same():
