@@ -22,7 +22,7 @@ from matplotlib.figure import Figure
 from measured_rows import CLUSTERS, METHODS, Row, read_rows
 
 from distsgd.errors import ConfigError
-from distsgd.runner.planning.plan import FASTEST_TCP
+from distsgd.runner.cluster.caveats import FASTEST_TCP
 from distsgd.runner.schema import Config
 from distsgd.runner.training.simulation import Simulation
 
