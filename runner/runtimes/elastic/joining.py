@@ -18,17 +18,21 @@ SHORTEST_DEATH_S = 8.0
 
 
 def join(
-    seat: Seat, checkpoint: Callable[[], int | None], is_over: Callable[[], bool]
+    seat: Seat,
+    checkpoint: Callable[[], int | None],
+    is_over: Callable[[], bool],
+    are_enough: Callable[[int], bool] = lambda _: True,
 ) -> tuple[Team, State | int] | None:
     """Return this worker's team and a living worker's state, or the step of the checkpoint at which all begin.
 
     `checkpoint` returns the step of the newest checkpoint. If `is_over` becomes true first, this returns None.
+    If no living worker has a state, `are_enough` says whether so many workers may begin without the others.
     """
     signs = _SignsOfLife(seat)
     while not is_over():
         team = Team(seat)
         try:
-            start = _admitted(team, signs, checkpoint, is_over)
+            start = _admitted(team, signs, checkpoint, is_over, are_enough)
             team.has_state = True
             return team, start
         except ExcludedError:  # try again with a new name and new connections
@@ -78,7 +82,11 @@ class _SignsOfLife:
 
 
 def _admitted(
-    team: Team, signs: _SignsOfLife, checkpoint: Callable[[], int | None], is_over: Callable[[], bool]
+    team: Team,
+    signs: _SignsOfLife,
+    checkpoint: Callable[[], int | None],
+    is_over: Callable[[], bool],
+    are_enough: Callable[[int], bool],
 ) -> State | int:
     seat, begun_s = team.seat, time.monotonic()
     connected_s = begun_s
@@ -93,9 +101,9 @@ def _admitted(
         everyone = reachable | {team.rank: team.name}
         if view is NO_VIEW:
             is_time = len(everyone) == seat.size or time.monotonic() - begun_s > min(START_S, seat.timeout_s)
-            if is_time and team.refresh() is NO_VIEW:
+            if is_time and are_enough(len(everyone)) and team.refresh() is NO_VIEW:
                 team.change(view, everyone, f"{named(sorted(everyone))} started", checkpoint() or 0)
-        elif signs.are_gone(view.members) and not is_over() and team.refresh() is view:
+        elif signs.are_gone(view.members) and are_enough(len(everyone)) and not is_over() and team.refresh() is view:
             if (step := checkpoint()) is None:
                 raise RunFailedError(
                     "all workers that had the current state are gone, and there is no checkpoint; "

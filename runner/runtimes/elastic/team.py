@@ -40,6 +40,7 @@ class Team:
         self.view = NO_VIEW
         self.step = self.exchanges = 0  # the worker sets these
         self.has_state = False  # only a worker with the current state may exclude others
+        self.may_be_alone = False  # once excluded, the worker sees only itself instead of an `ExcludedError`
         self.on_message: Callable[[Peer, Key], None] = lambda *_: None
         self.failure: BaseException | None = None
         self.beat_s = min(LONGEST_BEAT_S, seat.detection_s / 10)
@@ -57,6 +58,8 @@ class Team:
     def current(self) -> View:
         """Return the view, which includes this worker."""
         if (view := self.view).members.get(self.rank) != self.name:
+            if self.may_be_alone:
+                return view._replace(members={self.rank: self.name})
             raise ExcludedError
         return view
 
