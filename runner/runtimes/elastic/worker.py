@@ -86,14 +86,14 @@ class Communicating(ProcessWorker):
             self.missed.time_s += self.clock.host_s() - start_s
         return value
 
-    def sum_of(self, x: Tensor, group: Group, kind: Kind = "vector") -> Sum:
-        """Take a sum that is a part of training."""
+    def sum_of(self, x: Tensor, group: Group, kind: Kind = "vector", ahead: int = 0) -> Sum:
+        """Take a sum that is a part of training. It belongs to the step that is `ahead` of the worker's count."""
         sent = self.sums.bytes_sent
-        result: Sum = self.noting_delay(self.sums.of, x, group.ranks, self.draw, kind)
+        result: Sum = self.noting_delay(self.sums.of, x, group.ranks, self.draw + ahead, kind)
         self.split.count_sent(self.sums.bytes_sent - sent)
         if len(group.ranks) == self.size:
             self.has_met = True
-            self.missed.count(self.draw, [rank for rank in group.ranks if rank not in result.present])
+            self.missed.count(self.draw + ahead, [rank for rank in group.ranks if rank not in result.present])
         return result
 
     def mean_of(self, x: Vector, group: Group) -> Request[Vector]:  # type: ignore[override]
