@@ -93,22 +93,19 @@ class Life:
         return min(self.worker.team.current().members) == self.worker.rank
 
     def live(self, team: Team, start: State | int) -> None:
-        worker, clock = self.worker, self.parts.clock
+        worker = self.worker
         worker.enter(team)
         if isinstance(start, int) and self.leads:
             count_attempt(self.run.path, gpu_of(self.config))
-        if start:
-            self._adopt(
-                checkpoints.load(self.run.path, start, 0, torch.device("cpu")) if isinstance(start, int) else start
-            )
+        if not isinstance(start, int):
+            self._adopt(start)
+        elif start:
+            self._resume(start)
         else:
             worker.sums.of(torch.zeros(1), worker.everyone.ranks, 0)  # all clocks start together
-            clock.restart()
-        whence = "a checkpoint" if isinstance(start, int) else "a living worker"
-        print(
-            f"worker {worker.rank} begins at step {worker.draw}{f', with the state of {whence}' if start else ''}",
-            flush=True,
-        )
+            self.parts.clock.restart()
+        whence = f", with the state of {'a checkpoint' if isinstance(start, int) else 'a living worker'}" * bool(start)
+        print(f"worker {worker.rank} begins at step {worker.draw}{whence}", flush=True)
         for x in self.parts.iterates():
             self.x, team.step = x, worker.draw
             self.recorder.step()
@@ -174,6 +171,17 @@ class Life:
             "recorder": self.recorder.state(),
             "clock_s": self.parts.clock.now(),
         }
+
+    def _resume(self, step: int) -> None:
+        saved = checkpoints.load(self.run.path, step, 0, torch.device("cpu"))
+        if "worker" not in saved:
+            self._adopt(saved)
+            return
+        saved = checkpoints.load(self.run.path, step, self.worker.rank, self.parts.problem.device)  # of release 2
+        self.worker.load(saved["worker"])
+        self.recorder.load(saved["recorder"])
+        self.parts.clock.restart(saved["clock_s"])
+        self.saved_at = step
 
     def _adopt(self, saved: State) -> None:
         """Continue from another worker's state, with a new optimizer at its place in the schedule."""

@@ -1,0 +1,148 @@
+"""Kill, freeze and disconnect the workers of one run at random moments, and check what comes out.
+
+    python scripts/storm.py [--kills 100] [--seconds 400] [algorithm=local_sgd ...]
+
+Eight workers train on emulated hosts. The run must end by itself and leave no process behind, and no worker may begin
+again from the initial model. The simulator then replays the same absences, with the run's seed and with others.
+"""
+
+import argparse
+import contextlib
+import json
+import os
+import random
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import torch
+from configuring import configure
+
+from distsgd.algorithms.worker import Group
+from distsgd.runner.emulation.cabling import CABLE
+from distsgd.runner.runs.board import Board
+from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runtimes.attendance import Attendance
+from distsgd.runner.training import simulation
+from distsgd.runner.training.simulated_run import simulate
+
+WORKERS, GRADIENT_S, DETECTION_S = 8, 0.1, 4.0
+TASK = (
+    f"algorithm=diloco nodes={WORKERS} gpus_per_node=1 failures.collective=continue device=cpu dataset=fashion_mnist "
+    "dataset.test_samples=2000 model.hidden=[32] batch_size=16 optimizer.lr=0.0003 evaluation.every_steps=500"
+)
+PLUG = """
+import sys
+from distsgd.runner.emulation import namespaces
+namespaces.enter(int(sys.argv[1]), namespaces.NETWORK)
+from pyroute2 import IPRoute
+with IPRoute() as network:
+    network.link("set", index=network.link_lookup(ifname=sys.argv[2])[0], state=sys.argv[3])
+"""
+
+
+def replay(typed: Sequence[str], absences: Sequence[Sequence[int]]) -> dict[str, Any]:
+    """Return the summary of a simulated run in which the workers miss the steps that absences.json lists."""
+
+    class Replayed(Attendance):
+        step = 0  # of the mean that is being voted on
+
+        async def _vote(self, group: Group, ahead: int = 0) -> Group:
+            self.step = self._member.draw + ahead
+            present = await super()._vote(group, ahead)
+            self.step = 0
+            return present
+
+        def _is_gone(self, rank: int) -> bool:  # the others hear at its last missed step that a worker is back
+            own = rank == self._member.rank
+            return any(who == rank and before < self.step < last + own for who, before, last in absences)
+
+    with tempfile.TemporaryDirectory() as folder, mock.patch.object(simulation, "Attendance", Replayed):
+        simulate(configure(*typed, "launcher=simulated"), Path(folder), torch.device("cpu"))
+        return RunFolder(Path(folder)).summary() or {}
+
+
+def strike(kind: str, pid: int) -> Callable[[], object]:
+    """Harm a worker, and return the function that undoes it."""
+    if kind == "cut":
+        host = os.open(f"/proc/{pid}/ns/net", os.O_RDONLY)
+
+        def plug(state: str) -> None:
+            subprocess.run([sys.executable, "-c", PLUG, str(host), CABLE, state], pass_fds=[host], check=True)
+
+        plug("down")
+        return lambda: plug("up")
+    os.kill(pid, signal.SIGKILL if kind == "kill" else signal.SIGSTOP)
+    return lambda: kind == "kill" or os.kill(pid, signal.SIGCONT)
+
+
+def rage(run: subprocess.Popen[bytes], board: Board, kinds: list[str], seconds: float) -> Counter[str]:
+    """Strike at random moments until `kinds` is used up. At least three workers stay unharmed."""
+    done, pause_s = Counter[str](), seconds / len(kinds)
+    hurt: dict[int, tuple[float, Callable[[], object]]] = {}  # rank -> when and how it recovers
+    next_s = time.monotonic()
+    while run.poll() is None and (kinds or hurt):
+        time.sleep(0.02)
+        for rank in [rank for rank, (until_s, _) in hurt.items() if until_s < time.monotonic()]:
+            hurt.pop(rank)[1]()
+        if kinds and time.monotonic() > next_s and len(well := sorted({*board.present()} - {*hurt})) > 3:
+            rank, kind = random.choice(well), kinds.pop()
+            with contextlib.suppress(KeyError, ProcessLookupError):  # the run has just finished
+                pid = board.card(rank)["pid"]
+                lasts_s = 0 if kind == "kill" else random.uniform(0.25, 2.5) * DETECTION_S
+                hurt[rank], done[kind] = (time.monotonic() + lasts_s, strike(kind, pid)), done[kind] + 1
+            next_s = time.monotonic() + random.expovariate(1 / pause_s)
+    return done
+
+
+def writes_into(pid: str, folder: Path) -> bool:
+    with contextlib.suppress(OSError):
+        return folder in Path(f"/proc/{pid}/fd/1").readlink().parents
+    return False
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("settings", nargs="*", metavar="KEY=VALUE")
+    parser.add_argument("--kills", type=int, default=100, help="a tenth as many freezes and cuts are added")
+    parser.add_argument("--seconds", type=float, default=400, help="the length of the run without failures")
+    arguments = parser.parse_args()
+    typed = [*TASK.split(), f"steps={round(arguments.seconds / GRADIENT_S)}", *arguments.settings]
+    real = f"launcher=emulated cost.seconds_per_gradient={GRADIENT_S} failures.detection_s={DETECTION_S}".split()
+    kinds = ["kill"] * arguments.kills + ["freeze", "cut"] * (arguments.kills // 10)
+    random.shuffle(kinds)
+    with tempfile.TemporaryDirectory() as results:
+        command = [sys.executable, "-c", "from distsgd.runner.main import main; main()", *typed, *real]
+        run = subprocess.Popen([*command, "launcher.slower=1", f"results_dir={results}"], stdout=sys.stderr)
+        while not (views := [*Path(results).glob("runs/*/*/team/view-*")]):
+            assert run.poll() is None, "the run did not start"
+            time.sleep(0.2)
+        folder, began_s = views[0].parents[1], time.monotonic()
+        done = rage(run, Board(folder), kinds, 0.85 * arguments.seconds)
+        assert run.wait() == 0, "the run failed"
+        minutes, summary = (time.monotonic() - began_s) / 60, RunFolder(folder).summary() or {}
+        absences = json.loads((folder / "absences.json").read_text())["absences"]
+        starts = [line for log in folder.glob("log/*.log") for line in log.read_text().splitlines() if "begins" in line]
+        left = [pid for pid in filter(str.isdigit, os.listdir("/proc")) if writes_into(pid, folder)]  # noqa: PTH208
+    fresh = sum(line.endswith("step 0") for line in starts)
+    print(f"{summary['algorithm']}, {WORKERS} workers, {summary['iterations']} steps, {minutes:.1f} minutes")
+    print(f"{done['kill']} kills, {done['freeze']} freezes, {done['cut']} cut links; the run ended by itself")
+    print(
+        f"{len(left)} processes left; {fresh} starts from the initial model, {len(starts) - fresh} from a living worker"
+    )
+    print(f"workers present {summary['present_share']:.1%}, {summary['time_lost_s']:.0f} s lost to failures")
+    losses = [replay([*typed, f"seed={seed}"], absences)["loss_mean_model"] for seed in range(4)]
+    spread, loss = f"{min(losses):.4f} to {max(losses):.4f} over 4 seeds", summary["loss_mean_model"]
+    print(f"loss {loss:.4f}; simulated with the same absences {losses[0]:.4f} with the same seed, {spread}")
+    return 0 if not left and fresh == WORKERS and abs(loss - losses[0]) <= max(losses) - min(losses) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

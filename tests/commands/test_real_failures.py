@@ -1,0 +1,146 @@
+"""Workers are really killed and frozen during runs with failures.collective=continue."""
+
+import importlib
+import os
+import signal
+
+import pytest
+from commandline import content, finish, rows, runs, start, the_run, type_in, until
+from harness import configure
+from refusals import refused
+
+from distsgd.runner.config import conf_dir
+from distsgd.runner.identity import identity
+from distsgd.runner.runs.board import Board
+
+pytestmark = pytest.mark.multiproc
+
+MODEL = """
+import os
+import time
+
+from torch import nn
+
+
+class Braked(nn.Linear):
+    def __init__(self):
+        super().__init__(64, 10)
+
+    def forward(self, x):
+        if self.training and "RANK" in os.environ:  # a worker, and neither the launcher nor the replay
+            time.sleep(0.15 * os.path.exists("brake"))
+            assert not os.path.exists("bug"), "a bug in the model"
+        return super().forward(x.flatten(1))
+"""
+CONTINUE = "failures.collective=continue"
+RUN = (CONTINUE, "model=braked:Braked", "device=cpu", "gpus_per_node=1", "steps=600", "evaluation.every_steps=200")
+DILOCO = ("algorithm=diloco", "algorithm.period=4", "nodes=2")
+
+
+class Braking:
+    """A run that trains slowly until `finished` is called."""
+
+    def __init__(self, cwd, *typed):
+        (cwd / "braked.py").write_text(MODEL)
+        (cwd / "brake").touch()
+        self.cwd, self.process = cwd, start(*RUN, *typed, cwd=cwd)
+        until(lambda: runs(cwd), "the run has a folder")
+        self.folder = the_run(cwd)
+        self.board = Board(self.folder)
+        until(lambda: self.board.card(0).get("step", 0) > 4, "it has trained for a while")
+
+    def signal(self, rank, number):
+        card = self.board.card(rank)
+        os.kill(card["pid"], number)
+        return card
+
+    def wait_for_return(self, card):
+        rank = card["rank"]
+        until(lambda: self.board.newest().members.get(rank) not in (None, card["name"]), "it has joined again")
+        until(lambda: self.board.card(rank).get("step", 0) > card["step"], "it trains again")
+
+    def finished(self):
+        (self.cwd / "brake").unlink()
+        return finish(self.process)
+
+
+@pytest.mark.parametrize(
+    ("typed", "victim", "number"),
+    [(DILOCO, 0, signal.SIGKILL), (("algorithm=allreduce", "nodes=2", "failures.detection_s=4"), 1, signal.SIGSTOP)],
+)
+def test_the_simulator_gives_the_same_bits_for_the_same_absence(tmp_path, monkeypatch, typed, victim, number):
+    run = Braking(tmp_path, *typed)
+    card = run.signal(victim, number)
+    if number == signal.SIGSTOP:
+        until(lambda: run.board.present() == [0], "it is left out")
+        assert "1 of 2 (not 1)" in type_in("status", "--json", command="experiments", cwd=tmp_path).stdout
+        run.signal(victim, signal.SIGCONT)
+    run.wait_for_return(card)
+    assert run.finished().status == 0
+    summary, absences = content(run.folder / "summary.json"), content(run.folder / "absences.json")["absences"]
+    assert absences[0][0] == victim
+    assert summary["steps_lost"] == sum(last - before for _, before, last in absences) > 0
+    assert [row["step"] for row in rows(run.folder / "evaluations.jsonl")] == [200, 400, 600]
+    assert (run.folder / f"log/rank-0000{victim}.log").read_text().count("step 0") == 1
+
+    for folder in (tmp_path, conf_dir().parent / "scripts"):
+        monkeypatch.syspath_prepend(folder)
+    simulated = importlib.import_module("storm").replay([*RUN, *typed], absences)
+    for key in ("loss_mean_model", "loss_workers_mean", "present_share", "steps_lost"):
+        assert summary[key] == simulated[key], key
+    table = type_in("table", "--format", "csv", command="experiments", cwd=tmp_path).stdout
+    assert all(key in table for key in ("present_share", "steps_lost", "time_lost_s"))
+
+
+def test_gossip_loses_a_neighbour_and_gets_it_back(tmp_path):
+    run = Braking(tmp_path, "algorithm=osgp", "nodes=3")
+    run.wait_for_return(run.signal(1, signal.SIGKILL))
+    assert run.finished().status == 0
+    summary = content(run.folder / "summary.json")
+    assert summary["top1_workers_mean"] > 0.9
+    assert summary["consensus_distance_max"] < 0.01
+
+
+def test_a_signal_to_all_saves_a_checkpoint_from_which_all_resume(tmp_path):
+    run = Braking(tmp_path, *DILOCO)
+    for rank in (0, 1):
+        run.signal(rank, signal.SIGUSR2)
+    assert run.finished().status == 128 + signal.SIGUSR2
+    assert type_in(*RUN, *DILOCO, cwd=tmp_path).status == 0
+    assert content(run.folder / "summary.json")["restarts"] == 1
+    assert all("checkpoint" in log.read_text() for log in run.folder.glob("log/rank-*.log"))
+
+
+def test_a_run_that_loses_all_workers_does_not_start_again_from_scratch(tmp_path):
+    run = Braking(tmp_path, *DILOCO)
+    for number in (signal.SIGSTOP, signal.SIGKILL):
+        for rank in (0, 1):
+            run.signal(rank, number)
+    done = finish(run.process)
+    assert (done.status, content(run.folder / "state.json")["status"]) == (1, "failed")
+    assert "checkpoint_every" in done.stdout
+
+
+def test_an_exception_fails_the_run(tmp_path):
+    run = Braking(tmp_path, *DILOCO)
+    (tmp_path / "bug").touch()
+    done = finish(run.process)
+    assert done.status == 1
+    assert "a bug in the model" in done.stdout
+
+
+def test_ctrl_c_stops_all_workers(tmp_path):
+    run = Braking(tmp_path, *DILOCO)
+    os.killpg(run.process.pid, signal.SIGINT)
+    assert finish(run.process).status == 130
+    assert content(run.folder / "state.json")["status"] == "interrupted"
+    assert not run.board.present()
+
+
+def test_a_run_that_may_lose_workers_is_another_run():
+    assert identity(configure(CONTINUE)) != identity(configure())
+    assert identity(configure(CONTINUE)) == identity(configure(CONTINUE, "failures.detection_s=3"))
+    with refused("failures.collective", "continue", mentions="algorithm.worker=gpu"):
+        configure(CONTINUE, "gpus_per_node=2")
+    with refused("failures.detection_s", -1):
+        configure(CONTINUE, "failures.detection_s=-1")

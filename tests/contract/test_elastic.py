@@ -1,0 +1,77 @@
+"""Without failures, failures.collective=continue changes no bit on real processes."""
+
+import contextlib
+from pathlib import Path
+from unittest import mock
+
+import pytest
+import torch.distributed as dist
+from harness import SMALL, configure, run_processes
+from methods import CPU, GO_ON, exact
+
+from distsgd.runner.runs.board import Board
+from distsgd.runner.runs.files import read_rows
+from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runtimes.elastic import team
+from distsgd.runner.runtimes.elastic.joining import join
+from distsgd.runner.training.elastic import Life
+from distsgd.runner.training.train import train
+
+RING = ("topology=ring",)
+GOSSIP = {"sgp": (), "osgp": (), "dpsgd": RING, "qg_dsgdm": RING, "noloco": ("algorithm.period=4",)}
+BATCH_NORM = ("dataset=synthetic", "dataset.train_samples=96", "dataset.test_samples=9", "dataset.shape=[3,8,8]")
+CASES = {option: (*SMALL, f"algorithm={option}", *typed, "steps=14") for option, typed in (GO_ON | GOSSIP).items()} | {
+    "several buckets": ("algorithm=allreduce", "model.hidden=[1024,512]", "device=cpu", "steps=14"),
+    "BatchNorm": ("algorithm=local_sgd", "model=resnet20", *BATCH_NORM, "evaluation.batch_norm=average", "steps=8"),
+}
+
+
+def elastically(config, folder, checkpoint=None):
+    seat = team.Seat(Board(folder), dist.get_rank(), config.workers, "127.0.0.1", 60, 60)
+    with (
+        mock.patch.object(team, "LONGEST_BEAT_S", 0.02),
+        contextlib.closing(Life(config, RunFolder(folder), CPU, seat.rank)) as life,
+    ):
+        members, start = join(seat, lambda: checkpoint, lambda: False)
+        life.live(members, start)
+        dist.barrier()
+        members.close()
+
+
+def both_ways(configs, folder):
+    for name, config in configs.items():
+        plain, elastic = (Path(folder, name, each) for each in ("plain", "elastic"))
+        for each in (plain, elastic):
+            each.mkdir(parents=True, exist_ok=True)
+        train(config, plain, CPU)
+        elastically(config, elastic)
+
+
+@pytest.mark.multiproc
+def test_without_failures_three_processes_compute_the_same_bits(tmp_path):
+    shared = ("nodes=3", "algorithm.worker=gpu", "evaluation.every_steps=6", "failures.collective=continue")
+    lines = {name: [word for word in typed if word != "evaluation.every=1000"] for name, typed in CASES.items()}
+    configs = {name: exact(configure(*typed, *shared)) for name, typed in lines.items()}
+    run_processes(both_ways, 3, configs, str(tmp_path))
+    for name in CASES:
+        plain, elastic = (
+            [{**row, "time_s": 0, "bytes_sent": 0} for row in read_rows(tmp_path / name / each / "evaluations.jsonl")]
+            for each in ("plain", "elastic")
+        )
+        assert len(plain) > 1
+        assert plain == elastic, name
+        ours, theirs = (RunFolder(tmp_path / name / each).summary() for each in ("elastic", "plain"))
+        assert (ours["present_share"], ours["steps_lost"], ours["time_lost_s"]) == (1, 0, 0)
+        assert ours["bytes_sent"] == pytest.approx(theirs["bytes_sent"], rel=0.2), name
+
+
+@pytest.mark.multiproc
+def test_a_checkpoint_with_a_part_for_each_worker_resumes_exactly(tmp_path):
+    """Emulated runs of release 2 wrote such checkpoints, also in the middle of a block."""
+    config = configure(*SMALL, "algorithm=diloco", "nodes=3", "steps=14", "checkpoint_every=10")
+    run_processes(train, 3, config, tmp_path, CPU)
+    run = RunFolder(tmp_path)
+    whole = run.summary()
+    run.summary_file.unlink()
+    run_processes(elastically, 3, config, tmp_path, 10)
+    assert run.summary()["loss_mean_model"] == whole["loss_mean_model"]

@@ -1,0 +1,141 @@
+"""The sums of workers that may fail: all who stay get the same result, whenever a member goes."""
+
+import contextlib
+import itertools
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import torch
+import torch.distributed as dist
+from harness import run_processes
+
+from distsgd.runner.errors import RunFailedError
+from distsgd.runner.runs.board import Board, View
+from distsgd.runner.runtimes.elastic import joining
+from distsgd.runner.runtimes.elastic.sums import Sums
+from distsgd.runner.runtimes.elastic.team import ExcludedError, Seat
+
+
+def seat(folder, rank, size, detection_s=60.0):
+    return Seat(Board(folder), rank, size, "127.0.0.1", detection_s, 60.0)
+
+
+def joined(where, checkpoint=None):
+    return joining.join(where, lambda: checkpoint, lambda: False)
+
+
+@contextlib.contextmanager
+def teams(folder, size, detection_s=60.0):
+    with ThreadPoolExecutor(size + 1) as pool, contextlib.ExitStack() as stack:
+        all_joined = [*pool.map(joined, (seat(folder, rank, size, detection_s) for rank in range(size)))]
+        assert [start for _, start in all_joined] == [0] * size
+        yield pool, [stack.enter_context(contextlib.closing(team)) for team, _ in all_joined]
+
+
+@pytest.fixture(autouse=True)
+def _quick_beats(monkeypatch):
+    monkeypatch.setattr("distsgd.runner.runtimes.elastic.team.LONGEST_BEAT_S", 0.02)
+
+
+def against_gloo(folder, lengths):
+    rank, size = dist.get_rank(), dist.get_world_size()
+    team, _ = joined(seat(folder, rank, size))
+    sums, equal = Sums(team), []
+    for length in lengths:
+        x = torch.randn(length, generator=torch.Generator().manual_seed(rank))
+        ours = sums.of(x, range(size), 0).total
+        dist.all_reduce(x)
+        equal.append(torch.equal(ours, x))
+    dist.barrier()
+    team.close()
+    return equal
+
+
+@pytest.mark.multiproc
+@pytest.mark.parametrize("size", [3, 4])
+def test_a_sum_has_the_bits_of_gloo(tmp_path, size):
+    lengths = [1, 5, 1210, 300_001, 2_500_003]
+    assert run_processes(against_gloo, size, tmp_path, lengths) == [[True] * len(lengths)] * size
+
+
+class Dying(Exception):  # noqa: N818
+    pass
+
+
+def die_before_message(team, number):
+    """Let a member's first messages arrive, and then break all its connections."""
+    send, counted = team.links.send, itertools.count()
+
+    def dying(name, key, parts=()):
+        if key[0] in ("part", "sum") and next(counted) == number:
+            for peer in [*team.links.peers.values()]:
+                peer.outbox.put(None)
+            team.has_state = False
+            raise Dying
+        send(name, key, parts)
+
+    team.links.send = dying
+
+
+@pytest.mark.parametrize("victim", [0, 2])
+@pytest.mark.parametrize("number", range(8))  # a sum of four members takes six messages
+def test_all_who_stay_agree_whenever_a_member_dies(tmp_path, victim, number):
+    def three_sums(team):
+        sums = Sums(team)
+        with contextlib.suppress(Dying):
+            return [sums.of(torch.full((9,), 10.0**team.rank), range(4), step) for step in range(3)]
+
+    with teams(tmp_path, 4) as (pool, members):
+        die_before_message(members[victim], number)
+        first, *others = filter(None, pool.map(three_sums, members))
+    assert len(others) == 2
+    for step, (_, total, present) in enumerate(first):
+        assert all(torch.equal(other[step].total, total) and other[step].present == present for other in others)
+        assert total.tolist() == [sum(10.0**rank for rank in present)] * 9
+    assert first[-1].present == [rank for rank in range(4) if rank != victim]
+
+
+def test_the_one_who_is_cut_off_loses_and_not_the_others(tmp_path):
+    with teams(tmp_path, 3, detection_s=3.0) as (pool, members):
+        for team in members:
+            send = team.links.send
+            team.links.send = lambda name, *message, send=send, own=team.name: (
+                members[0].name in (name, own) or send(name, *message)
+            )
+        alone, *others = (pool.submit(Sums(team).of, torch.ones(3), range(3), 0) for team in members)
+        assert [each.result().present for each in others] == [[1, 2]] * 2
+        assert isinstance(alone.exception(), ExcludedError)
+
+
+def test_a_returning_worker_gets_the_state_of_the_first(tmp_path):
+    with teams(tmp_path, 3) as (pool, members):
+        members[1].close()
+        back, pause = pool.submit(joined, seat(tmp_path, 1, 3), 5), threading.Event()
+        while not back.done() and not pause.wait(0.01):
+            for team in members[2::-2]:
+                joining.admit(team, lambda team=team: {"of": torch.tensor(team.rank)}, from_neighbour=False)
+        team, state = back.result()
+        team.close()
+    assert state == {"of": 0}  # and not its checkpoint
+
+
+@pytest.mark.parametrize("checkpoint", [None, 40])
+def test_without_a_living_worker_only_a_checkpoint_helps(tmp_path, checkpoint):
+    with teams(tmp_path, 2):
+        pass
+    if checkpoint is None:
+        with pytest.raises(RunFailedError, match="checkpoint_every"):
+            joined(seat(tmp_path, 0, 2))
+    else:
+        team, start = joined(seat(tmp_path, 0, 2), checkpoint)
+        team.close()
+        assert start == checkpoint
+
+
+def test_only_one_proposal_for_a_view_is_accepted(tmp_path):
+    (board := Board(tmp_path)).write_card(0)
+    with ThreadPoolExecutor(8) as pool:
+        accepted = [*pool.map(board.propose, (View(0, {rank: "a name"}) for rank in range(8)))]
+    assert accepted.count(True) == 1
+    assert board.newest().members == {accepted.index(True): "a name"}
