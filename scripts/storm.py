@@ -80,7 +80,7 @@ def strike(kind: str, pid: int) -> Callable[[], object]:
         plug("down")
         return lambda: plug("up")
     os.kill(pid, signal.SIGKILL if kind == "kill" else signal.SIGSTOP)
-    return lambda: kind == "kill" or os.kill(pid, signal.SIGCONT)
+    return (lambda: None) if kind == "kill" else (lambda: os.kill(pid, signal.SIGCONT))
 
 
 def rage(run: subprocess.Popen[bytes], board: Board, kinds: list[str], seconds: float) -> Counter[str]:

@@ -34,7 +34,9 @@ def check(config: Config, algorithm: Any, is_compressed: bool) -> None:
 def gossips(algorithm: Any) -> bool:
     """Return whether a method only talks to neighbours, and can lose one."""
     parts = [*methods_in(algorithm)]
-    return _declares(algorithm, "gossips") and all(_declares(each, "gossips") or not each.sends for each in parts)
+    return _declares(algorithm, "gossips") and all(
+        _declares(each, "gossips") or not getattr(each, "sends", True) for each in parts
+    )
 
 
 def goes_on(algorithm: Any) -> bool:

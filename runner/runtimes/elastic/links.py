@@ -130,7 +130,7 @@ def _encoded(key: Key, parts: Sequence[Any]) -> list[Any]:
     layout = [[str(x.dtype)[len("torch.") :], len(x)] if isinstance(x, Tensor) else [None, x] for x in parts]
     header = json.dumps([key, layout]).encode()
     tensors = [x.view(torch.uint8).numpy() for x in parts if isinstance(x, Tensor) and len(x)]
-    buffers = [len(header).to_bytes(4, "big") + header, *tensors]
+    buffers: list[Any] = [len(header).to_bytes(4, "big") + header, *tensors]
     return [b"".join(buffers)] if sum(map(len, buffers)) < SMALL else buffers
 
 
