@@ -147,7 +147,7 @@ class ElasticWorker(Communicating):
             self.set_buffers(buffers)
         return reducer
 
-    def _reduce(self, group: Group, bucket: Any) -> Future[Tensor]:
+    def _reduce(self, group: Group, bucket: dist.GradBucket) -> Future[Tensor]:  # type: ignore[name-defined]
         buffer = bucket.buffer()
         future: Future[Tensor] = Future(devices=[buffer.device] if buffer.is_cuda else None)
 
