@@ -3,16 +3,15 @@
 import re
 import warnings
 import zlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from difflib import SequenceMatcher
 from typing import Any
 
 import torch
-import torch.distributed as dist
 from torch import Tensor, nn
 from torch.optim import Optimizer
 
-from distsgd.errors import ConfigError, LoopError, require
+from distsgd.errors import ConfigError, require
 from distsgd.own_loop.flat_model import FlatModel, is_sharded, local
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.method import Method
@@ -32,11 +31,6 @@ def check_arguments(optimizers: Sequence[Any], model: Any, steps_per_epoch: Any,
     require(is_count, "steps_per_epoch", steps_per_epoch, "must be a positive whole number, such as len(loader)")
     require(isinstance(seed, int), "seed", seed, "must be a whole number")
     require(isinstance(timeout_s, int | float) and timeout_s > 0, "timeout_s", timeout_s, "must be a positive number")
-    if not dist.is_initialized():
-        raise LoopError(
-            "there is no process group; call torch.distributed.init_process_group() first, and start the script with "
-            "torchrun --nproc-per-node=2 train.py"
-        )
 
 
 def trained_parameters(optimizers: Sequence[Optimizer], model: nn.Module) -> dict[str, Tensor]:
@@ -103,9 +97,13 @@ def check_agreement(layout: Layout, **values: object) -> None:
     """Refuse arguments that differ between processes."""
     first, *others = layout.gather(values)
     for rank, theirs in enumerate(others, start=1):
-        for key in (key for key in values if theirs[key] != first[key]):
-            one, other = differences(str(first[key]), str(theirs[key]))
-            raise ConfigError(key, ..., f"rank 0 has {one}, but rank {rank} has {other}", "use the same")
+        check_same("rank 0", first, f"rank {rank}", theirs)
+
+
+def check_same(name: str, values: Mapping[str, object], other_name: str, others: Mapping[str, object]) -> None:
+    for key in (key for key in values if others[key] != values[key]):
+        one, other = differences(str(values[key]), str(others[key]))
+        raise ConfigError(key, ..., f"{name} has {one}, but {other_name} has {other}", "use the same")
 
 
 def differences(one: str, other: str) -> tuple[str, str]:

@@ -16,7 +16,7 @@ import torch.distributed as dist
 from torch.distributed.device_mesh import DeviceMesh
 
 from distsgd.algorithms.worker import Group
-from distsgd.errors import ConfigError, require
+from distsgd.errors import ConfigError, LoopError, require
 from distsgd.runner.runtimes.real.mesh import NO_TIMEOUT, Mesh
 
 T = TypeVar("T")
@@ -33,6 +33,11 @@ class Layout(Mesh):
     """
 
     def __init__(self, worker: Processes, sharded: bool, device: torch.device, timeout_s: float) -> None:
+        if not dist.is_initialized():
+            raise LoopError(
+                "there is no process group; call torch.distributed.init_process_group() first, and start the script "
+                "with torchrun --nproc-per-node=2 train.py"
+            )
         self.rank, self.ranks, self.timeout = dist.get_rank(), dist.get_world_size(), timedelta(seconds=timeout_s)
         self.servers, self.is_server, self.groups = 0, False, {}
         self.host_staged = device.type != "cuda" or "nccl" not in dist.get_backend_config()

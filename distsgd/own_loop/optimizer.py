@@ -1,5 +1,6 @@
 """`DistributedOptimizer`: any method behind `optimizer.step()`. docs/own-loop.md is its manual."""
 
+import os
 import sys
 import warnings
 import weakref
@@ -15,9 +16,14 @@ from torch.optim import Optimizer
 from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.topology import Topology
 from distsgd.algorithms.worker import Algorithm
-from distsgd.errors import LoopError
+from distsgd.errors import LoopError, require
 from distsgd.own_loop import checks, saving
 from distsgd.own_loop.averaging import Weights, average
+from distsgd.own_loop.elastic import checks as elastic_checks
+from distsgd.own_loop.elastic.handover import Stateful
+from distsgd.own_loop.elastic.membership import Membership
+from distsgd.own_loop.elastic.place import Place
+from distsgd.own_loop.elastic.stepper import TeamStepper, TeamWorker
 from distsgd.own_loop.flat_model import FlatModel, is_sharded, local, reshard
 from distsgd.own_loop.inner import Inner
 from distsgd.own_loop.layout import Layout, Processes
@@ -46,6 +52,10 @@ class DistributedOptimizer(Optimizer):
         steps_per_epoch: only for methods and topologies that change at a given epoch.
         seed: for the method's random choices. It must be the same on all processes.
         timeout_s: the longest wait for another process.
+        elastic: go on when workers fail. They meet in this shared folder; True is ./elastic-team. Loop over `steps()`.
+        rank: with `elastic`, this worker's number. By default it comes from the process group, RANK or a SLURM array.
+        workers: with `elastic`, the number of all workers. Pass it together with `rank`.
+        detection_s: with `elastic`, a worker is left out after so long a silence. None is 10.
         settings: the method's settings, such as `period`.
     """
 
@@ -61,6 +71,10 @@ class DistributedOptimizer(Optimizer):
         steps_per_epoch: int | None = None,
         seed: int = 0,
         timeout_s: float = 1800,
+        elastic: bool | str | os.PathLike[str] = False,
+        rank: int | None = None,
+        workers: int | None = None,
+        detection_s: float | None = None,
         **settings: Any,
     ) -> None:
         self.optimizers = [*optimizer] if isinstance(optimizer, Sequence) else [optimizer]
@@ -68,11 +82,18 @@ class DistributedOptimizer(Optimizer):
         reshard(model)
         named = checks.trained_parameters(self.optimizers, model)
         first, *_ = parameters = [*named.values()]
-        layout = Layout(worker, is_sharded(first), first.device, timeout_s)
+        place = None if elastic in (False, None) else Place(elastic, rank, workers, detection_s, timeout_s)
+        for key, value in {"rank": rank, "workers": workers, "detection_s": detection_s}.items():
+            require(place or value is None, key, value, "only works with elastic=True")
+        layout = place or Layout(worker, is_sharded(first), first.device, timeout_s)
+        self.rank, self.workers = layout.worker, layout.workers
         built = make_method(method, settings, topology, compression, layout.workers, steps_per_epoch)
+        if place:
+            elastic_checks.check_fit(built, worker, parameters)
         checks.check_fit(built, self.optimizers, named, layout)
-        shared = {"method": built.description, "model": checks.describe(parameters), "seed": seed}
-        checks.check_agreement(layout, **shared, steps_per_epoch=steps_per_epoch if built.synchronous else None)
+        same: dict[str, object] = {"method": built.description, "model": checks.describe(parameters), "seed": seed}
+        same["steps_per_epoch"] = steps_per_epoch if built.synchronous else None
+        checks.check_agreement(layout, **same)
         for earlier in [each for each in STEPPERS if not {*parameters}.isdisjoint(each.flat.parameters)]:
             earlier.close()
 
@@ -84,9 +105,16 @@ class DistributedOptimizer(Optimizer):
         self._hidden: list[Weights] = []  # this worker's weights during `averaged()`
         with _plain_arithmetic(first.device), ExitStack() as on_error:
             flat = FlatModel(model, named)
-            checks.copy_first_model(flat, layout)
             inner = Inner(self.optimizers, flat, built.steps_in_place)
-            self._stepper = Stepper(built, LoopWorker(layout, inner, built, steps_per_epoch, seed))
+            self._membership: Membership | None = None
+            if place:
+                stepper = TeamStepper(built, TeamWorker(place, inner, built, steps_per_epoch, seed))
+                same |= elastic_checks.not_handed_over(flat, self.optimizers) | {"workers": place.workers}
+                self._stepper: Stepper = stepper
+                self._membership = Membership(stepper, place, same)
+            else:
+                checks.copy_first_model(flat, layout)
+                self._stepper = Stepper(built, LoopWorker(layout, inner, built, steps_per_epoch, seed))
             on_error.callback(self._stepper.close)
             self._stepper.prepare(Boundary())
             on_error.pop_all()
@@ -109,6 +137,30 @@ class DistributedOptimizer(Optimizer):
         """
         return "lightning" not in sys._getframe(1).f_globals.get("__name__", "")
 
+    def steps(self, total: int, *shared: Stateful) -> Iterator[int]:
+        """Count up to `total` steps like `range`, from wherever the training is. Call `step()` once for each.
+
+        >>> for step in optimizer.steps(1000, scheduler):
+
+        With `elastic`, a worker joins the others here, and the count jumps to their step. It also gets the state of
+        their `shared` objects, such as a scheduler and a GradScaler.
+        """
+        worker, membership = self._stepper.worker, self._membership
+        require(isinstance(total, int), "total", total, "must be a whole number of steps")
+        if membership:
+            elastic_checks.check_shared(shared, [self, *self.optimizers])
+            membership.share(shared)
+        while not (membership and worker.is_over):
+            stepper = self._training("steps()")
+            if membership:
+                with _plain_arithmetic(stepper.flat.device), stepper.watch:
+                    membership.between_steps(total)
+            if (step := worker.draw) >= total or worker.is_over:
+                return
+            yield step
+            if worker.draw == step:
+                raise LoopError("the loop over steps() did not call step(); call it once for each step")
+
     def step(self, closure: Callable[[], Any] | None = None, *, loss: Tensor | float | None = None) -> Any:
         """Take one step of the method with the model's gradients. Only LSGD needs the `loss`, to choose its leader."""
         step = self._uncompiled_step if torch.compiler.is_compiling() else DistributedOptimizer._step
@@ -117,6 +169,8 @@ class DistributedOptimizer(Optimizer):
     def _step(self, closure: Callable[[], Any] | None, loss: Tensor | float | None) -> Any:
         stepper = self._training("step()")
         flat, worker, result = stepper.flat, stepper.worker, None
+        if self._membership:
+            elastic_checks.check_step(self._membership, has_scaler=hasattr(self, "found_inf"))
         if closure is not None:
             with torch.enable_grad():
                 result = closure()
@@ -194,8 +248,14 @@ class DistributedOptimizer(Optimizer):
     def finish(self) -> None:
         """End the training: complete the method's last block, and leave the average in every worker's model."""
         if self._stepper.worker.is_over:
+            self._stepper.close()
             return
         stepper = self._training("finish()")
+        if self._membership:
+            with _plain_arithmetic(stepper.flat.device), stepper.watch:
+                self._membership.finish()
+            stepper.close()
+            return
         if stepper.worker.draw == 0:
             warnings.warn(
                 "finish() found no steps; call step() on DistributedOptimizer, not the inner one", stacklevel=2
@@ -217,7 +277,8 @@ class DistributedOptimizer(Optimizer):
         """Return this process's totals, without evaluation and checkpoints.
 
         `bytes_sent` went to other workers, and AllReduce would have sent `allreduce_bytes` in the same `steps`.
-        `wait_s` is the time spent waiting for messages.
+        `wait_s` is the time spent waiting for messages. With `elastic`, the whole training's `present_share`,
+        `steps_lost` and `time_lost_s` are added.
         """
         worker = self._stepper.worker
         worker.clock.now()  # counts the waits that a GPU has not reached yet
@@ -226,12 +287,13 @@ class DistributedOptimizer(Optimizer):
             "bytes_sent": worker.split.bytes_sent,
             "allreduce_bytes": worker.draw * all_reduce_bytes(self._stepper.reduction.nbytes, worker.size),
             "wait_s": worker.split.wait_s,
-        }
+        } | (worker.missed.summary(worker.size) if self._membership else {})
 
     def state_dict(self, *, all_ranks: bool = False) -> dict[str, Any]:
         """Return this process's state, including its weights and the method's memory.
 
         With `all_ranks`, all processes must call this, and rank 0 gets the states of all of them.
+        With `elastic` that changes nothing, because one worker's state stands for all.
         """
         stepper = self._stepper
         if all_ranks:
@@ -242,17 +304,22 @@ class DistributedOptimizer(Optimizer):
             saved = saving.save(stepper, self._hidden[0] if self._hidden else None)
         for after in self._optimizer_state_dict_post_hooks.values():
             saved = after(self, saved) or saved
-        return saving.gather(stepper, saved) if all_ranks else saved
+        return saving.gather(stepper, saved) if all_ranks and not self._membership else saved
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
-        """Resume from a state, which also sets the model's weights. All processes must call this."""
+        """Resume from a state, which also sets the model's weights. All processes must call this.
+
+        With `elastic`, any worker may call it before `steps()`. The state is only used if no living worker has one.
+        """
         stepper = self._training("load_state_dict()")
+        if self._membership and self._membership.has_begun:
+            raise LoopError("load_state_dict() would override the state of the living workers; call it before steps()")
         stepper.watch.meet("load_state_dict()")
         state_dict = dict(state_dict)
         for before in self._optimizer_load_state_dict_pre_hooks.values():
             state_dict = before(self, state_dict) or state_dict
         with _plain_arithmetic(stepper.flat.device):
-            saving.load(stepper, state_dict)
+            saving.load(stepper, state_dict, stands_for_all=self._membership is not None)
         for after in self._optimizer_load_state_dict_post_hooks.values():
             after(self)
 

@@ -27,7 +27,20 @@ INTERRUPTED = (
 )
 
 
-class Buckets:
+class Reducer:
+    """Averages the gradients of one backward pass."""
+
+    def begin(self) -> None:
+        """Prepare for the first gradient."""
+
+    def add(self, parameter: Tensor) -> None:
+        """Note that this parameter's gradient is complete."""
+
+    def end(self, missing: Sequence[Tensor]) -> None:
+        """Leave the means in all parameters. The `missing` ones were not added."""
+
+
+class Buckets(Reducer):
     """Averages whole parameters with torch's own DDP, so the sums round exactly as in `run-experiment`."""
 
     def __init__(self, parameters: Sequence[Tensor], group: dist.ProcessGroup) -> None:
@@ -44,9 +57,6 @@ class Buckets:
         self.ddp.reducer.prepare_for_forward()
         self.ddp.reducer.prepare_for_backward([])
 
-    def add(self, parameter: Tensor) -> None:
-        """Do nothing: DDP has its own hooks."""
-
     def end(self, missing: Sequence[Tensor]) -> None:
         for parameter in (*missing, self.last):
             parameter.backward(torch.zeros_like(parameter))
@@ -56,7 +66,7 @@ class Buckets:
                 self.ddp()
 
 
-class Shards:
+class Shards(Reducer):
     """Averages each shard with its counterparts in the other workers, as soon as FSDP2 has reduced it."""
 
     def __init__(self, group: dist.ProcessGroup) -> None:
@@ -92,7 +102,7 @@ class Reduction:
         self.first_order: list[int] = []  # DDP arranges its buckets by the order of the first gradients
         self._workers: tuple[int, ...] = ()
         self._ranks: list[int] = []
-        self._reducer: Buckets | Shards | None = None
+        self._reducer: Reducer | None = None
         self._hooks: list[Any] = []
         self._ready: dict[int, None] | None = None  # the parameters with a gradient, while a reduction is running
         self._is_done = False
@@ -108,11 +118,14 @@ class Reduction:
         self._ranks = [*map(layout.peer, workers)] if self.sharded else [r for w in workers for r in layout.rows[w]]
         self.wrappers.choose(stays_inside=len(workers) == 1)
         if self._is_needed:
-            processes = layout.group_of(self._ranks)
-            with torch.enable_grad():
-                self._reducer = Shards(processes) if self.sharded else Buckets(self.parameters, processes)
+            self._reducer = self._new_reducer()
             for index, parameter in enumerate(self.parameters):
                 self._hooks.append(parameter.register_post_accumulate_grad_hook(partial(self._on_gradient, index)))
+
+    def _new_reducer(self) -> Reducer:
+        processes = self.layout.group_of(self._ranks)
+        with torch.enable_grad():
+            return Shards(processes) if self.sharded else Buckets(self.parameters, processes)
 
     @property
     def _is_needed(self) -> bool:
@@ -148,9 +161,12 @@ class Reduction:
             raise LoopError("parameters were frozen during training; create a new DistributedOptimizer after that")
         with self.watch:
             self.wire.timed(lambda: reducer.end(missing))
-        self.wire.split.bytes_sent += all_reduce_bytes(self.nbytes, len(self._workers))
+        self._count_bytes()
         self.first_order = self.first_order or [*ready]
         self._ready, self._is_done = None, True
+
+    def _count_bytes(self) -> None:
+        self.wire.split.bytes_sent += all_reduce_bytes(self.nbytes, len(self._workers))
 
     def check_backward_ended(self) -> None:
         if self._ready is not None:

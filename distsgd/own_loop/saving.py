@@ -71,8 +71,8 @@ def gather(stepper: Stepper, saved: Saved) -> Saved:
     return saved if states is None else saved | {KEY: saved[KEY] | {"other_ranks": states[1:]}}
 
 
-def load(stepper: Stepper, saved: Saved) -> None:
-    """Resume from a state. All processes must call this."""
+def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
+    """Resume from a state. All processes must call this. If it `stands_for_all`, it may be another worker's."""
     worker, method, flat, layout = stepper.worker, stepper.method, stepper.flat, stepper.worker.mesh
     if not method.synchronous and stepper.request is not None:
         raise LoopError(f"{method.name} is asynchronous, so it can only load a state before its first step")
@@ -102,7 +102,7 @@ def load(stepper: Stepper, saved: Saved) -> None:
         Boundary(decode(ours["state"]), ours["left_out"], ours["steps"]),
         Weights(ours["x"], ours["statistics"]),
     )
-    if not is_own and not method.keeps_workers_equal:
+    if not is_own and not stands_for_all and not method.keeps_workers_equal:
         goal = "resume exactly" if method.synchronous else "give each worker its own state"
         _warn(
             stepper,

@@ -69,9 +69,7 @@ def _notice_loading(module: nn.Module, *_: object) -> None:
 class Stepper:
     def __init__(self, method: Method, worker: LoopWorker) -> None:
         self.method, self.worker, self.inner, self.flat = method, worker, worker.inner, worker.inner.flat
-        wrappers = Wrappers(self.flat.parameters, worker.mesh.row)
-        self.watch = Watch(worker.mesh, method.synchronous)
-        self.reduction = Reduction(self.flat.parameters, worker.mesh, worker.wire, self.watch, wrappers)
+        self.watch, self.reduction = self._connect(Wrappers(self.flat.parameters, worker.mesh.row))
         self.turn: Any = contextlib.nullcontext() if worker.post is None else worker.post.turn.lock
         self.iterate: Vector | None = None  # the model that the method wants evaluated
         self.request: Backward | None = None
@@ -85,6 +83,10 @@ class Stepper:
         self.first_module = self.flat.model.get_submodule(self.flat.layers[0].name.rpartition(".")[0])
         self._hook = self.first_module.register_load_state_dict_pre_hook(_notice_loading)
         STEPPERS.add(self)
+
+    def _connect(self, wrappers: Wrappers) -> tuple[Watch, Reduction]:
+        watch = Watch(self.worker.mesh, self.method.synchronous)
+        return watch, Reduction(self.flat.parameters, self.worker.mesh, self.worker.wire, watch, wrappers)
 
     @property
     def was_loaded(self) -> bool:

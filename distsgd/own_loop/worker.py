@@ -10,6 +10,7 @@ from torch import Tensor
 
 from distsgd.algorithms.worker import Group, Payload, Vector
 from distsgd.errors import ConfigError, LoopError
+from distsgd.own_loop.checks import workers_differ
 from distsgd.own_loop.inner import Inner
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.method import Method
@@ -125,6 +126,17 @@ class LoopWorker(ProcessWorker):
         request = super().mean_of(x, group)
         self._means += request.works
         return request
+
+    def uncounted_mean(self, x: Tensor, of_processes: bool = False) -> Tensor:
+        """Return the mean over all workers, or over all their processes. It does not count as training."""
+        group = self.mesh.group_of(range(self.mesh.ranks)) if of_processes else self.mesh.across(self.everyone)
+        total = x.to(torch.promote_types(x.dtype, torch.float32), copy=True)
+        dist.all_reduce(total, group=group)
+        return total.div_(group.size())
+
+    def differs(self) -> bool:
+        """Return whether the workers' models differ. All processes must call this."""
+        return workers_differ(self.inner.flat, self.mesh)
 
     def drain(self) -> None:
         """Complete all messages in flight. Other workers may still need them, even if this one stops."""

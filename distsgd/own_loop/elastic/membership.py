@@ -1,0 +1,188 @@
+"""Joins a training, lets returning workers in, and ends it.
+
+Workers join and hand over only at the top of the user's loop, in `steps()`. So a returning worker continues at the
+same line as the others, after their scheduler's step, evaluation and checkpoint.
+
+training-0/team/      the board, through which the workers find each other
+training-0/final.pt   the final model. Once it exists, the folder's next training is training-1
+"""
+
+import itertools
+import time
+import warnings
+from collections.abc import Sequence
+from dataclasses import asdict
+from pathlib import Path
+
+import torch
+
+from distsgd.errors import ConfigError, LoopError
+from distsgd.own_loop.averaging import Weights, average
+from distsgd.own_loop.checks import check_same
+from distsgd.own_loop.elastic import handover
+from distsgd.own_loop.elastic.place import Place
+from distsgd.own_loop.elastic.stepper import TeamStepper
+from distsgd.own_loop.stepper import Boundary
+from distsgd.own_loop.watch import log
+from distsgd.runner.configuration.losses import gossips
+from distsgd.runner.runs.board import NO_VIEW, is_fresh
+from distsgd.runner.runs.files import replacing
+from distsgd.runner.runtimes.elastic.joining import START_S, State, admit, join
+from distsgd.runner.runtimes.elastic.team import BEATS_PER_CARD, LONGEST_BEAT_S
+from distsgd.runner.runtimes.missed import Missed
+
+FINAL = "final.pt"
+
+
+class Membership:
+    """`settings` must be the same on all workers. `shared` holds the script's objects that are handed over too."""
+
+    def __init__(self, stepper: TeamStepper, place: Place, settings: dict[str, object]) -> None:
+        self.stepper, self.worker, self.place, self.settings = stepper, stepper.worker, place, settings
+        self.share(())
+        self.has_begun = False
+        self._is_gossip = gossips(stepper.method.algorithm)
+        self._earlier: Path | None = None  # the last training in this folder that has finished
+        for number in itertools.count():
+            self.training = place.folder / f"training-{number}"
+            if not (self.training / FINAL).exists():
+                break
+            self._earlier = self.training
+        self.seat = place.seat(self.training)
+        self._patience_s = min(START_S, self.seat.timeout_s)
+
+    def share(self, objects: Sequence[handover.Stateful]) -> None:
+        self.shared = objects
+        self.settings["shared"] = ", ".join(type(each).__name__ for each in objects) or "nothing"
+
+    def between_steps(self, until: int) -> None:
+        """Join if this worker is outside the team. If another step follows, let waiting workers in."""
+        stepper, worker = self.stepper, self.worker
+        self._take_seat()
+        if not worker.is_over and worker.draw < until:
+            worker.takes_part, worker.team.step = True, worker.draw
+            # A newcomer could not repeat a mean that the method has already taken for the next step.
+            if worker.draw and (self._is_gossip or (stepper.has_met and not worker.has_met)):
+                admit(worker.team, self._state, from_neighbour=self._is_gossip)
+
+    def finish(self) -> None:
+        """Complete the last block among those who are present. All take the average that the first of them writes."""
+        stepper, worker, file = self.stepper, self.worker, self.training / FINAL
+        loaded = Weights.of(stepper.flat) if stepper.was_loaded else None  # such as those of the best checkpoint
+        if not worker.has_team:
+            self._take_seat()
+        if not worker.is_over:
+            team, worker.takes_part = worker.team, True
+            stepper.finish()
+            final = {"weights": tuple(average(stepper)), "steps": worker.draw, "missed": asdict(worker.missed)}
+
+            def leads() -> bool:
+                return min(team.refresh().members) == team.rank and team.is_member
+
+            team.wait(lambda: file.exists() or leads() or None, "the final model")
+            if not file.exists():
+                with replacing(file) as draft:
+                    torch.save(final | {"settings": self.settings}, draft)
+            self._end_with(file)
+        if loaded is not None:
+            loaded.put_into(stepper.flat)
+
+    def _state(self) -> State:
+        return handover.pack(self.stepper, self.shared) | {"settings": self.settings}
+
+    def _take_seat(self) -> None:
+        worker = self.worker
+        if not self.has_begun:
+            self._check_seat_is_free()
+            self.has_begun = True
+        while not worker.is_over and not (worker.has_team and worker.team.is_member):
+            worker.leave_team()
+            self._join()
+        if worker.has_team and worker.team.failure is not None:
+            raise worker.team.failure
+
+    def _check_seat_is_free(self) -> None:
+        """Refuse a rank whose card another process still rewrites."""
+        board, rank = self.seat.board, self.seat.rank
+        if is_fresh(card := board.card(rank)):
+            deadline_s = time.monotonic() + 2 * BEATS_PER_CARD * LONGEST_BEAT_S
+            while board.card(rank) == card and time.monotonic() < deadline_s:
+                time.sleep(LONGEST_BEAT_S / 10)
+            if board.card(rank) not in (card, {}):
+                problem = f"process {card['pid']} on {card['machine']} already has this rank in {self.place.folder}"
+                raise ConfigError("rank", rank, problem, "give each worker its own rank, and each training its folder")
+
+    def _join(self) -> None:
+        """Get the state of the living workers, the newest checkpoint of those who begin, or the final model."""
+        stepper, worker, board, begun_s = self.stepper, self.worker, self.seat.board, time.monotonic()
+        alone_since_s: float | None = None
+        has_said = False
+
+        def is_late() -> bool:
+            """Tell a worker of the finished training from one of a new training, to which all workers would come."""
+            is_time = time.monotonic() - begun_s > self._patience_s
+            return self._earlier is not None and is_time and board.newest() is NO_VIEW
+
+        def are_enough(count: int) -> bool:
+            nonlocal alone_since_s, has_said
+            if count == worker.size or board.newest() is NO_VIEW:
+                return count == worker.size or self._earlier is None
+            alone_since_s = alone_since_s or time.monotonic()
+            if (waited_s := time.monotonic() - alone_since_s) < self._patience_s or worker.draw:
+                return waited_s >= self._patience_s
+            problem = (
+                f"all workers of the training in {self.training} are gone, and rank {worker.rank} has no checkpoint"
+            )
+            if waited_s > self.seat.timeout_s:
+                raise LoopError(
+                    f"{problem}; load one before steps(), or start all {worker.size} workers to begin again"
+                )
+            if not has_said:
+                has_said = True
+                log.warning("distsgd: %s, so it waits for the others", problem)
+            return False
+
+        final = self.training / FINAL
+        if (joined := join(self.seat, lambda: 0, lambda: final.exists() or is_late(), are_enough)) is None:
+            self._end_with(final := final if final.exists() or self._earlier is None else self._earlier / FINAL)
+            self._warn(
+                f"the training in {final.parent} has finished without rank {worker.rank}, which takes its final model. "
+                "To train again, start all workers together, or use another folder"
+            )
+            return
+        team, state = joined
+        worker.enter(team)
+        if isinstance(state, int):
+            state = handover.newest_of_all(worker, self._state())
+            if not state["steps"] and self._has_restarted():
+                if len(team.current().members) < worker.size:  # the one with the checkpoint has just failed
+                    worker.leave_team()
+                    return
+                self._warn(f"all workers in {self.training} were gone, and none has a checkpoint, so they begin again")
+        self._check(state["settings"])
+        handover.adopt(stepper, self.shared, state)
+        stepper.start(stepper.boundary("steps()"))
+
+    def _has_restarted(self) -> bool:
+        views = map(self.seat.board.view, range(self.worker.team.view.number, 0, -1))
+        return any(view.start is not None for view in views)
+
+    def _end_with(self, file: Path) -> None:
+        stepper, worker = self.stepper, self.worker
+        final = torch.load(file, map_location=stepper.flat.device, weights_only=True)
+        self._check(final["settings"])
+        worker.leave_team()
+        Weights(*final["weights"]).put_into(stepper.flat)
+        if not worker.is_over or worker.draw != final["steps"]:  # the method's memory is out of date
+            stepper.prepare(Boundary(steps=final["steps"]))
+        worker.is_over, worker.missed, stepper.iterate = True, Missed(**final["missed"]), None
+
+    def _check(self, theirs: dict[str, object]) -> None:
+        try:
+            check_same(f"the training in {self.place.folder}", theirs, f"rank {self.worker.rank}", self.settings)
+        except ConfigError:
+            self.stepper.close()  # otherwise the others would wait for this worker
+            raise
+
+    def _warn(self, text: str) -> None:
+        warnings.warn(text, stacklevel=6)

@@ -1,0 +1,216 @@
+"""`elastic=True` without failures, and its refusals. test_failing_loops.py kills and freezes workers."""
+
+import os
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
+
+import pytest
+import torch
+import torch.distributed as dist
+from loops import loss_of, network, on_ranks, sgd, stored, vector, wrapped
+from refusals import refused
+from torch import nn
+
+from distsgd import DistributedOptimizer
+from distsgd.errors import LoopError
+from distsgd.own_loop.elastic.place import Place
+from distsgd.runner.runtimes.elastic import team
+
+METHODS = {
+    "allreduce": {},
+    "diloco": {"period": 3},
+    "hier_avg": {"K1": 2, "K2": 4, "S": 2},
+    "allreduce_then_diloco": {"after_steps": 3, "then": {"period": 3}},
+    "sparta": {},
+    "sgp": {},
+    "osgp": {"merge": "exact"},
+    "dpsgd": {},
+    "noloco": {"period": 3},
+}
+
+
+@pytest.fixture(autouse=True)
+def _on_this_machine(monkeypatch):
+    monkeypatch.setattr(team, "LONGEST_BEAT_S", 0.02)  # workers find each other sooner
+    monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
+    for name in ("RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE", "SLURM_ARRAY_TASK_ID"):
+        monkeypatch.delenv(name, raising=False)
+
+
+def alone(folder, method="diloco", **settings):
+    return wrapped(method, **{"elastic": folder, "rank": 0, "workers": 1} | settings)
+
+
+def train(model, optimizer, total, *shared):
+    for step in optimizer.steps(total, *shared):
+        loss_of(model, step, [optimizer.rank]).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+    return vector(model)
+
+
+def everything_seen(method, **settings):
+    model, optimizer = wrapped(method, network(nn.BatchNorm1d(9), seed=dist.get_rank()), **settings)
+    scheduler, scaler, seen = torch.optim.lr_scheduler.StepLR(optimizer, 2, 0.9), torch.GradScaler("cpu"), []
+    for step in optimizer.steps(8, scheduler, scaler):
+        scaler.scale(loss_of(model, step)).backward()
+        scaler.unscale_(optimizer)
+        seen.append(nn.utils.clip_grad_norm_(model.parameters(), 0.5)[None])
+        scaler.step(optimizer)
+        scaler.update()
+        scheduler.step()
+        optimizer.zero_grad()
+        if step == 4:
+            with optimizer.averaged():
+                seen += [vector(model), model[1].running_mean.clone()]
+            stored(optimizer.state_dict(all_ranks=True))
+        seen.append(vector(model))
+    optimizer.finish()
+    return torch.cat([*seen, vector(model), model[1].running_var]), optimizer.stats()
+
+
+@on_ranks(2)
+def test_without_failures_nothing_changes(tmp_path):
+    with mock.patch.dict(os.environ, LOCAL_WORLD_SIZE="2"), mock.patch.object(team, "LONGEST_BEAT_S", 0.02):
+        for method, settings in METHODS.items():  # they share the folder, one after the other
+            plain, counted = everything_seen(method, **settings)
+            elastic, stats = everything_seen(method, **settings, elastic=tmp_path)
+            assert torch.equal(plain, elastic), method
+            assert (stats["steps"], stats["present_share"], stats["steps_lost"]) == (8, 1, 0)
+            assert stats["bytes_sent"] == pytest.approx(counted["bytes_sent"], rel=0.02), method
+
+
+def test_steps_counts_like_range(tmp_path):
+    model, optimizer = alone(tmp_path)
+    train(model, optimizer, 3)
+    steps = optimizer.steps(5)
+    assert next(steps) == 3
+    with pytest.raises(LoopError, match=r"step\(\)"):
+        next(steps)
+    with pytest.raises(LoopError, match=r"before steps\(\)"):
+        optimizer.load_state_dict(optimizer.state_dict())
+    optimizer.finish()
+
+
+def test_the_default_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    model, optimizer = alone(True)
+    train(model, optimizer, 2)
+    optimizer.finish()
+    assert (tmp_path / "elastic-team/training-0/final.pt").exists()
+
+
+def test_a_late_worker_takes_the_final_model(tmp_path):
+    model, optimizer = alone(tmp_path, workers=2, timeout_s=0.3)  # it starts without rank 1
+    train(model, optimizer, 10)
+    optimizer.finish()
+    late_model, late = alone(tmp_path, rank=1, workers=2, timeout_s=0.3)
+    with pytest.warns(UserWarning, match="has finished"):
+        assert [*late.steps(10)] == []
+    late.finish()
+    assert torch.equal(vector(late_model), vector(model))
+    assert [late.stats()[key] for key in ("steps", "present_share", "steps_lost")] == [10, 0.5, 10]
+
+
+def abandoned(folder):
+    """Leave a training whose workers are all gone, and return a checkpoint of it."""
+    model, optimizer = alone(folder, workers=2, timeout_s=0.3)
+    train(model, optimizer, 5)
+    return stored(optimizer.state_dict())
+
+
+def test_a_lone_worker_needs_a_checkpoint_to_revive_a_training(tmp_path):
+    saved = abandoned(tmp_path)
+    with pytest.raises(LoopError, match="no checkpoint"):
+        next(alone(tmp_path, workers=2, timeout_s=0.3)[1].steps(10))
+    _, optimizer = alone(tmp_path, rank=1, workers=2, timeout_s=0.3)
+    optimizer.load_state_dict(saved)
+    assert next(optimizer.steps(10)) == 5
+    optimizer.finish()
+
+
+def test_all_workers_together_begin_again_without_a_checkpoint(tmp_path):
+    abandoned(tmp_path)
+    optimizers = [alone(tmp_path, rank=rank, workers=2)[1] for rank in range(2)]
+    with warnings.catch_warnings(record=True, action="always") as caught, ThreadPoolExecutor() as pool:
+        assert [*pool.map(lambda each: next(each.steps(1)), optimizers)] == [0, 0]
+        [*pool.map(DistributedOptimizer.finish, optimizers)]
+    assert ["begin again" in str(each.message) for each in caught] == [True, True]
+
+
+def test_workers_must_have_the_same_settings(tmp_path):
+    first, second = (alone(tmp_path, rank=rank, workers=2, period=2 + rank)[1] for rank in range(2))
+    with ThreadPoolExecutor() as pool:
+        pool.submit(next, first.steps(1))
+        with refused("method", mentions=["period=2", "period=3"]):
+            next(second.steps(1))
+    first.finish()
+
+
+def test_a_rank_cannot_be_taken_twice(tmp_path):
+    _, first = alone(tmp_path)
+    next(first.steps(1))
+    with refused("rank", 0):
+        next(alone(tmp_path)[1].steps(1))
+    first.finish()
+
+
+@pytest.mark.parametrize(
+    ("key", "settings"),
+    [
+        ("method", {"method": "adpsgd", "workers": 2}),
+        ("method", {"method": "streaming_diloco"}),
+        ("compression", {"compression": "int8"}),
+        ("worker", {"worker": "node"}),
+        ("elastic", {"elastic": 3}),
+        ("rank", {"rank": 1}),
+        ("rank", {"rank": None, "workers": None}),
+        ("rank", {"elastic": False}),
+        ("workers", {"workers": None}),
+        ("detection_s", {"detection_s": 0}),
+    ],
+)
+def test_refusals(key, settings, tmp_path):
+    with refused(key):
+        alone(tmp_path, **settings)
+
+
+@on_ranks(2)
+def test_a_sharded_model_is_refused(tmp_path):
+    from torch.distributed.device_mesh import init_device_mesh
+    from torch.distributed.fsdp import fully_shard
+
+    fully_shard(model := network(), mesh=(mesh := init_device_mesh("cpu", (2,))))
+    with refused("model"):
+        DistributedOptimizer(sgd(model), model, "diloco", elastic=tmp_path, worker=mesh)
+
+
+def test_a_loop_must_use_steps_and_share_its_scheduler_and_scaler(tmp_path):
+    model, optimizer = alone(tmp_path, "allreduce")
+    scaler = torch.GradScaler("cpu")
+    scaler.scale(loss_of(model, 0, [0])).backward()
+    with pytest.raises(LoopError, match=r"optimizer\.steps"):
+        optimizer.step()
+    with refused("shared"):
+        next(optimizer.steps(1, 0.1))
+    torch.optim.lr_scheduler.StepLR(optimizer, 2)
+    with pytest.warns(UserWarning, match="scheduler"):
+        next(optimizer.steps(1))
+    with pytest.raises(LoopError, match="scaler"):
+        scaler.step(optimizer)
+    optimizer.finish()
+
+
+@pytest.mark.parametrize(
+    "variables",
+    [
+        {"RANK": 2, "WORLD_SIZE": 4},
+        {f"SLURM_ARRAY_TASK_{name}": value for name, value in {"ID": 5, "MIN": 1, "STEP": 2, "COUNT": 4}.items()},
+    ],
+)
+def test_the_launcher_gives_the_rank(variables, monkeypatch):
+    for name, value in variables.items():
+        monkeypatch.setenv(name, str(value))
+    place = Place(True, None, None, None, 60)
+    assert (place.rank, place.workers) == (2, 4)
