@@ -8,6 +8,7 @@ split into equally many parts. Each pair of parts gives a ratio of median times,
 and its range. It also measures the recorder and the coroutine driver. Quote the ratios, not the times.
 
 bfloat16 and power_sgd are compared with torch's DDP hooks. --against compares with another checkout of distsgd.
+--adding failures.collective=continue compares a run with and without a setting.
 """
 
 from __future__ import annotations
@@ -106,11 +107,11 @@ def plain_loop(rows_file: Path, epochs: int, out: Path, stack: contextlib.ExitSt
     return plain
 
 
-def compare(case: str, algorithm: str, pairs: int, nodes: int, against: Path | None) -> None:
+def compare(case: str, algorithm: str, pairs: int, nodes: int, against: Path | None, adding: str = "") -> None:
     with tempfile.TemporaryDirectory() as name, contextlib.ExitStack() as stack:
         folder = Path(name)
-        ours, ours_file = train(case, algorithm, nodes, pairs, folder / "ours", None, stack)
-        if against is None:
+        ours, ours_file = train(case, f"{algorithm} {adding}", nodes, pairs, folder / "ours", None, stack)
+        if against is None and not adding:
             out = folder / "seconds.json"
             take_turns(TURN_S[case], ours, plain_loop(ours_file, pairs, out, stack))
             peer_s = json.loads(out.read_text())
@@ -120,6 +121,7 @@ def compare(case: str, algorithm: str, pairs: int, nodes: int, against: Path | N
             peer_s = iteration_times(peer_file)
         ours_s = iteration_times(ours_file)
     peer_name = str(against) if against else "plain loop" if nodes == 1 else "plain DDP"
+    peer_name = f"without {adding}" if adding else peer_name
     medians = []
     for pair, (a, b) in enumerate(zip(parts(ours_s, pairs), parts(peer_s, pairs), strict=True)):
         medians.append((statistics.median(a), statistics.median(b)))
@@ -181,11 +183,12 @@ def main() -> None:
     parser.add_argument("--algorithm", nargs="+", default=["allreduce", "sgp"])
     parser.add_argument("--nodes", type=int, default=2)
     parser.add_argument("--against", type=Path, metavar="CHECKOUT")
+    parser.add_argument("--adding", default="", metavar="KEY=VALUE")
     arguments = parser.parse_args()
     bookkeeping()
     for case in arguments.case:
         for algorithm in arguments.algorithm:
-            compare(case, algorithm, arguments.pairs, arguments.nodes, arguments.against)
+            compare(case, algorithm, arguments.pairs, arguments.nodes, arguments.against, arguments.adding)
 
 
 if __name__ == "__main__":

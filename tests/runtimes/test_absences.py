@@ -109,3 +109,12 @@ def test_a_worker_that_reported_present_finishes_the_step():
     played = play(timing(9, 3, *links, f"failures.plan=[{{worker: 1, dies_at_s: {voted_s / 2}}}]"))
     assert [draw for _, rank, draw, _ in played.asked if rank == 1] == [0]
     assert [len(times) for times in played.times] == [9] * 3
+
+
+@pytest.mark.parametrize(("typed", "is_kept"), [((CONTINUE,), True), ((), False)])
+def test_push_sum_keeps_its_weight_only_if_it_may_skip_the_absent(typed, is_kept):
+    """Worker 3 dies while it computes, so it takes a weight of 1 with it."""
+    played = play(timing(60, 4, "algorithm=sgp", "failures.plan=[{worker: 3, dies_at_s: 2.5}]", *typed))
+    weight = sum(worker.state.w for worker in played.workers[:3])
+    assert weight == pytest.approx(3) if is_kept else weight < 0.01
+    assert played.workers[0].missed.absences == ([[3, 2, 60]] if is_kept else [])

@@ -100,6 +100,7 @@ class Links:
                         connection.sendall(buffer)
                     buffers = peer.outbox.get()
             self._break(peer)
+        peer.outbox = queue.SimpleQueue()  # frees what was never sent
 
     def _receive_all(self, connection: socket.socket) -> None:
         peer = Peer("a stranger")

@@ -38,6 +38,7 @@ class Exchange(Request[dict[int, Payload]]):
         super().__init__(self._receive)
         self.worker, self.team, self.incoming, self.device = worker, worker.team, incoming, device
         self.number = worker.exchanges
+        worker.awaited.add(self.number)
 
     def _find(self) -> dict[int, list[Any]] | None:
         members, key = self.team.current().members, ("exchange", self.number)
@@ -48,9 +49,12 @@ class Exchange(Request[dict[int, Payload]]):
 
     def _receive(self) -> dict[int, Payload]:
         found = self.worker.wire.timed(lambda: self.worker.noting_delay(self.team.wait, self._find, "a neighbour"))
-        with self.team.changed:
+        self.worker.awaited.remove(self.number)
+        oldest = min(self.worker.awaited, default=self.worker.exchanges + 1)
+        with self.team.changed:  # this also drops what a returning worker has sent too late
             for peer in [*self.team.links.peers.values()]:
-                peer.inbox.pop(("exchange", self.number), None)
+                for key in [key for key in peer.inbox if key[0] == "exchange" and key[1] < oldest]:
+                    del peer.inbox[key]
         return {rank: tuple(map(self._placed, parts[1 : 1 + parts[0]])) for rank, parts in found.items()}
 
     def _placed(self, part: Any) -> Any:
@@ -71,6 +75,7 @@ class Communicating(ProcessWorker):
 
     def enter(self, team: Team) -> None:
         self.team, self.sums, self._view = team, Sums(team, self.wire.padding), team.view.number
+        self.awaited: set[int] = set()  # the numbers of the exchanges in flight
 
     @property
     def absent(self) -> Collection[int]:  # type: ignore[override]
