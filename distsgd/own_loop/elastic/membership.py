@@ -94,10 +94,10 @@ class Membership:
         worker = self.worker
         if not self.has_begun:
             self._check_seat_is_free()
-            self.has_begun = True
         while not worker.is_over and not (worker.has_team and worker.team.is_member):
             worker.leave_team()
             self._join()
+        self.has_begun = True
         if worker.has_team and worker.team.failure is not None:
             raise worker.team.failure
 
@@ -145,10 +145,11 @@ class Membership:
         final = self.training / FINAL
         if (joined := join(self.seat, lambda: 0, lambda: final.exists() or is_late(), are_enough)) is None:
             self._end_with(final := final if final.exists() or self._earlier is None else self._earlier / FINAL)
-            self._warn(
-                f"the training in {final.parent} has finished without rank {worker.rank}, which takes its final model. "
-                "To train again, start all workers together, or use another folder"
-            )
+            if not self.has_begun:
+                self._warn(
+                    f"the training in {final.parent} has finished, so rank {worker.rank} only takes its final model. "
+                    "To train again, start all workers together, or use another folder"
+                )
             return
         team, state = joined
         worker.enter(team)

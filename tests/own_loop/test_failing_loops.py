@@ -1,0 +1,217 @@
+"""`elastic=True` with real kills and freezes. The tests decide how far the workers may train, so any speed is fine."""
+
+import itertools
+import json
+import multiprocessing
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+import warnings
+from pathlib import Path
+
+import pytest
+import torch
+from loops import loss_of, network, vector, wrapped
+from rank_pool import serve
+from torch import nn
+
+from distsgd.own_loop.checks import checksum
+from distsgd.runner.runs.board import Board
+from distsgd.runner.runs.files import read_rows, replacing
+
+pytestmark = pytest.mark.multiproc
+FORKS = multiprocessing.get_context("forkserver")
+NEVER = 10**9
+
+
+def script(folder, rank, workers, method, settings, limits):
+    warnings.simplefilter("error")
+    os.environ.update(RANK=str(rank), WORLD_SIZE=str(workers), GLOO_SOCKET_IFNAME="lo")
+    model = network(nn.BatchNorm1d(9), seed=os.getpid())
+    model, optimizer = wrapped(method, model, adam, elastic=folder, detection_s=1, timeout_s=200, **settings)
+    scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.999)
+    scaler = torch.GradScaler("cpu", growth_factor=1.01, growth_interval=3)
+    parts, file = (model, optimizer, scheduler, scaler), folder / f"{rank}.pt"
+    for part, state in zip(parts, torch.load(file) if file.exists() else (), strict=False):
+        part.load_state_dict(state)
+    with (folder / f"{rank}.jsonl").open("a", buffering=1) as log:
+        for step in optimizer.steps(NEVER, scheduler, scaler):
+            lr = optimizer.param_groups[0]["lr"]
+            print(json.dumps({"step": step, "lr": lr, "x": checksum(vector(model)), "pid": os.getpid()}), file=log)
+            while step >= limits[0]:
+                time.sleep(0.005)
+            if step >= limits[1]:
+                break
+            scaler.scale(loss_of(model, step, [rank])).backward()
+            scaler.step(optimizer)
+            scaler.update()
+            scheduler.step()
+            optimizer.zero_grad()
+            if step % 2:
+                with optimizer.averaged():
+                    pass
+            if step % 4 == 3:
+                with replacing(file) as draft:
+                    torch.save([part.state_dict() for part in parts], draft)
+    optimizer.finish()
+    torch.save((vector(model), optimizer.stats()), folder / f"final-{rank}.pt")
+
+
+def adam(model):
+    return torch.optim.Adam(model.parameters(), lr=0.01)
+
+
+def until(holds):
+    deadline_s = time.monotonic() + 200
+    while not holds():
+        assert time.monotonic() < deadline_s
+        time.sleep(0.01)
+
+
+class Workers:
+    def __init__(self, folder):
+        serve()
+        self.folder, self.processes = folder, {}
+        self.limits = FORKS.RawArray("q", [0, NEVER])  # the steps at which the workers wait, and end
+
+    def begin(self, workers, method, **settings):
+        self.arguments = workers, method, settings, self.limits
+        self.start(*range(workers))
+        self.train(*range(workers))
+
+    def start(self, *ranks):
+        for rank in ranks:
+            self.processes[rank] = FORKS.Process(target=script, args=(self.folder, rank, *self.arguments))
+            self.processes[rank].start()
+
+    def kill(self, *ranks):
+        for rank in ranks:
+            self.processes[rank].kill()
+            self.processes.pop(rank).join()
+
+    def rows(self, rank):
+        return [*read_rows(file)] if (file := self.folder / f"{rank}.jsonl").exists() else []
+
+    def step_of(self, rank):
+        return max((row["step"] for row in self.rows(rank)), default=0)
+
+    def train(self, *ranks):
+        """Let the workers go on until each of these has got 8 steps further than any worker could before."""
+        goal = self.limits[0] + 8
+
+        def have_arrived():
+            assert all(process.is_alive() for process in self.processes.values())
+            self.limits[0] = max(self.limits[0], max(map(self.step_of, ranks)) + 2)
+            return min(map(self.step_of, ranks)) >= goal
+
+        until(have_arrived)
+
+    def finish(self):
+        """Check what holds after any failures, and return the statistics."""
+        self.limits[1] = self.limits[0] + 1
+        self.limits[0] = NEVER
+        until(lambda: not any(process.is_alive() for process in self.processes.values()))
+        assert {process.exitcode for process in self.processes.values()} == {0}
+        (x, stats), *others = (torch.load(self.folder / f"final-{rank}.pt") for rank in self.processes)
+        assert x.isfinite().all()
+        assert all(torch.equal(x, other) for other, _ in others)
+        for row in itertools.chain(*map(self.rows, self.processes)):
+            assert row["lr"] == pytest.approx(0.01 * 0.999 ** row["step"])
+        return stats
+
+
+@pytest.fixture
+def workers(tmp_path):
+    yield (workers := Workers(tmp_path))
+    workers.kill(*workers.processes)
+
+
+@pytest.mark.parametrize(
+    ("method", "settings", "equal_every"),
+    [
+        ("allreduce", {}, 1),
+        ("diloco", {"period": 3}, 3),
+        pytest.param("osgp", {}, None, marks=pytest.mark.slow),
+        pytest.param("dpsgd", {"topology": "ring"}, None, marks=pytest.mark.slow),
+        pytest.param("noloco", {"period": 3}, None, marks=pytest.mark.slow),
+    ],
+)
+def test_a_killed_and_a_frozen_worker_return(workers, method, settings, equal_every):
+    workers.begin(3, method, **settings)
+    workers.kill(0)
+    workers.train(1, 2)
+    seen, reached = len(workers.rows(0)), min(map(workers.step_of, (1, 2)))
+    workers.start(0)  # it loads its old checkpoint
+    workers.train(0, 1, 2)
+    assert workers.rows(0)[seen]["step"] >= reached
+
+    os.kill(workers.processes[1].pid, signal.SIGSTOP)
+    workers.train(0, 2)
+    os.kill(workers.processes[1].pid, signal.SIGCONT)
+    workers.train(0, 1, 2)
+    stats = workers.finish()
+    assert stats["steps_lost"] >= 8
+    assert stats["present_share"] == pytest.approx(1 - stats["steps_lost"] / (3 * stats["steps"]), abs=0.05)
+    assert stats["time_lost_s"] > 0
+    if equal_every:  # so the optimizer, the scaler and the outer momentum were handed over too
+        met = {(row["step"], row["x"]) for k in range(3) for row in workers.rows(k) if row["step"] % equal_every == 0}
+        assert len(met) == len(dict(met))
+
+
+def test_the_newest_checkpoint_serves_when_all_were_gone(workers):
+    workers.begin(2, "diloco", period=3)
+    workers.kill(0)
+    workers.train(1)
+    workers.kill(1)
+    seen, saved = len(workers.rows(0)), torch.load(workers.folder / "1.pt")
+    workers.start(0, 1)
+    workers.train(0, 1)
+    assert workers.rows(0)[seen]["step"] == saved[1]["distsgd"]["steps"]
+    assert workers.rows(0)[seen]["x"] == checksum(saved[1]["distsgd"]["x"])
+    workers.finish()
+
+
+def test_a_worker_that_sleeps_through_the_end_gets_the_final_model(workers):
+    workers.begin(2, "diloco", period=3)
+    os.kill(workers.processes[0].pid, signal.SIGSTOP)
+    workers.train(1)
+    workers.limits[1] = workers.limits[0]
+    workers.limits[0] += 1
+    until(lambda: not workers.processes[1].is_alive())
+    os.kill(workers.processes[0].pid, signal.SIGCONT)
+    workers.finish()
+
+
+@pytest.mark.slow
+def test_the_script_in_the_manual_survives_with_one_torchrun_per_machine(tmp_path):
+    page = (Path(__file__).parents[2] / "docs/failures.md").read_text().partition("## In your own training loop")[2]
+    code, arguments = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[:2]
+    code = re.sub(r"optimizer = distsgd\.Dist.*\n", lambda _: arguments, code)
+    pause = "    while step == 300 and not os.path.exists('go'):\n        __import__('time').sleep(0.01)\n"
+    (tmp_path / "train.py").write_text(re.sub(r"for step in .*\n", lambda found: found[0] + pause, code))
+    [options] = re.findall(r"torchrun (--standalone.*) train.py", page)
+    options = re.sub(r"per-node=\d+", "per-node=1", options).split()
+    command = [sys.executable, "-m", "torch.distributed.run", "--local-addr=127.0.0.1", *options, "train.py"]
+    env, board = os.environ | {"MACHINES": "2", "GLOO_SOCKET_IFNAME": "lo"}, Board(tmp_path / "elastic-team/training-0")
+    agents = [
+        subprocess.Popen(command, cwd=tmp_path, env=env | {"MACHINE": machine}, stdout=subprocess.PIPE, text=True)
+        for machine in "01"
+    ]
+    try:
+        until(lambda: [board.card(rank).get("step") for rank in range(2)] == [300, 300])
+        os.kill(killed := board.card(0)["pid"], signal.SIGKILL)
+        until(lambda: board.card(0).get("pid", killed) != killed)
+        (tmp_path / "go").touch()
+        outputs = [agent.communicate(timeout=200)[0] for agent in agents]
+    finally:
+        for agent in agents:
+            agent.terminate()
+            agent.wait()
+    assert [agent.returncode for agent in agents] == [0, 0]
+    for output in outputs:
+        assert "'steps': 2000" in output
+        assert "'steps_lost': 0" not in output
+    assert float(re.findall(r"loss (\S+)", outputs[1])[-1]) < 0.1
