@@ -137,7 +137,7 @@ def _print(answer: "Answer", table_format: Format) -> None:
     task, limits, reached = answer.task, answer.race.limits, answer.means.get(answer.winner)
     steps = limits.real_steps(reached) if reached and (limits.seconds or not task.is_stand_in) else None
     outlook = answer.race.track.outlook(answer.winner)
-    command, own_loop = usage.command(task, answer.winner, steps, outlook), usage.own_loop(task, answer.winner)
+    command, own_loop = usage.command(task, answer.winner, steps, outlook), usage.own_loop(task, answer.winner, outlook)
     table = text_of(answer.table(), table_format)
     if table_format == Format.json:
         parts = {"recommendation": answer.sentence(), "command": command, "own_loop": own_loop}
@@ -148,6 +148,10 @@ def _print(answer: "Answer", table_format: Format) -> None:
         lines.append("Add your model to this command with model=.")
     if own_loop:
         lines += ["Or in your own training loop, around the same kind of optimizer:", f"    {own_loop}"]
+        if outlook and outlook.checkpoint_every:
+            lines.append(f"Save a checkpoint every {outlook.checkpoint_every} steps in that loop.")
+        elif outlook:
+            lines.append("Count that loop's steps with `optimizer.steps(total)`; see docs/failures.md.")
     elif answer.winner != answer.race.alone:
         lines.append("With these settings it runs only in run-experiment, not in your own training loop.")
     typer.echo("\n\n".join(lines) + "\n", err=table_format not in (Format.terminal, Format.markdown))

@@ -36,7 +36,7 @@ def command(task: Task, winner: Candidate, steps: float | None, outlook: Outlook
     return shlex.join(["run-experiment", *dict.fromkeys(words)])
 
 
-def own_loop(task: Task, winner: Candidate) -> str | None:
+def own_loop(task: Task, winner: Candidate, outlook: Outlook | None = None) -> str | None:
     """Return None if the winner cannot run in a user's loop."""
     if winner.method == ALONE or winner.get(BY_SPEED) or resolve(composed([*task.raced, *winner.words])).servers:
         return None
@@ -46,4 +46,5 @@ def own_loop(task: Task, winner: Candidate) -> str | None:
     if "gpus_per_node=1" not in task.typed:
         settings["worker"] = "node"
     more = "".join(f", {key.removeprefix('algorithm.')}={json.dumps(value)}" for key, value in settings.items())
+    more += ", elastic=True" if outlook and not outlook.checkpoint_every else ""
     return f"optimizer = distsgd.DistributedOptimizer(optimizer, model, {json.dumps(winner.method)}{more})"
