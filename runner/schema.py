@@ -120,6 +120,7 @@ class Launcher(Section):
     at_once: int | None = None
     threads: int | None = None
     snapshot: bool = False
+    independent: bool = False
 
     @property
     def simulated(self) -> bool:

@@ -27,12 +27,14 @@ additional_parameters: null  # any other option of sbatch: {reservation: spring,
 array_parallelism: 256     # how many jobs of an array may run at the same time
 
 # Stopping and resuming
+independent: false         # true: one job per worker, so preemption takes one worker and not the run. Needs
+                           # failures.collective=continue; mem and gres are then per worker. See docs/failures.md
 requeue: true              # requeue the job and resume after preemption, the time limit or a node failure
 signal: USR2               # USR2 or USR1: announces the time limit, so that the run saves a checkpoint and stops
 signal_delay_s: 90         # seconds between the signal and the time limit; SLURM may send it up to 60 s earlier
 
 # Starting the tasks
 setup: []                  # shell lines that run before srun: ["module load cuda/12", "source ~/venv/bin/activate"]
-srun_args: []              # added to --cpus-per-task, --export=ALL, --kill-on-bad-exit=1 and --wait=0
+srun_args: []              # added to --cpus-per-task, --export=ALL, --kill-on-bad-exit and --wait=0
 python: null               # shell command that starts Python in a task; null: the Python of run-experiment
 snapshot: false            # run a copy of the code, so that later edits do not affect queued jobs

@@ -108,10 +108,12 @@ def resubmit(which: Which = None, where: Where = None, yes: Yes = False, results
     """Resume failed or interrupted runs from their last checkpoints.
 
     Each run keeps its original configuration. SLURM runs are submitted again; the others start on this machine.
+    A living run with launcher.independent=true gets new jobs for the workers that have none.
     """
     with user_errors():
-        runs, _ = choose(results_dir, which, where)
-        stopped = [run for run in runs if run.status in ("failed", "interrupted")]
+        runs, queue = choose(results_dir, which, where)
+        lacking = {folder for folder, job in queue.items() if job.missing}
+        stopped = [run for run in runs if run.status in ("failed", "interrupted") or run.folder in lacking]
         if not stopped:
             raise LookupError("none of these runs has failed or was interrupted")
         if len(stopped) > 1 and not (which or where or yes):

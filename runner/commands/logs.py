@@ -8,6 +8,8 @@ from pathlib import Path
 from distsgd.runner.commands import status
 from distsgd.runner.commands.options import ASK_SLURM_S, say, settled
 from distsgd.runner.errors import ConfigError
+from distsgd.runner.launchers import job_record, jobs
+from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.finding import read_run
 from distsgd.runner.runs.folder import RunFolder
@@ -17,16 +19,22 @@ POLL_S = 0.3
 
 
 def path_of(run: Run, rank: int | None, *, submission: bool) -> Path:
-    """Return the log to show. The default is that of the rank that failed first, or else of rank 0."""
+    """Return the log to show. The default is that of the rank that failed first, or else of the first one present."""
     if submission:
         if (path := status.job_log(run)) is None:
             raise ConfigError("--submission", ..., f"{run.folder} is not a SLURM job", "leave the flag out")
-        return path
+        if rank is None:
+            return path
+        if (job := job_record.of_worker(jobs.of(run.folder) or {}, rank)) is None:
+            raise ConfigError("--rank", rank, f"has no job in {run.folder}", "see `experiments status`")
+        return jobs.errors(run.folder, job)
     if rank is None:
-        rank = (status.first_rank(run) if run.status == "failed" else None) or 0
+        present = Board(run.folder).present() if run.status == "running" else []
+        rank = (status.first_rank(run) if run.status == "failed" else min(present, default=None)) or 0
     path = RunFolder(run.folder).log_file(rank)
     ranks = sorted(int(log.stem[5:]) for log in path.parent.glob("rank-*.log"))
-    if ranks and rank not in ranks and (run.status not in ACTIVE or rank > ranks[-1]):
+    may_start = run.status in ACTIVE and rank < max(len((jobs.of(run.folder) or {}).get("workers", ())), *ranks, 0)
+    if ranks and rank not in ranks and not may_start:
         raise ConfigError("--rank", rank, f"has no log in {path.parent}; there are ranks {ranks[0]} to {ranks[-1]}")
     return path
 

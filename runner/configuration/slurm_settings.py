@@ -34,6 +34,13 @@ RESERVED = (
     *("wait", "parsable", "quiet", "test_only"),  # these change what sbatch prints or when it returns
 )
 SIGNALS = ("USR1", "USR2")  # can announce the time limit; SLURM uses TERM itself
+# srun never starts a task again, so this shell does, after SIGKILL (status 137). It lets the task handle other signals.
+RESTARTING = (
+    "/bin/sh",
+    "-c",
+    'trap : USR1 USR2 TERM; until "$@"; s=$?; [ $s != 137 ]; do sleep 1; done; exit $s',
+    "sh",
+)
 
 Text = str | float | bool | list[Any] | None  # what YAML may turn a name into; `_text` accepts only some
 
@@ -63,6 +70,7 @@ class Settings:
     comment: Text = None
     additional_parameters: dict[str, Any] | None = None
     array_parallelism: int = 256
+    independent: bool = False
     requeue: bool = True
     signal: str = "USR2"
     signal_delay_s: int = 90
@@ -118,8 +126,13 @@ def resolve(config: Config) -> None:
     if launcher.cpus_per_task is None and given.device != "cpu" and given.dataset.get("loader_processes", 0) is None:
         cores = given.threads_per_worker + LOADERS
         note(f"each GPU gets {cores} cores to read images; if it waits for data, raise launcher.cpus_per_task")
+    problem, remedy = "needs a run that goes on without a worker", "add failures.collective=continue"
+    require(not launcher.independent or given.is_elastic, "launcher.independent", True, problem, remedy)
     gres = re.fullmatch(r"gpu(?::[^:,]+)??(?::(\d+))?", launcher.gres or "")
-    if gres and given.device != "cpu" and int(gres[1] or 1) < gpus:
+    if gres and given.device != "cpu" and launcher.independent:
+        problem = "is for one worker's job, because launcher.independent=true"
+        require(int(gres[1] or 1) == 1, "launcher.gres", launcher.gres, problem, "ask for 1 GPU")
+    elif gres and given.device != "cpu" and int(gres[1] or 1) < gpus:
         problem = f"has {gres[1] or 1} GPUs per node for gpus_per_node={gpus} processes"
         raise ConfigError("launcher.gres", launcher.gres, problem, f"ask for {gpus}, or set gpus_per_node")
     folder = str(Path(given.results_dir).expanduser().absolute())
@@ -149,21 +162,26 @@ def minutes(time: Text) -> int | None:
 def shape(config: Config) -> tuple[int, int]:
     """Return a job's nodes and tasks per node. Every node gets as many tasks as the fullest; idle ones exit at once."""
     config = Config.of(config)
+    if config.get("launcher", {}).get("independent"):
+        return 1, 1
     if config.servers and config.server.placement == "own":
         return config.nodes + 1, max(config.gpus_per_node, config.servers)
     return config.nodes, config.gpus_per_node + config.servers
 
 
 def parameters(config: Config) -> dict[str, Any]:
-    """Return one run's resources as parameters of submitit's SlurmExecutor."""
+    """Return the resources of one job as parameters of submitit's SlurmExecutor."""
     config = Config.of(config)
     nodes, tasks = shape(config)
     launcher, loaders = config.launcher, config.dataset.get("loader_processes", 0)
     cpus = launcher["cpus_per_task"] or config.threads_per_worker + (LOADERS if loaders is None else loaders)
-    gpus = {"gres": launcher["gres"]} if launcher["gres"] else {"gpus_per_node": config.gpus_per_node}
+    per_node = 1 if launcher.independent else config.gpus_per_node
+    gpus = {"gres": launcher["gres"]} if launcher["gres"] else {"gpus_per_node": per_node}
     more = {key.replace("-", "_"): value for key, value in launcher["additional_parameters"].items()}
     # srun inherits SBATCH_EXPORT=NONE, but not --cpus-per-task (since SLURM 22.05). --wait=0 lets idle tasks end early.
-    srun_args = [f"--cpus-per-task={cpus}", "--export=ALL", "--kill-on-bad-exit=1", "--wait=0"]
+    srun_args = [f"--cpus-per-task={cpus}", "--export=ALL", f"--kill-on-bad-exit={int(not config.is_elastic)}"]
+    survives_nodes = config.is_elastic and not launcher.independent
+    srun_args += ["--wait=0", *["--no-kill"] * survives_nodes, *launcher["srun_args"]]
     return {
         **{key: launcher[key] for key in (*TEXTS, "time", "array_parallelism", "setup") if key != "gres"},
         **({} if config.device == "cpu" else gpus),
@@ -171,10 +189,12 @@ def parameters(config: Config) -> dict[str, Any]:
         "ntasks_per_node": tasks,
         "cpus_per_task": cpus,
         "exclusive": launcher["exclusive"] or None,
-        "srun_args": srun_args + launcher["srun_args"],
+        **({"array_parallelism": config.ranks} if launcher.independent else {}),
+        "srun_args": [*srun_args, *(RESTARTING if config.is_elastic else ())],
         "additional_parameters": {
             "signal": f"{launcher['signal']}@{launcher['signal_delay_s']}",  # replaces submitit's own choice
             "requeue" if launcher["requeue"] else "no_requeue": True,
+            **({"no_kill": True} if survives_nodes else {}),
             **{key: value for key, value in more.items() if value is not None and value is not False},
         },
     }

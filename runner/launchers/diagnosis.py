@@ -20,6 +20,7 @@ from distsgd.runner.schema import Config
 # The batch script prints these lines. It omits ENDS if it requeues the job.
 BEGINS = re.compile(r"^distsgd: job \S+ begins$", re.MULTILINE)
 ENDS = re.compile(r"^distsgd: job \S+ ends$", re.MULTILINE)
+GOES_ON = re.compile(r"^distsgd: job \S+ goes on after failures$", re.MULTILINE)
 NOT_REQUEUED = re.compile(r"^distsgd: job \S+ is not queued again: (.*)$", re.MULTILINE)
 # SLURM prints these. After CLEAN_UP, srun itself kills the remaining tasks.
 ENDED_AT = re.compile(r"CANCELLED AT (\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d).*")  # in the cluster's local time, which is ours
@@ -29,6 +30,7 @@ EXIT_CODE = re.compile(r"Exited with exit code (\d+)")
 SIGNALS = {"Killed": "was killed by SIGKILL", "Segmentation fault": "died of a segmentation fault (SIGSEGV)"}
 OUT_OF_MEMORY = re.compile(r"oom[-_ ]kill|OOM Killed|[Ee]xceeded (job )?memory limit|Out Of Memory")
 NODE_FAILURE = re.compile(r"DUE TO NODE FAILURE|UNCORRECTABLE MEMORY ERROR|Node failure on (\S+)")
+LOST_NODE = re.compile(r"^srun: error: Node failure on .*$", re.MULTILINE)
 CANCELLED = r"\*\*\* {} \S+ ON \S+ CANCELLED AT \S+( DUE to SIGNAL [^*]+)? \*\*\*"  # SLURM 25.05 added the signal
 JOB_CANCELLED, STEP_CANCELLED = (re.compile(CANCELLED.format(what)) for what in ("JOB", "STEP"))
 MAY_REQUEUE = re.compile(f"{NODE_FAILURE.pattern}|DUE TO PREEMPTION|DUE TO JOB REQUEUE")
@@ -40,10 +42,12 @@ LAST_LINES = 5
 def has_ended(folder: Path, log: Path, job: str, since: float) -> bool:
     """Return whether a job's output shows that it has ended for good. The arguments are those of `verdict`."""
     text = "\n".join(_last_attempt(log, job, since).values())
-    ended = ENDS.search(text) or TASKS.search(text) or JOB_CANCELLED.search(text) or "DUE TO TIME LIMIT" in text
+    ended = ENDS.search(text) or JOB_CANCELLED.search(text) or "DUE TO TIME LIMIT" in text
     if MAY_REQUEUE.search(text):
         return False
-    return bool(ended or failures.causes(failures.reports(RunFolder(folder).log_folder, since)))
+    if ended or GOES_ON.search(text):  # such a job outlives its tasks
+        return bool(ended)
+    return bool(TASKS.search(text) or failures.causes(failures.reports(RunFolder(folder).log_folder, since)))
 
 
 def verdict(folder: Path, log: Path, job: str, states: set[str], since: float) -> tuple[str, Failure]:
@@ -95,6 +99,8 @@ def _last_attempt(log: Path, job: str, since: float) -> dict[int, str]:
             text = path.read_text(encoding="utf-8", errors="replace")
             earlier = [end for end in ENDED_AT.finditer(text) if datetime.fromisoformat(end[1]).timestamp() < since]
             outputs[int(task)] = text[max((mark.end() for mark in (*BEGINS.finditer(text), *earlier)), default=0) :]
+    if GOES_ON.search(outputs.get(0, "")):
+        outputs[0] = LOST_NODE.sub("", outputs[0])
     return dict(sorted(outputs.items()))
 
 
@@ -105,8 +111,10 @@ def _readable_config(run: RunFolder) -> Config | None:
 
 
 def rank_of(task: int, config: Config | None) -> int | None:
-    """Return the rank of one of srun's tasks, or None if the task is idle or the configuration is unknown."""
-    return None if config is None else place(config, *divmod(task, shape(config)[1])).rank
+    """Return the rank of one of srun's tasks, or None if the task is idle or its rank is unknown."""
+    if config is None or config.get("launcher", {}).get("independent"):  # then every job has only task 0
+        return None
+    return place(config, *divmod(task, shape(config)[1])).rank
 
 
 def _failed_before_clean_up(outputs: dict[int, str]) -> list[tuple[str, str, str]]:
@@ -141,7 +149,11 @@ def _out_of_memory(run: RunFolder, outputs: dict[int, str], text: str) -> Failur
     sizes = re.search(r"exceeded memory limit \((\d+) > (\d+)\)", text)
     used = f": {int(sizes[1]) / 1e6:,.0f} MB used, {int(sizes[2]) / 1e6:,.0f} MB allowed" if sizes else ""
     for task, output in outputs.items():  # each node's slurmstepd writes to the file of the node's first task
-        if config is not None and re.search("exceeded memory limit|oom[-_ ]kill|OOM Killed", output):
+        if (
+            config
+            and rank_of(0, config) is not None
+            and re.search("exceeded memory limit|oom[-_ ]kill|OOM Killed", output)
+        ):
             _, per_node = shape(config)
             places = [place(config, task // per_node, local) for local in range(per_node)]
             if ranks := [each.rank for each in places if each.rank is not None]:

@@ -11,9 +11,10 @@ import sys
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from pathlib import Path
+from typing import cast
 
 from distsgd.runner.errors import QueueError
-from distsgd.runner.launchers import queue
+from distsgd.runner.launchers import job_record, queue
 from distsgd.runner.launchers.diagnosis import has_ended, verdict
 from distsgd.runner.machine import locks
 from distsgd.runner.runs.files import Row
@@ -21,6 +22,7 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import ACTIVE
 
 CLOCK_SKEW_S = 5.0  # between nodes; a requeued job waits longer than this
+Key = tuple[str | None, str]  # a job's cluster and id
 
 
 def warn(message: str) -> None:
@@ -30,7 +32,7 @@ def warn(message: str) -> None:
 def of(folder: Path) -> Row | None:
     """Return a run's job.json, with `job` (the id) and `log` (submitit's folder), or None if it has no job."""
     job = RunFolder(folder).job()
-    return job if job is not None and isinstance(job.get("job"), str) else None
+    return job if job is not None and isinstance(job.get("job"), str) and job_record.parts(job) else None
 
 
 def results_dir(folder: Path) -> Path | None:
@@ -44,6 +46,7 @@ def log_folder(folder: Path, job: Row) -> Path:
 
 def errors(folder: Path, job: Row) -> Path:
     """Return the file with the error output of srun and the batch script. It is in submitit's folder."""
+    job = _last(folder, job) if "workers" in job else job
     return log_folder(folder, job) / f"{job['job']}_0_log.err"
 
 
@@ -55,38 +58,72 @@ def settle(folders: Iterable[Path], say: Callable[[str], None] = warn) -> dict[P
     submitted = {folder: job for folder in folders if (job := _open_job(folder))}
     if not submitted or not queue.available():
         return {}
-    alive: dict[Path, queue.Job] = {}
-    for cluster, runs in by_cluster(submitted).items():
-        try:
-            listed = queue.jobs({job["job"] for job in runs.values()}, cluster)
-        except QueueError as error:
-            say(f"{error}; showing the last state that each run recorded")
+    unexplained = {folder for folder in submitted if RunFolder(folder).status() in ACTIVE or _halted(folder)}
+    answers, alive = _ask(submitted, unexplained, say), {}
+    for folder, job in submitted.items():
+        parts = job_record.parts(job)
+        if any(_key(part) not in answers for part in parts):
             continue
-        unexplained = {folder for folder in runs if RunFolder(folder).status() in ACTIVE or _halted(folder)}
-        history = queue.history({runs[folder]["job"] for folder in unexplained} - listed.keys(), cluster)
-        for folder, job in runs.items():
-            entry, log = listed.get(job["job"]), log_folder(folder, job)
-            states = {entry.state} if entry else history.get(job["job"], set())
-            final = states & queue.OVER
-            if current := states - final - {queue.ELSEWHERE}:
-                alive[folder] = entry or queue.Job(job["job"], min(current))
-                if alive[folder].waiting and RunFolder(folder).status() == "interrupted":
-                    _update_state(folder, job, None, say)
-            elif folder in unexplained and (final or has_ended(folder, log, job["job"], _attempt_start(folder))):
-                _update_state(folder, job, final, say)
-            elif RunFolder(folder).status() in ACTIVE:
-                alive[folder] = queue.Job(job["job"], queue.UNKNOWN, unknown(folder, job))
+        found = [(part, answers[_key(part)]) for part in parts]
+        if living := {part.get("worker"): answer for part, answer in found if isinstance(answer, queue.Job)}:
+            missing = tuple(rank for rank in range(len(job.get("workers", ()))) if rank not in living)
+            alive[folder] = living.get(None) or queue.together(job["job"], [*living.values()], missing)
+            if alive[folder].waiting and RunFolder(folder).status() == "interrupted":
+                _update_state(folder, job, None, say)
+        elif folder in unexplained and all(final or _has_ended(folder, part) for part, final in found):
+            _update_state(folder, job, cast("set[str]", answers[_key(_last(folder, job))]), say)
+        elif RunFolder(folder).status() in ACTIVE:
+            alive[folder] = queue.Job(job["job"], queue.UNKNOWN, unknown(folder, job))
     return alive
 
 
-def by_cluster(asked: Mapping[Path, Row]) -> dict[str | None, dict[Path, Row]]:
-    """Group jobs by their cluster. None stands for this machine's own cluster."""
-    here = queue.cluster() if any(job.get("cluster") for job in asked.values()) else None
-    groups: dict[str | None, dict[Path, Row]] = {}
-    for folder, job in asked.items():
-        cluster = job.get("cluster") or os.environ.get("SLURM_CLUSTERS")  # older jobs do not record their cluster
-        groups.setdefault(None if cluster == here else cluster, {})[folder] = job
+def _ask(
+    submitted: Mapping[Path, Row], unexplained: set[Path], say: Callable[[str], None]
+) -> dict[Key, queue.Job | set[str]]:
+    """Return each job that is alive, and the final states of the others. Omit those of a cluster that is silent."""
+    answers: dict[Key, queue.Job | set[str]] = {}
+    wanted = {_key(part) for folder in unexplained for part in job_record.parts(submitted[folder])}
+    for cluster, parts in by_cluster(submitted.values()).items():
+        try:
+            listed = queue.jobs({part["job"] for part in parts}, cluster)
+        except QueueError as error:
+            say(f"{error}; showing the last state that each run recorded")
+            continue
+        history = queue.history({part["job"] for part in parts if _key(part) in wanted} - listed.keys(), cluster)
+        for part in parts:
+            entry = listed.get(part["job"])
+            states = {entry.state} if entry else history.get(part["job"], set())
+            current = states - queue.OVER - {queue.ELSEWHERE}
+            answers[_key(part)] = (entry or queue.Job(part["job"], min(current))) if current else states & queue.OVER
+    return answers
+
+
+def _key(part: Row) -> Key:
+    return part.get("cluster"), part["job"]
+
+
+def by_cluster(records: Iterable[Row]) -> dict[str | None, list[Row]]:
+    """Group the jobs of several runs by their cluster. None stands for this machine's own cluster."""
+    parts = [part for record in records for part in job_record.parts(record)]
+    here = queue.cluster() if any(part.get("cluster") for part in parts) else None
+    groups: dict[str | None, list[Row]] = {}
+    for part in parts:
+        cluster = part.get("cluster") or os.environ.get("SLURM_CLUSTERS")  # older jobs do not record their cluster
+        groups.setdefault(None if cluster == here else cluster, []).append(part)
     return groups
+
+
+def _has_ended(folder: Path, part: Row) -> bool:
+    return has_ended(folder, log_folder(folder, part), part["job"], _attempt_start(folder, part))
+
+
+def _last(folder: Path, job: Row) -> Row:
+    """Return the job of a run that wrote last. Its end is the end of the run."""
+
+    def written(part: Row) -> float:
+        return path.stat().st_mtime if (path := errors(folder, part)).exists() else 0.0
+
+    return max(job_record.parts(job), key=written)
 
 
 def unknown(folder: Path, job: Row) -> str:
@@ -111,8 +148,9 @@ def _update_state(folder: Path, job: Row, final: set[str] | None, say: Callable[
                 return
             status, reason, rank = "queued", "requeued by SLURM", None
             if final is not None:
-                since = _attempt_start(folder)
-                status, (reason, rank) = verdict(folder, log_folder(folder, job), job["job"], final, since)
+                last = _last(folder, job)
+                since = _attempt_start(folder, last)
+                status, (reason, rank) = verdict(folder, log_folder(folder, last), last["job"], final, since)
                 if halted := _halted(folder):  # the run stopped cleanly, so the verdict only explains the signal
                     cause = reason if status == "interrupted" else "its job has ended"
                     status, reason, rank = "interrupted", f"{cause}; {halted}", None
@@ -133,8 +171,10 @@ def _halted(folder: Path) -> str | None:
     return state.get("halted", reason if reason.startswith("stopped at step") else None) or None
 
 
-def _attempt_start(folder: Path) -> float:
-    """Return a Unix time before the job's last attempt. The state of a halted run does not have it."""
+def _attempt_start(folder: Path, part: Row) -> float:
+    """Return a Unix time before a job's last attempt. The state of a halted run does not have it."""
+    if "worker" in part:  # the jobs of other workers also write the state
+        return datetime.fromisoformat(part["submitted"]).timestamp() - CLOCK_SKEW_S
     with contextlib.suppress(ValueError):
         updated = datetime.fromisoformat(str(RunFolder(folder).state().get("updated")))
         return 0.0 if _halted(folder) else updated.timestamp() - CLOCK_SKEW_S

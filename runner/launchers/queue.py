@@ -8,7 +8,7 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from distsgd.runner.errors import QueueError
@@ -35,13 +35,14 @@ IDS_PER_COMMAND = 500
 
 @dataclass(frozen=True)
 class Job:
-    """One line of squeue."""
+    """One line of squeue, or several that `together` has joined."""
 
     id: str  # 123, or 123_4 in an array
     state: str  # PENDING, RUNNING, ...; a job stays in squeue for some minutes after its end
     reason: str = ""  # why the job waits (Priority, Resources) or has ended
     nodes: str = ""  # n[1-4]
     left: str = ""  # until the time limit: 1-02:03:04, UNLIMITED
+    missing: tuple[int, ...] = ()  # if this stands for all jobs of independent workers: the ranks that have none
 
     @property
     def alive(self) -> bool:
@@ -55,6 +56,17 @@ class Job:
     def status(self) -> str:
         """The status that `experiments status` shows while the job is alive."""
         return "queued" if self.waiting else STATUSES.get(self.state, "running")
+
+
+def together(name: str, jobs: Sequence[Job], missing: tuple[int, ...]) -> Job:
+    """Describe the living jobs of independent workers as one job, which runs if any of them does."""
+    started = [job for job in jobs if not job.waiting]
+    first = next((job for job in started if job.status == "running"), (started or jobs)[0])
+    counts = {"queued": len(jobs) - len(started) if started else 0, "without a job": len(missing)}
+    notes = [f"{count} {what}" for what, count in counts.items() if count]
+    nodes = ",".join(dict.fromkeys(job.nodes for job in started if job.nodes))
+    reason, nodes = ("; ".join(filter(None, [text, *notes])) for text in (first.reason, nodes))
+    return Job(name, first.state, reason, nodes, first.left, missing)
 
 
 def available() -> bool:

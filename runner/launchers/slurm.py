@@ -1,4 +1,7 @@
-"""Submits runs to SLURM and returns without waiting. Runs that need the same resources share a job array."""
+"""Submits runs to SLURM and returns without waiting. Runs that need the same resources share a job array.
+
+With launcher.independent, each run has an array of its own, with one job per worker.
+"""
 
 import json
 import re
@@ -7,6 +10,7 @@ import shlex
 import signal
 import sys
 from contextlib import ExitStack
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -15,19 +19,23 @@ from rich.console import Console
 
 from distsgd.runner.configuration.slurm_settings import parameters
 from distsgd.runner.errors import ConfigError, LimitError, SubmissionError, UnreachableError
-from distsgd.runner.launchers import jobs, queue, sbatch, snapshot
+from distsgd.runner.launchers import job_record, jobs, queue, sbatch, snapshot
 from distsgd.runner.launchers.planned_runs import PlannedRun, beginning, finished_before, open_folder, say, title
-from distsgd.runner.launchers.slurm_task import AGAIN, SlurmTask
+from distsgd.runner.launchers.slurm_environment import AGAIN, UNNEEDED
+from distsgd.runner.launchers.slurm_task import SlurmTask, WorkerTask
 from distsgd.runner.machine import locks
 from distsgd.runner.machine.open_files import allow_many
 from distsgd.runner.machine.slurm import why_no_slurm
-from distsgd.runner.runs.files import write_json
+from distsgd.runner.runs.board import Board
+from distsgd.runner.runs.files import Row, write_json
+from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import ACTIVE
 from distsgd.runner.schema import Cell
 
 SUBMISSIONS = "runs/.slurm"  # below results_dir
 MOST_CELLS = 500  # per array; SLURM's MaxArraySize is 1,001 by default, and each run's lock is an open file
 MOST_NAMED = 20  # if more runs are rejected, they are only counted
+LATER = "type the same command again later to submit only what is missing"
 # With `--export=NONE` a job reads the user's profile, which may set these variables. SLURM_JWT is a login token that
 # only sbatch needs: srun does not work with it, and it expires while the job waits.
 UNSET = "unset SLURM_JWT MASTER_ADDR MASTER_PORT RANK WORLD_SIZE LOCAL_RANK LOCAL_WORLD_SIZE ${!TORCHELASTIC_@}"
@@ -41,10 +49,27 @@ TEARDOWN = [  # the end of the batch script requeues the job if its tasks ask fo
     'echo "distsgd: job $SLURM_JOB_ID ends" >&2',
     "exit $status",
 ]
+CANCEL_UNNEEDED = (  # the first line of the teardown has saved srun's status
+    f'[ ! -s "${UNNEEDED}" ] || scancel --quiet --state=PENDING $(cat "${UNNEEDED}"); rm -f "${UNNEEDED}"'
+)
 
 
+@dataclass
 class Placed(PlannedRun):
-    """A run that goes to SLURM."""
+    """A run that goes to SLURM, or one of its independent workers."""
+
+    worker: int | None = None
+
+    @property
+    def jobs(self) -> list["Placed"]:
+        """One entry for each job that the run needs."""
+        is_split = self.config.launcher.independent
+        return [replace(self, worker=rank) for rank in range(self.config.ranks)] if is_split else [self]
+
+    @property
+    def task(self) -> SlurmTask:
+        folder = str(self.folder.absolute())
+        return WorkerTask(folder, sys.path, self.worker) if self.config.is_elastic else SlurmTask(folder, sys.path)
 
     @property
     def results_dir(self) -> Path:
@@ -62,16 +87,19 @@ _placed = Placed.from_cells
 def submit(cells: list[Cell], console: Console) -> int:
     """Submit the runs that are not finished, queued or running. Return 1 if SLURM rejects any, else 0.
 
+    A living run with independent workers gets jobs for the workers that have none.
     All jobs are checked first. If a check raises `ConfigError`, nothing is submitted.
     """
     allow_many()
     runs = _placed(cells)
     alive = jobs.settle(run.folder for run in runs)
-    arrays = _arrays([run for run in runs if not _skip(run, console, alive.get(run.folder))])
-    for array in arrays:
+    lacking = {run.folder: workers for run in runs if (workers := _without_a_job(run, alive.get(run.folder)))}
+    arrays = _arrays([run for run in runs if not (run.folder in lacking or _skip(run, console, alive.get(run.folder)))])
+    for array in (*lacking.values(), *(_first_array(_jobs(array)) for array in arrays)):
         _check_array(array, _new_submission(array))
-    accepted = [_submit_array(array, console) for array in arrays]
-    if submitted := [run for array in arrays for run in array if jobs.of(run.folder)]:
+    accepted = [_add_workers(workers[0], console) for workers in lacking.values()]
+    accepted += [_submit_array(array, console) for array in arrays]
+    if submitted := [run for array in (*lacking.values(), *arrays) for run in array if jobs.of(run.folder)]:
         results, identity = submitted[-1].results_dir, submitted[-1].folder.name
         flag = "" if results == Path("results").absolute() else f" --results-dir {shlex.quote(str(results))}"
         say(console, f"follow: experiments status{flag}, experiments logs {identity}{flag}")
@@ -81,10 +109,11 @@ def submit(cells: list[Cell], console: Console) -> int:
 def dry_run(cells: list[Cell], console: Console) -> int:
     """Print each batch script and the answer of `sbatch --test-only`. Return 1 if SLURM would reject one, else 0."""
     exit_status = 0
-    for array in _arrays(_placed(cells)):
-        submission = _new_submission(array)
+    for runs in _arrays(_placed(cells)):
+        submission, array = _new_submission(runs), _first_array(_jobs(runs))
         script, _ = _request(array, submission)
-        say(console, f"\n# sbatch script of {', '.join(run.heading for run in array)}\n{script}")
+        each = "" if array[0].worker is None else " (one array per run, one job per worker)"
+        say(console, f"\n# sbatch script of {', '.join(run.heading for run in runs)}{each}\n{script}")
         try:
             if reason := why_no_slurm():
                 raise UnreachableError(reason)
@@ -105,7 +134,9 @@ def _check_array(array: list[Placed], submission: Path) -> str:
         if len(array) == 1 or isinstance(error, UnreachableError):
             raise
         sbatch.check(*_request(array[:1], submission))
-        return f"{error}; as many runs as SLURM accepts would be submitted"
+        return (
+            f"{error}; as many {'runs' if array[0].worker is None else 'workers'} as SLURM accepts would be submitted"
+        )
 
 
 def _arrays(runs: list[Placed]) -> list[list[Placed]]:
@@ -113,6 +144,20 @@ def _arrays(runs: list[Placed]) -> list[list[Placed]]:
     for run in runs:
         groups.setdefault(run.shape, []).append(run)
     return [group[at : at + MOST_CELLS] for group in groups.values() for at in range(0, len(group), MOST_CELLS)]
+
+
+def _jobs(runs: list[Placed]) -> list[Placed]:
+    return [job for run in runs for job in run.jobs]
+
+
+def _first_array(waiting: list[Placed]) -> list[Placed]:
+    """Return the first jobs that can be submitted together."""
+    return [job for job in waiting if job.worker is None or job.folder == waiting[0].folder]
+
+
+def _without_a_job(run: Placed, alive: queue.Job | None) -> list[Placed]:
+    """Return the independent workers whose jobs are gone, while other jobs carry the run on."""
+    return [job for job in run.jobs if job.worker in alive.missing] if alive and run.files.status() in ACTIVE else []
 
 
 def _skip(run: Placed, console: Console, alive: queue.Job | None = None) -> bool:
@@ -124,7 +169,7 @@ def _skip(run: Placed, console: Console, alive: queue.Job | None = None) -> bool
         run.report(console, f"may still be {status}, skipped: {alive.reason}")
     elif job and status in ACTIVE:
         run.report(console, f"is {status} as job {job['job']}, skipped")
-    elif job and alive:  # a cancelled job may be saving its checkpoint
+    elif job and (alive or Board(run.folder).present()):  # a cancelled job may be saving its checkpoint
         run.report(console, f"job {job['job']} is still ending, skipped; try again in a minute")
     else:
         return False
@@ -147,12 +192,19 @@ def _resources(array: list[Placed], submission: Path) -> dict[str, Any]:
     code = submission / "code" if config.launcher.snapshot else snapshot.HOME
     begins = 'echo "distsgd: job $SLURM_JOB_ID begins" >&2'
     again = f'export {AGAIN}={shlex.quote(str(submission))}/again-"$SLURM_JOB_ID"'
-    setup = [begins, UNSET, again, *resources["setup"], "export PYTHONSAFEPATH=1"]
+    setup, teardown = [begins, UNSET, again], TEARDOWN
+    if config.is_elastic:
+        setup.append('echo "distsgd: job $SLURM_JOB_ID goes on after failures" >&2')
+    if config.launcher.independent:
+        setup.append(f'export {UNNEEDED}={shlex.quote(str(submission))}/unneeded-"$SLURM_JOB_ID"')
+        teardown = [TEARDOWN[0], CANCEL_UNNEEDED, *TEARDOWN[1:]]
+    setup += [*resources["setup"], "export PYTHONSAFEPATH=1"]
     if config.launcher.snapshot or (code / "pyproject.toml").exists():  # Python finds an installed package anyway
         setup.append(f'export PYTHONPATH={shlex.quote(str(code))}${{PYTHONPATH:+":$PYTHONPATH"}}')
-    name = title(config) if len(array) == 1 else f"{array[0].folder.parent.name} {len(array)} cells"
+    is_one_run = array[0].folder == array[-1].folder
+    name = title(config) if is_one_run else f"{array[0].folder.parent.name} {len(array)} cells"
     name = re.sub(r"[^\w.=+-]+", "-", name, flags=re.ASCII).strip("-")[:100]
-    return {**resources, "setup": setup, "teardown": TEARDOWN, "job_name": name}
+    return {**resources, "setup": setup, "teardown": teardown, "job_name": name}
 
 
 def _submit_array(array: list[Placed], console: Console) -> bool:
@@ -173,44 +225,80 @@ def _submit_array(array: list[Placed], console: Console) -> bool:
             checkpoint = open_folder(run.folder, run.config, run.overrides, "queued", "submitted to SLURM")
             notes.append(beginning(run.folder, run.config, checkpoint))
             run.files.job_file.unlink(missing_ok=True)  # from an earlier attempt
-        handler = signal.signal(signal.SIGINT, signal.SIG_IGN)  # a job without its job.json would be submitted twice
-        try:
-            ids, error = _submit_in_parts(runs, submission)
-        finally:
-            signal.signal(signal.SIGINT, handler)
-        for run, job, note in zip(runs, ids, notes, strict=False):
-            run.report(console, f"submitted as job {job}" + (f", {note}" if note else ""))
+        ids, error = _submit_in_parts(_jobs(runs), submission)
+        submitted = [(run, job) for run in runs if (job := jobs.of(run.folder))]
+        for (run, job), note in zip(submitted, notes, strict=False):
+            count = f", {len(job_record.parts(job))} of {run.config.ranks} workers" if "workers" in job else ""
+            run.report(console, f"submitted as job {job['job']}{count}" + (f", {note}" if note else ""))
         if error is None:
             return True
-        rejected, limited = runs[len(ids) :], bool(ids) or isinstance(error, LimitError)
+        rejected, limited = runs[len(submitted) :], bool(ids) or isinstance(error, LimitError)
         for run in rejected:
             run.files.write_state("interrupted" if limited else "failed", f"not submitted: {error}")
             if len(rejected) <= MOST_NAMED:
                 run.report(console, "not submitted", style="red")
         say(console, str(error))
         if limited:
-            some = f"{len(rejected)} of {len(runs)} runs are" if len(runs) > 1 else "The run is"
-            say(console, f"{some} not submitted; type the same command again later to submit only what is missing")
+            total, what = len(_jobs(runs)), "workers" if runs[0].config.launcher.independent else "runs"
+            some = f"{total - len(ids)} of {total} {what} are" if total > 1 else "The run is"
+            say(console, f"{some} not submitted; {LATER}")
         return False
 
 
-def _submit_in_parts(runs: list[Placed], submission: Path) -> tuple[list[str], SubmissionError | None]:
-    """Submit runs in order, halving the array whenever it hits a limit. Return the job ids and the final rejection."""
+def _add_workers(run: Placed, console: Console) -> bool:
+    """Submit the workers of a living run that have no job. Return whether SLURM accepted all of them."""
+    with locks.lock(run.folder) as acquired:
+        workers = _without_a_job(run, jobs.settle([run.folder]).get(run.folder)) if acquired else []
+        if not workers or (record := jobs.of(run.folder)) is None:
+            run.report(console, "is being submitted by another process or has just ended, skipped")
+            return True
+        submission = jobs.log_folder(run.folder, record)  # so that all workers run the same snapshot
+        if run.config.launcher.snapshot and not (submission / "code").exists():
+            snapshot.take(submission)
+        for worker in workers:  # a job ends at once if job.json names another one
+            _record(worker, submission, None)
+        ids, error = _submit_in_parts(workers, submission)
+        ranks = [worker.worker for worker in workers]
+        if ids:
+            added = f"worker{'s' * (len(ids) > 1)} {shorten(ranks[: len(ids)])}"
+            run.report(console, f"is {run.files.status()}; {added} submitted again as job {shorten(ids)}")
+        if error is not None:
+            run.report(console, f"{len(ranks) - len(ids)} of its workers still have no job; {LATER}", style="red")
+            say(console, str(error))
+        return error is None
+
+
+def _submit_in_parts(waiting: list[Placed], submission: Path) -> tuple[list[str], SubmissionError | None]:
+    """Submit jobs in order, halving the array whenever it hits a limit. Return the job ids and the final rejection."""
     ids: list[str] = []
-    size, log = len(runs), submission.relative_to(runs[0].results_dir)
-    while part := runs[len(ids) : len(ids) + size]:
-        tasks = [SlurmTask(str(run.folder.absolute()), sys.path) for run in part]
-        resources = _resources(part, submission)
-        try:
-            new_ids, cluster = sbatch.submit(submission, tasks, resources, part[0].config.launcher["python"])
-        except SubmissionError as error:
-            if len(part) == 1 or not isinstance(error, LimitError):
-                return ids, error
-            size = len(part) // 2
-            continue
-        common = {"cluster": cluster or queue.cluster(), "submitted": datetime.now(UTC).isoformat(timespec="seconds")}
-        for run, job in zip(part, new_ids, strict=True):
-            script = log / f"{job.partition('_')[0]}_submission.sh"
-            write_json(run.files.job_file, {"job": job, **common, "log": str(log), "script": str(script)})
-        ids += new_ids
+    size, python = len(waiting), waiting[0].config.launcher["python"]
+    handler = signal.signal(signal.SIGINT, signal.SIG_IGN)  # a job without its job.json would be submitted twice
+    try:
+        while part := _first_array(waiting[len(ids) : len(ids) + size]):
+            tasks, resources = [each.task for each in part], _resources(part, submission)
+            try:
+                new_ids, cluster = sbatch.submit(submission, tasks, resources, python)
+            except SubmissionError as error:
+                if len(part) == 1 or not isinstance(error, LimitError):
+                    return ids, error
+                size = len(part) // 2
+                continue
+            now = datetime.now(UTC).isoformat(timespec="seconds")
+            common = {"cluster": cluster or queue.cluster(), "submitted": now}
+            for each, job in zip(part, new_ids, strict=True):
+                script = submission.relative_to(each.results_dir) / f"{job.partition('_')[0]}_submission.sh"
+                _record(each, submission, {"job": job, **common, "script": str(script)})
+            ids += new_ids
+    finally:
+        signal.signal(signal.SIGINT, handler)
     return ids, None
+
+
+def _record(run: Placed, submission: Path, job: Row | None) -> None:
+    """Write the job of a run or of one worker to job.json."""
+    record: Row = {**(job or {}), "log": str(submission.relative_to(run.results_dir))}
+    if run.worker is not None:
+        record = job_record.with_worker(
+            run.files.job() or record | {"workers": [None] * run.config.ranks}, run.worker, job
+        )
+    write_json(run.files.job_file, record)

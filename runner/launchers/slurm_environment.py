@@ -1,10 +1,14 @@
-"""The environment variables that sbatch sees."""
+"""The environment variables that sbatch sees, and those that a task reads."""
 
 import contextlib
 import os
 from collections.abc import Iterator
 from typing import Any
 
+# These variables name files through which the tasks talk to the batch script.
+AGAIN = "DISTSGD_AGAIN"  # if a task creates it, the job is requeued
+UNNEEDED = "DISTSGD_UNNEEDED"  # the jobs that it lists are cancelled if they are still waiting
+UNTIL_KILLED_S = 900.0  # a preempted job that exits by itself counts as complete, and SLURM does not requeue it
 CONNECTION = ("SLURM_CONF", "SLURM_JWT", "SLURM_SACK_SOCKET")  # sbatch needs these variables to reach SLURM
 DEFAULTS = {  # option of sbatch -> the variables with which a site or a user sets its default
     **{key: [f"SBATCH_{key.upper()}"] for key in ("account", "partition", "qos", "constraint", "reservation", "wckey")},
@@ -13,6 +17,17 @@ DEFAULTS = {  # option of sbatch -> the variables with which a site or a user se
     "export": ["SBATCH_EXPORT"],
     "clusters": ["SBATCH_CLUSTERS", "SLURM_CLUSTERS"],
 }
+
+
+def job_id() -> str:
+    array = os.environ.get("SLURM_ARRAY_JOB_ID")
+    return f"{array}_{os.environ['SLURM_ARRAY_TASK_ID']}" if array else os.environ["SLURM_JOB_ID"]
+
+
+def attempt() -> dict[str, Any]:
+    """Return what state.json says about the job of this task."""
+    restarts = int(os.environ.get("SLURM_RESTART_COUNT", "0"))
+    return {"job": job_id(), "nodes": os.environ["SLURM_JOB_NODELIST"], "restarts": restarts}
 
 
 def asked(parameters: dict[str, Any], option: str) -> Any:

@@ -15,15 +15,13 @@ from pathlib import Path
 
 from distsgd.runner.errors import HaltedError, QueueError
 from distsgd.runner.launchers import queue, rendezvous
+from distsgd.runner.launchers.slurm_environment import AGAIN, UNTIL_KILLED_S, attempt, job_id
 from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.machine.open_files import allow_many
-from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config
 
-UNTIL_KILLED_S = 900.0  # a preempted job that exits by itself counts as complete, and SLURM does not requeue it
 FIRST_PORT, PORTS = 20_000, 12_000  # the ids of jobs on one node differ by much less than PORTS
-AGAIN = "DISTSGD_AGAIN"  # this variable names a file; if a task creates it, the batch script requeues the job
 
 
 @dataclass(frozen=True)
@@ -52,7 +50,9 @@ class SlurmTask:
         for number in (signal.SIGUSR1, signal.SIGUSR2):  # submitit's own handler would end the job
             signal.signal(number, signal.SIG_IGN)
         sys.path += [entry for entry in self.path if entry not in sys.path]
-        run = RunFolder(Path(self.folder))
+        self._serve(RunFolder(Path(self.folder)))
+
+    def _serve(self, run: RunFolder) -> None:
         if run.summary_file.exists():  # the job was requeued after the run had finished
             return
         job = run.job()  # not written yet if the job starts at once
@@ -68,14 +68,28 @@ class SlurmTask:
             return
         _join(run.path, config, here)
         if here.rank == 0:
-            run.write_state("running", **_attempt())
+            run.write_state("running", **attempt())
 
         from distsgd.runner.training.process import main_rank
 
         if (halted := main_rank(self.folder, stops=())) is not None:
             _give_way(run.path, here.rank, halted, requeue=bool(config.launcher["requeue"]))
         if here.rank == 0:
-            run.write_state("finished", **_attempt())
+            run.write_state("finished", **attempt())
+
+
+class WorkerTask(SlurmTask):
+    """A task of a run with failures.collective=continue. With launcher.independent, `worker` is its rank."""
+
+    def __init__(self, folder: str, path: Sequence[str] = (), worker: int | None = None) -> None:
+        super().__init__(folder, path)
+        self.worker = worker
+
+    def _serve(self, run: RunFolder) -> None:
+        from distsgd.runner.launchers.slurm_worker import Keeper  # late, because `experiments status` imports this file
+
+        rank = int(os.environ["SLURM_PROCID"]) if self.worker is None else self.worker
+        Keeper(run, rank, int(os.environ["SLURM_LOCALID"]), is_independent=self.worker is not None).serve()
 
 
 def _give_way(folder: Path, rank: int, halted: HaltedError, *, requeue: bool) -> None:
@@ -83,9 +97,9 @@ def _give_way(folder: Path, rank: int, halted: HaltedError, *, requeue: bool) ->
     run, time_limit = RunFolder(folder), halted.signal != signal.SIGTERM
     if rank == 0 and run.state().get("status") == "running":  # otherwise the user has cancelled the run
         if time_limit and not requeue:
-            run.write_state("interrupted", f"{halted}, and launcher.requeue=false", halted=str(halted), **_attempt())
+            run.write_state("interrupted", f"{halted}, and launcher.requeue=false", halted=str(halted), **attempt())
         else:
-            run.write_state("queued", f"{halted}; resumes when SLURM restarts it", halted=str(halted), **_attempt())
+            run.write_state("queued", f"{halted}; resumes when SLURM restarts it", halted=str(halted), **attempt())
             if time_limit:
                 _requeue(run, halted)
     if not time_limit:
@@ -103,21 +117,11 @@ def _requeue(run: RunFolder, halted: HaltedError) -> None:
         queue.requeue(job_id())  # the first release's batch scripts leave this to rank 0
         time.sleep(UNTIL_KILLED_S)
     except QueueError as error:
-        run.write_state("interrupted", f"{not_again(job_id(), str(error))}; {halted}", **_attempt())
+        run.write_state("interrupted", f"{not_again(job_id(), str(error))}; {halted}", **attempt())
 
 
 def not_again(job: str, why: str) -> str:
     return f"job {job} could not be requeued ({why}); `experiments resubmit` resumes the run"
-
-
-def _attempt() -> Row:
-    restarts = int(os.environ.get("SLURM_RESTART_COUNT", "0"))
-    return {"job": job_id(), "nodes": os.environ["SLURM_JOB_NODELIST"], "restarts": restarts}
-
-
-def job_id() -> str:
-    array = os.environ.get("SLURM_ARRAY_JOB_ID")
-    return f"{array}_{os.environ['SLURM_ARRAY_TASK_ID']}" if array else os.environ["SLURM_JOB_ID"]
 
 
 def port(job: int) -> int:
@@ -130,10 +134,10 @@ def port(job: int) -> int:
 
 def _join(folder: Path, config: Config, here: Place) -> None:
     """Set the environment variables from which torch reads this process's rank and the address of rank 0."""
-    config, attempt = Config.of(config), _attempt() | {"step": os.environ.get("SLURM_STEP_ID")}
+    config, step = Config.of(config), attempt() | {"step": os.environ.get("SLURM_STEP_ID")}
     if here.rank == 0:  # with a topology plugin, rank 0 need not run on the first node of SLURM's list
-        rendezvous.publish_address(folder, attempt, os.environ.get("SLURMD_NODENAME") or platform.node())
-    os.environ["MASTER_ADDR"] = rendezvous.wait_for_address(folder, attempt, config)
+        rendezvous.publish_address(folder, step, os.environ.get("SLURMD_NODENAME") or platform.node())
+    os.environ["MASTER_ADDR"] = rendezvous.wait_for_address(folder, step, config)
     os.environ.setdefault("MASTER_PORT", str(port(int(os.environ["SLURM_JOB_ID"]))))
     os.environ["RANK"], os.environ["WORLD_SIZE"] = str(here.rank), str(config.processes)
     os.environ["LOCAL_RANK"], os.environ["LOCAL_WORLD_SIZE"] = str(here.local_rank), str(config.gpus_per_node)

@@ -29,6 +29,7 @@ def supervise(
     hosts: Hosts | None = None,
     stops: Sequence[int] = (signal.SIGUSR2,),
     must_stop: Callable[[], int | None] = lambda: None,
+    first_gpu: int = 0,
 ) -> bool:
     """Keep these workers running. Return True once the run has finished, and False if all of them left after a signal.
 
@@ -38,7 +39,7 @@ def supervise(
     run, errors, told = RunFolder(folder.resolve()), Counter[int](), set[int | None]()
 
     def start(rank: int) -> BaseProcess:
-        arguments = str(run.path), rank, ranks.index(rank), hosts, stops
+        arguments = str(run.path), rank, first_gpu + ranks.index(rank), hosts, stops
         process = multiprocessing.get_context("forkserver").Process(target=_worker, args=arguments)
         process.start()
         return process

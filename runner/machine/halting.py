@@ -48,6 +48,7 @@ class Signals:
 
         SUSPENSIONS.beat(continued=False)  # so that a suspension before the thread's first heartbeat is noticed
         threading.Thread(target=listen, name="signals", daemon=True).start()
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, numbers)  # a launcher may have held them back until now
 
     def wait(self, timeout_s: float | None = None) -> bool:
         """Wait for a signal, and return whether one has arrived."""
