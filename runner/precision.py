@@ -40,7 +40,8 @@ def set_arithmetic(config: Config, speedups: set[str]) -> None:
     if config.speedups or config.precision == "float32":  # a job that an earlier version queued has neither
         torch.backends.cuda.matmul.allow_tf32 = torch.backends.cudnn.allow_tf32 = "tf32" in speedups
         torch.backends.cudnn.benchmark = bool(speedups)  # tries each convolution's kernels, and may choose differently
-        torch.backends.cudnn.deterministic = config.precision == "float32"
+        torch.backends.cudnn.deterministic = is_exact = config.precision == "float32"
+        torch.backends.cuda.enable_mem_efficient_sdp(not is_exact)  # its backward pass adds in any order
 
 
 def compiles(config: Config, device: torch.device) -> bool:

@@ -64,7 +64,7 @@ class Problem:
         self.forward: nn.Module = cast("nn.Module", torch.compile(self.model)) if compile else self.model
         self._plain_loss = self._loss = cross_entropy if autocast is None else _cross_entropy_in_float32
         if compile and self.device.type == "cuda":  # logits of text take gigabytes; this saves their float32 copy
-            self._loss = torch.compile(self._plain_loss)
+            self._loss = torch.compile(self._plain_loss, dynamic=False)
         self._x: Tensor | None = None  # the parameters are views of this
         self.x0 = self.flatten([p.detach() for p in self.parameters])
 

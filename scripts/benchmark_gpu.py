@@ -108,7 +108,9 @@ def hand_written_steps(config: Config, parts: Parts) -> Iterator[None]:
         with torch.autocast(device.type, torch.bfloat16, enabled=problem.autocast is not None):
             return cross_entropy(model(inputs).flatten(0, targets.dim() - 1), targets.flatten())
 
-    forward: Callable[[Tensor, Tensor], Tensor] = torch.compile(loss_of) if compiles(config, device) else loss_of
+    forward: Callable[[Tensor, Tensor], Tensor] = loss_of
+    if compiles(config, device):
+        forward = torch.compile(loss_of, dynamic=False)  # both models share this code, but not their shapes
     for inputs, targets in map(parts.batches, itertools.count()):
         forward(inputs.contiguous(memory_format=layout), targets).backward()
         if (longest := config.optimizer.get("clip_norm")) is not None:

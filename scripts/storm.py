@@ -87,15 +87,18 @@ def rage(run: subprocess.Popen[bytes], board: Board, kinds: list[str], seconds: 
     """Strike at random moments until `kinds` is used up. At least three workers stay unharmed."""
     done, pause_s = Counter[str](), seconds / len(kinds)
     hurt: dict[int, tuple[float, Callable[[], object]]] = {}  # rank -> when and how it recovers
-    next_s = time.monotonic()
+    next_s, killed = time.monotonic(), list[int]()
     while run.poll() is None and (kinds or hurt):
         time.sleep(0.02)
         for rank in [rank for rank, (until_s, _) in hurt.items() if until_s < time.monotonic()]:
             hurt.pop(rank)[1]()
         if kinds and time.monotonic() > next_s and len(well := sorted({*board.present()} - {*hurt})) > 3:
-            rank, kind = random.choice(well), kinds.pop()
-            with contextlib.suppress(KeyError, ProcessLookupError):  # the run has just finished
-                pid = board.card(rank)["pid"]
+            rank = random.choice(well)
+            if (pid := board.card(rank).get("pid")) is None or pid in killed:  # the launcher has not noticed yet
+                continue
+            with contextlib.suppress(ProcessLookupError):  # the run has just finished
+                kind = kinds.pop()
+                killed += [pid] * (kind == "kill")
                 lasts_s = 0 if kind == "kill" else random.uniform(0.25, 2.5) * DETECTION_S
                 hurt[rank], done[kind] = (time.monotonic() + lasts_s, strike(kind, pid)), done[kind] + 1
             next_s = time.monotonic() + random.expovariate(1 / pause_s)
@@ -118,9 +121,10 @@ def main() -> int:
     real = f"launcher=emulated cost.seconds_per_gradient={GRADIENT_S} failures.detection_s={DETECTION_S}".split()
     kinds = ["kill"] * arguments.kills + ["freeze", "cut"] * (arguments.kills // 10)
     random.shuffle(kinds)
-    with tempfile.TemporaryDirectory() as results:
+    with tempfile.TemporaryDirectory() as results, contextlib.ExitStack() as stack:
         command = [sys.executable, "-c", "from distsgd.runner.main import main; main()", *typed, *real]
         run = subprocess.Popen([*command, "launcher.slower=1", f"results_dir={results}"], stdout=sys.stderr)
+        stack.callback(run.terminate)
         while not (views := [*Path(results).glob("runs/*/*/team/view-*")]):
             assert run.poll() is None, "the run did not start"
             time.sleep(0.2)

@@ -110,7 +110,7 @@ def open_folder(
     aside. A new run that cannot be written raises `UnwritableError` and leaves no folder.
     """
     config, run = Config.of(config), RunFolder(folder)
-    if config.is_elastic and run.status() != "finished" and Board(folder).present():  # other machines are training
+    if config.is_elastic and run.status() != "finished" and Board(folder).is_alive():  # other machines are training
         run.write_state("running")
         return None
     shutil.rmtree(Board(folder).path, ignore_errors=True)

@@ -20,6 +20,7 @@ from distsgd.runner.runs.folder import RunFolder
 POLL_S = 0.1
 LAST_WORDS_S = 2.0  # how long workers may take to exit once the run has finished
 MOST_ERRORS = 3  # after this many exceptions on one rank, it is the code that fails and not the machine
+MOST_DEATHS = 8  # without progress in between, as when a worker always runs out of memory
 HALTED = 75  # the exit code of a worker that has left after a signal
 
 
@@ -45,6 +46,7 @@ def supervise(
         return process
 
     workers: dict[int, BaseProcess] = {}
+    deaths = dict.fromkeys(ranks, (0, 0))  # the furthest step at which it has died, and its deaths since
     try:
         for rank in ranks:
             workers[rank] = start(rank)
@@ -56,7 +58,11 @@ def supervise(
                     os.kill(process.pid or 0, number)
                 if (code := process.exitcode) is None or run.summary_file.exists():
                     continue
+                step = Board(run.path).card(rank).get("step", 0)
                 Board(run.path).withdraw(rank)
+                deaths[rank] = (step, 0) if step > deaths[rank][0] else (deaths[rank][0], deaths[rank][1] + 1)
+                if code < 0 and deaths[rank][1] >= MOST_DEATHS:
+                    raise error_of(first_failure(run.log_folder, rank, code), f"\nit died {MOST_DEATHS} times in a row")
                 if code == -signal.SIGINT:
                     raise InterruptedRunError(signal.SIGINT)
                 errors[rank] += code > 0 and code != HALTED

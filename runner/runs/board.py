@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 from distsgd.runner.runs.files import Row, read_json, write_json, writing
 
 FRESH_S = 30.0  # for readers outside the run, a worker is there if its card is younger than this
+REWRITTEN_S = 3.0  # a living worker rewrites its card within this time
 
 
 class View(NamedTuple):
@@ -76,6 +77,16 @@ class Board:
         """Return the ranks that take part and whose cards are fresh."""
         cards = {rank: (name, self.card(rank)) for rank, name in self.newest().members.items()}
         return [rank for rank, (name, card) in cards.items() if card.get("name") == name and is_fresh(card)]
+
+    def is_alive(self) -> bool:
+        """Return whether any worker takes part. This may take seconds, because it trusts no other machine's clock."""
+        if self.present():
+            return True
+        before = {rank: self.card(rank) for rank in self.newest().members}
+        if all(card.get("machine") in (None, platform.node()) for card in before.values()):
+            return False
+        time.sleep(REWRITTEN_S)
+        return any(self.card(rank) not in (card, {}) for rank, card in before.items())
 
     def _card_file(self, rank: int) -> Path:
         return self.path / f"worker-{rank:05d}.json"

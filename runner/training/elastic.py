@@ -85,7 +85,11 @@ class Life:
         self.calibration = parts.dataset.batches(parts.sampler, rank, config.seed)
         self.journal = Journal(run.path, rank, goes_on=True)
         self.recorder = Recorder(self.journal, config, self.worker, parts.iterations_per_epoch, "wall")
-        self.x, self.saved_at = parts.problem.x0, 0
+        self.x, self.saved_at, self.is_donor = parts.problem.x0, 0, False
+        if device.type == "cuda":  # compile and choose kernels now, while nobody waits for this worker
+            buffers = self.worker.buffers()
+            parts.problem.backward(self.x, parts.batches(0))
+            self.worker.set_buffers(buffers)
 
     @property
     def leads(self) -> bool:
@@ -136,22 +140,25 @@ class Life:
             self.journal.evaluations = None
 
     def _between_steps(self) -> None:
-        """After a meeting, this worker's state stands for all. So it can be handed over or saved."""
+        """After a meeting, this worker's state stands for all. So it can be saved or handed over."""
         worker, every = self.worker, self.config.checkpoint_every
-        has_met, worker.has_met = worker.has_met or self.is_gossip, False
-        if SIGNALS.number is not None and len(worker.team.current().members) > 1 and not self.leads:
-            raise HaltedError(worker.draw, SIGNALS.number)
-        if not has_met:
-            return
-        admit(worker.team, self._state, from_neighbour=self.is_gossip)
-        is_due = every is not None and worker.draw // every > self.saved_at // every
-        self.saved_at = worker.draw if is_due else self.saved_at
-        if (is_due or SIGNALS.number is not None) and self.leads:
-            checkpoints.begin(self.run.path, worker.draw)
-            checkpoints.save(self.run.path, worker.draw, 0, self._state())
-            checkpoints.complete(self.run.path, worker.draw, restarts=self._restarts)
         if SIGNALS.number is not None:
+            if self.leads or self.is_donor:  # the new leader may not have received its state yet
+                self._save()
             raise HaltedError(worker.draw, SIGNALS.number)
+        has_met, worker.has_met = worker.has_met or self.is_gossip, False
+        if has_met and every is not None and worker.draw // every > self.saved_at // every:
+            self.saved_at = worker.draw
+            if self.leads:
+                self._save()
+        if has_met:
+            self.is_donor = bool(admit(worker.team, self._state, from_neighbour=self.is_gossip))
+
+    def _save(self) -> None:
+        folder, step, file = self.run.path, self.worker.draw, self.run.evaluations_file
+        checkpoints.begin(folder, step)
+        checkpoints.save(folder, step, 0, self._state() | {"evaluations": file.stat().st_size if file.exists() else 0})
+        checkpoints.complete(folder, step, restarts=self._restarts)
 
     @property
     def _restarts(self) -> int:
@@ -174,6 +181,9 @@ class Life:
 
     def _resume(self, step: int) -> None:
         saved = checkpoints.load(self.run.path, step, 0, torch.device("cpu"))
+        if self.leads:  # later evaluations belong to steps that are taken again
+            kept = saved["journal"]["evaluations"] if "worker" in saved else saved["evaluations"]
+            RowWriter(self.run.evaluations_file, kept=kept).close()
         if "worker" not in saved:
             self._adopt(saved)
             return
@@ -206,7 +216,8 @@ class Life:
         self.recorder.catch_up()
         self.recorder.close()
         final = evaluate(parts, self.calibration, self.config.evaluation, self.x, last=True)
-        table, present = table_of(worker, [*self.recorder.totals(), worker.missed.time_s])
+        late_s = 0.0 if worker.modelled is None else worker.modelled.late_s
+        table, present = table_of(worker, [*self.recorder.totals(), late_s, worker.missed.time_s])
         worker.missed.time_s = float(table[present, -1].max())
         self.journal.rows.flush()
 
@@ -217,10 +228,11 @@ class Life:
         if not self.run.summary_file.exists():
             self._record(final)
             final["batch_norm"] = self.config.evaluation.batch_norm if parts.problem.buffers() else None
-            totals, staleness = table[present, :-1], worker.split.staleness
-            summary = summarise(self.config, totals, final, parts.iterations_per_epoch, staleness, self._restarts)
+            late = None if worker.modelled is None else float(table[present, -2].mean())
+            more = worker.split.staleness, self._restarts, late, worker.missed.summary(worker.size)
+            summary = summarise(self.config, table[present, :-2], final, parts.iterations_per_epoch, *more)
             write_json(self.run.path / "absences.json", {"absences": worker.missed.absences})
-            write_json(self.run.summary_file, summary | worker.missed.summary(worker.size))
+            write_json(self.run.summary_file, summary)
 
     def close(self) -> None:
         self.worker.close()

@@ -48,9 +48,9 @@ def _write_simulated(config: Config, folder: Path, device: torch.device) -> None
         for recorder in recorders:
             recorder.close()
     totals = torch.tensor([recorders[worker.rank].totals() for worker in workers if worker.task], dtype=torch.float64)
-    summary = summarise(config, totals, final, simulation.per_epoch, simulation.staleness)
-    if config.failures["collective"] == "continue":
-        summary |= workers[0].missed.summary(len(workers)) | {"time_lost_s": None}
+    goes_on = config.failures["collective"] == "continue"
+    missed = workers[0].missed.summary(len(workers)) | {"time_lost_s": None} if goes_on else None
+    summary = summarise(config, totals, final, simulation.per_epoch, simulation.staleness, missed=missed)
     write_json(RunFolder(folder).summary_file, summary)
     if replicas and lesson is None and not simulation.cluster.was_watched:
         lessons.keep(config, folder)

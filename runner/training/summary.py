@@ -26,6 +26,7 @@ def summarise(
     staleness: Mapping[int, int] | None = None,
     restarts: int = 0,
     late_s: float | None = None,
+    missed: Row | None = None,
 ) -> Row:
     """Return the summary of a run. The training time is that of the slowest worker.
 
@@ -34,6 +35,7 @@ def summarise(
         final: the scores of the last evaluation.
         staleness: the number of merged updates for each age in steps.
         late_s: the mean time by which emulated gradients overran their modelled duration.
+        missed: what failures have cost, if the run goes on without absent workers.
     """
     config, staleness = Config.of(config), staleness or {}
     merged, planned = sum(staleness.values()), configs.iterations(config, per_epoch)
@@ -43,8 +45,8 @@ def summarise(
     warm = totals[~totals[:, 1].isnan()]  # only workers that finished their warm-up know their time per iteration
     iteration_s, diverged_at = finite(float(warm.mean(0)[1])), finite(float(totals[:, -1].min()))
     choices, timing_only, has_cluster = config.choices, config.timing_only, config.launcher.has_cluster
-    gpu = gpu_of(config)
-    speed = throughput(config, config.global_batch_size / iteration_s, gpu) if iteration_s and not timing_only else {}
+    gpu, batch = gpu_of(config), config.global_batch_size * (missed or {}).get("present_share", 1)
+    speed = throughput(config, batch / iteration_s, gpu) if iteration_s and not timing_only else {}
     return {
         "identity": identity(config),
         "experiment": choices.get("experiment"),
@@ -89,4 +91,5 @@ def summarise(
         "bytes_sent": round(bytes_sent * config.gpus_per_worker),
         "restarts": restarts,
         **({} if late_s is None else {"late_s": late_s}),
+        **(missed or {}),
     }

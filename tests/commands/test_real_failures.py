@@ -11,6 +11,7 @@ from refusals import refused
 
 from distsgd.runner.config import conf_dir
 from distsgd.runner.identity import identity
+from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.board import Board
 
 pytestmark = pytest.mark.multiproc
@@ -111,8 +112,25 @@ def test_a_signal_to_all_saves_a_checkpoint_from_which_all_resume(tmp_path):
     assert all("checkpoint" in log.read_text() for log in run.folder.glob("log/rank-*.log"))
 
 
+def test_the_last_worker_saves_at_once_and_admits_nobody_after_a_signal(tmp_path):
+    run = Braking(tmp_path, "algorithm=diloco", "algorithm.period=590", "nodes=2")
+    card = run.signal(0, signal.SIGKILL)
+    until(lambda: run.board.card(0).get("name") not in (None, card["name"]), "it waits to be admitted")
+    for rank in (1, 0):
+        run.signal(rank, signal.SIGUSR2)
+    assert finish(run.process).status == 128 + signal.SIGUSR2
+    assert 4 < checkpoints.newest(run.folder)["step"] < 590
+
+
+def test_a_worker_that_is_always_killed_fails_the_run(tmp_path):
+    (tmp_path / "braked.py").write_text(f"{MODEL}\nif 'RANK' in os.environ:\n    os.kill(os.getpid(), 9)")
+    done = type_in(*RUN, *DILOCO, cwd=tmp_path)
+    assert done.status == 1
+    assert "SIGKILL" in done.stdout
+
+
 def test_a_run_that_loses_all_workers_does_not_start_again_from_scratch(tmp_path):
-    run = Braking(tmp_path, *DILOCO)
+    run = Braking(tmp_path, *DILOCO, "failures.detection_s=4")
     for number in (signal.SIGSTOP, signal.SIGKILL):
         for rank in (0, 1):
             run.signal(rank, number)

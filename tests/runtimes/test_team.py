@@ -36,6 +36,7 @@ def teams(folder, size, detection_s=60.0):
 @pytest.fixture(autouse=True)
 def _quick_beats(monkeypatch):
     monkeypatch.setattr("distsgd.runner.runtimes.elastic.team.LONGEST_BEAT_S", 0.02)
+    monkeypatch.setattr(joining, "SHORTEST_DEATH_S", 0.1)
 
 
 def against_gloo(folder, lengths):
@@ -126,11 +127,18 @@ def test_without_a_living_worker_only_a_checkpoint_helps(tmp_path, checkpoint):
         pass
     if checkpoint is None:
         with pytest.raises(RunFailedError, match="checkpoint_every"):
-            joined(seat(tmp_path, 0, 2))
+            joined(seat(tmp_path, 0, 2, 0.5))
     else:
-        team, start = joined(seat(tmp_path, 0, 2), checkpoint)
+        team, start = joined(seat(tmp_path, 0, 2, 0.5), checkpoint)
         team.close()
         assert start == checkpoint
+
+
+def test_a_member_that_can_be_heard_is_alive_without_its_card(tmp_path):
+    signs = joining._SignsOfLife(seat(tmp_path, 0, 2))
+    signs.changed_s -= 1000
+    assert signs.dead_for_s({1: "a name"}, {}) > 0
+    assert signs.dead_for_s({1: "a name"}, {1: "a name"}) < 0
 
 
 def test_only_one_proposal_for_a_view_is_accepted(tmp_path):

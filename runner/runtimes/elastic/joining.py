@@ -14,7 +14,7 @@ from distsgd.runner.runtimes.elastic.team import ExcludedError, Seat, Team, name
 State = dict[str, Any]  # tensors and plain containers
 START_S = 60.0  # a run starts without the workers that have not appeared by then; they join later
 DEAD_AFTER = 3  # the whole team counts as dead if no card has changed for this many times detection_s
-SHORTEST_DEATH_S = 8.0
+SHORTEST_DEATH_S = 4.0  # even if their cards are gone, because reading a card may fail once
 
 
 def join(
@@ -71,14 +71,14 @@ class _SignsOfLife:
     def __init__(self, seat: Seat) -> None:
         self.seat, self.times, self.changed_s = seat, list[object](), time.monotonic()
 
-    def are_gone(self, members: dict[int, str]) -> bool:
+    def dead_for_s(self, members: dict[int, str], reachable: dict[int, str]) -> float:
+        """Return for how long all members have counted as dead. It is negative while one may be alive."""
         cards = ((name, self.seat.board.card(rank)) for rank, name in members.items())
         times: list[object] = [card["time"] for name, card in cards if card.get("name") == name]
-        if times != self.times:
+        if times != self.times or not {*members.values()}.isdisjoint(reachable.values()):
             self.times, self.changed_s = times, time.monotonic()
-        return not times or time.monotonic() - self.changed_s > max(
-            SHORTEST_DEATH_S, DEAD_AFTER * self.seat.detection_s
-        )
+        patience_s = max(2 * SHORTEST_DEATH_S, DEAD_AFTER * self.seat.detection_s) if times else SHORTEST_DEATH_S
+        return time.monotonic() - self.changed_s - patience_s
 
 
 def _admitted(
@@ -99,11 +99,14 @@ def _admitted(
         if is_over() or time.monotonic() - connected_s > 2 * DEAD_AFTER * seat.detection_s:
             raise ExcludedError
         everyone = reachable | {team.rank: team.name}
+        for_the_rest_s = seat.detection_s if len(everyone) < seat.size else 0.0
         if view is NO_VIEW:
             is_time = len(everyone) == seat.size or time.monotonic() - begun_s > min(START_S, seat.timeout_s)
             if is_time and are_enough(len(everyone)) and team.refresh() is NO_VIEW:
                 team.change(view, everyone, f"{named(sorted(everyone))} started", checkpoint() or 0)
-        elif signs.are_gone(view.members) and are_enough(len(everyone)) and not is_over() and team.refresh() is view:
+        elif signs.dead_for_s(view.members, reachable) > for_the_rest_s and are_enough(len(everyone)):
+            if is_over() or team.refresh() is not view:
+                continue
             if (step := checkpoint()) is None:
                 raise RunFailedError(
                     "all workers that had the current state are gone, and there is no checkpoint; "
@@ -124,11 +127,10 @@ def _first_state(team: Team) -> State | int:
     donors = [team.links.peer(name) for name in before.members.values()]
 
     def arrived() -> Any:
-        if (
-            found := next((peer.inbox.pop(("state",)) for peer in donors if ("state",) in peer.inbox), None)
-        ) is not None:
-            return found[0]
-        if not {*before.members.values()} <= {*team.current().members.values()} or any(x.is_lost for x in donors):
+        for peer in donors:
+            if ("state",) in peer.inbox:
+                return peer.inbox.pop(("state",))[0]
+        if not {*before.members.values()} <= {*team.current().members.values()} or any(map(team.is_silent, donors)):
             raise ExcludedError  # the one who has left may be the donor
         return None
 

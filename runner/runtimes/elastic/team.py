@@ -81,7 +81,7 @@ class Team:
     def reachable(self) -> dict[int, str]:
         """Return the other workers that this one has heard from lately, members or not."""
         peers = {rank: self.links.peer(name) for rank, name in self._names.copy().items()}
-        return {rank: peer.name for rank, peer in peers.items() if peer.status and not self._is_silent(peer, 0.5)}
+        return {rank: peer.name for rank, peer in peers.items() if peer.status and not self.is_silent(peer, 0.5)}
 
     def waiting(self) -> dict[int, str]:
         """Return the workers that are connected to all members, and wait to be admitted."""
@@ -167,7 +167,8 @@ class Team:
             if self.links.peer(name).outbox.empty():
                 self.links.send(name, ("beat",), [status])
 
-    def _is_silent(self, peer: Peer, share: float) -> bool:
+    def is_silent(self, peer: Peer, share: float = 1.0) -> bool:
+        """Return whether a peer is lost, or has sent nothing for this share of detection_s."""
         return peer.is_lost or time.monotonic() - peer.heard_s > share * self.seat.detection_s
 
     def _exclude_the_silent(self) -> None:
@@ -175,9 +176,9 @@ class Team:
         if not self.has_state or view.members.get(self.rank) != self.name:
             return
         others = {rank: self.links.peer(name) for rank, name in view.members.items() if rank != self.rank}
-        quiet = sum(self._is_silent(peer, MAJORITY_FIRST / 2) for peer in others.values())
+        quiet = sum(self.is_silent(peer, MAJORITY_FIRST / 2) for peer in others.values())
         share = MAJORITY_FIRST if 2 * quiet < len(view.members) else 1 - self.beat_s / self.seat.detection_s
-        if gone := [rank for rank, peer in others.items() if self._is_silent(peer, share)]:
+        if gone := [rank for rank, peer in others.items() if self.is_silent(peer, share)]:
             staying = {rank: name for rank, name in view.members.items() if rank not in gone}
             self.change(view, staying, f"{named(gone)} left")
 
