@@ -11,6 +11,7 @@ import typer
 from distsgd.runner.commands.options import option, output_option, say, user_errors
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import require
+from distsgd.runner.runs.metrics import bytes_written
 
 LARGEST = 65_500  # pixels: the longest side of a JPEG
 
@@ -50,7 +51,7 @@ def pack(
             elif (draft := unfinished(packer.path)).exists():
                 say(f"{draft} is from another `experiments pack`; delete it unless that is still running")
         facts = (
-            f"{packer.count:,} images of {len(packer.listing.classes):,} classes, {path.stat().st_size / 1e6:,.1f} MB"
+            f"{packer.count:,} images of {len(packer.listing.classes):,} classes, {bytes_written(path.stat().st_size)}"
         )
         typer.echo(f"{path}{'' if why else ' is up to date'}: {facts}")
         typer.echo(f"train on it with: dataset=imagenet {shlex.quote(f'dataset.root={path}')}")

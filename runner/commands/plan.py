@@ -1,5 +1,6 @@
 """`experiments plan` estimates the training time of each method on a cluster, without running there."""
 
+import csv
 import math
 import re
 from collections.abc import Sequence
@@ -120,6 +121,20 @@ def _layer_overrides(words: list[str]) -> list[str]:
     return [f"cost.network={{_target_:distsgd.runner.training.proportions.of_shapes,shapes:{shapes}}}"]
 
 
+def _check_batch(cost: str, gpus: int, batch: str) -> None:
+    """Refuse a batch other than the one for which a cost preset states its time."""
+    from distsgd.runner.report.published import FOLDER
+
+    with (FOLDER / "gpu_throughput.csv").open(encoding="utf-8") as file:
+        row = next((row for row in csv.DictReader(file) if row["cost"] == cost), None)
+    if row is not None:
+        samples = gpus * int(row["preset_batch"])
+        sizes = sorted({samples, samples * int(row["sequence_length"] or 1)})
+        problem = f"cost={cost} is the time for {' samples or '.join(map(str, sizes))}{' tokens' * (len(sizes) - 1)}"
+        remedy = "use that batch, or add --seconds for yours"
+        require(quantity(batch, "--batch", "256") in sizes, "--batch", batch, problem, remedy)
+
+
 def _length(steps: str | None, samples: str | None, batch: str | None) -> float | None:
     """Return the steps of the whole run. For a number of samples, return the steps that one machine would need."""
     if samples is None and batch is None:
@@ -178,9 +193,13 @@ def plan(
         config = ways[0].asked.config
         if length is not None and samples is not None:
             length /= config.nodes  # the machines share the samples
+            if seconds is None:
+                _check_batch(str(config.choices.get("cost")), config.gpus_per_node, str(batch))
+        compression = f", compression={config.choices['compression']}" if "compression" in config.typed else ""
         title = (
             f"{config.nodes} nodes on links of {planning.speed(config.cluster['inter']['bandwidth'])}, "
             f"{1e3 * ways[0].asked.gradient_s:g} ms per gradient, model of {config.cost['message_bytes'] / 1e6:g} MB"
+            f"{compression}"
         )
         budget = planning.Budget(length, price_per_hour, watts)
         table = planning.table(ways, config.nodes, budget, title, left_out, hazard)

@@ -232,6 +232,8 @@ def outcome(summary: Row) -> str:
         time += " per epoch"
     if summary["clock"] == "wall" and (summary.get("images_per_s") or summary.get("tokens_per_s")):
         time += f"  {speed_written(summary, on_gpus='gpu' in summary)}"
+    if summary.get("steps_lost"):
+        time += f"; workers present {100 * summary['present_share']:.1f} %"
     if late := late_share(summary):
         time += f"; gradients took {100 * late:.0f} % longer than configured: raise launcher.slower"
     if summary.get("diverged_at") is not None:

@@ -13,6 +13,7 @@ from rich.table import Column
 
 from distsgd.runner.launchers.planned_runs import say
 from distsgd.runner.launchers.tail import Tail
+from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row, read_json
@@ -167,9 +168,14 @@ def shown(folder: Path, title: str, view: View, progress: Progress) -> Iterator[
 def _poll(progress: Progress, run: RunFolder, view: View, task: TaskID, done: threading.Event) -> Iterator[str]:
     """Update a run's bar. Yield a line for at most one evaluation per epoch, and after a long silence."""
     rows, evaluations = Tail(run.rows_file(0), new_only=True), Tail(run.evaluations_file, new_only=True)
+    board = Board(run.path)
+    members = board.newest()
     silence, printed_epoch, last = Silence(time.monotonic()), 0, False
     while not last:
         last = done.wait(POLL_S)
+        before, members = members, board.newest(members)
+        for number in range(max(1, before.number + 1), members.number + 1):
+            say(progress.console, f"{progress.tasks[-1].description}  {board.view(number).why}")
         evaluated, trained = evaluations.new(), rows.new()  # in this order, because a rank writes its rows first
         for evaluation in evaluated:
             view.trained([row for row in trained if row["step"] <= evaluation["step"]])

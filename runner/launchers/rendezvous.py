@@ -77,6 +77,7 @@ def wait_for_node_0(folder: Path, config: Config) -> None:
         RunFolder(folder).status() in ("running", "finished") or Board(folder).present() for _ in _polls(folder, config)
     ):
         raise _absent(folder, [0], config)
+    print("this machine trains now; `experiments status` shows the progress", flush=True)
 
 
 def publish_address(folder: Path, attempt: Row, host: str) -> None:

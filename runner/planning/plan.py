@@ -244,6 +244,7 @@ def _assumptions(config: Config) -> list[str]:
             notes.append(
                 f"Delays and overheads limit an all-reduce to {rate / link['bandwidth']:.0%} of the link speed."
             )
+    notes.append("Real links are often slower than their rating, so take these times as a good case.")
     return notes + [f"{note}." for note in caveats(config)]
 
 

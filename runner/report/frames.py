@@ -201,6 +201,8 @@ def check_values(option: str, values: Sequence[str] | None, frame: Frame) -> Non
         if value == "speedup_over_one" and value not in allowed:
             problem = "needs runs on one machine and on several, with the same data, model and length"
             raise ConfigError(option, value, problem, "repeat your run-experiment command with --baseline")
+        if value in ("mfu", "tflops_per_gpu") and value not in allowed:
+            raise ConfigError(option, value, "only runs on real GPUs have it", "use images_per_s or tokens_per_s")
         if value not in allowed:
             raise unknown_name(option, value, allowed)
 

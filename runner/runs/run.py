@@ -158,7 +158,9 @@ def read(folder: Path, group: str, inside: Container[str]) -> Run:
     status = state.get("status", "unknown")
     if not isinstance(status, str) or status == "finished":
         problem = f"{folder}: state.json says {status!r}, but there is no summary.json"
-    is_carried_on = "team" in inside and status in ACTIVE and Board(folder).present()  # by other machines
+    is_carried_on = "team" in inside and status in (*ACTIVE, "interrupted") and Board(folder).present()
+    if is_carried_on and status == "interrupted" and not submitted:  # only the first machine was stopped
+        status = "running"
     if status in ACTIVE and not (submitted or is_carried_on) and deserted(folder):  # a SLURM job needs no launcher
         status, state = "interrupted", state | {"reason": DESERTED}
     # A launcher makes log/ first, and holds the lock until it has written a state.

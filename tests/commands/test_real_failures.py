@@ -77,7 +77,8 @@ def test_the_simulator_gives_the_same_bits_for_the_same_absence(tmp_path, monkey
         assert "1 of 2 (not 1)" in type_in("status", "--json", command="experiments", cwd=tmp_path).stdout
         run.signal(victim, signal.SIGCONT)
     run.wait_for_return(card)
-    assert run.finished().status == 0
+    done = run.finished()
+    assert (done.status, f"worker {victim} left" in done.stdout) == (0, True)
     summary, absences = content(run.folder / "summary.json"), content(run.folder / "absences.json")["absences"]
     assert absences[0][0] == victim
     assert summary["steps_lost"] == sum(last - before for _, before, last in absences) > 0

@@ -364,3 +364,9 @@ def test_each_bucket_pays_a_long_delay():
     typed = ("cost.message_bytes=5242880000", "cost.first_bucket_bytes=26214400")  # 200 buckets
     near, far = (asked("allreduce", None, *typed, f"cluster.inter.latency_s={each}").step_s() for each in (0.01, 0.02))
     assert far - near == pytest.approx(200 * 6 * 0.01)
+
+
+@pytest.mark.parametrize(("more", "status"), [("--batch 32", 0), ("--batch 256", 2), ("--batch 256 --seconds 0.7", 0)])
+def test_a_cost_preset_is_for_its_own_batch(more, status, tmp_path, no_figure):
+    typed = f"cost=resnet50_v100_fp32 --methods allreduce --samples 1M {more} --figure {tmp_path}/a.png"
+    assert experiments(*typed.split()).exit_code == status
