@@ -5,6 +5,7 @@ import warnings
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
+import numpy as np
 import pytest
 import torch
 import torch.distributed as dist
@@ -81,8 +82,25 @@ def test_without_failures_nothing_changes(tmp_path):
             assert stats["bytes_sent"] == pytest.approx(counted["bytes_sent"], rel=0.02), method
 
 
+@on_ranks(2)
+def test_a_ddp_wrapper_and_accumulation(tmp_path):
+    results = []
+    for elastic in (False, tmp_path):
+        model, optimizer = wrapped("allreduce", nn.parallel.DistributedDataParallel(network()), elastic=elastic)
+        for step in optimizer.steps(3):
+            with model.no_sync():
+                loss_of(model, step + 10).backward()
+            loss_of(model, step).backward()
+            optimizer.step()
+            optimizer.zero_grad()
+        optimizer.finish()
+        results.append((vector(model).tolist(), optimizer.stats()["bytes_sent"]))
+    assert results[0] == results[1]
+
+
 def test_steps_counts_like_range(tmp_path):
     model, optimizer = alone(tmp_path)
+    optimizer.param_groups[0]["lr"] = np.cos(1.5)  # as a hand-written schedule may set it
     train(model, optimizer, 3)
     steps = optimizer.steps(5)
     assert next(steps) == 3

@@ -16,18 +16,18 @@ from pathlib import Path
 
 import torch
 
-from distsgd.errors import ConfigError, LoopError
+from distsgd.errors import ConfigError
 from distsgd.own_loop.averaging import Weights, average
 from distsgd.own_loop.checks import check_same
 from distsgd.own_loop.elastic import handover
 from distsgd.own_loop.elastic.place import Place
+from distsgd.own_loop.elastic.quorum import Quorum
 from distsgd.own_loop.elastic.stepper import TeamStepper
 from distsgd.own_loop.stepper import Boundary
-from distsgd.own_loop.watch import log
 from distsgd.runner.configuration.losses import gossips
-from distsgd.runner.runs.board import NO_VIEW, is_fresh
+from distsgd.runner.runs.board import is_fresh
 from distsgd.runner.runs.files import replacing
-from distsgd.runner.runtimes.elastic.joining import START_S, State, admit, join
+from distsgd.runner.runtimes.elastic.joining import State, admit, join
 from distsgd.runner.runtimes.elastic.team import BEATS_PER_CARD, LONGEST_BEAT_S
 from distsgd.runner.runtimes.missed import Missed
 
@@ -49,7 +49,6 @@ class Membership:
                 break
             self._earlier = self.training
         self.seat = place.seat(self.training)
-        self._patience_s = min(START_S, self.seat.timeout_s)
 
     def share(self, objects: Sequence[handover.Stateful]) -> None:
         self.shared = objects
@@ -114,36 +113,9 @@ class Membership:
 
     def _join(self) -> None:
         """Get the state of the living workers, the newest checkpoint of those who begin, or the final model."""
-        stepper, worker, board, begun_s = self.stepper, self.worker, self.seat.board, time.monotonic()
-        alone_since_s: float | None = None
-        has_said = False
-
-        def is_late() -> bool:
-            """Tell a worker of the finished training from one of a new training, to which all workers would come."""
-            is_time = time.monotonic() - begun_s > self._patience_s
-            return self._earlier is not None and is_time and board.newest() is NO_VIEW
-
-        def are_enough(count: int) -> bool:
-            nonlocal alone_since_s, has_said
-            if count == worker.size or board.newest() is NO_VIEW:
-                return count == worker.size or self._earlier is None
-            alone_since_s = alone_since_s or time.monotonic()
-            if (waited_s := time.monotonic() - alone_since_s) < self._patience_s or worker.draw:
-                return waited_s >= self._patience_s
-            problem = (
-                f"all workers of the training in {self.training} are gone, and rank {worker.rank} has no checkpoint"
-            )
-            if waited_s > self.seat.timeout_s:
-                raise LoopError(
-                    f"{problem}; load one before steps(), or start all {worker.size} workers to begin again"
-                )
-            if not has_said:
-                has_said = True
-                log.warning("distsgd: %s, so it waits for the others", problem)
-            return False
-
-        final = self.training / FINAL
-        if (joined := join(self.seat, lambda: 0, lambda: final.exists() or is_late(), are_enough)) is None:
+        stepper, worker, final = self.stepper, self.worker, self.training / FINAL
+        quorum = Quorum(self.seat, has_state=worker.draw > 0, follows_another=self._earlier is not None)
+        if (joined := join(self.seat, lambda: 0, lambda: final.exists() or quorum.is_late(), quorum.holds)) is None:
             self._end_with(final := final if final.exists() or self._earlier is None else self._earlier / FINAL)
             if not self.has_begun:
                 self._warn(

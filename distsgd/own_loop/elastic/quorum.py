@@ -1,0 +1,46 @@
+"""Decides whether the workers that are there may begin, if no living worker has a state."""
+
+import time
+
+from distsgd.errors import LoopError
+from distsgd.own_loop.watch import log
+from distsgd.runner.runs.board import NO_VIEW
+from distsgd.runner.runtimes.elastic.joining import START_S
+from distsgd.runner.runtimes.elastic.team import Seat
+
+
+class Quorum:
+    """In a used folder, only all workers together may begin from fresh weights.
+
+    `has_state` says that this worker has a checkpoint. `follows_another` says that an earlier training finished.
+    """
+
+    def __init__(self, seat: Seat, has_state: bool, follows_another: bool) -> None:
+        self.seat, self.has_state, self.follows_another = seat, has_state, follows_another
+        self._begun_s, self._patience_s = time.monotonic(), min(START_S, seat.timeout_s)
+        self._gone_s: float | None = None  # when this worker saw that all members are gone
+        self._has_said = False
+
+    def is_late(self) -> bool:
+        """Return whether this worker belongs to the finished training. All workers would have come to a new one."""
+        has_waited = time.monotonic() - self._begun_s > self._patience_s
+        return self.follows_another and has_waited and self.seat.board.newest() is NO_VIEW
+
+    def holds(self, count: int) -> bool:
+        seat = self.seat
+        if count == seat.size:
+            return True
+        if seat.board.newest() is NO_VIEW:
+            return not self.follows_another
+        self._gone_s = self._gone_s or time.monotonic()
+        if (waited_s := time.monotonic() - self._gone_s) < self._patience_s:  # another may have a newer checkpoint
+            return False
+        if self.has_state:
+            return True
+        problem = f"all workers in {seat.board.path.parent} are gone, and rank {seat.rank} has no checkpoint"
+        if waited_s > seat.timeout_s:
+            raise LoopError(f"{problem}; load one before steps(), or start all {seat.size} workers to begin again")
+        if not self._has_said:
+            self._has_said = True
+            log.warning("distsgd: %s, so it waits for the others", problem)
+        return False
