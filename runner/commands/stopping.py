@@ -56,8 +56,9 @@ def cancel(chosen: Mapping[Path, Row]) -> list[str]:
                 run.rewrite_state(before[folder], "interrupted", "cancelled by the user")
                 lines.append(f"{folder}: job {job['job']} cancelled")
         try:
-            for cluster, group in jobs.by_cluster(jobs.of(folder) or chosen[folder] for folder in before).items():
-                slurm.cancel([job["job"] for job in group], cluster)
+            current = jobs.each_job(jobs.of(folder) or chosen[folder] for folder in before)
+            for cluster, group in jobs.by_cluster(current).items():
+                slurm.cancel([job["job"] for job in group.values()], cluster)
         except QueueError:
             for folder, state in before.items():
                 write_json(RunFolder(folder).state_file, state)

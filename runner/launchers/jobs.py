@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from pathlib import Path
-from typing import cast
+from typing import TypeVar, cast
 
 from distsgd.runner.errors import QueueError
 from distsgd.runner.launchers import job_record, queue
@@ -23,6 +23,7 @@ from distsgd.runner.runs.run import ACTIVE
 
 CLOCK_SKEW_S = 5.0  # between nodes; a requeued job waits longer than this
 Key = tuple[str | None, str]  # a job's cluster and id
+K = TypeVar("K")
 
 
 def warn(message: str) -> None:
@@ -82,19 +83,19 @@ def _ask(
 ) -> dict[Key, queue.Job | set[str]]:
     """Return each job that is alive, and the final states of the others. Omit those of a cluster that is silent."""
     answers: dict[Key, queue.Job | set[str]] = {}
-    wanted = {_key(part) for folder in unexplained for part in job_record.parts(submitted[folder])}
-    for cluster, parts in by_cluster(submitted.values()).items():
+    wanted = each_job(submitted[folder] for folder in unexplained)
+    for cluster, parts in by_cluster(each_job(submitted.values())).items():
         try:
-            listed = queue.jobs({part["job"] for part in parts}, cluster)
+            listed = queue.jobs({job for _, job in parts}, cluster)
         except QueueError as error:
             say(f"{error}; showing the last state that each run recorded")
             continue
-        history = queue.history({part["job"] for part in parts if _key(part) in wanted} - listed.keys(), cluster)
-        for part in parts:
+        history = queue.history({job for _, job in parts.keys() & wanted} - listed.keys(), cluster)
+        for key, part in parts.items():
             entry = listed.get(part["job"])
             states = {entry.state} if entry else history.get(part["job"], set())
             current = states - queue.OVER - {queue.ELSEWHERE}
-            answers[_key(part)] = (entry or queue.Job(part["job"], min(current))) if current else states & queue.OVER
+            answers[key] = (entry or queue.Job(part["job"], min(current))) if current else states & queue.OVER
     return answers
 
 
@@ -102,15 +103,19 @@ def _key(part: Row) -> Key:
     return part.get("cluster"), part["job"]
 
 
-def by_cluster(records: Iterable[Row]) -> dict[str | None, list[Row]]:
-    """Group the jobs of several runs by their cluster. None stands for this machine's own cluster."""
-    parts = [part for record in records for part in job_record.parts(record)]
-    here = queue.cluster() if any(part.get("cluster") for part in parts) else None
-    groups: dict[str | None, list[Row]] = {}
-    for part in parts:
-        cluster = part.get("cluster") or os.environ.get("SLURM_CLUSTERS")  # older jobs do not record their cluster
-        groups.setdefault(None if cluster == here else cluster, []).append(part)
+def by_cluster(asked: Mapping[K, Row]) -> dict[str | None, dict[K, Row]]:
+    """Group jobs by their cluster. None stands for this machine's own cluster."""
+    here = queue.cluster() if any(job.get("cluster") for job in asked.values()) else None
+    groups: dict[str | None, dict[K, Row]] = {}
+    for key, job in asked.items():
+        cluster = job.get("cluster") or os.environ.get("SLURM_CLUSTERS")  # older jobs do not record their cluster
+        groups.setdefault(None if cluster == here else cluster, {})[key] = job
     return groups
+
+
+def each_job(records: Iterable[Row]) -> dict[Key, Row]:
+    """Return the jobs of several runs. A run with independent workers has more than one."""
+    return {_key(part): part for record in records for part in job_record.parts(record)}
 
 
 def _has_ended(folder: Path, part: Row) -> bool:

@@ -51,7 +51,7 @@ def queued(slurm: FakeSlurm, states: dict[str, str]) -> None:
 
 def output(run: RunFolder, job: str, text: str, written_s: int = 1) -> None:
     path = jobs.errors(run.path, {"job": job, "log": (run.job() or {})["log"]})
-    path.write_text(text)
+    path.write_text(text.replace("AT 2026", "AT 2126"))  # the samples must not be older than the submission
     os.utime(path, (written_s, written_s))
 
 
@@ -144,8 +144,8 @@ def test_a_run_lives_as_long_as_any_job_and_ends_as_the_last_one_did(slurm: Fake
     queued(slurm, {"1_1": "PENDING"})
     assert shown()[0] == "queued"
     queued(slurm, {})
-    output(run, "1_0", SCANCEL)
-    output(run, "1_1", TIME_LIMIT, written_s=2)
+    output(run, "1_0", GOES_ON + SCANCEL)
+    output(run, "1_1", GOES_ON + TIME_LIMIT, written_s=2)
     assert shown()[0] == "unknown"
     queued(slurm, {"1_2": "CANCELLED"})
     assert experiments("wait").exit_code == 1
@@ -185,7 +185,7 @@ def test_what_one_job_has_survived_does_not_count_as_its_end(slurm: FakeSlurm) -
     survived = GOES_ON + KILLED.partition("\n")[0] + "\nsrun: error: Node failure on n3\n"
     output(run, "1", survived)
     assert run.path in jobs.settle([run.path])
-    output(run, "1", survived + TIME_LIMIT.replace("2026", "2126"))
+    output(run, "1", survived + TIME_LIMIT)
     assert not jobs.settle([run.path])
     assert run.state()["reason"].startswith("time limit")
 

@@ -12,6 +12,7 @@ from test_independent_workers import ONE_JOB, slurm, submit  # noqa: F401
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.launchers import slurm_worker
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNNEEDED
+from distsgd.runner.launchers.slurm_task import WorkerTask
 from distsgd.runner.launchers.slurm_worker import Keeper
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.board import Board, View
@@ -117,6 +118,29 @@ def test_a_failure_is_recorded_and_stops_the_other_jobs(task: Task) -> None:
 
     assert task.serve(run, other) == task.serve(run, never) == 1
     assert (run.status(), run.state()["reason"], Path("unneeded").exists()) == ("failed", "a bug", True)
+
+
+def test_each_task_gives_its_worker_the_gpu_of_its_place(task: Task) -> None:
+    [run] = submit((*ONE_JOB, "gpus_per_node=2", "algorithm.worker=gpu"))
+    started = []
+
+    def supervise(folder: Path, ranks: list[int], *more: object) -> None:
+        started.append((ranks, more[-1]))
+        run.summary_file.write_text("{}")
+
+    task.patch.setattr(slurm_worker, "supervise", supervise)
+    for name, value in {"JOB_ID": "1", "PROCID": "3", "LOCALID": "1"}.items():
+        task.patch.setenv(f"SLURM_{name}", value)
+    WorkerTask(str(run.path))._serve(run)
+    assert started == [([3], 1)]
+
+
+def test_a_finished_run_is_copied_to_its_trackers(task: Task) -> None:
+    [run] = submit((*ONE_JOB, "tensorboard=true"))
+    copied = []
+    task.patch.setattr(slurm_worker.tracking, "catch_up", lambda _, folder: copied.append(folder))
+    task.serve(run, lambda _: run.summary_file.write_text("{}"), "1")
+    assert copied == [run.path]
 
 
 def test_a_job_that_was_replaced_touches_nothing(task: Task) -> None:
