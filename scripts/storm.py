@@ -125,10 +125,10 @@ def main() -> int:
         command = [sys.executable, "-c", "from distsgd.runner.main import main; main()", *typed, *real]
         run = subprocess.Popen([*command, "launcher.slower=1", f"results_dir={results}"], stdout=sys.stderr)
         stack.callback(run.terminate)
-        while not (views := [*Path(results).glob("runs/*/*/team/view-*")]):
+        while sum("begins" in log.read_text() for log in Path(results).glob("runs/*/*/log/rank-*.log")) < WORKERS:
             assert run.poll() is None, "the run did not start"
             time.sleep(0.2)
-        folder, began_s = views[0].parents[1], time.monotonic()
+        folder, began_s = next(Path(results).glob("runs/*/*/team")).parent, time.monotonic()
         done = rage(run, Board(folder), kinds, 0.85 * arguments.seconds)
         assert run.wait() == 0, "the run failed"
         minutes, summary = (time.monotonic() - began_s) / 60, RunFolder(folder).summary() or {}
