@@ -16,7 +16,7 @@ from torch import nn
 from distsgd import DistributedOptimizer
 from distsgd.errors import LoopError
 from distsgd.own_loop.elastic.place import Place
-from distsgd.runner.runtimes.elastic import team
+from distsgd.runner.runtimes.elastic import joining, team
 
 METHODS = {
     "allreduce": {},
@@ -34,6 +34,7 @@ METHODS = {
 @pytest.fixture(autouse=True)
 def _on_this_machine(monkeypatch):
     monkeypatch.setattr(team, "LONGEST_BEAT_S", 0.02)  # workers find each other sooner
+    monkeypatch.setattr(joining, "SHORTEST_DEATH_S", 0.1)
     monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
     for name in ("RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE", "SLURM_ARRAY_TASK_ID"):
         monkeypatch.delenv(name, raising=False)
@@ -141,8 +142,8 @@ def abandoned(folder):
 def test_a_lone_worker_needs_a_checkpoint_to_revive_a_training(tmp_path):
     saved = abandoned(tmp_path)
     with pytest.raises(LoopError, match="no checkpoint"):
-        next(alone(tmp_path, workers=2, timeout_s=0.3)[1].steps(10))
-    _, optimizer = alone(tmp_path, rank=1, workers=2, timeout_s=0.3)
+        next(alone(tmp_path, workers=2, timeout_s=0.3, detection_s=0.2)[1].steps(10))
+    _, optimizer = alone(tmp_path, rank=1, workers=2, timeout_s=0.3, detection_s=0.2)
     optimizer.load_state_dict(saved)
     assert next(optimizer.steps(10)) == 5
     optimizer.finish()

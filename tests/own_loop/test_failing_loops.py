@@ -21,6 +21,7 @@ from torch import nn
 from distsgd.own_loop.checks import checksum
 from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.files import read_rows, replacing
+from distsgd.runner.runtimes.elastic import joining
 
 pytestmark = pytest.mark.multiproc
 FORKS = multiprocessing.get_context("forkserver")
@@ -29,6 +30,7 @@ NEVER = 10**9
 
 def script(folder, rank, workers, method, settings, limits):
     warnings.simplefilter("error")
+    joining.SHORTEST_DEATH_S = 0.5
     os.environ.update(RANK=str(rank), WORLD_SIZE=str(workers), GLOO_SOCKET_IFNAME="lo")
     model = network(nn.BatchNorm1d(9), seed=os.getpid())
     model, optimizer = wrapped(method, model, adam, elastic=folder, detection_s=1, timeout_s=200, **settings)
