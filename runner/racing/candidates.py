@@ -92,8 +92,10 @@ def field(alone: Candidate, sync_steps: float, longest: int, uneven: bool) -> li
     return [*dict.fromkeys([*first, *periodic(16)])]
 
 
-def variations(candidate: Candidate, longest: int) -> Iterator[Candidate]:
+def variations(candidate: Candidate, longest: int, has_failures: bool = False) -> Iterator[Candidate]:
     """Yield the candidate with one setting changed at a time."""
+    if has_failures and candidate.get(PERIOD) and candidate.get("compression"):  # it may survive without compression
+        yield candidate.but({"compression": "none"})
     yield candidate.times_lr(2)
     if momentum := candidate.get(MOMENTUM):
         yield candidate.but({MOMENTUM: round((1 + momentum) / 2, 2)})
