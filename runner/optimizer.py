@@ -128,8 +128,17 @@ class LocalOptimizer:
 
     def forget(self) -> None:
         """Reset the optimizer's state, such as momentum."""
-        for optimizer in self.optimizer.inner if isinstance(self.optimizer, Muon) else [self.optimizer]:
+        for optimizer in self._stateful:
             optimizer.state.clear()
+
+    def memory(self) -> list[Tensor]:
+        """Return the vectors of the optimizer's state, in the same order on all workers."""
+        values = (value for each in self._stateful for state in each.state.values() for value in state.values())
+        return [value for value in values if isinstance(value, Tensor) and value.dim() > 0]
+
+    @property
+    def _stateful(self) -> list[torch.optim.Optimizer]:
+        return self.optimizer.inner if isinstance(self.optimizer, Muon) else [self.optimizer]
 
     @without_compiler()
     def state_dict(self) -> dict[str, Any]:

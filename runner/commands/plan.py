@@ -160,11 +160,11 @@ def plan(
     batch: Annotated[str | None, Option(help="Samples or tokens per step and machine, for --samples.")] = None,
     price_per_hour: Annotated[float | None, Option(help="Hourly price of one machine. Adds the total price.")] = None,
     watts: Annotated[float | None, Option(help="Power draw of one machine. Adds the total energy.")] = None,
+    table_format: Annotated[Format, Option("--format", help="Format of the table.")] = Format.terminal,
+    figure: Annotated[Path, Option(help="Where to save the plot of utilization against bandwidth.")] = Path("plan.png"),
     failures_per_hour: FailuresPerHour = None,
     restart_seconds: RestartSeconds = None,
     checkpoint_seconds: CheckpointSeconds = None,
-    table_format: Annotated[Format, Option("--format", help="Format of the table.")] = Format.terminal,
-    figure: Annotated[Path, Option(help="Where to save the plot of utilization against bandwidth.")] = Path("plan.png"),
 ) -> None:
     """Estimate each method's time per step, required bandwidth and total cost on a cluster.
 

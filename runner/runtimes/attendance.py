@@ -4,7 +4,7 @@ Before each mean, the workers vote on who is present and then average over those
 mini-batches, and its state is ignored. It still votes, which stands in for a service that monitors the workers.
 
 A worker leaves between two gradients and rejoins after a step with a mean over all workers. It then receives all
-vectors of another worker in one message and resets its local optimizer.
+vectors of another worker in one message. It resets its local optimizer, unless the method `shares_optimizer`.
 """
 
 import itertools
@@ -40,7 +40,7 @@ class Attendance:
             if self._returning is not None:
                 (source, back), self._returning = self._returning, None
                 if back and self._member.draw < self._member.draws:
-                    await self._hand_over(source, back)
+                    await self._hand_over(source, back, shares_optimizer(algorithm))
 
     def gradient(self, x: Vector, mean_over: Group | None = None) -> Composed[Vector]:
         return Composed(self._gradient(x, mean_over))
@@ -93,13 +93,15 @@ class Attendance:
             self._member.meet(Group(tuple(ranks)))
         return Group(tuple(ranks))
 
-    async def _hand_over(self, source: int, back: list[int]) -> None:
+    async def _hand_over(self, source: int, back: list[int], with_optimizer: bool) -> None:
         """Send the vectors of the algorithm's state and the network's statistics to the returning workers."""
         rank, buffers = self._member.rank, self._member.buffers()
         if rank != source and rank not in back:
             await self._worker.exchange({}, [], like=())  # keeps the exchange numbers equal on all workers
             return
         vectors = [*vectors_in(self._member.state), *(buffer for each in buffers for buffer in floating(each))]
+        if with_optimizer and self._member.optimizer is not None:
+            vectors += self._member.optimizer.memory()
         own = (torch.cat([torch.flatten(vector) for vector in vectors]),)
         if rank == source:
             await self._worker.exchange(dict.fromkeys(back, own), [], like=own)
@@ -109,7 +111,14 @@ class Attendance:
             for vector, part in zip(vectors, received.split([vector.numel() for vector in vectors]), strict=True):
                 vector.copy_(part.view_as(vector))
             self._member.set_buffers(buffers)
+        if not with_optimizer:
+            self._member.forget()
         self._member.come_back()
+
+
+def shares_optimizer(algorithm: Algorithm) -> bool:
+    """Workers that average only gradients stay equal only if their optimizers are equal too."""
+    return "gradients" in getattr(algorithm, "sends", ())
 
 
 def vectors_in(state: Any) -> Iterator[Tensor]:

@@ -202,8 +202,7 @@ class Member(ABC):
         """Prepare for means over the workers that are present. Absent workers call this too."""
 
     def come_back(self) -> None:
-        """Rejoin training with a reset optimizer."""
-        self.forget()
+        """Rejoin training."""
         self.is_away = False
 
     def merged(self, age: int) -> None:

@@ -20,6 +20,7 @@ from distsgd.runner.runs.divergence import ends_runs, has_diverged
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row, RowWriter, read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runtimes.attendance import shares_optimizer
 from distsgd.runner.runtimes.elastic.joining import State, admit, join
 from distsgd.runner.runtimes.elastic.sums import Sum, name_of
 from distsgd.runner.runtimes.elastic.team import ExcludedError, Seat, Team
@@ -170,6 +171,7 @@ class Life:
         return {
             "state": encode(copied(worker.state)),  # without messages in flight
             "x": self.x,
+            "optimizer": worker.optimizer.state_dict() if shares_optimizer(self.parts.algorithm) else None,
             "buffers": worker.buffers(),
             "counters": [worker.draw, worker.exchanges],
             "last_sum": last and tuple(last),  # another member may still ask for it
@@ -194,7 +196,7 @@ class Life:
         self.saved_at = step
 
     def _adopt(self, saved: State) -> None:
-        """Continue from another worker's state, with a new optimizer at its place in the schedule."""
+        """Continue from another worker's state, at its place in the schedule."""
         worker, device = self.worker, self.parts.problem.device
         state, self.x = tree_map_only(Tensor, lambda x: x.to(device, copy=True), (saved["state"], saved["x"]))
         worker.state = decode(state)
@@ -206,7 +208,10 @@ class Life:
         if saved["last_sum"]:
             worker.sums.remember(name_of(worker.everyone.ranks), Sum(*saved["last_sum"]))
         worker.set_buffers(saved["buffers"])
-        worker.optimizer.begin_again(worker.draw)
+        if saved["optimizer"] is None:
+            worker.optimizer.begin_again(worker.draw)
+        else:
+            worker.optimizer.load_state_dict(saved["optimizer"])
         worker.split.load(saved["split"])
         self.recorder.load(saved["recorder"])
         self.parts.clock.restart(saved["clock_s"])

@@ -82,6 +82,7 @@ def test_the_simulator_gives_the_same_bits_for_the_same_absence(tmp_path, monkey
     summary, absences = content(run.folder / "summary.json"), content(run.folder / "absences.json")["absences"]
     assert absences[0][0] == victim
     assert summary["steps_lost"] == sum(last - before for _, before, last in absences) > 0
+    assert summary["consensus_distance_max"] == 0
     assert [row["step"] for row in rows(run.folder / "evaluations.jsonl")] == [200, 400, 600]
     assert (run.folder / f"log/rank-0000{victim}.log").read_text().count("step 0") == 1
 

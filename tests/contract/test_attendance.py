@@ -72,6 +72,16 @@ def test_the_mean_is_of_those_that_are_there(monkeypatch):
     assert torch.equal(left[0], alone[0])
 
 
+@pytest.mark.parametrize("optimizer", ["sgd", "adamw", "muon"])
+def test_allreduce_workers_are_equal_again_after_a_return(monkeypatch, optimizer):
+    monkeypatch.setattr(simulation, "Attendance", ByStep)
+    monkeypatch.setitem(ABSENCES, 1, [(5, 10)])
+    size = (*VIRTUAL, "nodes=2", "epochs=1", "algorithm.worker=gpu", f"optimizer={optimizer}")
+    stayed, returned = simulated(Simulation(configure(*size, "algorithm=allreduce", CONTINUE), CPU), STEPS)
+    assert not torch.equal(stayed[8], returned[8])
+    assert torch.equal(stayed[12:], returned[12:])
+
+
 def test_evaluations_leave_out_who_is_away(monkeypatch, tmp_path):
     """The absent worker has different parameters, so the consensus distance is zero only if it is left out."""
     monkeypatch.setattr(simulation, "Attendance", ByStep)

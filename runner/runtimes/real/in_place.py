@@ -66,6 +66,10 @@ class InPlaceSteps:
         flat.count_step()
         return x
 
+    def look_again(self) -> None:
+        """Call this after the flat optimizer has taken steps of its own."""
+        self._shared = None
+
     def _share(self, state: dict[str, Tensor]) -> None:
         self._shared, parameters = state, self.problem.parameters
         for name, value in state.items():

@@ -181,6 +181,8 @@ class ProcessWorker(Member):
     def come_back(self) -> None:
         super().come_back()
         self._reducer = None  # the others have made a new one meanwhile
+        if self.in_place is not None:
+            self.in_place.look_again()
 
     # -- computing -------------------------------------------------------------------------------------------------
 
