@@ -46,7 +46,7 @@ LEVELS = [1 / 2, 1 / 1.25, 1 / 1.05, 1 / 1.01, 1.01, 1.05, 1.25, 2]
 KILLED = "nodes=4 gpus_per_node=1 cluster=cloud_10g cluster.reduction=gloo cost.seconds_per_gradient=0.2"
 TRAINED = "algorithm=diloco dataset=digits model=mlp model.hidden=[6000] batch_size=8"
 CELLS = ((5, 1.25e8), (25, 1.25e6))  # the interval, and bytes per second
-CALM_S, GAP_S, GAPS = 80, 12, 7  # a run's length without failures, and the mean time to the next kill
+CALM_S, GAP_S, GAPS = 90, 18, 5  # a run's length without failures, and the mean time to the next kill
 
 
 def mapped_jobs() -> dict[tuple[int, float], Job]:
@@ -100,9 +100,9 @@ def draw_map() -> None:
 class Killer(threading.Thread):
     """Kills a worker of one run, waits until a new process is ready in its place, and then until the next kill."""
 
-    def __init__(self, folder: Path, survives: bool, gaps_s: list[float]) -> None:
+    def __init__(self, folder: Path, survives: bool, steps: int, gaps_s: list[float]) -> None:
         super().__init__(daemon=True)
-        self.folder, self.survives, self.gaps_s = RunFolder(folder), survives, gaps_s
+        self.folder, self.survives, self.steps, self.gaps_s = RunFolder(folder), survives, steps, gaps_s
         self.restarts_s: list[float] = []
         self.seconds = math.nan  # from the first step to the last
 
@@ -124,7 +124,9 @@ class Killer(threading.Thread):
 
     @property
     def is_over(self) -> bool:
-        return self.folder.summary_file.exists()
+        """Whether the last step is done. The final evaluation does not count."""
+        has_ended = self.folder.evaluating_file.exists() or self.folder.summary_file.exists()
+        return has_ended or Board(self.folder.path).card(0).get("step") == self.steps
 
     def _ready(self, rank: int, but: int | None = None) -> int | None:
         """Wait for a process that is ready to train, and return its pid. A run that restarts names only rank 0."""
@@ -137,20 +139,22 @@ class Killer(threading.Thread):
 
 
 def train(words: list[str], steps: int, gaps_s: list[float]) -> tuple[dict[str, Any], Killer]:
-    """Start the run again until it has finished, and kill its workers meanwhile."""
+    """Start the run again until it has finished, and kill its workers meanwhile. A failed run has no summary."""
     with tempfile.TemporaryDirectory() as folder:
         length = f"steps={steps} evaluation.every_steps={steps} launcher=emulated launcher.slower=1"
         [(given, typed)] = compose([*words, *length.split(), f"results_dir={folder}"])
         config = resolve(given)
-        killer = Killer(run_folder(config), "failures.collective=continue" in words, gaps_s)
+        killer = Killer(run_folder(config), "failures.collective=continue" in words, steps, gaps_s)
         killer.start()
-        for _ in range(5 * GAPS):
-            if (status := run_all([(config, typed)], Console(quiet=True))) > 1:  # Ctrl-C
+        for _ in range(1 if killer.survives else 10 * GAPS):
+            if (status := run_all([(config, typed)], Console(stderr=True, quiet=not killer.survives))) > 1:  # Ctrl-C
                 raise SystemExit(status)
             if summary := killer.folder.summary():
                 killer.join()
+                if killer.survives:  # its clock never stops, and is more precise than the cards
+                    killer.seconds = summary["training_time_s"]
                 return summary, killer
-        raise SystemExit(f"the run never finished: {' '.join(words)}")
+        return {}, killer
 
 
 def check_cell(interval: int, bandwidth: float) -> None:
@@ -162,30 +166,38 @@ def check_cell(interval: int, bandwidth: float) -> None:
     gaps_s = [-GAP_S * math.log((place + 0.5) / GAPS) for place in range(GAPS)]  # the quantiles of random gaps
     random.Random(0).shuffle(gaps_s)
     every = restarting(job, Hazard(3600 / GAP_S / job.nodes, 1)).checkpoint_every
-    _, calm = train(words, steps, [math.inf])
-    share, cell = steps * job.step_s / calm.seconds, f"| {interval} | {speed(bandwidth)}"
-    print(f"{cell} | no failures | 0 | {calm.seconds:.0f} | – | 100 | {100 * share:.0f} |", flush=True)
-    for setting in (f"checkpoint_every={every}", "failures.collective=continue"):
-        summary, killer = train([*words, setting], steps, gaps_s)
+    _, calm = train(words, few := interval * (steps // interval // 3), [math.inf])
+    share, cell = few * job.step_s / calm.seconds, f"| {interval} | {speed(bandwidth)}"
+    print(f"{cell} | no failures | 0 | {calm.seconds:.0f} | – | 100 | {100 * share:.0f} | – |", flush=True)
+    settings = [f"checkpoint_every={every}", "failures.collective=continue"]
+    for setting in settings:
+        summary, killer = train([*words, *setting.split()], steps, gaps_s)
+        if not summary:  # all workers with the state may be gone, so try once more with checkpoints
+            print(f"{cell} | `{setting}` | – | failed | – | – | – | – |", flush=True)
+            settings += [] if "checkpoint" in setting else [f"{setting} checkpoint_every={interval}"]
+            continue
         kills, restart_s = len(killer.restarts_s), fmean(killer.restarts_s)
         running_s = job.nodes * killer.seconds - kills * restart_s * (1 if killer.survives else job.nodes)
         hazard = Hazard(3600 * kills / running_s, restart_s, detection_s=0)
         expected = surviving(job, hazard) if killer.survives else restarting(job, hazard, every)
-        share = summary.get("present_share", 1) * steps * job.step_s / killer.seconds
+        present = summary.get("present_share", 1)
+        share = present * steps * job.step_s / killer.seconds
         print(
             f"{cell} | `{setting}` | {kills} | {killer.seconds:.0f} | {restart_s:.1f} | "
-            f"{100 * expected.share:.0f} | {100 * share:.0f} |",
+            f"{100 * expected.share:.0f} | {100 * share:.0f} | {100 * expected.present:.0f} / {100 * present:.0f} |",
             flush=True,
         )
 
 
 def check_kills() -> None:
     print(f"\n## Real kills\n\n`{TRAINED} {KILLED} launcher=emulated`, one run per row.")
-    print("The model gets each run's own failure rate and time to restart. 100 % is the simulator without failures.\n")
-    print("| interval | link | strategy | kills | run (s) | restart (s) | model (%) | measured (%) |")
-    print("|--:|--:|---|--:|--:|--:|--:|--:|")
+    print("The model gets each run's own failure rate and time to restart. 100 % is the simulator without failures.")
+    print("`present` is the share of the steps that reached the model, predicted / measured.\n")
+    print("| interval | link | strategy | kills | run (s) | restart (s) | model (%) | measured (%) | present (%) |")
+    print("|--:|--:|---|--:|--:|--:|--:|--:|--:|")
     for cell in CELLS:
         check_cell(*cell)
+    print(f"\nThe load average over the last 15 minutes was {os.getloadavg()[2]:.0f}, on {os.cpu_count()} cores.")
 
 
 def main() -> None:
