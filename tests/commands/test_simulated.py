@@ -110,7 +110,7 @@ def test_a_run_for_the_time_only(tmp_path: Path, here: Here) -> None:
     assert here(*TIMING, "nodes=8", "problem.train_samples=800", "cost.overlap_backward=false").status == 0
     run = the_run(tmp_path)
     summary = content(run / "summary.json")
-    assert set(summary) | {"batch_norm"} == SUMMARY_KEYS
+    assert set(summary) | {"batch_norm"} == SUMMARY_KEYS - {"images_per_s", "images_per_s_per_gpu"}
     assert summary["time_as_for"] == "ResNet-50 on V100"
     assert summary["dataset"] is summary["model"] is None
     scores = [key for key in summary if key.startswith(("top1", "loss", "consensus"))]

@@ -102,7 +102,7 @@ def recorded(folder: Path) -> tuple[list[dict[str, Any]], dict[str, Any]]:
     evaluations = [{k: v for k, v in json.loads(line).items() if k not in ("time_s", "clock")} for line in lines]
     summary = json.loads((folder / "summary.json").read_text())
     of_time = {"identity", "launcher", "clock", "cluster", "cost", "failures", "time_as_for", "backend", "settings"}
-    return evaluations, {k: v for k, v in summary.items() if k not in of_time and not k.endswith("_s")}
+    return evaluations, {k: v for k, v in summary.items() if k not in of_time and not k.endswith(("_s", "_s_per_gpu"))}
 
 
 TEXT = (
