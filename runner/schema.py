@@ -224,7 +224,8 @@ class Settings(_Attributes, dict[str, Any]):
     @property
     def is_elastic(self) -> bool:
         """Whether real processes may fail and return. A failure plan only makes them pretend to."""
-        return self.failures.get("collective") == "continue" and not (self.launcher.simulated or self.failures["plan"])
+        failures = self.get("failures", {})
+        return failures.get("collective") == "continue" and not (self.launcher.simulated or failures["plan"])
 
     @property
     def detection_s(self) -> float:
