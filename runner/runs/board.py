@@ -37,8 +37,7 @@ class Board:
         self.path = folder / "team"
 
     def write_card(self, rank: int, **card: Any) -> None:
-        with writing(self.path):
-            self.path.mkdir(parents=True, exist_ok=True)
+        self._create()
         process = {"machine": platform.node(), "pid": os.getpid(), "time": time.time()}
         write_json(self._card_file(rank), {"rank": rank, **process, **card})
 
@@ -64,6 +63,7 @@ class Board:
 
     def propose(self, view: View) -> bool:
         """Create a view, unless another worker has just used its number. Return whether it was created."""
+        self._create()  # a lone worker may be faster than its first card
         draft = self.path / f".draft-{uuid.uuid4().hex}"
         write_json(draft, view._replace(members=dict(sorted(view.members.items())))._asdict() | {"time": time.time()})
         try:
@@ -87,6 +87,10 @@ class Board:
             return False
         time.sleep(REWRITTEN_S)
         return any(self.card(rank) not in (card, {}) for rank, card in before.items())
+
+    def _create(self) -> None:
+        with writing(self.path):
+            self.path.mkdir(parents=True, exist_ok=True)
 
     def _card_file(self, rank: int) -> Path:
         return self.path / f"worker-{rank:05d}.json"

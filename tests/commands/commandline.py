@@ -144,7 +144,8 @@ def finish(process: Command | subprocess.Popen[str]) -> Done:
         until(lambda: not session(process.pid), "no process is left")
     finally:
         for pid in session(process.pid):
-            os.kill(pid, 9)
+            with contextlib.suppress(ProcessLookupError):  # it may have been ending
+                os.kill(pid, 9)
     assert process.returncode is not None
     return Done(process.returncode, stdout, stderr)
 

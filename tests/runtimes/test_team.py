@@ -142,7 +142,7 @@ def test_a_member_that_can_be_heard_is_alive_without_its_card(tmp_path):
 
 
 def test_only_one_proposal_for_a_view_is_accepted(tmp_path):
-    (board := Board(tmp_path)).write_card(0)
+    board = Board(tmp_path)  # without a card, so its folder does not exist yet
     with ThreadPoolExecutor(8) as pool:
         accepted = [*pool.map(board.propose, (View(0, {rank: "a name"}) for rank in range(8)))]
     assert accepted.count(True) == 1
