@@ -94,7 +94,8 @@ def _admitted(
         view, reachable = team.view, team.reachable()
         if team.failure is not None:
             raise team.failure
-        if {*view.members.values()} <= {*reachable.values()}:
+        may_begin = reachable and signs.dead_for_s(view.members, reachable) > 0  # others may be counting on this name
+        if may_begin or {*view.members.values()} <= {*reachable.values()}:
             connected_s = time.monotonic()
         if is_over() or time.monotonic() - connected_s > 2 * DEAD_AFTER * seat.detection_s:
             raise ExcludedError
