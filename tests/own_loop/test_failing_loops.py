@@ -152,14 +152,16 @@ def test_a_killed_and_a_frozen_worker_return(workers, method, settings, equal_ev
 
     os.kill(workers.processes[1].pid, signal.SIGSTOP)
     workers.train(0, 2)
-    os.kill(workers.processes[1].pid, signal.SIGCONT)
+    missed = range(workers.step_of(1) + 1, min(map(workers.step_of, (0, 2))))
+    os.kill(workers.processes[1].pid, signal.SIGCONT)  # it may end a step before it learns that it was left out
     workers.train(0, 1, 2)
     stats = workers.finish()
     assert stats["steps_lost"] >= 8
     assert stats["present_share"] == pytest.approx(1 - stats["steps_lost"] / (3 * stats["steps"]), abs=0.05)
     assert stats["time_lost_s"] > 0
     if equal_every:  # so the optimizer, the scaler and the outer momentum were handed over too
-        met = {(row["step"], row["x"]) for k in range(3) for row in workers.rows(k) if row["step"] % equal_every == 0}
+        rows = [row for k in range(3) for row in workers.rows(k) if k != 1 or row["step"] not in missed]
+        met = {(row["step"], row["x"]) for row in rows if row["step"] % equal_every == 0}
         assert len(met) == len(dict(met))
 
 
