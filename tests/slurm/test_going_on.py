@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from commands.commandline import content, runs, the_run, type_in
 from continued import fields, last_parts, numbers
+from slurm.waiting import until
 
 from distsgd.runner.runs import checkpoints
 
-PATIENCE_S = 300
 BOX = Path(__file__).parents[2] / "scripts/slurm_box"
 RUN = ("nodes=2", "gpus_per_node=1", "device=cpu", "model.hidden=[16]", "batch_size=8", "epochs=12")
 RUN = (*RUN, "evaluation.every=4", "optimizer.weight_decay=0.01", "checkpoint_every=20")
@@ -45,15 +45,6 @@ def kill_node(run: Path) -> None:
 
 def job(run: Path) -> str:
     return str(content(run / "job.json")["job"])
-
-
-def until(true: Callable[[], bool], run: Path) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while not true():
-        state = content(run / "state.json")
-        assert state["status"] not in ("failed", "interrupted"), state
-        assert time.monotonic() < deadline, state
-        time.sleep(0.1)
 
 
 def disturbed(method: tuple[str, ...], happens: Callable[[Path], None], folder: Path, *more: str) -> Path:

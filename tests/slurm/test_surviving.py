@@ -3,18 +3,17 @@
 import os
 import signal
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from commands.commandline import content, the_run, type_in
+from slurm.waiting import until
 
 from distsgd.runner.launchers import queue
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.board import Board
 
-PATIENCE_S = 300
 BOX = Path(__file__).parents[2] / "scripts/slurm_box"
 RUN = ("algorithm=local_sgd", "failures.collective=continue", "nodes=3", "gpus_per_node=1", "device=cpu")
 RUN = (*RUN, "model._target_=paced.Paced", "steps=1600", "evaluation.every_steps=800")
@@ -40,15 +39,6 @@ def submit(folder: Path, *more: str) -> str:
     done = type_in(*RUN, *more, cwd=folder)
     assert done.status == 0, done.stderr
     return done.stdout
-
-
-def until(true: Callable[[], object], run: Path) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while not true():
-        state = content(run / "state.json")
-        assert state["status"] not in ("failed", "interrupted"), state
-        assert time.monotonic() < deadline, state
-        time.sleep(0.1)
 
 
 def until_present(run: Path, *ranks: int) -> None:
