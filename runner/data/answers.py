@@ -1,12 +1,16 @@
 """Read the label files of ImageNet and Tiny ImageNet, whose validation images are not sorted into classes."""
 
+import csv
+import itertools
+import re
 from pathlib import Path
 
+from distsgd.runner.data.records import MOST_TITLE_LINES, SEPARATORS
 from distsgd.runner.errors import DataError
 from distsgd.runner.text import read_text
 
 TINY = "val_annotations.txt"
-KAGGLE = "LOC_val_solution.csv"
+KAGGLE, KAGGLE_COLUMNS = "LOC_val_solution.csv", ("imageid", "predictionstring")
 NUMBERS, SYNSETS = "ILSVRC2012_validation_ground_truth.txt", "meta.mat"
 DEVKIT = ("", "data", "ILSVRC2012_devkit_t12/data")
 
@@ -19,7 +23,7 @@ def published_labels(folder: Path) -> tuple[Path, dict[str, str]]:
     for path in filter(Path.is_file, readers):
         try:
             return path, readers[path](path)
-        except (LookupError, TypeError, ValueError) as error:
+        except (LookupError, TypeError, ValueError, csv.Error) as error:
             raise DataError(path, ..., f"cannot be read as a label file ({error})") from error
     remedy = (
         "sort its images into val/<class>/, with the same classes as in train/. For ImageNet, you can instead put "
@@ -36,8 +40,18 @@ def _tiny(path: Path) -> dict[str, str]:
 
 def _kaggle(path: Path) -> dict[str, str]:
     """Read a CSV file of image names and predictions. A prediction starts with the class."""
-    lines = [line.split(",") for line in read_text(path).splitlines()[1:] if line.strip()]
-    return {line[0]: line[1].split()[0] for line in lines}
+    lines = read_text(path).splitlines()
+    for (at, line), separator in itertools.product(enumerate(lines[:MOST_TITLE_LINES]), SEPARATORS):
+        names = [re.sub(r"[\W_]", "", name).lower() for name in line.split(separator)]
+        if {*KAGGLE_COLUMNS} <= {*names}:
+            image, prediction = map(names.index, KAGGLE_COLUMNS)
+            table = csv.reader(lines[at + 1 :], delimiter=separator, skipinitialspace=True)
+            filled = (row for row in table if len(row) > max(image, prediction) and row[prediction].strip())
+            return {row[image].strip(): row[prediction].split()[0] for row in filled}
+    # Release 2 took the first two columns, whatever their names.
+    if (rows := [line.split(",") for line in lines[1:] if line.strip()]) and all(len(row) > 1 for row in rows):
+        return {row[0]: row[1].split()[0] for row in rows}
+    raise LookupError("it needs a header with the columns ImageId and PredictionString")
 
 
 def _devkit(path: Path) -> dict[str, str]:

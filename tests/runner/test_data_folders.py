@@ -227,6 +227,21 @@ def test_validation_images_in_one_folder_are_sorted_by_the_published_list(publis
     assert f"labels are read from {root.parent}" in note
 
 
+@pytest.mark.parametrize(
+    ("header", "row"),
+    [
+        ("ImageId;PredictionString", "{};{} 1 2"),
+        ("sep=\t\nLabels\n\nimage id\tprediction string", "{}\t{} 1 2\n\t"),
+        ('"","PredictionString", "ImageId"', '"7","{1} 1 2", "{0}"'),
+        ("file,class", "{},{}"),
+    ],
+)
+def test_kaggles_list_may_come_from_a_spreadsheet(header, row, root):
+    lines = [header, *(row.format(*each) for each in flat(root).items())]
+    (root / "LOC_val_solution.csv").write_text("\n".join(lines))
+    assert listed(root).val.labels.tolist() == LABELS["val"]
+
+
 def test_without_a_list_it_is_said_which_would_do(root):
     flat(root)
     with refused(root / "val", mentions=("val/<class>/", "LOC_val_solution.csv", "meta.mat"), kind=DataError):
