@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 from importlib.util import find_spec
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.errors import ConfigError, RunFailedError
 from distsgd.runner.schema import Config
@@ -23,6 +23,12 @@ def speedups_on(config: Config, device: torch.device) -> set[str]:
     if device.type != "cuda":  # a parameter server, or precision=bfloat16 on a CPU
         return {*config.speedups} & {"bfloat16"}
     return {*config.speedups} - (NEED_AMPERE if torch.cuda.get_device_capability(device) < (8, 0) else set())
+
+
+def dataset_on(dataset: Any, config: Config, device: torch.device, dtype: torch.dtype) -> Any:
+    """Return the dataset with its batches on the device, and made there as far as the speed-ups allow."""
+    dataset = dataset.to(device, dtype)
+    return dataset.scaling_on_device() if "crops" in speedups_on(config, device) else dataset
 
 
 def precision_on(config: Config, device: torch.device) -> str:

@@ -5,7 +5,8 @@
 
 1. `experiments doctor --gpu` compares every synchronous method with the CPU, in float64.
 2. Ten methods run with the default precision, on two processes that share one GPU.
-3. ResNet-50 and GPT-2 take turns with a hand-written loop that has the same model, batches and speed-ups.
+3. The GPU scales and flips a batch of images as the loaders would.
+4. ResNet-50 and GPT-2 take turns with a hand-written loop that has the same model, batches and speed-ups.
 
 The first two run while the models compile. The exit status is 1 if a check fails or a target is missed.
 """
@@ -18,7 +19,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -33,6 +34,8 @@ from torch.nn.functional import cross_entropy
 from distsgd.runner import version
 from distsgd.runner.commands.gpu_numbers import final_losses
 from distsgd.runner.configuration.factories import make_model
+from distsgd.runner.data.boxes import BoxCutter, Boxes
+from distsgd.runner.data.cropping import Crops
 from distsgd.runner.precision import compiles, precision_on
 from distsgd.runner.runs.throughput import peak_flops, speed_written, throughput
 from distsgd.runner.schema import Config
@@ -69,6 +72,26 @@ def methods(names: list[str], device: str, folder: Path) -> list[Line]:
         else:
             lines.append((abs(a - b) <= TOLERANCE * b, f"{name}: loss {a:.4f}, and {b:.4f} in float32 on a CPU"))
     return lines
+
+
+class Noise:
+    """A `Store` of images with the size that `experiments pack` gives them."""
+
+    def pixels(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
+        return (np.random.default_rng(number).integers(256, size=(256, 341, 3), dtype=np.uint8) for number in numbers)
+
+
+def scaling(device: str, count: int) -> Line:
+    expected = torch.from_numpy(Crops(Noise(), 224, 256, augment=True).read(0, 0, range(count)))
+    boxes = Boxes(*(each.to(device) for each in BoxCutter(Noise(), 224).read(0, 0, range(count))))
+    dtype, seconds = torch.float16 if device == "cuda" else torch.float32, []
+    for _ in range(5):
+        start_s = time.perf_counter()
+        found = boxes.scaled(224, dtype)
+        getattr(torch, device).synchronize()
+        seconds.append(time.perf_counter() - start_s)
+    error, took = float((found.cpu() - expected).abs().max()), f"{1e3 * min(seconds):.1f} ms"
+    return error <= 2, f"crops: {count} images take {took}, and differ from the CPU's by {error:.1f} of 255"
 
 
 def models(device: str, folder: Path) -> dict[str, str]:
@@ -172,6 +195,7 @@ def checks(device: str, folder: Path) -> Iterator[Line]:
                 yield False, f"{name}: {type(error).__name__}: {error}"
         for other in others:
             yield from other.result()
+    yield scaling(device, 256 if is_real else 4)
     for pair in pairs:
         yield from pair.measure(turns=7)
     dist.destroy_process_group()

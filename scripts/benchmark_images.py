@@ -92,6 +92,7 @@ def plain_batches(root: Path, floats: bool) -> Iterator[Any]:
 def our_batches(settings: dict[str, Any], floats: bool) -> Iterator[Any]:
     data = imagenet(**settings, loader_processes=1)
     if not floats:
+        data = data.scaling_on_device() if data.can_scale_on_device else data
         data.finish = lambda pixels, labels: (pixels, labels)  # type: ignore[method-assign]
     with closing(data.batches(GlobalBatches(data.train_labels, 0, 1, BATCH), 0, 0)) as batches:
         yield from map(batches, itertools.count())
@@ -122,9 +123,12 @@ def speed(scratch: Path) -> None:
         "An image takes {:.0f} kB packed and {:.0f} kB decoded.".format(*packed),
         f"Medians of {ROUNDS} turns, and their range.",
     )
-    for floats, title in ((True, "normalised on the CPU"), (False, "as bytes, for a GPU to normalise")):
+    for floats, title in ((True, "all on the CPU"), (False, "the CPU's part, beside a GPU")):
         streams = {"ImageFolder + DataLoader": plain_batches(root, floats)}
         streams |= {name: our_batches(settings, floats) for name, settings in ours.items()}
+        if not floats:
+            for name in [*ours][1:]:
+                streams[f"{name}, reader=cpu"] = our_batches(ours[name] | {"reader": "cpu"}, floats)
         rounds = np.array([[rate(each) for each in streams.values()] for _ in range(1 + ROUNDS)])[1:]
         print(f"\n{title:34}{'images/s':>9}  times the first row")
         for name, rates, gains in zip(streams, rounds.T, rounds.T / rounds[:, 0], strict=True):
@@ -212,8 +216,8 @@ def learning(scratch: Path) -> None:
     write(root, 4, (200, 125), lambda label, _: stripes(random, label))
     print(f"\nFour classes of stripes: 800 + 500 JPEGs of 80x60, packed at 37, crops of 32, {EPOCHS} epochs.")
     print(f"Mean and standard deviation of {SEEDS} seeds.\n\n{'':24}{'top-1 (%)':>12}{'loss':>17}")
-    for name, settings in readers(root, 37).items():
-        data = imagenet(**settings, crop=32, resize=37, loader_processes=0)
+    every = {name: imagenet(**each, crop=32, resize=37, loader_processes=0) for name, each in readers(root, 37).items()}
+    for name, data in (every | {"packed, as with a GPU": every["packed"].scaling_on_device()}).items():
         top1, loss = zip(*(trained(data, seed) for seed in range(SEEDS)), strict=True)
         print(f"{name:24}{mean(top1):6.1f} ± {stdev(top1):.1f}{mean(loss):9.3f} ± {stdev(loss):.3f}", flush=True)
 

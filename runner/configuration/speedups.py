@@ -57,10 +57,13 @@ def choose(config: Config, model: Node, dataset: "Dataset", steps: int) -> None:
         "channels_last": found.takes_channels_last and not config.problem.batched,
         "compile": may_compile and is_long and not found.has_dropout,
         "in_place": True,
+        "crops": getattr(dataset, "can_scale_on_device", False),
     }
     left_to_us = {name for name in suits if OVERRIDES.get(name) not in config.typed or name == config.precision}
     config["speedups"] = chosen = [name for name in suits if suits[name] and name in left_to_us]
     parts = [f"{', '.join(WORDS[name] for name in chosen if name in WORDS)} on GPUs that have bfloat16 (not V100, T4)"]
+    if "crops" in chosen:
+        parts.append("the GPU scales and flips the images")
     if not found.takes_bfloat16:
         parts.append("the model fails under autocast")
     if may_compile and "compile" in left_to_us and not config.problem.compile:

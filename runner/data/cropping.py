@@ -42,7 +42,8 @@ class Crops(NamedTuple):
         batch, generator = np.empty((len(numbers), 3, self.crop, self.crop), np.uint8), torch.Generator()
         for place, number, pixels in zip(batch, numbers, self.store.pixels(numbers), strict=True):
             if self.augment:
-                square = self._random(pixels, generator.manual_seed(stream_seed(seed, "augmentation", epoch, number)))
+                box, flip = drawn(pixels, generator, seed, epoch, number)
+                square = decoding.scaled(box, self.crop, self.crop)[:, :: -1 if flip else 1]
             else:
                 square = self._central(pixels)
             place[:] = square.transpose(2, 0, 1)
@@ -53,10 +54,14 @@ class Crops(NamedTuple):
         top, left = (round((side - self.crop) / 2) for side in pixels.shape[:2])
         return pixels[top : top + self.crop, left : left + self.crop]
 
-    def _random(self, pixels: np.ndarray, generator: torch.Generator) -> np.ndarray:
-        top, left, height, width = random_box(pixels.shape[0], pixels.shape[1], generator)
-        square = decoding.scaled(pixels[top : top + height, left : left + width], self.crop, self.crop)
-        return square[:, ::-1] if torch.rand(1, generator=generator).item() < 0.5 else square
+
+def drawn(
+    pixels: np.ndarray, generator: torch.Generator, seed: int, epoch: int, number: int
+) -> tuple[np.ndarray, bool]:
+    """Return a random box of an image, and whether to flip it. This seeds the generator."""
+    generator.manual_seed(stream_seed(seed, "augmentation", epoch, number))
+    top, left, height, width = random_box(pixels.shape[0], pixels.shape[1], generator)
+    return pixels[top : top + height, left : left + width], torch.rand(1, generator=generator).item() < 0.5
 
 
 def random_box(height: int, width: int, generator: torch.Generator) -> tuple[int, int, int, int]:

@@ -6,6 +6,7 @@ Pickling a batch into a pipe costs about as much as cropping it, and /dev/shm is
 import os
 import tempfile
 from collections import defaultdict
+from collections.abc import Sequence
 from multiprocessing.reduction import DupFd
 from queue import Empty, SimpleQueue
 from typing import Any
@@ -39,13 +40,14 @@ class Handover:
         while done < len(flat):  # one call moves at most 2 GB
             done += os.pwrite(self._descriptor, flat[done:], at + done)
 
-    def take(self, place: range, into: np.ndarray) -> None:
-        """Copy the bytes at `place` into a flat array, and free the place."""
-        done = 0
-        while done < len(place):
-            count = os.preadv(self._descriptor, [into.data[done:]], place[done])
-            assert count, "the loaders wrote fewer bytes than were reserved"
-            done += count
+    def take(self, place: range, into: np.ndarray, parts: Sequence[range] = ()) -> None:
+        """Copy the bytes at `place`, or only these parts of it, into a flat array. Then free the place."""
+        rest = into.data
+        for part in parts or [place]:
+            while part:
+                count = os.preadv(self._descriptor, [rest[: len(part)]], part.start)
+                assert count, "the loaders wrote fewer bytes than they said"
+                part, rest = part[count:], rest[count:]
         self._free[len(place)].put(place)
 
     def close(self) -> None:

@@ -2,7 +2,7 @@
 
 import copy
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from functools import cached_property
 from pathlib import Path
@@ -13,12 +13,13 @@ import torch
 from torch import Tensor
 
 from distsgd.runner.data import LOADERS, packing
+from distsgd.runner.data.boxes import BoxCutter, Boxes, longest_side
 from distsgd.runner.data.cropping import Crops, Files, Store
 from distsgd.runner.data.dataset import Batch, Batches, Normalisation, batch_ranges
 from distsgd.runner.data.files import base, default_loaders, found_whole, note
 from distsgd.runner.data.fingerprint import of_images, of_listing
 from distsgd.runner.data.folders import Listing, held_images, listed
-from distsgd.runner.data.loading import Reader, Readers, Source, Stream
+from distsgd.runner.data.loading import Pixels, Reader, Readers, Source, Stream
 from distsgd.runner.data.packed import Pack, Part, is_packed
 from distsgd.runner.data.sampling import QueuedBatches, Sampler
 from distsgd.runner.errors import DataError, require
@@ -47,7 +48,7 @@ def imagenet(
     require(resize >= crop, "dataset.resize", resize, f"must be at least dataset.crop={crop}", "set both")
     require((loader_processes or 0) >= 0, "dataset.loader_processes", loader_processes, "must be 0 or more")
     require(held_out is None or 0 < held_out < 1, "dataset.held_out", held_out, "must be between 0 and 1, such as 0.1")
-    require(reader in ("auto", "pillow"), "dataset.reader", reader, "must be auto or pillow")
+    require(reader in ("auto", "cpu", "pillow"), "dataset.reader", reader, "must be auto, cpu or pillow")
     if resize >= 2 * crop:
         note(
             f"dataset.crop={crop}: test images are resized to {resize} pixels, and the model sees only the central "
@@ -88,20 +89,23 @@ class ImageFolders:
             self._listing = listed(folder, held_out)
             stores: Sequence[Store] = Files(self._listing.train), Files(self._listing.val)
         else:
-            require(reader == "auto", "dataset.reader", reader, "cannot read a packed file", "leave it out")
+            require(reader != "pillow", "dataset.reader", reader, "cannot read a packed file", "leave it out")
             if not found_whole.get():
                 packing.check(self._pack, resize)
             self._listing, stores = _split(self._pack, held_out)
         self.classes, self.shape, self._device = len(self._listing.classes), (3, crop, crop), torch.device("cpu")
-        sources: Mapping[str, Reader]
+        sources: dict[str, Reader]
         if reader == "pillow":
             sources = _with_pillow(self._listing, crop, resize, augment)
         else:
             train, val = stores
             sources = {"train": Crops(train, crop, resize, augment), "val": Crops(val, crop, resize, augment=False)}
+            sources["boxes"] = BoxCutter(train, crop)
+        self.can_scale_on_device, self._training = augment and reader == "auto", "train"
         if loader_processes is None:
             loader_processes = 0 if self._is_small() else default_loaders.get() or LOADERS
-        self._readers = Readers(sources, 3 * crop * crop, min(loader_processes, cores()))  # more would be slower
+        processes = min(loader_processes, cores())  # more would be slower
+        self._readers = Readers(sources, 3 * crop * crop, processes, 3 * longest_side(crop) ** 2)
         self._normalise = Normalisation(255, (0.485, 0.456, 0.406), (0.229, 0.224, 0.225)).to(None, torch.float32)
 
     def _is_small(self) -> bool:
@@ -137,12 +141,19 @@ class ImageFolders:
         other._device = other._normalise.scale.device
         return other
 
+    def scaling_on_device(self) -> Self:
+        """Return the same dataset, but its training images are scaled and flipped on the device."""
+        other = copy.copy(self)
+        other._training = "boxes"
+        return other
+
     def batches(self, sampler: Sampler, rank: int, seed: int) -> Batches:
         def select(draw: int) -> tuple[int, list[int]]:
             return sampler.epoch_of(draw), sampler.indices(rank, draw).tolist()
 
         prefetch = not isinstance(sampler, QueuedBatches)  # with a shared queue, a worker's next batch is unknown
-        return Stream(self._readers, "train", select, self.train_labels, self.finish, self._device, seed, prefetch)
+        labels = self.train_labels
+        return Stream(self._readers, self._training, select, labels, self.finish, self._device, seed, prefetch)
 
     def test_batches(self, batch_size: int, part: int = 0, parts: int = 1) -> Iterator[Batch]:
         ranges = batch_ranges(self.test_size, batch_size, part, parts)
@@ -151,9 +162,14 @@ class ImageFolders:
         with closing(Stream(self._readers, "val", batches.get, labels, self.finish, self._device)) as stream:
             yield from map(stream, batches)
 
-    def finish(self, pixels: Tensor, labels: Tensor) -> Batch:
-        """Move a batch to the device as bytes, and normalise it there."""
-        return self._normalise(on_device(pixels, self._device)), on_device(labels, self._device)
+    def finish(self, pixels: Pixels, labels: Tensor) -> Batch:
+        """Move a batch to the device as bytes. There, scale and flip it if it holds boxes, and normalise it."""
+        if isinstance(pixels, Boxes):
+            dtype = torch.float16 if self._device.type == "cuda" else torch.float32  # off by less than half a level
+            images = Boxes(*(on_device(each, self._device) for each in pixels)).scaled(self.shape[1], dtype)
+        else:
+            images = on_device(pixels, self._device)
+        return self._normalise(images), on_device(labels, self._device)
 
 
 def _split(pack: Pack, held_out: float | None) -> tuple[Listing, Sequence[Store]]:
@@ -163,7 +179,7 @@ def _split(pack: Pack, held_out: float | None) -> tuple[Listing, Sequence[Store]
     return pack.listing.holding_out(held), [Part(pack, np.flatnonzero(mask)) for mask in (~is_val, is_val)]
 
 
-def _with_pillow(listing: Listing, crop: int, resize: int, augment: bool) -> dict[str, Source]:
+def _with_pillow(listing: Listing, crop: int, resize: int, augment: bool) -> dict[str, Reader]:
     from torchvision.transforms import v2
 
     plain = v2.Compose([v2.Resize(resize), v2.CenterCrop(crop), v2.PILToTensor()])

@@ -21,6 +21,7 @@ import torch
 from torch import Tensor
 
 from distsgd.runner.data import pictures
+from distsgd.runner.data.boxes import Boxes
 from distsgd.runner.data.dataset import Batch
 from distsgd.runner.data.folders import Images
 from distsgd.runner.data.handover import Handover
@@ -34,10 +35,12 @@ AHEAD_BYTES = 1 << 28  # the limit on prefetched pixels, for all streams of a da
 LEAST_AHEAD = 32  # a prefetched batch is cut into parts of at least this many images, as each part has a cost
 WARNINGS = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGTERM)  # a scheduler sends these to all processes of a job
 
+Pixels = Tensor | Boxes  # a tensor is uint8 (B, 3, H, W)
+
 
 class Reader(Protocol):
-    def read(self, seed: int, epoch: int, numbers: Sequence[int]) -> np.ndarray:
-        """Return uint8 pixels (B, 3, H, W). An image's augmentation depends only on (seed, epoch, number)."""
+    def read(self, seed: int, epoch: int, numbers: Sequence[int]) -> np.ndarray | Boxes:
+        """Return uint8 pixels (B, 3, H, W), or boxes. An image's augmentation depends only on (seed, epoch, number)."""
 
 
 class Source(NamedTuple):
@@ -59,10 +62,12 @@ class Readers:
     """The loader processes of a dataset. All its streams share them, because there may be many virtual workers.
 
     They start with the first stream and end with the last. With 0 processes, the calling thread reads the images.
+    An image has about `image_bytes`, and at most `most_bytes` if their sizes differ.
     """
 
-    def __init__(self, sources: Mapping[str, Reader], image_bytes: int, processes: int) -> None:
+    def __init__(self, sources: Mapping[str, Reader], image_bytes: int, processes: int, most_bytes: int = 0) -> None:
         self.sources, self.image_bytes, self.processes = sources, image_bytes, processes
+        self.most_bytes = most_bytes or image_bytes
         self.streams = self.images_ahead = 0
         self.lock = threading.RLock()
         self._pool: ProcessPoolExecutor | None = None
@@ -97,29 +102,31 @@ class Readers:
 
     def request(
         self, source: str, seed: int, epoch: int, numbers: Sequence[int], pinned: bool, least: int = 1
-    ) -> Callable[[], Tensor]:
+    ) -> Callable[[], Pixels]:
         """Divide a batch among the processes, in parts of at least `least` images.
 
-        Return a function that waits for its uint8 pixels (B, 3, H, W).
+        Return a function that waits for its pixels.
         """
         if self._pool is None:
-            return lambda: torch.from_numpy(self.sources[source].read(seed, epoch, numbers))
+            return lambda: _as_pixels(self.sources[source].read(seed, epoch, numbers))
         share = max(least, -(-len(numbers) // self.processes))
-        place = self._handover.reserve(len(numbers) * self.image_bytes)
+        place = self._handover.reserve(len(numbers) * self.most_bytes)
         with self._reporting_kills():
             parts = [
-                self._pool.submit(_read, source, seed, epoch, numbers[at : at + share], place[at * self.image_bytes])
+                self._pool.submit(_read, source, seed, epoch, numbers[at : at + share], place[at * self.most_bytes])
                 for at in range(0, len(numbers), share)
             ]
         return self._threads.submit(self._collect, parts, place, pinned).result
 
-    def _collect(self, parts: Sequence[Future[tuple[int, ...]]], place: range, pinned: bool) -> Tensor:
+    def _collect(self, parts: Sequence[Future["_Written"]], place: range, pinned: bool) -> Pixels:
         """Wait until the loaders have written a batch, and copy it into a new tensor."""
         with self._reporting_kills():
-            shapes = [part.result() for part in parts]  # after an error, `place` stays reserved for the other parts
-        pixels = torch.empty(len(place), dtype=torch.uint8, pin_memory=pinned)
-        self._handover.take(place, pixels.numpy())
-        return pixels.view(-1, *shapes[0])
+            written = [part.result() for part in parts]  # after an error, `place` stays reserved for the other parts
+        pixels = torch.empty(sum(len(each.place) for each in written), dtype=torch.uint8, pin_memory=pinned)
+        self._handover.take(place, pixels.numpy(), [each.place for each in written])
+        if sizes := [size for each in written for size in each.boxes]:
+            return Boxes(pixels, torch.tensor(sizes))
+        return pixels.view(-1, *written[0].shape)
 
     @contextmanager
     def _reporting_kills(self) -> Iterator[None]:
@@ -140,14 +147,14 @@ class Stream:
     source: str
     select: Callable[[int], tuple[int, Sequence[int]] | None]  # draw -> its epoch and images; None after the last
     labels: Tensor  # one for each image of the source
-    finish: Callable[[Tensor, Tensor], Batch]  # turns uint8 pixels and their labels into a batch on `device`
+    finish: Callable[[Pixels, Tensor], Batch]  # turns pixels and their labels into a batch on `device`
     device: torch.device
     seed: int = 0
     prefetch: bool = True
 
     def __post_init__(self) -> None:
         self._next = 0
-        self._pending: deque[tuple[Callable[[], Tensor], Sequence[int]]] = deque()
+        self._pending: deque[tuple[Callable[[], Pixels], Sequence[int]]] = deque()
         self._leave: Callable[[], object] | None = None
 
     def start(self) -> None:
@@ -220,11 +227,22 @@ def _answer_after(seconds: float) -> int:
     return os.getpid()
 
 
-def _read(source: str, seed: int, epoch: int, numbers: Sequence[int], at: int) -> tuple[int, ...]:
-    """Hand over the pixels of these images, and return the shape of one."""
-    pixels = _sources[source].read(seed, epoch, numbers)
+class _Written(NamedTuple):
+    place: range
+    shape: tuple[int, ...]  # of one image, unless the images are boxes
+    boxes: list[list[int]]  # their sizes
+
+
+def _read(source: str, seed: int, epoch: int, numbers: Sequence[int], at: int) -> _Written:
+    """Hand over the pixels of these images."""
+    found = _sources[source].read(seed, epoch, numbers)
+    pixels, boxes = (found.pixels.numpy(), found.sizes.tolist()) if isinstance(found, Boxes) else (found, [])
     _handover.put(pixels, at)
-    return pixels.shape[1:]
+    return _Written(range(at, at + pixels.size), pixels.shape[1:], boxes)
+
+
+def _as_pixels(found: np.ndarray | Boxes) -> Pixels:
+    return found if isinstance(found, Boxes) else torch.from_numpy(found)
 
 
 def _context() -> BaseContext:

@@ -25,7 +25,7 @@ from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.data.loading import Stream
 from distsgd.runner.data.sampling import QueuedBatches, Sampler
 from distsgd.runner.machine.clock import TrainingClock, clock_for
-from distsgd.runner.precision import speedups_on
+from distsgd.runner.precision import dataset_on, speedups_on
 from distsgd.runner.problem import Problem, make_problem
 from distsgd.runner.runtimes.attendance import Attendance
 from distsgd.runner.runtimes.real.driver import iterates
@@ -95,7 +95,7 @@ def assemble(
     assert mesh.ranks == config.ranks, f"{mesh.ranks} training processes, expected {config.ranks}"
     dataset = load_checked(config, mesh.rank)
     problem = make_problem(config, make_model(config, dataset), device)
-    dataset = dataset.to(device, problem.dtype)
+    dataset = dataset_on(dataset, config, device, problem.dtype)
     sampler = make_sampler(config, dataset)
     shared = config.shares_work
     batches = dataset.batches(QueuedBatches(sampler, mesh.per_worker) if shared else sampler, mesh.rank, config.seed)

@@ -21,6 +21,7 @@ from distsgd.runner.layered import placed
 from distsgd.runner.machine.memory import seldom_collecting
 from distsgd.runner.machine.resources import cores
 from distsgd.runner.optimizer import LocalOptimizer
+from distsgd.runner.precision import dataset_on
 from distsgd.runner.problem import make_problem
 from distsgd.runner.runtimes.attendance import Attendance
 from distsgd.runner.runtimes.base import Saved
@@ -88,7 +89,7 @@ class Simulation:
         config = self.config
         dataset = load_checked(config)
         problem = make_problem(config, make_model(config, dataset), device)
-        self.dataset: Dataset = dataset.to(device, problem.dtype)
+        self.dataset: Dataset = dataset_on(dataset, config, device, problem.dtype)
         self.sampler = make_sampler(config, dataset)
         self.per_epoch = self.sampler.iterations_per_epoch
         threads = 1 if device.type == "cuda" else config.launcher.threads or cores()

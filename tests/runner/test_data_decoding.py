@@ -2,10 +2,13 @@
 
 import io
 import os
+from contextlib import closing
 
 import numpy as np
 import pytest
 import torch
+from hypothesis import given, settings
+from hypothesis import strategies as st
 from PIL import Image
 from refusals import refused
 from torch._subclasses import FakeTensorMode
@@ -13,7 +16,8 @@ from torchvision.transforms import v2
 
 from distsgd.runner import data
 from distsgd.runner.configuration import loaders
-from distsgd.runner.data import decoding, imagenet, pictures
+from distsgd.runner.data import decoding, imagenet, loading, pictures
+from distsgd.runner.data.boxes import Boxes, longest_side
 from distsgd.runner.data.cropping import random_box
 from distsgd.runner.data.handover import Handover
 from distsgd.runner.data.sampling import GlobalBatches
@@ -146,6 +150,44 @@ def test_a_batch_is_finished_on_the_gpu(root):
         images._normalise._exact = tuple(map(mode.from_tensor, images._normalise._exact))
         x, y = images.to("cuda").finish(*map(mode.from_tensor, batch))
     assert (x.device.type, y.device.type, x.dtype, x.shape) == ("cuda", "cuda", torch.float32, (4, 3, 16, 16))
+
+
+def test_boxes_are_scaled_on_the_gpu(root):
+    images = imagenet.imagenet(root=str(root), crop=16, resize=20)
+    boxes = images._readers.sources["boxes"].read(0, 0, range(4))
+    with FakeTensorMode(allow_non_fake_inputs=True) as mode:
+        images._normalise._exact = tuple(map(mode.from_tensor, images._normalise._exact))
+        x, _ = images.to("cuda").finish(Boxes(*map(mode.from_tensor, boxes)), mode.from_tensor(torch.zeros(4)))
+    assert (x.device.type, x.dtype, x.shape, x.is_contiguous()) == ("cuda", torch.float32, (4, 3, 16, 16), True)
+
+
+@settings(max_examples=40)
+@given(st.integers(1, 60), st.sampled_from([torch.float32, torch.float16]), st.data())
+def test_boxes_are_scaled_as_torch_scales_each(crop, dtype, data):
+    side = st.integers(1, longest_side(crop))
+    sizes = data.draw(st.lists(st.tuples(side, side, st.booleans()), min_size=1, max_size=4))
+    boxes = [torch.from_numpy(NOISE[-height:, :width]) for height, width, _ in sizes]
+    found = Boxes(torch.cat([box.flatten() for box in boxes]), torch.tensor(sizes)).scaled(crop, dtype)
+    for image, box, (*_, flip) in zip(found, boxes, sizes, strict=True):
+        planes = box.permute(2, 0, 1).contiguous().double()
+        expected = v2.functional.resize(planes, [crop, crop]).flip([2] * flip)
+        assert (image - expected).abs().max() < (0.01 if dtype == torch.float32 else 0.5)
+
+
+@pytest.mark.multiproc
+def test_the_device_makes_the_batches_that_the_loaders_would(root, monkeypatch):
+    monkeypatch.setattr(loading, "LEAST_AHEAD", 1)  # so that prefetched batches have several parts too
+
+    def batches(processes, on_device):
+        images = imagenet.imagenet(root=str(root), crop=16, resize=20, loader_processes=processes)
+        images = images.scaling_on_device() if on_device else images
+        with closing(images.batches(GlobalBatches(images.train_labels, 0, 1, 7), 0, seed=5)) as stream:
+            return [torch.cat(each) for each in zip(*map(stream, range(12)), strict=True)]
+
+    (x, y), (alone, _), (expected, labels) = batches(2, True), batches(0, True), batches(0, False)
+    assert torch.equal(x, alone)
+    assert torch.equal(y, labels)
+    assert 0 < (x - expected).abs().max() * 255 * 0.229 < 1.1  # the loaders round once along each axis
 
 
 @pytest.mark.parametrize("has_memfd", [True, False])

@@ -7,6 +7,7 @@ from unittest import mock
 import pytest
 import torch
 from harness import SMALL, configure, relative, simulated_run
+from PIL import Image
 from refusals import refused
 from torch import nn
 
@@ -68,6 +69,23 @@ class UsingNumPy(Viewing):
 )
 def test_a_gpu_gets_the_speedups_that_suit_the_model(typed, expected):
     assert list(configure(*ON_GPU, *IMAGES, *typed.split()).speedups) == expected
+
+
+@pytest.mark.parametrize(
+    ("typed", "expected"),
+    [("seed=0", True), ("precision=float32", False), ("dataset.reader=cpu", False), ("dataset.augment=false", False)],
+)
+def test_the_gpu_scales_training_images_unless_results_must_be_exact(typed, expected, tmp_path):
+    for name in ("a/0", "a/1", "b/0", "b/1"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        Image.new("RGB", (9, 9)).save(tmp_path / f"{name}.jpg")
+    folder = ("dataset=imagenet", f"dataset.root={tmp_path}", "dataset.crop=8", "dataset.resize=9")
+    config = configure(*ON_GPU, *folder, "model=mlp", "batch_size=1", typed)
+    assert any("the GPU scales and flips" in line for line in announcements([config])) == expected
+    for device, is_there in ((GPU, expected), (CPU, False)):
+        dataset = mock.Mock()
+        precision.dataset_on(dataset, config, device, torch.float32)
+        assert dataset.to.return_value.scaling_on_device.called == is_there
 
 
 def test_only_a_long_run_is_compiled_and_it_says_so():
