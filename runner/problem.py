@@ -90,12 +90,12 @@ class Problem:
     def views(self, x: Tensor) -> list[Tensor]:
         """Return one view of a flat vector for each parameter. This is the inverse of `flatten`."""
         views = []
-        for piece, shape in zip(x.split(self.sizes), self.shapes, strict=True):
+        for piece, shape in zip(x.split_with_sizes(self.sizes), self.shapes, strict=True):
             if self.channels_last and len(shape) == 4:
                 out, channels, height, width = shape
                 views.append(piece.view(out, height, width, channels).permute(0, 3, 1, 2))
             else:
-                views.append(piece.view(shape))
+                views.append(piece.view(size=shape))  # without the keyword, parsing the shape takes twice as long
         return views
 
     def look_at(self, x: Tensor) -> None:

@@ -2,7 +2,7 @@
 
     python scripts/benchmark_against.py CHECKOUT [--pairs 21] [--method sgp diloco ...]
 
-Each checkout keeps two processes alive, and the checkouts take turns of at most 0.1 s. So both see the same machine load.
+Each checkout keeps two processes alive. The checkouts take turns of at most 0.1 s, so both see the same machine load.
 The model is small and has few samples per step, so that the time of the method and of the runtime shows.
 
 processes  16 steps of two gloo processes. Asynchronous methods have no common steps, so they are only simulated.
