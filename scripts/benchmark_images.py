@@ -93,7 +93,7 @@ def our_batches(settings: dict[str, Any], floats: bool) -> Iterator[Any]:
     data = imagenet(**settings, loader_processes=1)
     if not floats:
         data = data.scaling_on_device() if data.can_scale_on_device else data
-        data.finish = lambda pixels, labels: (pixels, labels)  # type: ignore[method-assign]
+        vars(data)["finish"] = lambda pixels, labels: (pixels, labels)  # the GPU would do the rest
     with closing(data.batches(GlobalBatches(data.train_labels, 0, 1, BATCH), 0, 0)) as batches:
         yield from map(batches, itertools.count())
 

@@ -38,7 +38,7 @@ class Boxes(NamedTuple):
         places = torch.arange(crop, device=device).expand(len(heights), crop)
         down = _weights(heights, places, side, dtype)
         across = _weights(widths, torch.where(flips[:, None] > 0, crop - 1 - places, places), side, dtype)
-        planes = (down @ squares).unflatten(2, (side, 3)).permute(0, 3, 1, 2).flatten(1, 2)
+        planes: Tensor = (down @ squares).unflatten(2, (side, 3)).permute(0, 3, 1, 2).flatten(1, 2)
         return (planes @ across.mT).unflatten(1, (3, crop))
 
 
