@@ -169,13 +169,15 @@ def _poll(progress: Progress, run: RunFolder, view: View, task: TaskID, done: th
     """Update a run's bar. Yield a line for at most one evaluation per epoch, and after a long silence."""
     rows, evaluations = Tail(run.rows_file(0), new_only=True), Tail(run.evaluations_file, new_only=True)
     board = Board(run.path)
-    members = board.newest()
+    members, title = board.newest(), next(each.description for each in progress.tasks if each.id == task)
     silence, printed_epoch, last = Silence(time.monotonic()), 0, False
     while not last:
         last = done.wait(POLL_S)
         before, members = members, board.newest(members)
         for number in range(max(1, before.number + 1), members.number + 1):
-            say(progress.console, f"{progress.tasks[-1].description}  {board.view(number).why}")
+            say(progress.console, f"{title}  {board.view(number).why}")
+        if (first := run.rows_file(min(members.members, default=0))) != rows.path:  # follow a worker that is there
+            rows = Tail(first, new_only=True)
         evaluated, trained = evaluations.new(), rows.new()  # in this order, because a rank writes its rows first
         for evaluation in evaluated:
             view.trained([row for row in trained if row["step"] <= evaluation["step"]])

@@ -1,13 +1,19 @@
 """Tests the progress line of real and simulated runs."""
 
 import itertools
+import json
+from pathlib import Path
+from unittest import mock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from rich.console import Console
 
-from distsgd.runner.launchers.progress import SILENCE_S, Silence, View
+from distsgd.runner.launchers.progress import SILENCE_S, Silence, View, _poll, bars
+from distsgd.runner.runs import board
 from distsgd.runner.runs.files import Row
+from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import duration
 
 
@@ -137,3 +143,19 @@ def test_a_slow_evaluation_is_shown_at_its_own_step(clock: str) -> None:
         view.note_evaluating(place)
         shown.append(view.words())
     assert shown == [training, "step 10/40  evaluating", training]
+
+
+def test_the_line_follows_another_worker_when_the_first_has_left(tmp_path: Path) -> None:
+    run, team, view = RunFolder(tmp_path), board.Board(tmp_path), View(epochs=4)
+    team.propose(board.View(0, {0: "a", 1: "b"}))
+    events = iter(
+        [
+            lambda: not team.propose(board.View(1, {1: "b"}, "worker 0 left")),
+            lambda: run.rows_file(1).write_text(json.dumps(row(25, worker=1, clock="wall")) + "\n"),
+        ]
+    )
+    progress = bars(Console(record=True), runs=1)
+    own, _ = progress.add_task("this run"), progress.add_task("another run")
+    [*_poll(progress, run, view, own, mock.Mock(wait=lambda _: next(events)()))]
+    assert view.row["step"] == 25
+    assert progress.console.export_text().split() == ["this", "run", "worker", "0", "left"]
