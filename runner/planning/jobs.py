@@ -15,6 +15,7 @@ from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.planning.clock import Asked
 from distsgd.runner.planning.surviving import OPTIMIZER_VECTORS, Job
+from distsgd.runner.runtimes.attendance import shares_optimizer
 from distsgd.runner.runtimes.base import Member
 from distsgd.runner.runtimes.encoding import instances_in
 from distsgd.runner.runtimes.gradients import StandIn
@@ -32,7 +33,8 @@ def job_of(asked: Asked, step_s_at: Callable[[float | None], float] | None = Non
         return job
     link = make.network(config).link(0, config.workers - 1, 0)
     last_mean = 0 if getattr(asked.algorithm, "gossips", False) else 1
-    handover_s = link.latency_s + (vectors + last_mean) * nbytes * config.gpus_per_node / min(link.rate(), FASTEST_TCP)
+    sent = vectors + last_mean + OPTIMIZER_VECTORS * shares_optimizer(asked.algorithm)
+    handover_s = link.latency_s + sent * nbytes * config.gpus_per_node / min(link.rate(), FASTEST_TCP)
     slower_s = step_s_at(FASTEST_TCP) - step_s if config.cluster["inter"]["bandwidth"] > FASTEST_TCP else 0.0
     return replace(job, handover_s=handover_s, slower_s=max(0.0, slower_s))
 

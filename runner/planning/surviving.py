@@ -8,6 +8,8 @@ import math
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from distsgd.runner.schema import DETECTION_S
+
 DISK = 2e8  # bytes per second at which each machine writes and reads its checkpoint
 OPTIMIZER_VECTORS = 2  # in a checkpoint, as for Adam
 LEAST = 1e-12  # a share is never 0, so that times stay finite
@@ -21,7 +23,7 @@ class Hazard:
     per_hour: float  # failures of one running machine
     restart_s: float  # from a failure until the machine is ready to train again
     checkpoint_s: float | None = None  # to write or read a checkpoint; by default from its size
-    detection_s: float = 10.0  # until the others notice; 0 if only the process is killed
+    detection_s: float = DETECTION_S  # until the others notice; 0 if only the process is killed
 
     @property
     def rate(self) -> float:

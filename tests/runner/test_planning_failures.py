@@ -93,6 +93,7 @@ def test_a_slow_handover_or_the_risk_of_losing_all_machines_makes_restarting_bet
 
 def test_the_handover_has_the_state_and_the_last_mean():
     assert job_of(Asked(configured("diloco"), 100)).handover_s == pytest.approx(4)
+    assert job_of(Asked(configured("allreduce"))).handover_s == pytest.approx(4)  # with Adam's two vectors
     assert job_of(Asked(configured("diloco", "compression=int8"), 100)).handover_s is None
     assert job_of(Asked(configured("diloco", "gpus_per_node=2", "algorithm.worker=node"), 100)).handover_s is None
 

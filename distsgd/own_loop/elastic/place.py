@@ -13,10 +13,10 @@ from distsgd.own_loop.layout import Layout
 from distsgd.runner.runs.board import Board
 from distsgd.runner.runtimes.elastic.team import Seat
 from distsgd.runner.runtimes.real import interfaces
+from distsgd.runner.schema import DETECTION_S
 
 T = TypeVar("T")
 DEFAULT_FOLDER = "elastic-team"
-DETECTION_S = 10.0
 
 
 class Place(Layout):
