@@ -27,6 +27,7 @@ class View(NamedTuple):
     members: dict[int, str]  # rank -> name, in ascending ranks
     why: str = ""
     start: int | None = None  # if set, all members begin at this checkpoint, or at 0
+    by: int | None = None  # the rank that created it. It sends its state to the workers that it admits
 
 
 NO_VIEW = View(-1, {})
@@ -59,7 +60,8 @@ class Board:
 
     def view(self, number: int) -> View:
         found = json.loads(self._view_file(number).read_bytes())
-        return View(number, {int(rank): name for rank, name in found["members"].items()}, found["why"], found["start"])
+        members = {int(rank): name for rank, name in found["members"].items()}
+        return View(number, members, found["why"], found["start"], found.get("by"))
 
     def propose(self, view: View) -> bool:
         """Create a view, unless another worker has just used its number. Return whether it was created."""

@@ -153,7 +153,8 @@ class Life:
             if self.leads:
                 self._save()
         if has_met:
-            self.is_donor = bool(admit(worker.team, self._state, from_neighbour=self.is_gossip))
+            admitted = admit(worker.team, self._state, from_neighbour=self.is_gossip, padding=worker.wire.padding)
+            self.is_donor = bool(admitted)
 
     def _save(self) -> None:
         folder, step, file = self.run.path, self.worker.draw, self.run.evaluations_file

@@ -121,6 +121,29 @@ def test_a_returning_worker_gets_the_state_of_the_first(tmp_path):
     assert state == {"of": 0}  # and not its checkpoint
 
 
+@pytest.mark.parametrize("leaver", [0, 2])
+def test_a_slow_handover_starts_again_only_if_its_sender_leaves(tmp_path, leaver):
+    with teams(tmp_path, 3) as (pool, members):
+        members[1].close()
+        back, pause, held = pool.submit(joined, seat(tmp_path, 1, 3)), threading.Event(), []
+        send = members[0].links.send
+        members[0].links.send = lambda *message: held.append(message) if message[1] == ("state",) else send(*message)
+        while not joining.admit(members[0], dict, from_neighbour=False, padding=lambda _: [torch.zeros(5)]):
+            pause.wait(0.01)
+        members[leaver].close()
+        stayer = members[2 - leaver]
+        while leaver in stayer.view.members:
+            pause.wait(0.01)
+        pause.wait(0.3)  # time for the returning worker to give up
+        send(*held[0])
+        while not back.done() and not pause.wait(0.01):
+            joining.admit(stayer, lambda: {"second try": True}, from_neighbour=False)
+        team, state = back.result()
+        team.close()
+    assert state == ({"second try": True} if leaver == 0 else {})
+    assert len(held[0][2][1]) == 5  # the padding
+
+
 @pytest.mark.parametrize("checkpoint", [None, 40])
 def test_without_a_living_worker_only_a_checkpoint_helps(tmp_path, checkpoint):
     with teams(tmp_path, 2):

@@ -9,6 +9,7 @@ import torch
 
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.runs.board import NO_VIEW
+from distsgd.runner.runtimes.elastic.links import Padding
 from distsgd.runner.runtimes.elastic.team import ExcludedError, Seat, Team, named
 
 State = dict[str, Any]  # tensors and plain containers
@@ -43,7 +44,9 @@ def join(
     return None
 
 
-def admit(team: Team, state: Callable[[], State], *, from_neighbour: bool) -> list[int]:
+def admit(
+    team: Team, state: Callable[[], State], *, from_neighbour: bool, padding: Padding = lambda _: []
+) -> list[int]:
     """Send this worker's state to the waiting workers that it is responsible for, and return their ranks.
 
     The first member is responsible, or in gossip the next one in rank. The others need not agree on anything: they
@@ -60,8 +63,9 @@ def admit(team: Team, state: Callable[[], State], *, from_neighbour: bool) -> li
     torch.save(state(), file := io.BytesIO())
     if not team.change(view, view.members | mine, f"{named([*mine])} joined"):
         return []
+    content = [torch.frombuffer(file.getbuffer(), dtype=torch.uint8)]
     for name in mine.values():
-        team.links.send(name, ("state",), [torch.frombuffer(file.getbuffer(), dtype=torch.uint8)])
+        team.links.send(name, ("state",), [*content, *padding(content)])
     return [*mine]
 
 
@@ -125,14 +129,14 @@ def _first_state(team: Team) -> State | int:
         entered = before
     if entered.start is not None:
         return entered.start
-    donors = [team.links.peer(name) for name in before.members.values()]
+    assert entered.by is not None
+    donor = team.links.peer(entered.members[entered.by])
 
     def arrived() -> Any:
-        for peer in donors:
-            if ("state",) in peer.inbox:
-                return peer.inbox.pop(("state",))[0]
-        if not {*before.members.values()} <= {*team.current().members.values()} or any(map(team.is_silent, donors)):
-            raise ExcludedError  # the one who has left may be the donor
+        if ("state",) in donor.inbox:
+            return donor.inbox.pop(("state",))[0]
+        if donor.name not in team.current().members.values() or team.is_silent(donor):
+            raise ExcludedError
         return None
 
     content = io.BytesIO(team.wait(arrived, "the state of another worker").numpy())

@@ -18,6 +18,7 @@ import torch
 from torch import Tensor
 
 Key = tuple[Any, ...]  # identifies a message; it holds only text and numbers
+Padding = Callable[[list[Tensor]], list[Tensor]]  # returns the zeros that give a message its modelled size
 CONNECT_S, RETRY_S = 2.0, 0.2
 SMALL = 1 << 16  # a shorter message is sent in one piece
 

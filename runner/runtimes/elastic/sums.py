@@ -4,14 +4,14 @@ Each member sums one chunk and sends it to all others. If the view changes meanw
 members. A member that has already finished sends them its result instead. So all who stay get the same result.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, Literal, NamedTuple
 
 import torch
 from torch import Tensor
 
 from distsgd.runner.runs.board import View
-from distsgd.runner.runtimes.elastic.links import Key, Peer
+from distsgd.runner.runtimes.elastic.links import Key, Padding, Peer
 from distsgd.runner.runtimes.elastic.team import Team
 
 Kind = Literal["vector", "gradient", "exact"]
@@ -36,7 +36,7 @@ class _AnsweredError(Exception):
 class Sums:
     """All members of a group must ask for their sums in the same order, one at a time."""
 
-    def __init__(self, team: Team, padding: Callable[[list[Tensor]], list[Tensor]] = lambda _: []) -> None:
+    def __init__(self, team: Team, padding: Padding = lambda _: []) -> None:
         self.team, self.padding = team, padding
         self.last: dict[str, Sum] = {}  # by group
         self.bytes_sent = 0

@@ -94,7 +94,7 @@ class Team:
 
     def change(self, after: View, members: dict[int, str], why: str, start: int | None = None) -> bool:
         """Propose the view that follows `after`. Return whether it was accepted."""
-        is_accepted = self.seat.board.propose(View(after.number + 1, members, why, start))
+        is_accepted = self.seat.board.propose(View(after.number + 1, members, why, start, self.rank))
         self.refresh()
         self._wake.set()  # tell the others
         return is_accepted
