@@ -10,7 +10,7 @@ simulator  16 steps of two virtual workers, in one thread.
 timing     32 steps of 16 virtual workers without gradients.
 
 Longer averaging periods are cut to 8 steps. Each value is the median ratio of this checkout's time to the other's.
-To see the noise, compare this checkout with itself.
+Methods that the other checkout lacks are left out. To see the noise, compare this checkout with itself.
 """
 
 import argparse
@@ -106,7 +106,10 @@ class Checkout:
         ranks = self.ranks if case == "processes" else self.ranks[:1]
         for rank in ranks:
             print(case, method, file=rank.stdin, flush=True)
-        return max(float(rank.stdout.readline()) for rank in ranks if rank.stdout)
+        answers = [rank.stdout.readline() for rank in ranks if rank.stdout]
+        if not all(answers):
+            sys.exit(f"{method} has failed in the case {case}; see above")
+        return max(map(float, answers))
 
 
 def ratio(ours: Checkout, theirs: Checkout, case: str, method: str, pairs: int) -> float:
@@ -140,9 +143,10 @@ def main() -> None:
     arguments = parser.parse_args()
     if not (arguments.checkout / "distsgd" / "__init__.py").is_file():
         parser.error(f"{arguments.checkout} is not a checkout of distsgd; make one with `git worktree add`")
+    methods = [each for each in arguments.method if (arguments.checkout / f"conf/algorithm/{each}.yaml").exists()]
     columns = defaultdict(list)
     print(" " * 24 + "".join(f"{case:>11}" for case in CASES))
-    for method, ratios in rows(arguments.checkout, sorted({*arguments.method}), arguments.pairs):
+    for method, ratios in rows(arguments.checkout, sorted({*methods}), arguments.pairs):
         show(method, ratios)
         for case, value in ratios.items():
             columns[case].append(value)
