@@ -5,7 +5,7 @@
 
 1. `experiments doctor --gpu` compares every synchronous method with the CPU, in float64.
 2. Ten methods run with the default precision, on two processes that share one GPU.
-3. The GPU scales and flips a batch of images as the loaders would.
+3. Images from a packed file reach the GPU, which scales and flips them as the loaders would.
 4. ResNet-50 and GPT-2 take turns with a hand-written loop that has the same model, batches and speed-ups.
 
 The first two run while the models compile. The exit status is 1 if a check fails or a target is missed.
@@ -19,7 +19,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -27,6 +27,7 @@ import numpy as np
 import torch
 import torch.distributed as dist
 from configuring import configure
+from PIL import Image
 from plain_training import optimizer_of
 from torch import Tensor
 from torch.nn.functional import cross_entropy
@@ -34,8 +35,11 @@ from torch.nn.functional import cross_entropy
 from distsgd.runner import version
 from distsgd.runner.commands.gpu_numbers import final_losses
 from distsgd.runner.configuration.factories import make_model
-from distsgd.runner.data.boxes import BoxCutter, Boxes
-from distsgd.runner.data.cropping import Crops
+from distsgd.runner.data.boxes import BoxCutter
+from distsgd.runner.data.imagenet import imagenet
+from distsgd.runner.data.packed import Pack, Part
+from distsgd.runner.data.packing import Packer
+from distsgd.runner.data.sampling import GlobalBatches
 from distsgd.runner.precision import compiles, precision_on
 from distsgd.runner.runs.throughput import peak_flops, speed_written, throughput
 from distsgd.runner.schema import Config
@@ -74,24 +78,26 @@ def methods(names: list[str], device: str, folder: Path) -> list[Line]:
     return lines
 
 
-class Noise:
-    """A `Store` of images with the size that `experiments pack` gives them."""
-
-    def pixels(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
-        return (np.random.default_rng(number).integers(256, size=(256, 341, 3), dtype=np.uint8) for number in numbers)
-
-
-def scaling(device: str, count: int) -> Line:
-    expected = torch.from_numpy(Crops(Noise(), 224, 256, augment=True).read(0, 0, range(count)))
-    boxes = Boxes(*(each.to(device) for each in BoxCutter(Noise(), 224).read(0, 0, range(count))))
-    dtype, seconds = torch.float16 if device == "cuda" else torch.float32, []
+def crops(device: str, folder: Path, count: int) -> Iterator[Line]:
+    """Read a batch from a packed file with loader processes, scaled by them and by the device."""
+    for number, pixels in enumerate(np.random.default_rng(0).integers(256, size=(2 * count, 256, 341, 3), dtype="u1")):
+        (folder / f"photos/{number % 2}").mkdir(parents=True, exist_ok=True)
+        Image.fromarray(pixels).save(folder / f"photos/{number % 2}/{number}.jpg")
+    Packer(folder / "photos", folder / "photos.packed", 256, decoded=True).write()
+    data = imagenet(root=str(folder / "photos.packed"), loader_processes=2).to(device)
+    batches, sampler = [], GlobalBatches(data.train_labels, 0, 1, count)
+    for each in (data, data.scaling_on_device()):
+        with contextlib.closing(each.batches(sampler, 0, 0)) as stream:
+            batches.append(torch.stack([stream(draw)[0] for draw in range(3)]))
+    levels = 255 * 0.229 * float((batches[0] - batches[1]).abs().max())
+    yield levels <= 2, f"crops: the device's pixels differ from the loaders' by at most {levels:.1f} of 255"
+    boxes, seconds = BoxCutter(Part(Pack(folder / "photos.packed"), np.arange(count)), 224).read(0, 0, range(count)), []
     for _ in range(5):
         start_s = time.perf_counter()
-        found = boxes.scaled(224, dtype)
+        data.finish(boxes, data.train_labels[:count])
         getattr(torch, device).synchronize()
         seconds.append(time.perf_counter() - start_s)
-    error, took = float((found.cpu() - expected).abs().max()), f"{1e3 * min(seconds):.1f} ms"
-    return error <= 2, f"crops: {count} images take {took}, and differ from the CPU's by {error:.1f} of 255"
+    yield True, f"crops: copying, scaling and normalising {count} images takes {1e3 * min(seconds):.1f} ms"
 
 
 def models(device: str, folder: Path) -> dict[str, str]:
@@ -195,7 +201,10 @@ def checks(device: str, folder: Path) -> Iterator[Line]:
                 yield False, f"{name}: {type(error).__name__}: {error}"
         for other in others:
             yield from other.result()
-    yield scaling(device, 256 if is_real else 4)
+    try:
+        yield from crops(device, folder, 256 if is_real else 4)
+    except Exception as error:
+        yield False, f"crops: {type(error).__name__}: {error}"
     for pair in pairs:
         yield from pair.measure(turns=7)
     dist.destroy_process_group()

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 COMPILES_FROM = 1e17
 """FLOP per GPU. That is 13 minutes on an A100 at 40 % of its peak, and compiling takes a minute or two."""
 OVERRIDES = {"bfloat16": "problem.autocast", "channels_last": "problem.channels_last", "compile": "problem.compile"}
+CROPS = "can_scale_on_device"
 WORDS = {"bfloat16": "bfloat16 autocast", "tf32": "TF32", "channels_last": "channels_last", "compile": "torch.compile"}
 
 
@@ -57,7 +58,7 @@ def choose(config: Config, model: Node, dataset: "Dataset", steps: int) -> None:
         "channels_last": found.takes_channels_last and not config.problem.batched,
         "compile": may_compile and is_long and not found.has_dropout,
         "in_place": True,
-        "crops": getattr(dataset, "can_scale_on_device", False),
+        "crops": hasattr(type(dataset), CROPS) and getattr(dataset, CROPS),  # a wrapper may only forward the attribute
     }
     left_to_us = {name for name in suits if OVERRIDES.get(name) not in config.typed or name == config.precision}
     config["speedups"] = chosen = [name for name in suits if suits[name] and name in left_to_us]

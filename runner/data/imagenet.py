@@ -101,7 +101,7 @@ class ImageFolders:
             train, val = stores
             sources = {"train": Crops(train, crop, resize, augment), "val": Crops(val, crop, resize, augment=False)}
             sources["boxes"] = BoxCutter(train, crop)
-        self.can_scale_on_device, self._training = augment and reader == "auto", "train"
+        self._has_boxes, self._training = augment and reader == "auto", "train"
         if loader_processes is None:
             loader_processes = 0 if self._is_small() else default_loaders.get() or LOADERS
         processes = min(loader_processes, cores())  # more would be slower
@@ -141,6 +141,11 @@ class ImageFolders:
         other._device = other._normalise.scale.device
         return other
 
+    @property
+    def can_scale_on_device(self) -> bool:
+        """A user's own `finish` expects scaled images."""
+        return self._has_boxes and getattr(self.finish, "__func__", None) is ImageFolders.finish
+
     def scaling_on_device(self) -> Self:
         """Return the same dataset, but its training images are scaled and flipped on the device."""
         other = copy.copy(self)
@@ -165,8 +170,7 @@ class ImageFolders:
     def finish(self, pixels: Pixels, labels: Tensor) -> Batch:
         """Move a batch to the device as bytes. There, scale and flip it if it holds boxes, and normalise it."""
         if isinstance(pixels, Boxes):
-            dtype = torch.float16 if self._device.type == "cuda" else torch.float32  # off by less than half a level
-            images = Boxes(*(on_device(each, self._device) for each in pixels)).scaled(self.shape[1], dtype)
+            images = Boxes(*(on_device(each, self._device) for each in pixels)).scaled(self.shape[1])
         else:
             images = on_device(pixels, self._device)
         return self._normalise(images), on_device(labels, self._device)

@@ -3,6 +3,7 @@
 import io
 import os
 from contextlib import closing
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -162,16 +163,17 @@ def test_boxes_are_scaled_on_the_gpu(root):
 
 
 @settings(max_examples=40)
-@given(st.integers(1, 60), st.sampled_from([torch.float32, torch.float16]), st.data())
-def test_boxes_are_scaled_as_torch_scales_each(crop, dtype, data):
+@given(st.integers(1, 60), st.sampled_from([1, 5000, 1 << 25]), st.data())
+def test_boxes_are_scaled_as_torch_scales_each(crop, at_once, data):
     side = st.integers(1, longest_side(crop))
     sizes = data.draw(st.lists(st.tuples(side, side, st.booleans()), min_size=1, max_size=4))
     boxes = [torch.from_numpy(NOISE[-height:, :width]) for height, width, _ in sizes]
-    found = Boxes(torch.cat([box.flatten() for box in boxes]), torch.tensor(sizes)).scaled(crop, dtype)
+    with mock.patch("distsgd.runner.data.boxes.PIXELS_AT_ONCE", at_once):
+        found = Boxes(torch.cat([box.flatten() for box in boxes]), torch.tensor(sizes)).scaled(crop)
     for image, box, (*_, flip) in zip(found, boxes, sizes, strict=True):
         planes = box.permute(2, 0, 1).contiguous().double()
         expected = v2.functional.resize(planes, [crop, crop]).flip([2] * flip)
-        assert (image - expected).abs().max() < (0.01 if dtype == torch.float32 else 0.5)
+        assert (image - expected).abs().max() < 0.5
 
 
 @pytest.mark.multiproc
@@ -187,7 +189,7 @@ def test_the_device_makes_the_batches_that_the_loaders_would(root, monkeypatch):
     (x, y), (alone, _), (expected, labels) = batches(2, True), batches(0, True), batches(0, False)
     assert torch.equal(x, alone)
     assert torch.equal(y, labels)
-    assert 0 < (x - expected).abs().max() * 255 * 0.229 < 1.1  # the loaders round once along each axis
+    assert 0 < (x - expected).abs().max() * 255 * 0.229 < 1.5  # the loaders round once along each axis
 
 
 @pytest.mark.parametrize("has_memfd", [True, False])

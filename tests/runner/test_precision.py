@@ -15,6 +15,7 @@ from distsgd.runner import precision
 from distsgd.runner.commands.announcements import announcements
 from distsgd.runner.configuration import speedups
 from distsgd.runner.data.files import notes
+from distsgd.runner.data.imagenet import imagenet
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.identity import content, identity, settings
 from distsgd.runner.network import make_network, profile
@@ -71,11 +72,26 @@ def test_a_gpu_gets_the_speedups_that_suit_the_model(typed, expected):
     assert list(configure(*ON_GPU, *IMAGES, *typed.split()).speedups) == expected
 
 
-@pytest.mark.parametrize(
-    ("typed", "expected"),
-    [("seed=0", True), ("precision=float32", False), ("dataset.reader=cpu", False), ("dataset.augment=false", False)],
-)
-def test_the_gpu_scales_training_images_unless_results_must_be_exact(typed, expected, tmp_path):
+class Wrapping:
+    def __init__(self, **settings):
+        self.inner = imagenet(**settings)
+
+    def __getattr__(self, name):
+        return getattr(self.inner, name)
+
+
+def with_own_finish(**settings):
+    images = imagenet(**settings)
+    images.finish = lambda pixels, labels: (pixels.float(), labels)
+    return images
+
+
+LOADERS_SCALE = ["precision=float32", "dataset.reader=cpu", "dataset.augment=false"]
+LOADERS_SCALE += [f"dataset._target_={__name__}.{name}" for name in ("Wrapping", "with_own_finish")]
+
+
+@pytest.mark.parametrize(("typed", "expected"), [("seed=0", True), *((each, False) for each in LOADERS_SCALE)])
+def test_the_gpu_scales_training_images_only_if_nothing_depends_on_the_loaders(typed, expected, tmp_path):
     for name in ("a/0", "a/1", "b/0", "b/1"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         Image.new("RGB", (9, 9)).save(tmp_path / f"{name}.jpg")
