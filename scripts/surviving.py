@@ -31,7 +31,7 @@ from distsgd.runner.planning.jobs import job_of
 from distsgd.runner.planning.measuring import shapes_of
 from distsgd.runner.planning.methods import on_cluster
 from distsgd.runner.planning.plan import speed
-from distsgd.runner.planning.surviving import SAFE_S, Hazard, Job, restarting, surviving
+from distsgd.runner.planning.surviving import Hazard, Job, restarting, surviving
 from distsgd.runner.report.looks import STYLE
 from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.files import read_json
@@ -41,6 +41,7 @@ RESULTS = Path(__file__).parents[1] / "results"
 MAPPED = "nodes=8 gpus_per_node=1 cluster=cloud_10g cost.message_bytes=120000000 cost.seconds_per_gradient=0.1"
 INTERVALS, BANDWIDTHS = (1, 100, 5000), (1.25e7, 1.25e8, 1.25e10)
 PER_HOUR, RESTART_S = np.geomspace(1e-3, 10, 81), np.geomspace(10, 3600, 61)
+DAY_S = 24 * 3600
 LEVELS = [1 / 2, 1 / 1.25, 1 / 1.05, 1 / 1.01, 1.01, 1.05, 1.25, 2]
 
 KILLED = "nodes=4 gpus_per_node=1 cluster=cloud_10g cluster.reduction=gloo cost.seconds_per_gradient=0.2"
@@ -66,7 +67,7 @@ def figure(jobs: dict[tuple[int, float], Job]) -> Figure:
     for axis, (interval, bandwidth) in zip(axes.flat, itertools.product(INTERVALS, BANDWIDTHS), strict=True):
         job = jobs[interval, bandwidth]
         ratios = [[surviving(job, each).share / restarting(job, each).share for each in row] for row in hazards]
-        risks = [[SAFE_S / surviving(job, each).lasts_s for each in row] for row in hazards]
+        risks = [[DAY_S / surviving(job, each).lasts_s for each in row] for row in hazards]
         filled = axis.contourf(PER_HOUR, RESTART_S, ratios, LEVELS, colors=colours, extend="both")
         axis.contourf(PER_HOUR, RESTART_S, risks, [1, 1e9], colors="none", hatches=["////"])
         every = f"every {interval:,} steps" if interval > 1 else "every step"

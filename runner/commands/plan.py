@@ -15,6 +15,7 @@ from distsgd.runner.commands.options import Format, text_of, user_errors
 from distsgd.runner.configuration.typed import key_of, settings, without_folders
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.planning.surviving import DISK, Hazard
+from distsgd.runner.schema import DETECTION_S
 
 BITS_A_SECOND = re.compile(r"(bits?(/s|ps)?|bps|b?/s)\s*$", re.IGNORECASE)
 BYTES_A_SECOND = re.compile(r"B(ps|/[sS])\s*$")
@@ -51,14 +52,18 @@ def check_figure(figure: Path) -> None:
     require(is_image, "--figure", figure, f"must be a file that ends in {', '.join(FIGURES)}")
 
 
-def hazard_of(per_hour: float | None, restart_s: float | None, checkpoint_s: float | None) -> Hazard | None:
+def hazard_of(
+    per_hour: float | None, restart_s: float | None, checkpoint_s: float | None, typed: Sequence[str] = ()
+) -> Hazard | None:
     """Check the options about failures. Return None if there are none."""
     given = {"--failures-per-hour": per_hour, "--restart-seconds": restart_s, "--checkpoint-seconds": checkpoint_s}
     for option, value in given.items():
         if value is not None:
-            require(1e-9 <= value <= 1e9, option, f"{value:g}", "must be a number above 0", "or leave it out")
+            require(1e-9 <= value <= 1e9, option, f"{value:g}", "must be above 0 and at most 1e9", "or leave it out")
             require(per_hour, option, f"{value:g}", "needs a failure rate", "add one, such as --failures-per-hour 0.1")
-    return Hazard(per_hour, restart_s or RESTART_S, checkpoint_s) if per_hour else None
+    detections = [quantities.parse(word.partition("=")[2]) for word in typed if key_of(word) == "failures.detection_s"]
+    detection_s = float(next(filter(None, reversed(detections)), DETECTION_S))
+    return Hazard(per_hour, restart_s or RESTART_S, checkpoint_s, detection_s) if per_hour else None
 
 
 def cluster_overrides(
@@ -176,7 +181,7 @@ def plan(
 
         words, length = cluster_overrides(typed or (), nodes, bandwidth, methods), _length(steps, samples, batch)
         check_figure(figure)
-        hazard = hazard_of(failures_per_hour, restart_seconds, checkpoint_seconds)
+        hazard = hazard_of(failures_per_hour, restart_seconds, checkpoint_seconds, words)
         for option, value in {"--seconds": seconds, "--price-per-hour": price_per_hour, "--watts": watts}.items():
             if value is not None:
                 require(0 < value < math.inf, option, f"{value:g}", "must be a number above 0")

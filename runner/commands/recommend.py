@@ -64,7 +64,7 @@ def recommend(
         for name, value in numbers.items():
             require(value is None or 0 < value < math.inf, f"--{name}", value, "must be a number above 0")
         plan.check_figure(figure)
-        hazard = plan.hazard_of(failures_per_hour, restart_seconds, checkpoint_seconds)
+        hazard = plan.hazard_of(failures_per_hour, restart_seconds, checkpoint_seconds, typed or ())
         words = plan.cluster_overrides(_checked(typed or ()), nodes, bandwidth, None, "recommend")
         words = in_full(words, lambda line: [line])
         keys = {key_of(word).partition(".")[0] for word in words}

@@ -5,7 +5,7 @@ this leaves out.
 """
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from distsgd.runner.schema import DETECTION_S
@@ -13,7 +13,7 @@ from distsgd.runner.schema import DETECTION_S
 DISK = 2e8  # bytes per second at which each machine writes and reads its checkpoint
 OPTIMIZER_VECTORS = 2  # in a checkpoint, as for Adam
 LEAST = 1e-12  # a share is never 0, so that times stay finite
-SAFE_S = 24 * 3600  # surviving is advised only if all machines are away at once less often than this
+SAFE_S = 10 * 365 * 24 * 3600  # a surviving run needs no checkpoints if all machines are away at once this rarely
 
 
 @dataclass(frozen=True)
@@ -41,9 +41,9 @@ class Hazard:
             f"Each machine fails every {1 / self.per_hour:.3g} hours on average. The others notice within "
             f"{self.detection_s:g} s, and it is ready again after {self.restart_s:g} s. A checkpoint {seconds}.",
             "With checkpoint_every, a failure stops all machines, and they repeat the steps since the last checkpoint.",
-            "With failures.collective=continue, the others train on. Only some methods can, and none with compression. "
-            "Its messages go over TCP through the host. "
-            f"It is not advised if all machines would be away at once within {SAFE_S / 3600:g} hours on average.",
+            "With failures.collective=continue, the others train on. Only some methods can, none with compression, and "
+            "several GPUs per machine need algorithm.worker=gpu. Its messages go over TCP through the host. "
+            "It also gets checkpoints if all machines may be away at once.",
         ]
 
 
@@ -64,14 +64,16 @@ class Outlook(NamedTuple):
     """What a strategy achieves."""
 
     share: float  # of the throughput without failures
-    checkpoint_every: int | None = None  # None if the run survives
+    checkpoint_every: int | None = None
     present: float = 1.0  # the share of the machines whose steps reach a meeting
     lasts_s: float = math.inf  # the mean time until all machines are away at once
+    survives: bool = False
 
     @property
     def setting(self) -> str:
-        """The strategy as a setting for run-experiment."""
-        return f"checkpoint_every={self.checkpoint_every}" if self.checkpoint_every else "failures.collective=continue"
+        """The strategy as settings for run-experiment."""
+        words = ["failures.collective=continue"] if self.survives else []
+        return " ".join([*words, f"checkpoint_every={self.checkpoint_every}"] if self.checkpoint_every else words)
 
 
 def restarting(job: Job, hazard: Hazard, every: int | None = None) -> Outlook:
@@ -112,15 +114,23 @@ def surviving(job: Job, hazard: Hazard) -> Outlook:
         round_s = usual_s - job.nodes * hazard.up * math.expm1(-hazard.rate * round_s) * stall_s
     present = hazard.up * math.exp(-hazard.rate * round_s)
     last_fails = job.nodes * hazard.up * hazard.rate * (1 - present) ** (job.nodes - 1)  # per second
-    return Outlook(
-        present * job.interval * job.step_s / round_s, None, present, 1 / last_fails if last_fails else math.inf
-    )
+    lasts_s = 1 / last_fails if last_fails else math.inf
+    return Outlook(present * job.interval * job.step_s / round_s, None, present, lasts_s, survives=True)
+
+
+def surviving_safely(job: Job, hazard: Hazard) -> Outlook:
+    """Survive, with checkpoints if all machines may be away at once. To them, that is the failure of one machine."""
+    outlook = surviving(job, hazard)
+    if outlook.lasts_s >= SAFE_S:
+        return outlook
+    whole, total = replace(job, nodes=1), replace(hazard, per_hour=3600 / outlook.lasts_s, restart_s=0)
+    every = max(job.interval, restarting(whole, total).checkpoint_every or 1)  # they are written after a meeting
+    return outlook._replace(share=outlook.share * restarting(whole, total, every).share, checkpoint_every=every)
 
 
 def better(job: Job, hazard: Hazard) -> Outlook:
-    """Return the faster of the strategies that the run can use."""
+    """Return the fastest of the strategies that the run can use."""
     restart = restarting(job, hazard)
     if job.handover_s is None or job.nodes == 1:
         return restart
-    survive = surviving(job, hazard)
-    return survive if survive.share > restart.share and survive.lasts_s >= SAFE_S else restart
+    return max(restart, surviving_safely(job, hazard), key=lambda outlook: outlook.share)

@@ -29,8 +29,9 @@ def command(task: Task, winner: Candidate, steps: float | None, outlook: Outlook
     words.append(f"optimizer={winner.optimizer}")
     if not task.is_stand_in:
         words = overridden(words, [f"optimizer.lr={winner.lr:.6g}", f"batch_size={task.config.batch_size}"])
-    if outlook and not (outlook.checkpoint_every and "launcher=simulated" in words):  # it has no checkpoints
-        words = overridden(words, [outlook.setting])
+    if outlook:
+        usable = outlook._replace(checkpoint_every=None) if "launcher=simulated" in words else outlook  # it saves none
+        words = overridden(words, usable.setting.split())
     if steps and not task.has_typed("steps", "epochs", "tokens"):
         words.append(f"steps={max(1, round(steps / (outlook.present if outlook else 1)))}")  # absences need more
     return shlex.join(["run-experiment", *dict.fromkeys(words)])
@@ -46,5 +47,5 @@ def own_loop(task: Task, winner: Candidate, outlook: Outlook | None = None) -> s
     if "gpus_per_node=1" not in task.typed:
         settings["worker"] = "node"
     more = "".join(f", {key.removeprefix('algorithm.')}={json.dumps(value)}" for key, value in settings.items())
-    more += ", elastic=True" if outlook and not outlook.checkpoint_every else ""
+    more += ", elastic=True" if outlook and outlook.survives else ""
     return f"optimizer = distsgd.DistributedOptimizer(optimizer, model, {json.dumps(winner.method)}{more})"

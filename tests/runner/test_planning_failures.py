@@ -20,7 +20,7 @@ from distsgd.runner.planning.clock import Asked
 from distsgd.runner.planning.jobs import job_of
 from distsgd.runner.planning.methods import on_cluster
 from distsgd.runner.planning.plan import ways
-from distsgd.runner.planning.surviving import Hazard, Job, better, restarting, surviving
+from distsgd.runner.planning.surviving import DISK, Hazard, Job, better, restarting, surviving
 from distsgd.runner.training.simulation import Simulation
 
 CLUSTER = (
@@ -84,11 +84,23 @@ def test_more_failures_never_help_and_no_checkpoint_interval_is_better(per_hour,
         assert strategy(JOB, replace(hazard, per_hour=2 * per_hour)).share <= strategy(JOB, hazard).share * 1.001
 
 
-def test_a_slow_handover_or_the_risk_of_losing_all_machines_makes_restarting_better():
-    assert better(JOB, Hazard(1, 60)).setting == "failures.collective=continue"
-    assert better(replace(JOB, handover_s=600), Hazard(1, 60)).checkpoint_every
+def test_a_slow_handover_makes_restarting_better():
+    assert better(JOB, Hazard(0.1, 60)).setting == "failures.collective=continue"
+    assert better(replace(JOB, handover_s=600), Hazard(1, 60)).setting.startswith("checkpoint_every=")
+
+
+def test_the_risk_of_losing_all_machines_adds_checkpoints():
     pair, hazard = replace(JOB, nodes=2), Hazard(1, 600)
-    assert surviving(pair, hazard).share > better(pair, hazard).share
+    both, alone = better(pair, hazard), surviving(pair, hazard)
+    assert both.setting == f"failures.collective=continue checkpoint_every={both.checkpoint_every}"
+    assert alone.share > both.share > restarting(pair, hazard).share
+    checkpoint_s = pair.state_bytes / DISK  # the best interval is Young's
+    assert both.checkpoint_every * pair.step_s == pytest.approx((2 * checkpoint_s * alone.lasts_s) ** 0.5, rel=0.1)
+
+
+def test_the_time_to_notice_a_failure_can_be_typed():
+    assert hazard_of(1, None, None, ["nodes=2", "failures.detection_s=120"]).detection_s == 120
+    assert hazard_of(1, None, None, ["failures.detection_s=0"]).detection_s == 10  # as in a run
 
 
 def test_the_handover_has_the_state_and_the_last_mean():
