@@ -149,6 +149,62 @@ def test_a_lone_worker_needs_a_checkpoint_to_revive_a_training(tmp_path):
     optimizer.finish()
 
 
+def test_skipped_epochs_do_not_move_the_schedule(tmp_path):
+    def rates(folder, saved=None, epochs=4):
+        model, optimizer = alone(folder)
+        scheduler, seen = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5), {}
+        for part, state in zip((optimizer, scheduler), saved or (), strict=False):
+            part.load_state_dict(state)
+        for epoch in range(epochs):
+            for step in optimizer.steps(2 * (epoch + 1), scheduler):
+                seen[step] = optimizer.param_groups[0]["lr"]
+                loss_of(model, step, [0]).backward()
+                optimizer.step()
+            with warnings.catch_warnings(action="ignore"):  # torch wants a step of the optimizer first
+                scheduler.step()
+        saved = stored([optimizer.state_dict(), scheduler.state_dict()])
+        optimizer.finish()
+        return seen, saved
+
+    (whole, _), (begun, saved) = rates(tmp_path / "whole"), rates(tmp_path / "begun", epochs=2)
+    resumed, _ = rates(tmp_path / "resumed", saved)
+    assert ([*resumed], begun | resumed) == ([4, 5, 6, 7], whole)
+
+
+def test_a_loop_shares_the_same_objects_in_each_call_and_no_data(tmp_path):
+    model, optimizer = alone(tmp_path)
+    loader = torch.utils.data.DataLoader(range(4))
+    loader.state_dict = loader.load_state_dict = dict
+    with refused("shared", "DataLoader", mentions="same batches"):
+        train(model, optimizer, 1, loader)
+    train(model, optimizer, 1, first := nn.Sequential())
+    with refused("shared", mentions="every call"):
+        train(model, optimizer, 2, nn.Sequential())
+    train(model, optimizer, 2, first)
+    optimizer.finish()
+
+
+def test_all_end_with_the_weights_that_the_first_has_loaded(tmp_path):
+    def run(rank):
+        model, optimizer = pairs[rank]
+        train(model, optimizer, 3)
+        model.load_state_dict(best[rank].state_dict())
+        optimizer.finish()
+        return vector(model)
+
+    pairs, best = [alone(tmp_path, rank=rank, workers=2) for rank in range(2)], [network(seed=7), network(seed=8)]
+    with ThreadPoolExecutor() as pool:
+        assert all(torch.equal(x, vector(best[0])) for x in pool.map(run, range(2)))
+
+
+def test_another_number_of_workers_is_refused_at_once(tmp_path):
+    _, first = alone(tmp_path, rank=1, workers=2, timeout_s=0.3)
+    next(first.steps(1))
+    with refused("workers", 1, mentions="workers=2"):
+        next(alone(tmp_path)[1].steps(1))
+    first.finish()
+
+
 def test_all_workers_together_begin_again_without_a_checkpoint(tmp_path):
     abandoned(tmp_path)
     optimizers = [alone(tmp_path, rank=rank, workers=2)[1] for rank in range(2)]

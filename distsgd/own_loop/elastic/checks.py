@@ -2,7 +2,7 @@
 
 import warnings
 import zlib
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 import torch
@@ -44,6 +44,9 @@ def not_handed_over(flat: FlatModel, optimizers: Sequence[Optimizer]) -> dict[st
 def check_shared(shared: Sequence[Any], optimizers: Sequence[Optimizer]) -> None:
     for each in shared:
         has_state = hasattr(each, "state_dict") and hasattr(each, "load_state_dict")
+        is_data = isinstance(each, Iterable) and not isinstance(each, torch.nn.Module)
+        problem, remedy = "would give all workers the same batches", "leave it out, and choose batches by step and rank"
+        require(not (has_state and is_data), "shared", type(each).__name__, problem, remedy)
         require(has_state, "shared", type(each).__name__, "needs the methods state_dict and load_state_dict")
     has_scheduler = any(hasattr(each.step, "_wrapped_by_lr_sched") for each in optimizers)
     if has_scheduler and not any(hasattr(each, "optimizer") for each in shared):

@@ -1,5 +1,6 @@
 """The state that one worker hands to another between two steps."""
 
+import copy
 import io
 from collections.abc import Sequence
 from dataclasses import asdict
@@ -57,13 +58,19 @@ def adopt(stepper: TeamStepper, shared: Sequence[Stateful], saved: State) -> Non
     weights.put_into(stepper.flat)
     if state is not None and gossips(algorithm):
         cast("Any", algorithm).replace(state, weights.x)
-    for each, own in zip((*stepper.inner.optimizers, *shared), saved["states"], strict=True):
-        each.load_state_dict(own)
+    load_states(stepper, shared, saved["states"])
     worker.exchanges = worker.team.exchanges = saved["exchanges"]
     worker.missed = Missed(**saved["missed"])
     if saved["last_sum"]:
         worker.sums.remember(name_of(worker.everyone.ranks), Sum(*saved["last_sum"]))
     stepper.prepare(Boundary(state, None, saved["steps"]))
+
+
+def load_states(stepper: TeamStepper, shared: Sequence[Stateful], states: Sequence[Any]) -> None:
+    optimizers = stepper.inner.optimizers
+    copies = [*states[: len(optimizers)], *copy.deepcopy(states[len(optimizers) :])]  # an object may change its state
+    for each, own in zip((*optimizers, *shared), copies, strict=True):
+        each.load_state_dict(own)
 
 
 def newest_of_all(worker: TeamWorker, own: State) -> State:

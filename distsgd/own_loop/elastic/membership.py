@@ -13,6 +13,7 @@ import warnings
 from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
+from typing import Any
 
 import torch
 
@@ -24,6 +25,7 @@ from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.elastic.quorum import Quorum
 from distsgd.own_loop.elastic.stepper import TeamStepper
 from distsgd.own_loop.stepper import Boundary
+from distsgd.own_loop.watch import log
 from distsgd.runner.configuration.losses import gossips
 from distsgd.runner.runs.board import is_fresh
 from distsgd.runner.runs.files import replacing
@@ -39,8 +41,9 @@ class Membership:
 
     def __init__(self, stepper: TeamStepper, place: Place, settings: dict[str, object]) -> None:
         self.stepper, self.worker, self.place, self.settings = stepper, stepper.worker, place, settings
-        self.share(())
         self.has_begun = False
+        self.share(())
+        self._received: Sequence[Any] | None = None  # the states that came with the last join, until the next step
         self._is_gossip = gossips(stepper.method.algorithm)
         self._earlier: Path | None = None  # the last training in this folder that has finished
         for number in itertools.count():
@@ -51,21 +54,26 @@ class Membership:
         self.seat = place.seat(self.training)
 
     def share(self, objects: Sequence[handover.Stateful]) -> None:
+        if self.has_begun and [*map(id, objects)] != [*map(id, self.shared)]:
+            problem = "differ from those of the first steps(), so a returning worker would get the wrong states"
+            raise ConfigError("shared", ..., f"the objects {problem}", "pass all of them to every call of steps()")
         self.shared = objects
         self.settings["shared"] = ", ".join(type(each).__name__ for each in objects) or "nothing"
 
     def between_steps(self, until: int) -> None:
         """Join if this worker is outside the team. If another step follows, let waiting workers in."""
         stepper, worker = self.stepper, self.worker
+        if self._received is not None:  # the script has skipped an epoch, and may have stepped its scheduler
+            handover.load_states(stepper, self.shared, self._received)
         self._take_seat()
         if not worker.is_over and worker.draw < until:
-            worker.takes_part, worker.team.step = True, worker.draw
+            worker.takes_part, worker.team.step, self._received = True, worker.draw, None
             # A newcomer could not repeat a mean that the method has already taken for the next step.
             if worker.draw and (self._is_gossip or (stepper.has_met and not worker.has_met)):
                 admit(worker.team, self._state, from_neighbour=self._is_gossip)
 
     def finish(self) -> None:
-        """Complete the last block among those who are present. All take the average that the first of them writes."""
+        """Complete the last block among those who are present. All take the model that the first of them writes."""
         stepper, worker, file = self.stepper, self.worker, self.training / FINAL
         loaded = Weights.of(stepper.flat) if stepper.was_loaded else None  # such as those of the best checkpoint
         if not worker.has_team:
@@ -73,7 +81,8 @@ class Membership:
         if not worker.is_over:
             team, worker.takes_part = worker.team, True
             stepper.finish()
-            final = {"weights": tuple(average(stepper)), "steps": worker.draw, "missed": asdict(worker.missed)}
+            mean = average(stepper)
+            final = {"weights": tuple(loaded or mean), "steps": worker.draw, "missed": asdict(worker.missed)}
 
             def leads() -> bool:
                 return min(team.refresh().members) == team.rank and team.is_member
@@ -83,8 +92,6 @@ class Membership:
                 with replacing(file) as draft:
                     torch.save(final | {"settings": self.settings}, draft)
             self._end_with(file)
-        if loaded is not None:
-            loaded.put_into(stepper.flat)
 
     def _state(self) -> State:
         return handover.pack(self.stepper, self.shared) | {"settings": self.settings}
@@ -92,6 +99,7 @@ class Membership:
     def _take_seat(self) -> None:
         worker = self.worker
         if not self.has_begun:
+            self._check_size()
             self._check_seat_is_free()
         while not worker.is_over and not (worker.has_team and worker.team.is_member):
             worker.leave_team()
@@ -99,6 +107,14 @@ class Membership:
         self.has_begun = True
         if worker.has_team and worker.team.failure is not None:
             raise worker.team.failure
+
+    def _check_size(self) -> None:
+        """Refuse at once to join living workers who count differently. They would never let this worker in."""
+        board, size = self.seat.board, self.seat.size
+        for rank in board.present():
+            if (theirs := board.card(rank).get("size", size)) != size:
+                problem = f"the training in {self.place.folder} has {theirs} workers"
+                raise ConfigError("workers", size, problem, f"pass rank= and workers={theirs}, or use another folder")
 
     def _check_seat_is_free(self) -> None:
         """Refuse a rank whose card another process still rewrites."""
@@ -133,7 +149,11 @@ class Membership:
                     return
                 self._warn(f"all workers in {self.training} were gone, and none has a checkpoint, so they begin again")
         self._check(state["settings"])
+        if state["steps"] < worker.draw - 1:  # an excluded worker may end one step alone
+            text = "distsgd: rank %d goes back from step %d to step %d, because the others train on from there"
+            log.warning(text, worker.rank, worker.draw, state["steps"])
         handover.adopt(stepper, self.shared, state)
+        self._received = state["states"]
         stepper.start(stepper.boundary("steps()"))
 
     def _has_restarted(self) -> bool:

@@ -117,7 +117,7 @@ def _admitted(
                     "all workers that had the current state are gone, and there is no checkpoint; "
                     "set checkpoint_every to survive that"
                 )
-            team.change(view, everyone, f"{named(sorted(everyone))} resumed from step {step}", step)
+            team.change(view, everyone, f"{named(sorted(everyone))} resumed{f' from step {step}' * bool(step)}", step)
         with team.changed:
             team.changed.wait(team.beat_s)
     return _first_state(team)

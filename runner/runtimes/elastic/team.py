@@ -135,9 +135,9 @@ class Team:
         try:
             while not self._is_closed:
                 if beats % BEATS_PER_CARD == 0:
-                    host = self.seat.host or platform.node()
+                    address = {"host": self.seat.host or platform.node(), "port": self.links.port}
                     self.seat.board.write_card(
-                        self.rank, name=self.name, host=host, port=self.links.port, step=self.step
+                        self.rank, name=self.name, step=self.step, size=self.seat.size, **address
                     )
                 self._connect(self.refresh())
                 self._send_beats()
