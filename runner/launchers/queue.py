@@ -43,6 +43,7 @@ class Job:
     nodes: str = ""  # n[1-4]
     left: str = ""  # until the time limit: 1-02:03:04, UNLIMITED
     missing: tuple[int, ...] = ()  # if this stands for all jobs of independent workers: the ranks that have none
+    ending: int = 0  # and how many of those jobs SLURM is still cleaning up
 
     @property
     def alive(self) -> bool:
@@ -66,7 +67,7 @@ def together(name: str, jobs: Sequence[Job], missing: tuple[int, ...]) -> Job:
     notes = [f"{count} {what}" for what, count in counts.items() if count]
     nodes = ",".join(dict.fromkeys(job.nodes for job in started if job.nodes))
     reason, nodes = ("; ".join(filter(None, [text, *notes])) for text in (first.reason, nodes))
-    return Job(name, first.state, reason, nodes, first.left, missing)
+    return Job(name, first.state, reason, nodes, first.left, missing, sum(job.state == "COMPLETING" for job in jobs))
 
 
 def available() -> bool:

@@ -167,6 +167,8 @@ def _skip(run: Placed, console: Console, alive: queue.Job | None = None) -> bool
         run.report(console, finished_before(run.folder, run.config))
     elif job and status in ACTIVE and alive and alive.state == queue.UNKNOWN:
         run.report(console, f"may still be {status}, skipped: {alive.reason}")
+    elif job and status in ACTIVE and alive and alive.ending:
+        run.report(console, f"is {status}, and a worker's job is still ending, skipped; try again in a minute")
     elif job and status in ACTIVE:
         run.report(console, f"is {status} as job {job['job']}, skipped")
     elif job and (alive or Board(run.folder).present()):  # a cancelled job may be saving its checkpoint
@@ -262,6 +264,7 @@ def _add_workers(run: Placed, console: Console) -> bool:
         if ids:
             added = f"worker{'s' * (len(ids) > 1)} {shorten(ranks[: len(ids)])}"
             run.report(console, f"is {run.files.status()}; {added} submitted again as job {shorten(ids)}")
+            say(console, "only the launcher settings of this command apply to a running run")
         if error is not None:
             run.report(console, f"{len(ranks) - len(ids)} of its workers still have no job; {LATER}", style="red")
             say(console, str(error))

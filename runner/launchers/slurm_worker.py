@@ -9,21 +9,24 @@ import os
 import signal
 import sys
 import time
+from collections.abc import Callable
 from multiprocessing import resource_tracker
 from pathlib import Path
+from typing import TypeVar
 
-from distsgd.runner.errors import HaltedError, InterruptedRunError, RunFailedError
-from distsgd.runner.launchers import job_record, local
+from distsgd.runner.errors import HaltedError, InterruptedRunError, QueueError, RunFailedError
+from distsgd.runner.launchers import job_record, local, queue
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNNEEDED, UNTIL_KILLED_S, attempt, job_id
 from distsgd.runner.launchers.supervisor import supervise
 from distsgd.runner.machine import locks
 from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.runs import checkpoints, tracking
-from distsgd.runner.runs.board import Board
+from distsgd.runner.runs.board import NO_VIEW, Board
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import ACTIVE
 
+T = TypeVar("T")
 STOPS = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGTERM)
 LOOK_S = 1.0  # how often a task reads the run's state
 PATIENCE = 0.8  # after this share of launcher.signal_delay_s, a worker is killed so that its job can be requeued
@@ -42,7 +45,7 @@ class Keeper:
         self.config, self.board = run.config(), Board(run.path)
         self.first_checkpoint = checkpoints.newest(run.path)
         self.looked_s = self.calm_s = time.monotonic()  # `calm_s` is the last moment without a signal
-        self.is_dismissed = False
+        self.is_dismissed, self.view = False, NO_VIEW  # the last view before the end
 
     def serve(self) -> None:
         """Train until the run is over or SLURM wants the node back. Raise SystemExit unless the job did its part."""
@@ -92,7 +95,10 @@ class Keeper:
         if SIGNALS.number is None:
             self.calm_s = now_s
         if now_s - self.looked_s >= LOOK_S:
+            view = self.board.newest(self.view)
             self.looked_s, self.is_dismissed = now_s, self._is_over()
+            if not self.is_dismissed and SIGNALS.number is None:
+                self.view = view
             if not self.is_dismissed and SIGNALS.number is None and self.run.status() == "queued":
                 self._write("running")  # the last member left while this worker was starting
             if self._is_too_late(now_s - self.calm_s):
@@ -109,7 +115,8 @@ class Keeper:
     def _give_way(self, number: int) -> None:
         """At the time limit, ask to be requeued. After SIGTERM, wait for SLURM's decision."""
         time_limit, requeue = number != signal.SIGTERM, self.config.launcher["requeue"]
-        if not self.board.present() and self.run.status() in ACTIVE:  # otherwise the user may have cancelled the run
+        is_last = not self.board.present() and self.run.status() in ACTIVE  # or the user may have cancelled the run
+        if is_last:
             halted = str(HaltedError((checkpoints.newest(self.run.path) or {"step": 0})["step"], number))
             if time_limit and not requeue:
                 self._write("interrupted", f"{halted}, and launcher.requeue=false", halted=halted)
@@ -119,10 +126,28 @@ class Keeper:
             deadline_s = time.monotonic() + UNTIL_KILLED_S
             while time.monotonic() < deadline_s and not self._is_over():
                 time.sleep(LOOK_S)
+            if requeue and self.is_independent and self.run.status() in ACTIVE:  # the signal did not come from SLURM
+                Path(os.environ[AGAIN]).touch()
         elif requeue:
             Path(os.environ[AGAIN]).touch()
+            if is_last and self._stands_in(queue.requeue, job_id()):
+                Path(os.environ[AGAIN]).unlink(missing_ok=True)
         else:
+            if is_last:
+                self._stands_in(queue.cancel, [job_id()])
             sys.exit(1)
+
+    def _stands_in(self, command: Callable[[T], None], job: T) -> bool:
+        """End or requeue the job if its batch script may be dead, and return whether that was done.
+
+        The script runs on the node of worker 0. Without it, SLURM would keep the other nodes until the time limit.
+        """
+        if self.is_independent or self.view is NO_VIEW or 0 in self.view.members:
+            return False
+        with contextlib.suppress(QueueError):
+            command(job)
+            return True
+        return False
 
     def _close(self) -> None:
         """The run has finished or failed. Tell the batch script that no job of it has to start again."""
@@ -132,12 +157,15 @@ class Keeper:
             ids = [part["job"] for part in job_record.parts(self.run.job() or {}) if part.get("cluster") in here]
             Path(os.environ[UNNEEDED]).write_text(" ".join(ids), encoding="utf-8")
         if not self.run.summary_file.exists():
+            self._stands_in(queue.cancel, [job_id()])
             sys.exit(1)
         self._write("finished")
         if self.config.trackers:
             with locks.lock(self.run.path) as is_first:
-                if is_first:
-                    tracking.catch_up(self.config, self.run.path)
+                if not is_first:
+                    return
+                tracking.catch_up(self.config, self.run.path)
+        self._stands_in(queue.cancel, [job_id()])
 
     def _is_over(self) -> bool:
         """Return whether the run has no more use for this job. A single job that is requeued by hand tries again."""

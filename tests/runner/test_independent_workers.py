@@ -16,7 +16,7 @@ from typer.testing import CliRunner, Result
 from distsgd.runner.configuration.slurm_settings import RESTARTING, parameters
 from distsgd.runner.experiments import app
 from distsgd.runner.identity import identity
-from distsgd.runner.launchers import jobs
+from distsgd.runner.launchers import jobs, queue
 from distsgd.runner.launchers import slurm as launcher
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNNEEDED
 from distsgd.runner.runs.board import Board, View
@@ -111,6 +111,11 @@ def test_only_workers_without_a_job_are_submitted_again(slurm: FakeSlurm, again)
     again()
     assert ids(run) == ["1_0", "1_1", "2"]
     assert files() == before
+
+
+def test_a_worker_whose_job_is_still_ending_is_named() -> None:
+    both = [queue.Job("1_0", "COMPLETING"), queue.Job("1_1", "RUNNING")]
+    assert [queue.together("1", each, ()).ending for each in (both, both[1:])] == [1, 0]
 
 
 def test_nothing_is_submitted_while_slurm_is_silent(slurm: FakeSlurm) -> None:

@@ -73,7 +73,7 @@ def test_the_run_is_queued_only_when_the_last_worker_has_left(task: Task, number
     [run] = submit()
     board = another_worker(run)
     task.serve(run, task.signalled(number))
-    assert (run.status(), Path("again").exists()) == ("running", number == signal.SIGUSR2)
+    assert (run.status(), Path("again").exists()) == ("running", True)  # after SIGTERM, only if SLURM never kills it
     board.withdraw(1)
     checkpoint(run, 7)
     task.serve(run, task.signalled(number))
@@ -89,7 +89,24 @@ def test_without_requeue_the_time_limit_interrupts_the_run(task: Task) -> None:
 def test_a_cancelled_run_stays_cancelled(task: Task) -> None:
     [run] = submit()
     task.serve(run, lambda stop: (run.write_state("interrupted"), task.signalled(signal.SIGTERM)(stop)))
-    assert run.status() == "interrupted"
+    assert (run.status(), Path("again").exists()) == ("interrupted", False)
+
+
+@pytest.mark.parametrize("member", [0, 1])
+@pytest.mark.parametrize("command", ["requeue", "cancel"])
+def test_a_task_ends_its_job_if_the_node_of_the_batch_script_is_away(task: Task, member: int, command: str) -> None:
+    [run] = submit(ONE_JOB)
+    called: list[object] = []
+    task.patch.setattr(slurm_worker.queue, command, called.append)
+
+    def life(must_stop: Callable[[], int | None]) -> None:
+        Board(run.path).propose(View(0, {member: "a"}))
+        must_stop()
+        task.signalled(signal.SIGUSR2)(must_stop) if command == "requeue" else run.summary_file.write_text("{}")
+
+    task.serve(run, life, "1")
+    assert len(called) == member
+    assert Path("again").exists() == (command == "requeue" and not called)
 
 
 def test_a_living_worker_corrects_the_state_and_any_worker_finishes_the_run(task: Task) -> None:

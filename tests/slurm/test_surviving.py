@@ -36,13 +36,19 @@ class Paced(torch.nn.Linear):
 
 def submit(folder: Path, *more: str) -> str:
     (folder / "paced.py").write_text(PACED)
-    done = type_in(*RUN, *more, cwd=folder)
+    done = type_in(*{word.partition("=")[0]: word for word in (*RUN, *more)}.values(), cwd=folder)
     assert done.status == 0, done.stderr
     return done.stdout
 
 
 def until_present(run: Path, *ranks: int) -> None:
     until(lambda: tuple(Board(run).newest().members) == tuple(Board(run).present()) == ranks, run)
+
+
+def until_trained_without_the_first(run: Path) -> None:
+    until_present(run, 1)
+    step = Board(run).card(1)["step"]
+    until(lambda: Board(run).card(1)["step"] > step + 20, run)
 
 
 def until_back(run: Path, rank: int, old_name: str) -> None:
@@ -96,6 +102,22 @@ def test_one_job_survives_kills_and_a_dead_node_and_resumes_after_its_time_limit
     assert content(run / "summary.json")["restarts"] == content(run / "state.json")["restarts"] == 1
     for rank in range(3):
         assert f"step {step}, with the state of a checkpoint" in (run / f"log/rank-{rank:05d}.log").read_text()
+
+
+def test_one_job_is_requeued_and_ends_without_the_node_of_its_batch_script(slurm: Path) -> None:
+    submit(slurm, "nodes=2", "launcher.exclude=[n3,n4]")
+    run = the_run(slurm)
+    job = content(run / "job.json")["job"]
+    until_present(run, 0, 1)
+    with dead("n1"):
+        until_trained_without_the_first(run)
+        subprocess.run(["scancel", "--signal=USR2", job], check=True)
+        until(lambda: listed(job).waiting, run)
+    until_present(run, 0, 1)
+    with dead("n1"):
+        until_trained_without_the_first(run)
+        finish(run, slurm, job)
+    assert content(run / "summary.json")["restarts"] == 1
 
 
 def test_independent_workers_survive_a_dead_node_and_preemption(slurm: Path) -> None:
