@@ -248,6 +248,8 @@ def _refuse_cluster(config: Config) -> None:
         require(config.choices.get(group) in (None, "none"), group, config.choices.get(group), problem, remedy)
     for key in ("cost.message_bytes", "cost.seconds_per_gradient", "failures.plan"):
         require(not select(config, key), key, ..., problem, remedy)
+    collective = select(config, "failures.collective")
+    require(collective in (None, "fail", "continue"), "failures.collective", collective, "must be fail or continue")
     if config.is_elastic:
         config["elastic"] = True  # `failures` is not part of such a run's identity, but surviving changes its results
 

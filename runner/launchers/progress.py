@@ -22,6 +22,7 @@ from distsgd.runner.runs.metrics import duration, score_key, score_written
 
 POLL_S = 0.2
 SILENCE_S = 10.0
+LAST_ROWS_BYTES = 4096
 
 
 class Silence:
@@ -173,11 +174,12 @@ def _poll(progress: Progress, run: RunFolder, view: View, task: TaskID, done: th
     silence, printed_epoch, last = Silence(time.monotonic()), 0, False
     while not last:
         last = done.wait(POLL_S)
-        before, members = members, board.newest(members)
+        before, newest = members, board.newest(members)
+        members = before if run.summary_file.exists() else newest  # all workers leave a finished run
         for number in range(max(1, before.number + 1), members.number + 1):
             say(progress.console, f"{title}  {board.view(number).why}")
         if (first := run.rows_file(min(members.members, default=0))) != rows.path:  # follow a worker that is there
-            rows = Tail(first, new_only=True)
+            rows = Tail(first, new_only=True, last_bytes=LAST_ROWS_BYTES)
         evaluated, trained = evaluations.new(), rows.new()  # in this order, because a rank writes its rows first
         for evaluation in evaluated:
             view.trained([row for row in trained if row["step"] <= evaluation["step"]])

@@ -144,17 +144,25 @@ class Life:
         """After a meeting, this worker's state stands for all. So it can be saved or handed over."""
         worker, every = self.worker, self.config.checkpoint_every
         if SIGNALS.number is not None:
-            if self.leads or self.is_donor:  # the new leader may not have received its state yet
+            if self._must_save():
                 self._save()
             raise HaltedError(worker.draw, SIGNALS.number)
         has_met, worker.has_met = worker.has_met or self.is_gossip, False
-        if has_met and every is not None and worker.draw // every > self.saved_at // every:
-            self.saved_at = worker.draw
+        if has_met and every is not None and (not self.saved_at or worker.draw // every > self.saved_at // every):
+            self.saved_at = worker.draw  # the first checkpoint comes early, because the run fails without one
             if self.leads:
                 self._save()
         if has_met:
             admitted = admit(worker.team, self._state, from_neighbour=self.is_gossip, padding=worker.wire.padding)
             self.is_donor = bool(admitted)
+
+    def _must_save(self) -> bool:
+        """Before leaving, save unless a worker before this one shows that it is alive. It then saves or trains on."""
+        team = self.worker.team
+        before = [name for rank, name in team.current().members.items() if rank < team.rank]
+        if not self.is_donor and team.hears_anew(before):  # a new leader may not have received its state yet
+            return False
+        return bool((checkpoints.newest(self.run.path) or {"step": 0})["step"] < self.worker.draw)
 
     def _save(self) -> None:
         folder, step, file = self.run.path, self.worker.draw, self.run.evaluations_file

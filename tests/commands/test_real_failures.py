@@ -74,7 +74,7 @@ def test_the_simulator_gives_the_same_bits_for_the_same_absence(tmp_path, monkey
     card = run.signal(victim, number)
     if number == signal.SIGSTOP:
         until(lambda: run.board.present() == [0], "it is left out")
-        assert "1 of 2 (not 1)" in type_in("status", "--json", command="experiments", cwd=tmp_path).stdout
+        assert "1 of 2 (away: 1)" in type_in("status", "--json", command="experiments", cwd=tmp_path).stdout
         run.signal(victim, signal.SIGCONT)
     run.wait_for_return(card)
     done = run.finished()
@@ -124,6 +124,25 @@ def test_the_last_worker_saves_at_once_and_admits_nobody_after_a_signal(tmp_path
     assert 4 < checkpoints.newest(run.folder)["step"] < 590
 
 
+def test_a_worker_saves_before_it_leaves_if_the_first_is_frozen(tmp_path):
+    run = Braking(tmp_path, "algorithm=diloco", "algorithm.period=590", "nodes=2", "failures.detection_s=200")
+    run.signal(0, signal.SIGSTOP)
+    run.signal(1, signal.SIGUSR2)
+    until(lambda: not run.board.card(1), "the second has left")
+    saved = checkpoints.newest(run.folder)
+    for number in (signal.SIGUSR2, signal.SIGCONT):
+        run.signal(0, number)
+    assert finish(run.process).status == 128 + signal.SIGUSR2
+    assert saved["step"] > 0
+
+
+def test_the_first_checkpoint_follows_the_first_average(tmp_path):
+    run = Braking(tmp_path, *DILOCO, "checkpoint_every=500")
+    until(lambda: checkpoints.newest(run.folder), "it has saved")
+    assert run.finished().status == 0
+    assert sorted(each.name for each in run.folder.glob("checkpoints/*")) == ["step-00000004", "step-00000500"]
+
+
 def test_a_worker_that_is_always_killed_fails_the_run(tmp_path):
     (tmp_path / "braked.py").write_text(f"{MODEL}\nif 'RANK' in os.environ:\n    os.kill(os.getpid(), 9)")
     done = type_in(*RUN, *DILOCO, cwd=tmp_path)
@@ -162,5 +181,7 @@ def test_a_run_that_may_lose_workers_is_another_run():
     assert identity(configure(CONTINUE)) == identity(configure(CONTINUE, "failures.detection_s=3"))
     with refused("failures.collective", "continue", mentions="algorithm.worker=gpu"):
         configure(CONTINUE, "gpus_per_node=2")
+    with refused("failures.collective", "contine", mentions="continue"):
+        configure("failures.collective=contine", "launcher=local")
     with refused("failures.detection_s", -1):
         configure(CONTINUE, "failures.detection_s=-1")

@@ -114,8 +114,8 @@ def _admitted(
                 continue
             if (step := checkpoint()) is None:
                 raise RunFailedError(
-                    "all workers that had the current state are gone, and there is no checkpoint; "
-                    "set checkpoint_every to survive that"
+                    "all workers that had the current state are gone, and there is no checkpoint, so the same command "
+                    "starts from step 0. With checkpoint_every, a run survives this from its first average on"
                 )
             team.change(view, everyone, f"{named(sorted(everyone))} resumed{f' from step {step}' * bool(step)}", step)
         with team.changed:

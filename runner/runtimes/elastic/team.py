@@ -83,6 +83,17 @@ class Team:
         peers = {rank: self.links.peer(name) for rank, name in self._names.copy().items()}
         return {rank: peer.name for rank, peer in peers.items() if peer.status and not self.is_silent(peer, 0.5)}
 
+    def hears_anew(self, names: Sequence[str]) -> bool:
+        """Return whether one of these workers sends something within the next few heartbeats."""
+        peers, asked_s = [*map(self.links.peer, names)], time.monotonic()
+
+        def has_heard() -> bool:
+            return any(peer.heard_s > asked_s and not peer.is_lost for peer in peers)
+
+        with self.changed:
+            self.changed.wait_for(lambda: has_heard() or all(peer.is_lost for peer in peers), 3 * self.beat_s)
+        return has_heard()
+
     def waiting(self) -> dict[int, str]:
         """Return the workers that are connected to all members, and wait to be admitted."""
         view = self.view
