@@ -91,7 +91,7 @@ def recommend(
         steps = race_steps or length.fitting(task, minutes)
         local.warm_up([task.config])
         contest = Race(Track(task, end_s - time.monotonic(), hazard), steps, limits, chosen)
-        say(f"Racing for at most {minutes:g} minutes. If you stop it, the same command continues.")
+        say(f"Racing for at most {minutes:g} minute{'s' * (minutes != 1)}. If you stop it, the same command continues.")
         try:
             with _progress(contest):
                 answer = Answer(contest, contest.run())
@@ -150,7 +150,7 @@ def _print(answer: "Answer", table_format: Format) -> None:
         lines += ["Or in your own training loop, around the same kind of optimizer:", f"    {own_loop}"]
         if outlook and outlook.checkpoint_every:
             lines.append(f"Save a checkpoint every {outlook.checkpoint_every} steps in that loop.")
-        elif outlook:
+        if outlook and outlook.survives:
             lines.append("Count that loop's steps with `optimizer.steps(total)`; see docs/failures.md.")
     elif answer.winner != answer.race.alone:
         lines.append("With these settings it runs only in run-experiment, not in your own training loop.")

@@ -42,7 +42,7 @@ def _scaled(rows: Tensor, starts: Tensor, sizes: Tensor, crop: int) -> Tensor:
     planes: Tensor = _weights(heights, places, side) @ rows[starts[:, None] + 3 * widths[:, None] * lines].half()
     planes = planes.unflatten(2, (side, 3)).permute(0, 3, 1, 2).flatten(1, 2)
     across = _weights(widths, torch.where(flips[:, None] > 0, crop - 1 - places, places), side)
-    return (planes @ across.mT).unflatten(1, (3, crop))
+    return (planes @ across.mT).view(-1, 3, crop, crop)
 
 
 def _weights(lengths: Tensor, places: Tensor, side: int) -> Tensor:

@@ -157,7 +157,7 @@ def check(pack: Pack, resize: int) -> None:
     deque(_in_order(pack.content, numbers, READERS), maxlen=0)  # this verifies their checksums
     if resize > pack.size and any(min(each.height, each.width) == pack.size for each in map(pack.record, numbers)):
         problem = f"has images that were scaled down to {pack.size} pixels, less than dataset.resize={resize}"
-        raise DataError(pack.path, ..., problem, f"run `{pack.command(resize)}`")
+        raise DataError(pack.path, ..., problem, f"set dataset.resize={pack.size}, or run `{pack.command(resize)}`")
     if not pack.folder.is_dir():
         return
     try:

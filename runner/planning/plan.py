@@ -16,7 +16,7 @@ from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.planning.clock import GRID, Asked, can_meet_every, has_interval, try_algorithm
 from distsgd.runner.planning.jobs import job_of
 from distsgd.runner.planning.methods import on_cluster
-from distsgd.runner.planning.surviving import Hazard, Outlook, better
+from distsgd.runner.planning.surviving import Hazard, Outlook, better, restarting
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.schema import Config
 
@@ -48,6 +48,7 @@ class Way:
     asked: Asked
     fixed: list[str] = field(default_factory=list)  # the methods whose interval `--intervals` does not change
     outlook: Outlook | None = None  # under failures, if the plan has any
+    restart: Outlook | None = None  # the same with checkpoints alone
 
     @property
     def interval(self) -> int | None:
@@ -109,7 +110,9 @@ def ways(
                 refusals.setdefault(f"--intervals {interval}", []).append(name)
                 continue
             asked = Asked(config, interval)
-            new = Way([], asked, outlook=better(job_of(asked), hazard) if hazard else None)
+            new = Way([], asked)
+            if hazard:
+                new.outlook, new.restart = better(job := job_of(asked), hazard), restarting(job, hazard)
             alike = next((way for way in found if _share_a_row(way.asked, asked) and _fail_alike(way, new)), None)
             if alike is None:
                 found.append(alike := new)
@@ -165,8 +168,10 @@ def advice(ways: Sequence[Way], nodes: int) -> str:
         name += f" {'and' if way.interval else 'with'} {way.outlook.setting}"
     if gain <= 1:
         return f"Use one machine, or longer --intervals: {name} has only {gain:.2f} times its throughput."
+    restart = way.restart if way.restart != way.outlook else None
+    otherwise = f" ({nodes * way.computing * restart.share:.1f} with checkpoints alone)" if restart else ""
     return (
-        f"For throughput, use {name}: {nodes} machines do the work of {gain:.1f}. "
+        f"For throughput, use {name}: {nodes} machines do the work of {gain:.1f}{otherwise}. "
         "`experiments recommend` also checks how well it learns."
     )
 
@@ -212,9 +217,7 @@ def table(
     ]
     if hazard:
         totals = ", and so do the totals" if budget.steps else ""
-        notes.append(
-            f"Gain with failures uses the better strategy{totals}. It compares with a machine that never fails."
-        )
+        notes.append(f"Gain with failures uses the best strategy{totals}. It compares with a machine that never fails.")
         notes += hazard.notes()
     if fixed := [name for way in ways for name in way.fixed]:
         notes.append(f"These methods use their configured interval, not --intervals: {', '.join(sorted(fixed))}.")

@@ -54,6 +54,9 @@ class Answer:
         why = f"no method on {nodes} machines reached its loss within the limits"
         if best := next(iter(self.eligible), None):
             why = f"the best that raced on {nodes} machines, {best.title}, is only {self._against(best, alone)}"
+            why += ", and it must win with every seed" if fmean(self.ratios(best, alone)) >= CLEAR else ""
+        elif alone not in self.means:
+            return "There is no winner, because even one machine missed the target. Add --minutes, or raise --target."
         longest = self.race.longest_interval
         is_slow = 4 * min(SHARES.values()) * self.task.sync_steps > longest  # workers wait a fifth of the time
         if is_slow or TOO_LARGE in self.race.dropped.values():

@@ -72,6 +72,11 @@ def test_one_machine_wins_if_several_do_not_pay(worth):
     assert ALONE in [line.get_label() for line in found.figure().axes[0].lines]
 
 
+def test_nobody_wins_if_even_one_machine_misses_the_target():
+    race = answer(lambda each, seed: 0).race
+    assert Answer(race, {race.alone: [None], race.allreduce: [None]}).sentence().startswith("There is no winner")
+
+
 def test_luck_with_the_first_seed_does_not_win():
     found = answer(lambda each, seed: {"sgp": 4 if seed == 0 else 1.2, "diloco": 2}.get(each.method, 1))
     assert found.winner.method == "diloco"

@@ -185,5 +185,5 @@ def test_failures_lengthen_the_times_of_a_race_and_its_command_has_the_strategy(
         outlook = track.outlook(each)
         words = shlex.split(usage.command(task, each, 1000, outlook))[1:]
         assert outlook.setting.startswith(key)
-        assert {outlook.setting, f"steps={round(1000 / outlook.present)}"} < {*words}
+        assert {*outlook.setting.split(), f"steps={round(1000 / outlook.present)}"} < {*words}
         assert ("elastic=True" in (usage.own_loop(task, each, outlook) or "")) == (each == diloco)

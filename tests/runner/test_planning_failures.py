@@ -131,6 +131,7 @@ def test_a_plan_names_each_strategy_and_its_hours_include_failures(tmp_path):
     assert [row["hours"] * row["gain_with_failures"] for row in rows] == pytest.approx([4, 4])
     assert all(row["gain_with_failures"] < row["gain"] for row in rows)
     assert rows[0]["strategy"] in done.stderr
+    assert "with checkpoints alone" in done.stderr
 
 
 @pytest.mark.parametrize(

@@ -42,6 +42,7 @@ class Membership:
     def __init__(self, stepper: TeamStepper, place: Place, settings: dict[str, object]) -> None:
         self.stepper, self.worker, self.place, self.settings = stepper, stepper.worker, place, settings
         self.has_begun = False
+        self.shared: Sequence[handover.Stateful] = ()
         self.share(())
         self._received: Sequence[Any] | None = None  # the states that came with the last join, until the next step
         self._is_gossip = gossips(stepper.method.algorithm)
