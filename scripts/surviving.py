@@ -81,7 +81,7 @@ def figure(jobs: dict[tuple[int, float], Job]) -> Figure:
     drawn.supylabel("time to restart a machine")
     drawn.suptitle(
         f"DiLoCo on {job.nodes} machines. Blue: surviving is faster. Red: restarting is faster.\n"
-        "Hatched: all machines are away at once within a day, which ends a surviving run."
+        "Hatched: all machines are away at once within a day, so a surviving run needs checkpoints."
     )
     return drawn
 
@@ -110,8 +110,9 @@ class Killer(threading.Thread):
     def run(self) -> None:
         self._ready(0)
         begun_s = time.monotonic()
-        for rank, gap_s in zip(itertools.cycle(range(4)), itertools.cycle(self.gaps_s)):
-            due_s = time.monotonic() + gap_s
+        victims = random.Random(0)  # in the order of their ranks, each victim would be the sender of a handover
+        for gap_s in itertools.cycle(self.gaps_s):
+            rank, due_s = victims.randrange(4), time.monotonic() + gap_s
             while time.monotonic() < due_s and not self.is_over:
                 time.sleep(0.02)
             if (pid := self._ready(rank)) is None:
@@ -152,7 +153,7 @@ def train(words: list[str], steps: int, gaps_s: list[float]) -> tuple[dict[str, 
                 raise SystemExit(status)
             if summary := killer.folder.summary():
                 killer.join()
-                if killer.survives:  # its clock never stops, and is more precise than the cards
+                if killer.survives and not summary["restarts"]:  # its clock is more precise than the cards
                     killer.seconds = summary["training_time_s"]
                 return summary, killer
         return {}, killer
