@@ -38,7 +38,7 @@ class Hazard:
         """Return the assumptions, for the notes below a table."""
         seconds = f"takes {self.checkpoint_s:g} s" if self.checkpoint_s else f"is written at {DISK / 1e6:g} MB/s"
         return [
-            f"Each machine fails every {1 / self.per_hour:.3g} hours on average. The others notice within "
+            f"A machine runs for {1 / self.per_hour:.3g} h between failures on average. The others notice within "
             f"{self.detection_s:g} s, and it is ready again after {self.restart_s:g} s. A checkpoint {seconds}.",
             "With checkpoint_every, a failure stops all machines, and they repeat the steps since the last checkpoint.",
             "With failures.collective=continue, the others train on. Only some methods can, none with compression, and "
