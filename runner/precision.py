@@ -26,7 +26,7 @@ def speedups_on(config: Config, device: torch.device) -> set[str]:
 
 
 def dataset_on(dataset: Any, config: Config, device: torch.device, dtype: torch.dtype) -> Any:
-    """Return the dataset with its batches on the device, and made there as far as the speed-ups allow."""
+    """Move the dataset's batches to the device. With the speed-up `crops`, the device also scales the images."""
     dataset = dataset.to(device, dtype)
     return dataset.scaling_on_device() if "crops" in speedups_on(config, device) else dataset
 

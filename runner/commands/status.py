@@ -106,13 +106,13 @@ def _row(run: Run, job: Job | None, overrides: Sequence[str]) -> Row:
 
 def _add_progress(row: Row, run: Run, judged_by: str) -> None:
     """Fill in an unfinished run's latest score and epoch, and its remaining time at the speed so far."""
-    files, first = RunFolder(run.folder), 0
+    files = RunFolder(run.folder)
     if row["status"] == "running" and (present := Board(run.folder).present()):
         first, workers = present[0], run.values.get("workers") or 0
         absent = shorten([rank for rank in range(workers) if rank not in present])
         row["present"] = f"{len(present)} of {workers}" + (f" (away: {absent})" if len(present) < workers else "")
-    elif (members := Board(run.folder).newest().members) and first not in members:  # rank 0's rows may be old
-        first = min(members)
+    else:
+        first = min(Board(run.folder).newest().members, default=0)  # rank 0 may have left long before the others
     if evaluations := tail(files.evaluations_file):
         score = evaluations[-1].get(score_key(judged_by, run.values.get("evaluated_model")))
         row[judged_by] = math.nan if has_diverged(evaluations[-1]) else score

@@ -40,10 +40,10 @@ class Handover:
         while done < len(flat):  # one call moves at most 2 GB
             done += os.pwrite(self._descriptor, flat[done:], at + done)
 
-    def take(self, place: range, into: np.ndarray, parts: Sequence[range] = ()) -> None:
-        """Copy the bytes at `place`, or only these parts of it, into a flat array. Then free the place."""
+    def take(self, place: range, into: np.ndarray, parts: Sequence[range]) -> None:
+        """Copy the `parts` that the loaders wrote into one flat array, and free their reserved `place`."""
         rest = into.data
-        for part in parts or [place]:
+        for part in parts:
             while part:
                 count = os.preadv(self._descriptor, [rest[: len(part)]], part.start)
                 assert count, "the loaders wrote fewer bytes than they said"

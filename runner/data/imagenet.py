@@ -143,7 +143,7 @@ class ImageFolders:
 
     @property
     def can_scale_on_device(self) -> bool:
-        """A user's own `finish` expects scaled images."""
+        """Whether training images may reach the device unscaled. A user's own `finish` expects scaled ones."""
         return self._has_boxes and getattr(self.finish, "__func__", None) is ImageFolders.finish
 
     def scaling_on_device(self) -> Self:
@@ -168,7 +168,7 @@ class ImageFolders:
             yield from map(stream, batches)
 
     def finish(self, pixels: Pixels, labels: Tensor) -> Batch:
-        """Move a batch to the device as bytes. There, scale and flip it if it holds boxes, and normalise it."""
+        """Move a batch to the device as bytes, and normalise it there. `Boxes` are scaled and flipped first."""
         if isinstance(pixels, Boxes):
             images = Boxes(*(on_device(each, self._device) for each in pixels)).scaled(self.shape[1])
         else:

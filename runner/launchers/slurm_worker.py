@@ -9,10 +9,8 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable
 from multiprocessing import resource_tracker
 from pathlib import Path
-from typing import TypeVar
 
 from distsgd.runner.errors import HaltedError, InterruptedRunError, QueueError, RunFailedError
 from distsgd.runner.launchers import job_record, local, queue
@@ -26,7 +24,6 @@ from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import ACTIVE
 
-T = TypeVar("T")
 STOPS = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGTERM)
 LOOK_S = 1.0  # how often a task reads the run's state
 PATIENCE = 0.8  # after this share of launcher.signal_delay_s, a worker is killed so that its job can be requeued
@@ -99,8 +96,8 @@ class Keeper:
             self.looked_s, self.is_dismissed = now_s, self._is_over()
             if not self.is_dismissed and SIGNALS.number is None:
                 self.view = view
-            if not self.is_dismissed and SIGNALS.number is None and self.run.status() == "queued":
-                self._write("running")  # the last member left while this worker was starting
+                if self.run.status() == "queued":
+                    self._write("running")  # the last member left while this worker was starting
             if self._is_too_late(now_s - self.calm_s):
                 raise _TooLateError
         return SIGNALS.number or (signal.SIGUSR2 if self.is_dismissed else None)
@@ -115,7 +112,7 @@ class Keeper:
     def _give_way(self, number: int) -> None:
         """At the time limit, ask to be requeued. After SIGTERM, wait for SLURM's decision."""
         time_limit, requeue = number != signal.SIGTERM, self.config.launcher["requeue"]
-        is_last = not self.board.present() and self.run.status() in ACTIVE  # or the user may have cancelled the run
+        is_last = not self.board.present() and self.run.status() in ACTIVE  # a cancelled run is not active
         if is_last:
             halted = str(HaltedError((checkpoints.newest(self.run.path) or {"step": 0})["step"], number))
             if time_limit and not requeue:
@@ -130,22 +127,25 @@ class Keeper:
                 Path(os.environ[AGAIN]).touch()
         elif requeue:
             Path(os.environ[AGAIN]).touch()
-            if is_last and self._stands_in(queue.requeue, job_id()):
+            if is_last and self._end_job_without_script(requeue=True):
                 Path(os.environ[AGAIN]).unlink(missing_ok=True)
         else:
             if is_last:
-                self._stands_in(queue.cancel, [job_id()])
+                self._end_job_without_script()
             sys.exit(1)
 
-    def _stands_in(self, command: Callable[[T], None], job: T) -> bool:
-        """End or requeue the job if its batch script may be dead, and return whether that was done.
+    def _end_job_without_script(self, *, requeue: bool = False) -> bool:
+        """Cancel or requeue the job if its batch script may be dead, and return whether that was done.
 
         The script runs on the node of worker 0. Without it, SLURM would keep the other nodes until the time limit.
         """
         if self.is_independent or self.view is NO_VIEW or 0 in self.view.members:
             return False
         with contextlib.suppress(QueueError):
-            command(job)
+            if requeue:
+                queue.requeue(job_id())
+            else:
+                queue.cancel([job_id()])
             return True
         return False
 
@@ -157,7 +157,7 @@ class Keeper:
             ids = [part["job"] for part in job_record.parts(self.run.job() or {}) if part.get("cluster") in here]
             Path(os.environ[UNNEEDED]).write_text(" ".join(ids), encoding="utf-8")
         if not self.run.summary_file.exists():
-            self._stands_in(queue.cancel, [job_id()])
+            self._end_job_without_script()
             sys.exit(1)
         self._write("finished")
         if self.config.trackers:
@@ -165,7 +165,7 @@ class Keeper:
                 if not is_first:
                     return
                 tracking.catch_up(self.config, self.run.path)
-        self._stands_in(queue.cancel, [job_id()])
+        self._end_job_without_script()
 
     def _is_over(self) -> bool:
         """Return whether the run has no more use for this job. A single job that is requeued by hand tries again."""

@@ -119,7 +119,7 @@ def surviving(job: Job, hazard: Hazard) -> Outlook:
 
 
 def surviving_safely(job: Job, hazard: Hazard) -> Outlook:
-    """Survive, with checkpoints if all machines may be away at once. To them, that is the failure of one machine."""
+    """Survive, with checkpoints if all machines may be away at once. That is modelled as one machine failing."""
     outlook = surviving(job, hazard)
     if outlook.lasts_s >= SAFE_S:
         return outlook

@@ -157,7 +157,7 @@ class Life:
             self.is_donor = bool(admitted)
 
     def _must_save(self) -> bool:
-        """Before leaving, save unless a worker before this one shows that it is alive. It then saves or trains on."""
+        """Return whether to save before leaving. A living worker of lower rank would save or train on instead."""
         team = self.worker.team
         before = [name for rank, name in team.current().members.items() if rank < team.rank]
         if not self.is_donor and team.hears_anew(before):  # a new leader may not have received its state yet

@@ -203,7 +203,7 @@ def test_a_handover_keeps_batches_apart_and_reuses_their_places(has_memfd, monke
             handover.put(batch[1:], place[batch[0].nbytes])
             handover.put(batch[:1], place[0])
         for batch, place in zip(batches, places, strict=True):
-            handover.take(place, found := np.empty(batch.size, np.uint8))
+            handover.take(place, found := np.empty(batch.size, np.uint8), [place])
             assert found.tobytes() == batch.tobytes()
         assert max(place.stop for place in places) == NOISE[:10].nbytes
     handover.close()
