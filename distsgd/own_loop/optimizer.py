@@ -17,7 +17,7 @@ from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.topology import Topology
 from distsgd.algorithms.worker import Algorithm
 from distsgd.errors import LoopError, require
-from distsgd.own_loop import checks, saving
+from distsgd.own_loop import checkpoints, checks, saving
 from distsgd.own_loop.averaging import Weights, average
 from distsgd.own_loop.elastic import checks as elastic_checks
 from distsgd.own_loop.elastic.handover import Stateful
@@ -322,6 +322,18 @@ class DistributedOptimizer(Optimizer):
             saving.load(stepper, state_dict, stands_for_all=self._membership is not None)
         for after in self._optimizer_load_state_dict_post_hooks.values():
             after(self)
+
+    def save(self, folder: checkpoints.Folder, *objects: checkpoints.Saveable) -> None:
+        """Save the workers' average as `folder/model.pt`, and each rank's state. All processes must call this.
+
+        `objects` are saved too: a scheduler, a GradScaler, a `torch.Generator`, or anything with a `state_dict`.
+        """
+        checkpoints.save(self, folder, objects)
+
+    def load(self, folder: checkpoints.Folder, *objects: checkpoints.Saveable) -> bool:
+        """Resume from what `save` has written, or return False if there is nothing. All processes must call this."""
+        self._training("load()")
+        return checkpoints.load(self, folder, objects)
 
     def add_param_group(self, param_group: dict[str, Any]) -> None:
         raise LoopError(f"a running method cannot take more parameters; {NEW_OPTIMIZER}")
