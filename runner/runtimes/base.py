@@ -86,7 +86,10 @@ class Member(ABC):
         return self.batch_queue
 
     def restore(self, state: S) -> S:
-        self.state = state if self.saved is None else decode(self.saved["state"])
+        if self.saved is not None:
+            state, self.saved = decode(self.saved["state"]), None  # frees the checkpoint's vectors
+            self._uses_compression = True  # the first attempt has checked that
+        self.state = state
         return cast("S", self.state)
 
     def save(self) -> Saved:
