@@ -191,7 +191,7 @@ def _choose(folder: Path, files: list[File], number: int, optimizer: "Distribute
 def _writes_the_model(optimizer: "DistributedOptimizer") -> bool:
     worker = optimizer._stepper.worker
     if isinstance(worker, TeamWorker):  # rank 0 may be absent
-        return not worker.has_team or min(worker.team.current().members) == worker.rank
+        return not worker.has_team or (worker.team.is_member and min(worker.team.view.members) == worker.rank)
     return worker.mesh.rank == 0
 
 
@@ -222,7 +222,7 @@ def _set_random_states(states: dict[str, Any], device: torch.device) -> None:
 
 
 def _wrappers(model: nn.Module) -> list[tuple[str, str]]:
-    """Return the prefix that each wrapper of DDP or torch.compile adds, and the one without it. Inner ones come first."""
+    """Return the prefix of the keys with and without each wrapper of DDP or torch.compile, inner ones first."""
     prefixes = []
     for name, module in model.named_modules(remove_duplicate=False):
         child = "module" if isinstance(module, DistributedDataParallel) else "_orig_mod"
@@ -237,9 +237,9 @@ def _renamed(state: dict[str, Any], prefixes: Sequence[tuple[str, str]]) -> dict
             key = new + key.removeprefix(old) if key.startswith(old) else key
         return key
 
-    result: Any = OrderedDict((rename(key), value) for key, value in state.items())
+    result = OrderedDict((rename(key), value) for key, value in state.items())
     versions = getattr(state, "_metadata", {})  # load_state_dict reads each module's version here
-    result._metadata = {rename(f"{name}.".lstrip("."))[:-1]: version for name, version in versions.items()}
+    vars(result)["_metadata"] = {rename(f"{name}.".lstrip("."))[:-1]: each for name, each in versions.items()}
     return result
 
 
