@@ -1,6 +1,6 @@
-"""Trains a small GPT on the bytes of a text file. gpt_diloco.py is gpt_ddp.py with three more lines.
+"""Trains a small GPT on the bytes of a text file, with plain DDP. gpt_diloco.py is the same script with DiLoCo.
 
-    torchrun --nproc-per-node=2 gpt_diloco.py input.txt out
+    torchrun --nproc-per-node=2 gpt_ddp.py input.txt out
 
 Run the same command again to resume from the last checkpoint.
 """

@@ -1,4 +1,4 @@
-"""Trains a small GPT on the bytes of a text file. gpt_diloco.py is gpt_ddp.py with three more lines.
+"""Trains a small GPT on the bytes of a text file, with DiLoCo. gpt_ddp.py is the same script without it.
 
     torchrun --nproc-per-node=2 gpt_diloco.py input.txt out
 
@@ -48,28 +48,6 @@ def evaluate(label: str) -> None:
         print(f"{label}: validation loss {model(validation.to(device)).item()}", flush=True)
 
 
-def save_checkpoint(step: int) -> None:
-    """Save one file per rank. The folder gets its name only when all files are complete."""
-    folder = out / f"unfinished-{step}"
-    folder.mkdir(exist_ok=True)
-    state = {"model": model.state_dict(), "optimizer": optimizer.state_dict(), "sampler": sampler.get_state()}
-    torch.save(state | {"step": step}, folder / f"rank{rank}.pt")
-    dist.barrier()
-    if rank == 0:
-        folder.rename(out / f"checkpoint-{step:06}")
-
-
-def resume() -> int:
-    """Load the last checkpoint, if there is one, and return its step."""
-    if not (folder := max(out.glob("checkpoint-*"), default=None)):
-        return 0
-    state = torch.load(folder / f"rank{rank}.pt", map_location="cpu")
-    model.load_state_dict(state["model"])
-    optimizer.load_state_dict(state["optimizer"])
-    sampler.set_state(state["sampler"])
-    return state["step"]
-
-
 device = "cuda" if torch.cuda.is_available() else "cpu"
 if device == "cuda":
     torch.cuda.set_device(int(os.environ["LOCAL_RANK"]))
@@ -77,7 +55,6 @@ dist.init_process_group("nccl" if device == "cuda" else "gloo")
 rank = dist.get_rank()
 
 text_file, out = map(Path, sys.argv[1:])
-out.mkdir(parents=True, exist_ok=True)
 rows = torch.tensor(list(text_file.read_bytes())).unfold(0, CONTEXT + 1, CONTEXT)
 training, validation = rows[:-64], rows[-64:]
 sampler = torch.Generator().manual_seed(rank)
@@ -91,8 +68,10 @@ groups = [
 ]
 optimizer = torch.optim.AdamW(groups, lr=LR, betas=(0.9, 0.95))
 optimizer = distsgd.DistributedOptimizer(optimizer, model, "diloco", period=10, outer_momentum=0.5)
+optimizer.load(out, sampler)  # does nothing in the first run
 
-for step in range(resume() + 1, STEPS + 1):
+for done in optimizer.steps(STEPS):
+    step = done + 1
     for group in optimizer.param_groups:
         group["lr"] = LR * min(step / WARMUP, 0.55 + 0.45 * math.cos(math.pi * step / STEPS))
     for part in range(1, ACCUMULATE + 1):
@@ -104,8 +83,9 @@ for step in range(resume() + 1, STEPS + 1):
     optimizer.step()
     optimizer.zero_grad()
     if step % SAVE_EVERY == 0:
-        save_checkpoint(step)
-        evaluate(f"step {step}")
+        optimizer.save(out, sampler)  # out/model.pt is the average of all models
+        with optimizer.averaged():
+            evaluate(f"step {step}")
 
 optimizer.finish()  # now every rank has the average of all models
 evaluate("final model")

@@ -12,7 +12,7 @@ import torch
 from accelerate import Accelerator
 from transformers import LlamaConfig, LlamaForCausalLM, get_cosine_schedule_with_warmup, set_seed
 
-import distsgd
+from distsgd.integrations.accelerate import prepare
 
 STEPS, SAVE_EVERY = 200, 20
 BATCH, ACCUMULATE = 8, 2
@@ -20,7 +20,7 @@ BATCH, ACCUMULATE = 8, 2
 
 @torch.no_grad()
 def evaluate(label: str) -> None:
-    with diloco.averaged():
+    with optimizer.averaged():
         accelerator.print(f"{label}: validation loss {model(validation, labels=validation).loss.item()}")
 
 
@@ -33,11 +33,12 @@ training, validation = rows[:-64], rows[-64:]
 
 set_seed(accelerator.process_index)  # each rank draws its own batches, but all start from the weights of rank 0
 sizes = {"hidden_size": 64, "intermediate_size": 128, "num_hidden_layers": 2, "num_attention_heads": 4}
-model = LlamaForCausalLM(LlamaConfig(vocab_size=256, tie_word_embeddings=True, **sizes)).to(accelerator.device)
+model = LlamaForCausalLM(LlamaConfig(vocab_size=256, tie_word_embeddings=True, **sizes))
 optimizer = torch.optim.AdamW(model.parameters(), lr=3e-3)
-diloco = distsgd.DistributedOptimizer(optimizer, model, "diloco", period=10, outer_momentum=0.5)
-scheduler = get_cosine_schedule_with_warmup(diloco, 5, STEPS)
-model, optimizer, scheduler = accelerator.prepare(model, diloco, scheduler)
+scheduler = get_cosine_schedule_with_warmup(optimizer, 5, STEPS)
+model, optimizer, scheduler = prepare(
+    accelerator, model, optimizer, scheduler, method="diloco", period=10, outer_momentum=0.5
+)
 
 done = max((int(folder.name.removeprefix("checkpoint-")) for folder in out.glob("checkpoint-*")), default=0)
 if done:
@@ -53,11 +54,10 @@ for step in range(done + 1, STEPS + 1):
     scheduler.step()
     optimizer.zero_grad()
     if step % SAVE_EVERY == 0:
-        folder = accelerator.save_state(out / f"checkpoint-{step}")  # it saves only the optimizer of rank 0
-        accelerator.save(diloco.state_dict(all_ranks=True), folder / "optimizer.bin")
+        accelerator.save_state(out / f"checkpoint-{step}")
         evaluate(f"step {step}")
 
-diloco.finish()
+optimizer.finish()
 evaluate("final model")
 accelerator.unwrap_model(model).save_pretrained(out / "final", is_main_process=accelerator.is_main_process)
 accelerator.end_training()

@@ -7,37 +7,14 @@ Run the same command again to resume from the last checkpoint.
 
 import sys
 from pathlib import Path
-from typing import Any
 
 import torch
 from transformers import LlamaConfig, LlamaForCausalLM, Trainer, TrainingArguments, set_seed
 from transformers.trainer_utils import get_last_checkpoint
 
-import distsgd
+from distsgd.integrations.transformers import distribute
 
 STEPS, SAVE_EVERY = 200, 20
-
-
-class DiLoCoTrainer(Trainer):
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
-        optimizer = self.create_optimizer()
-        self.diloco = distsgd.DistributedOptimizer(optimizer, self.model, "diloco", period=10, outer_momentum=0.5)
-        self.optimizer = self.diloco  # Trainer will wrap this one
-
-    def evaluate(self, *args: Any, **kwargs: Any) -> dict[str, float]:
-        with self.diloco.averaged():
-            return super().evaluate(*args, **kwargs)
-
-    def save_model(self, *args: Any, **kwargs: Any) -> None:
-        with self.diloco.averaged():
-            super().save_model(*args, **kwargs)
-
-    def _save_optimizer_and_scheduler(self, output_dir: str) -> None:
-        """Save every worker's state, to resume exactly. Trainer saves only that of rank 0."""
-        super()._save_optimizer_and_scheduler(output_dir)
-        self.accelerator.save(self.diloco.state_dict(all_ranks=True), Path(output_dir, "optimizer.pt"))
-
 
 text_file, out = map(Path, sys.argv[1:])
 out.mkdir(parents=True, exist_ok=True)
@@ -61,9 +38,9 @@ arguments = TrainingArguments(
     ddp_find_unused_parameters=False,
     report_to="none",
 )
-trainer = DiLoCoTrainer(model, arguments, train_dataset=rows[:-64], eval_dataset=rows[-64:])
+trainer = Trainer(model, arguments, train_dataset=rows[:-64], eval_dataset=rows[-64:])
+distribute(trainer, "diloco", period=10, outer_momentum=0.5)
 trainer.train(resume_from_checkpoint=get_last_checkpoint(out))
-trainer.diloco.finish()
 
 trainer.accelerator.print(f"final model: validation loss {trainer.evaluate()['eval_loss']}")
 trainer.save_model(out / "final")

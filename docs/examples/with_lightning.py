@@ -7,8 +7,6 @@ Run the same command again to resume from the last checkpoint.
 
 import os
 import sys
-from contextlib import ExitStack
-from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +16,7 @@ from lightning.pytorch.callbacks import ModelCheckpoint
 from torch import Tensor, nn
 from torch.utils.data import DataLoader
 
-import distsgd
+from distsgd.integrations.lightning import DistributedStrategy
 
 STEPS, SAVE_EVERY = 200, 20
 BATCH, ACCUMULATE, CONTEXT = 64, 2, 8
@@ -30,7 +28,6 @@ class NextByte(lightning.LightningModule):
         self.layers = nn.Sequential(
             nn.Embedding(256, 16), nn.Flatten(), nn.Linear(16 * CONTEXT, 128), nn.GELU(), nn.Linear(128, 256)
         )
-        self.averaging = ExitStack()
 
     def training_step(self, text: Tensor) -> Tensor:
         return nn.functional.cross_entropy(self.layers(text[:, :-1]), text[:, -1])
@@ -40,26 +37,8 @@ class NextByte(lightning.LightningModule):
 
     def configure_optimizers(self) -> Any:
         optimizer = torch.optim.AdamW(self.parameters(), lr=3e-3)
-        self.diloco = distsgd.DistributedOptimizer(optimizer, self, "diloco", period=10, outer_momentum=0.5)
-        scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(self.diloco, STEPS)
-        return [self.diloco], [{"scheduler": scheduler, "interval": "step"}]
-
-    def on_validation_start(self) -> None:
-        if self.trainer.state.fn == "fit":
-            self.averaging.enter_context(self.diloco.averaged())
-
-    def on_validation_end(self) -> None:
-        self.averaging.close()
-
-    def on_save_checkpoint(self, checkpoint: dict[str, Any]) -> None:
-        """Save the average model and every worker's state. Lightning saves only those of rank 0."""
-        with self.diloco.averaged():
-            checkpoint["state_dict"] = deepcopy(self.state_dict())
-        if "optimizer_states" in checkpoint:
-            checkpoint["optimizer_states"] = [self.diloco.state_dict(all_ranks=True)]
-
-    def on_train_end(self) -> None:
-        self.diloco.finish()
+        scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, STEPS)
+        return [optimizer], [{"scheduler": scheduler, "interval": "step"}]
 
 
 text_file, out = map(Path, sys.argv[1:])
@@ -69,7 +48,7 @@ training, validation = DataLoader(rows[:-2048], BATCH, shuffle=True), DataLoader
 lightning.seed_everything(0)
 model = NextByte()
 trainer = lightning.Trainer(
-    strategy="ddp",
+    strategy=DistributedStrategy("diloco", period=10, outer_momentum=0.5),
     devices=int(os.environ["LOCAL_WORLD_SIZE"]),
     num_nodes=int(os.environ["WORLD_SIZE"]) // int(os.environ["LOCAL_WORLD_SIZE"]),
     max_steps=STEPS,

@@ -1,4 +1,7 @@
-"""Runs the scripts in docs/examples on two processes, as they are and with the edits that a user might make."""
+"""Runs the scripts in docs/examples on two processes, as they are and with the edits that a user might make.
+
+released/ holds the scripts of commit e11851f4, which had no pieces to import. Do not edit them.
+"""
 
 import bz2
 import difflib
@@ -34,7 +37,18 @@ PLAIN_DDP = {
     "distsgd.DistributedOptimizer": "plain",
     "all_ranks=True": "",
 }
-every_script = pytest.mark.parametrize("script", ["gpt_diloco", "hf_trainer", "hf_accelerate", "with_lightning"])
+RESUMABLE = {
+    "gpt_diloco": {  # keeps the first checkpoint
+        "optimizer.save(out,": 'optimizer.save(out / f"checkpoint-{step}",',
+        "optimizer.load(out,": f'optimizer.load(out / "checkpoint-{SAVE_EVERY}",',
+    },
+    "with_lightning": {  # Lightning shuffles differently after resuming, also with plain DDP
+        "shuffle=True": 'sampler=torch.utils.data.DistributedSampler(rows[:-2048], 2, int(os.environ["RANK"]), False)'
+    },
+}
+FRAMEWORKS = ["hf_trainer", "hf_accelerate", "with_lightning"]
+every_script = pytest.mark.parametrize("script", ["gpt_diloco", *FRAMEWORKS])
+every_framework = pytest.mark.parametrize("script", FRAMEWORKS)
 
 
 class Run(NamedTuple):
@@ -43,9 +57,13 @@ class Run(NamedTuple):
     weights: list[tuple[str, str]]  # both ranks' checksums before each step
 
 
+def source_of(script):
+    return ((Path(__file__).parent if script.startswith("released/") else EXAMPLES) / f"{script}.py").read_text()
+
+
 def prepare(folder, script, edits):
     """Write the edited script and its text into a folder, and return the script's command line."""
-    source = (EXAMPLES / f"{script}.py").read_text()
+    source = source_of(script)
     for old, new in ({"= 200, 20": f"= {STEPS}, {SAVE_EVERY}"} | edits).items():
         assert old in source
         source = source.replace(old, new)
@@ -67,10 +85,12 @@ def run(tmp_path_factory):
     def run(script, edits=None, checkpoint=None):
         if (key := repr((script, edits or {}, checkpoint))) in runs:
             return runs[key]
-        folder = tmp_path_factory.mktemp(script)
+        folder = tmp_path_factory.mktemp(Path(script).name)
         if checkpoint:
             (folder / "out").mkdir()
             (shutil.copytree if checkpoint.is_dir() else shutil.copy)(checkpoint, folder / "out" / checkpoint.name)
+            if (states := checkpoint.with_name("distsgd_ranks")).exists():
+                shutil.copytree(states, folder / "out" / states.name)
         print(json.dumps([str(folder), *prepare(folder, script, edits or {})]), file=server.stdin, flush=True)
         statuses = json.loads(server.stdout.readline())
         output = "".join((folder / f"rank{rank}.log").read_text() for rank in range(2))
@@ -87,7 +107,7 @@ def run(tmp_path_factory):
 
 
 def test_diloco_adds_three_lines_to_the_ddp_script():
-    scripts = [(EXAMPLES / name).read_text().splitlines() for name in ("gpt_ddp.py", "gpt_diloco.py")]
+    scripts = [source_of(name).split('"""', 2)[2].splitlines() for name in ("gpt_ddp", "released/gpt_diloco")]
     assert [line[0] for line in difflib.ndiff(*scripts) if line[0] in "+-" and line[2:]] == ["+"] * 3
 
 
@@ -105,19 +125,103 @@ def test_workers_are_equal_only_after_a_mean(run, script):
 
 @every_script
 def test_allreduce_gives_the_same_bits_as_plain_ddp(run, script):
-    ours, plain = run(script, ALLREDUCE), run("gpt_ddp") if script == "gpt_diloco" else run(script, PLAIN_DDP)
+    ours = run(script, ALLREDUCE)
+    plain = run("gpt_ddp") if script == "gpt_diloco" else run(f"released/{script}", PLAIN_DDP)
     assert (ours.loss, ours.weights) == (plain.loss, plain.weights)
+
+
+def first_checkpoint(whole):
+    (checkpoint,) = whole.out.glob(f"checkpoint-*{SAVE_EVERY}*")
+    return checkpoint
+
+
+def resume(run, script, whole):
+    return run(script, RESUMABLE.get(script), first_checkpoint(whole))
+
+
+def released(run, script):
+    return run(f"released/{script}", RESUMABLE.get(script) if script in FRAMEWORKS else None)
 
 
 @every_script
 def test_a_resumed_run_gives_the_same_bits(run, script):
-    # Lightning shuffles differently after resuming, also with plain DDP.
-    in_order = 'sampler=torch.utils.data.DistributedSampler(rows[:-2048], 2, int(os.environ["RANK"]), shuffle=False)'
-    edits = {"shuffle=True": in_order} if script == "with_lightning" else {}
-    whole = run(script, edits)
-    (checkpoint,) = whole.out.glob(f"checkpoint-*{SAVE_EVERY}*")
-    resumed = run(script, edits, checkpoint)
+    whole = run(script, RESUMABLE.get(script))
+    resumed = resume(run, script, whole)
     assert (resumed.loss, resumed.weights) == (whole.loss, whole.weights[SAVE_EVERY:])
+
+
+@every_script
+def test_the_released_script_gives_the_same_bits(run, script):
+    new, old = run(script, RESUMABLE.get(script)), released(run, script)
+    assert (new.loss, new.weights) == (old.loss, old.weights)
+
+
+@every_framework
+def test_a_checkpoint_of_the_released_script_resumes_to_the_same_bits(run, script):
+    whole = released(run, script)
+    resumed = resume(run, script, whole)
+    assert (resumed.loss, resumed.weights) == (whole.loss, whole.weights[SAVE_EVERY:])
+
+
+@every_framework
+def test_a_rank_reads_only_its_own_state(run, script):
+    def states_read(whole, rank):
+        names = (resume(run, script, whole).out.parent / f"rank{rank}.read").read_text().split()
+        return [name for name in names if re.search("distsgd|optimizer|ckpt", name)]
+
+    for rank in range(2):
+        assert states_read(run(script, RESUMABLE.get(script)), rank) == [f"distsgd_rank{rank}.pt"]
+        assert states_read(released(run, script), rank) == []  # the file with all states is only mapped
+
+
+@every_framework
+def test_a_checkpoint_holds_the_average(run, script):
+    from safetensors.torch import load_file
+
+    checkpoint = first_checkpoint(run(script, RESUMABLE.get(script)))
+    if script == "with_lightning":
+        content = torch.load(checkpoint)
+        weights, folder = content["state_dict"], checkpoint.with_name("distsgd_ranks") / content["distsgd_folder"]
+    else:
+        weights, folder = load_file(checkpoint / "model.safetensors"), checkpoint
+    states = [torch.load(folder / f"distsgd_rank{rank}.pt") for rank in range(2)]
+    a, b = ((state.get("optimizers") or state["optimizer_states"])[0]["distsgd"]["x"] for state in states)
+    assert not torch.equal(a, b)
+    saved = torch.cat([each.flatten() for each in weights.values()])  # safetensors sorts the names
+    assert torch.equal(saved.sort().values, ((a + b) / 2).sort().values)
+
+
+def test_a_subclass_of_trainer_keeps_one_checkpoint_trains_twice_and_refuses_sharding(run):
+    refusals = """
+from distsgd import ConfigError
+def refusal(**settings):
+    try:
+        distribute(trainer, **settings)
+    except ConfigError as error:
+        return error.key
+assert refusal(elastic=True) == "elastic"
+for key in ("deepspeed", "fsdp"):
+    setattr(arguments, key, True)
+    assert refusal() == key
+    setattr(arguments, key, None)
+"""
+    edits = {
+        "Trainer, TrainingArguments,": "Seq2SeqTrainer as Trainer, Seq2SeqTrainingArguments as TrainingArguments,",
+        "report_to=": "save_total_limit=1, report_to=",
+        "\ndistribute(": f"{refusals}distribute(",
+        "trainer.accelerator.end_training()": 'assert refusal() == "trainer"\narguments.max_steps = 2\ntrainer.train()',
+    }
+    ours, plain = run("hf_trainer", edits), run("hf_trainer")
+    assert (ours.loss, ours.weights[:STEPS], len(ours.weights)) == (plain.loss, plain.weights, STEPS + 2)
+    (checkpoint,) = ours.out.glob("checkpoint-*")
+    assert len([*checkpoint.glob("distsgd_rank*.pt")]) == 2
+
+
+def test_lightning_deletes_the_ranks_files_with_their_checkpoint(run):
+    out = run("with_lightning", {"save_top_k=-1": "save_top_k=1, save_last=True"}).out
+    named = {file.name: torch.load(file)["distsgd_folder"] for file in out.glob("*.ckpt") if file.stem != "final"}
+    assert named.keys() == {f"checkpoint-{STEPS:06}.ckpt", "last.ckpt"}
+    assert {folder.name for folder in (out / "distsgd_ranks").iterdir()} == {*named.values()}
 
 
 @pytest.mark.parametrize("script", ["hf_trainer", "hf_accelerate"])
@@ -125,9 +229,8 @@ def test_a_resumed_run_gives_the_same_bits(run, script):
 def test_safetensors_files_hold_the_same_model_as_with_plain_ddp(run, script, folder):
     from safetensors.torch import load_file
 
-    diloco, allreduce, plain = (
-        load_file(run(script, edits).out / folder / "model.safetensors") for edits in ({}, ALLREDUCE, PLAIN_DDP)
-    )
+    runs = run(script), run(script, ALLREDUCE), run(f"released/{script}", PLAIN_DDP)
+    diloco, allreduce, plain = (load_file(each.out / folder / "model.safetensors") for each in runs)
     assert diloco.keys() == plain.keys()
     torch.testing.assert_close(allreduce, plain, rtol=0, atol=0)
 
@@ -147,8 +250,8 @@ def torchrun(folder, edits):
 
 
 def test_a_killed_script_resumes_to_the_same_loss_under_torchrun(run, tmp_path):
-    kill = f"if (rank, step) == (1, {STEPS}): os.kill(os.getpid(), {signal.SIGKILL:d})\n    "
-    killed = torchrun(tmp_path, {"torch.save(state": kill + "torch.save(state"})  # in the middle of a checkpoint
+    kill = f"if (rank, step) == (1, {STEPS}): os.fsync = lambda _: os.kill(os.getpid(), {signal.SIGKILL:d})\n        "
+    killed = torchrun(tmp_path, {"optimizer.save(": kill + "optimizer.save("})  # in the middle of a checkpoint
     assert "SIGKILL" in killed.stderr
     assert "final model" not in killed.stdout
 
@@ -165,7 +268,7 @@ def test_a_killed_script_resumes_to_the_same_loss_under_torchrun(run, tmp_path):
 )
 def test_lightning_clips_in_mixed_precision_as_with_plain_ddp(run, precision):
     edits = {"logger=False": f"logger=False, plugins=lightning.pytorch.plugins.MixedPrecision({precision})"}
-    ours, plain = run("with_lightning", edits | ALLREDUCE), run("with_lightning", edits | PLAIN_DDP)
+    ours, plain = run("with_lightning", edits | ALLREDUCE), run("released/with_lightning", edits | PLAIN_DDP)
     assert (ours.loss, ours.weights) == (plain.loss, plain.weights)
 
 

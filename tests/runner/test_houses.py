@@ -107,7 +107,17 @@ def test_imports_point_down_only(folder):
 
 def test_nothing_below_the_python_interfaces_imports_them():
     for path in (ROOT / "runner").rglob("*.py"):
-        assert not imported(path) & {"api", "own_loop"}, path
+        assert not imported(path) & {"api", "own_loop", "integrations"}, path
+
+
+def test_each_framework_is_imported_only_by_its_own_integration():
+    frameworks = {"transformers", "accelerate", "lightning"}
+    for path in (ROOT / "distsgd/integrations").glob("*.py"):
+        assert imported(path) & frameworks == {path.stem} & frameworks, path
+        ours = {name.split(".")[2] for name in named(path) if name.startswith("distsgd.integrations.")}
+        assert not ours & frameworks, path
+    for path in (ROOT / "distsgd/own_loop").rglob("*.py"):
+        assert not imported(path) & {"integrations", *frameworks}, path
 
 
 def room_of(name: str) -> str:

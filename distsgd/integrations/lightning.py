@@ -1,0 +1,125 @@
+"""Any method under Lightning's `Trainer`.
+
+A checkpoint `out/last.ckpt` holds the workers' average and the optimizer of rank 0. It names the folder with each
+rank's own state, `out/distsgd_ranks/last.ckpt.<random label>`. So a killed save never mixes old and new files.
+"""
+
+import shutil
+import uuid
+from collections.abc import Mapping
+from contextlib import ExitStack
+from copy import deepcopy
+from pathlib import Path
+from typing import Any
+
+import torch
+from lightning.pytorch import Callback, LightningModule, Trainer
+from lightning.pytorch.plugins.io import TorchCheckpointIO
+from lightning.pytorch.strategies import DDPStrategy
+
+from distsgd.algorithms.worker import Algorithm
+from distsgd.integrations import checks, rank_files
+from distsgd.integrations.parts import all_averaged, trained_by
+from distsgd.own_loop.optimizer import DistributedOptimizer
+
+FOLDER, KEY = "distsgd_ranks", "distsgd_folder"
+
+
+class DistributedStrategy(DDPStrategy):
+    """Takes the place of `strategy="ddp"`. The arguments are those of `DistributedOptimizer`.
+
+    >>> trainer = lightning.Trainer(strategy=DistributedStrategy("diloco", period=100))
+
+    The trainer then validates and saves the workers' average, and `fit()` leaves it in the model.
+    `ddp` holds arguments for Lightning's `DDPStrategy`.
+    """
+
+    def __init__(
+        self, method: str | Algorithm = "allreduce", *, ddp: Mapping[str, Any] | None = None, **settings: Any
+    ) -> None:
+        checks.check_settings(settings)
+        super().__init__(**ddp or {})
+        self.method, self.settings = method, settings
+        self._hooks = _Hooks()
+
+    def setup_optimizers(self, trainer: Trainer) -> None:
+        super().setup_optimizers(trainer)
+        module = trainer.lightning_module
+        parts = [trained_by(each, module.children()) if len(self.optimizers) > 1 else None for each in self.optimizers]
+        self._hooks.optimizers = [
+            DistributedOptimizer(optimizer, module if part is None else part, self.method, **self.settings)
+            for optimizer, part in zip(self.optimizers, parts, strict=True)
+        ]
+        self.optimizers = [*self._hooks.optimizers]
+        callbacks: list[Callback] = trainer.callbacks  # type: ignore[attr-defined]
+        callbacks[:] = [self._hooks, *(each for each in callbacks if each is not self._hooks)]
+
+    def on_validation_end(self) -> None:
+        self._hooks.averaging.close()  # after all callbacks and the module
+
+    def on_exception(self, exception: BaseException) -> None:
+        self._hooks.averaging.close()
+        super().on_exception(exception)
+
+    def lightning_module_state_dict(self) -> dict[str, Any]:
+        with all_averaged(self._hooks.optimizers):
+            return deepcopy(super().lightning_module_state_dict())
+
+    def save_checkpoint(self, checkpoint: dict[str, Any], filepath: Any, storage_options: Any = None) -> None:
+        optimizers, label = self._hooks.optimizers, None
+        if optimizers and "optimizer_states" in checkpoint:
+            if self._is_plain_file(filepath):
+                checkpoint[KEY] = label = f"{Path(filepath).name}.{self.broadcast(uuid.uuid4().hex[:8])}"
+                keys = {"optimizer_states", type(self.precision_plugin).__qualname__}  # the second is the GradScaler
+                own = {key: checkpoint[key] for key in keys & checkpoint.keys()}
+                rank_files.save(optimizers[0], Path(filepath).parent / FOLDER / label, own)
+            else:
+                checkpoint["optimizer_states"] = [each.state_dict(all_ranks=True) for each in optimizers]
+        super().save_checkpoint(checkpoint, filepath, storage_options)
+        self.barrier()
+        self._remove_states(filepath, keep=label)
+
+    def remove_checkpoint(self, filepath: Any) -> None:
+        super().remove_checkpoint(filepath)
+        self._remove_states(filepath)
+
+    def load_checkpoint(self, checkpoint_path: Any, *args: Any, **kwargs: Any) -> dict[str, Any]:
+        if not self._is_plain_file(checkpoint_path):
+            return super().load_checkpoint(checkpoint_path, *args, **kwargs)
+        path, rank = Path(checkpoint_path).resolve(), self.global_rank  # last.ckpt may be a link
+        weights_only = kwargs.get("weights_only", False)  # Lightning 2.5 has no such option, and loads everything
+        checkpoint = torch.load(path, map_location="cpu", mmap=True, weights_only=weights_only)
+        states = checkpoint.pop("optimizer_states", None)
+        checkpoint = deepcopy(checkpoint)  # a mapped tensor would break when its file is overwritten
+        assert self.lightning_module is not None
+        if states is None or self.lightning_module.trainer.state.fn != "fit":
+            return dict(checkpoint)
+        own = rank_files.read(path.parent / FOLDER / checkpoint[KEY], rank) if KEY in checkpoint else {}
+        return dict(checkpoint) | (own or {"optimizer_states": [rank_files.own_part(each, rank) for each in states]})
+
+    def _is_plain_file(self, path: Any) -> bool:
+        """With a URL or another `CheckpointIO`, a checkpoint is one object that holds the states of all ranks."""
+        return "://" not in str(path) and type(self.checkpoint_io) is TorchCheckpointIO
+
+    def _remove_states(self, filepath: Any, keep: str | None = None) -> None:
+        folder = Path(filepath).parent / FOLDER
+        if self.local_rank == 0 and self._is_plain_file(filepath) and folder.is_dir():
+            for each in folder.iterdir():
+                if each.stem == Path(filepath).name and each.name != keep:
+                    shutil.rmtree(each, ignore_errors=True)  # another machine may share the disk
+
+
+class _Hooks(Callback):
+    """Lightning calls this first, and a strategy's hooks last. Other callbacks and the module must see the average."""
+
+    def __init__(self) -> None:
+        self.optimizers: list[DistributedOptimizer] = []
+        self.averaging = ExitStack()
+
+    def on_validation_start(self, trainer: Trainer, pl_module: LightningModule) -> None:
+        if trainer.state.fn == "fit":
+            self.averaging = all_averaged(self.optimizers)
+
+    def on_train_end(self, trainer: Trainer, pl_module: LightningModule) -> None:
+        for optimizer in self.optimizers:
+            optimizer.finish()

@@ -1,0 +1,26 @@
+"""Helps with scripts that have several optimizers, each for a part of the model, such as a GAN."""
+
+from collections.abc import Iterable
+from contextlib import ExitStack
+
+from torch import nn
+from torch.optim import Optimizer
+
+from distsgd.own_loop.optimizer import DistributedOptimizer
+
+
+def trained_by(optimizer: Optimizer, modules: Iterable[nn.Module]) -> nn.Module | None:
+    """Return those of the modules that the optimizer trains, as one model. Return None if it trains others too."""
+    parameters = {each for group in optimizer.param_groups for each in group["params"]}
+    parts = nn.ModuleList(module for module in modules if not parameters.isdisjoint(module.parameters()))
+    if not parameters <= {*parts.parameters()}:
+        return None
+    return parts[0] if len(parts) == 1 else parts
+
+
+def all_averaged(optimizers: Iterable[DistributedOptimizer]) -> ExitStack:
+    """Enter `averaged()` of each optimizer. Closing the result leaves them all."""
+    with ExitStack() as stack:
+        for optimizer in optimizers:
+            stack.enter_context(optimizer.averaged())
+        return stack.pop_all()

@@ -1,0 +1,46 @@
+"""One file per rank next to a framework's checkpoint, which holds only the state of rank 0.
+
+A rank without such a file takes the framework's. That file may come from a plain optimizer, from fewer workers, or
+from `state_dict(all_ranks=True)`. Map it into memory with `mmap`, so that a rank reads only the part that it needs.
+"""
+
+from copy import deepcopy
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from distsgd.own_loop.checkpoints import plain_numbers, together, write
+from distsgd.own_loop.optimizer import DistributedOptimizer
+from distsgd.own_loop.saving import KEY
+
+NAME = "distsgd_rank{}.pt"
+State = dict[str, Any]
+
+
+def save(optimizer: DistributedOptimizer, folder: Path, state: State) -> None:
+    """Write this rank's file, and wait until all ranks have written theirs."""
+    rank = optimizer._stepper.worker.mesh.rank
+    with together(optimizer, f"save into {folder}"):
+        folder.mkdir(parents=True, exist_ok=True)
+        write(plain_numbers(state), folder / NAME.format(rank), rank)
+
+
+def load(optimizer: DistributedOptimizer, folder: Path) -> State:
+    """Return this rank's state, or {} if it has no file. All ranks must call this."""
+    with together(optimizer, f"load from {folder}"):
+        return read(folder, optimizer._stepper.worker.mesh.rank)
+
+
+def read(folder: Path, rank: int) -> State:
+    file = folder / NAME.format(rank)
+    return torch.load(file, map_location="cpu", weights_only=True) if file.exists() else {}
+
+
+def own_part(state: State, rank: int) -> State:
+    """Copy a rank's part of an optimizer's state. A mapped tensor would break when its file is overwritten."""
+    if KEY in state:
+        ours = dict(state[KEY])
+        states = [state | {KEY: ours}, *ours.pop("other_ranks", ())]
+        state = states[rank if rank < len(states) else 0]
+    return deepcopy(state)
