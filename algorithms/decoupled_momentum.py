@@ -6,7 +6,8 @@
 
 A chunk is a tile of a layer's matrix, or a slice of a vector. Its sides are the largest divisors up to `chunk`.
 The optimizer adds its own terms, such as weight decay, to the signs. The released code adds lr g_j(x) to M_j, which is
-equivalent if the learning rate is constant.
+equivalent if the learning rate is constant. A 16-bit model keeps M_j in float32, because 16 bits would round its decay
+away, and sends the coefficients in bfloat16.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import swapped
+from distsgd.algorithms.compression.number_types import sum_type, widened
 from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Layer, Symbols, Vector, Worker
 from distsgd.errors import ConfigError
@@ -59,12 +61,15 @@ class DeMo(Stepwise):
                 raise ConfigError(f"algorithm.{name}", getattr(self, name), "must be 1 or more")
 
     def begin(self, worker: Worker, x: Vector) -> State:
+        if isinstance(x, Tensor) and x.is_complex():
+            remedy = "store them as pairs of real numbers (torch.view_as_real), or choose another method"
+            raise ConfigError("algorithm", "decoupled_momentum", "takes signs, which complex parameters lack", remedy)
         return State(x)
 
     async def step(self, worker: Worker, s: State) -> None:
         g = await worker.gradient(s.x)
         s.M, mean = await self.synchronised(worker, g, s.M)
-        s.x = worker.descend(s.x, torch.sign(mean))
+        s.x = worker.descend(s.x, torch.sign(mean).to(g))
 
     async def synchronised(self, worker: Worker, g: Vector, M: Vector | None) -> tuple[Vector, Vector]:
         """Add g to the momentum and exchange its largest components. Return the remainder and their mean."""
@@ -73,7 +78,8 @@ class DeMo(Stepwise):
             part = g[: math.ceil(2 * self.kept / self.chunk**2 * g.numel())]
             await swapped(worker, dict.fromkeys(everyone, (part,)))
             return g, g
-        layers = [(layer.place, squares(layer.shape, self.chunk)) for layer in worker.layers]
+        g, sent = widened(g), sum_type(g.dtype)
+        layers = self.cuts(worker.layers)
         transformed = torch.cat([transform(g[place], cut).flatten() for place, cut in layers])
         M = transformed if M is None else torch.add(transformed, M, alpha=self.beta)
         numbers, places = [], []
@@ -83,20 +89,25 @@ class DeMo(Stepwise):
             numbers.append(chunks.gather(1, largest).flatten())
             places.append(largest.flatten().int())
             chunks.scatter_(1, largest, 0)
-        received = await swapped(worker, dict.fromkeys(everyone, (torch.cat(numbers), torch.cat(places))))
-        return M, self.back(worker.layers, g, *received)
+        values, indices = await swapped(
+            worker, dict.fromkeys(everyone, (torch.cat(numbers).to(sent), torch.cat(places)))
+        )
+        return M, self.back(worker.layers, g, widened(values), indices)
+
+    def cuts(self, layers: Sequence[Layer]) -> list[tuple[slice, tuple[int, int, int, int]]]:
+        """Return the place and the chunks of each layer that is not empty."""
+        return [(layer.place, squares(layer.shape, self.chunk)) for layer in layers if 0 not in layer.shape]
 
     def share_by_shape(self, layers: Sequence[Layer]) -> float:
         """Return the fraction of a model's size that is sent. Each coefficient also needs an index."""
-        cuts = [squares(layer.shape, self.chunk) for layer in layers]
+        cuts = [cut for _, cut in self.cuts(layers)]
         travel = sum(p * q * min(self.kept, a * b) for p, a, q, b in cuts)
         return 2 * travel / sum(map(math.prod, cuts))
 
     def back(self, layers: Sequence[Layer], like: Vector, numbers: Tensor, places: Tensor) -> Vector:
         """Rebuild a vector from one row of coefficients per worker. Average each coefficient over its senders."""
         x, begin = torch.empty_like(like), 0
-        for layer in layers:
-            shape = squares(layer.shape, self.chunk)
+        for place, shape in self.cuts(layers):
             chunks, size = shape[0] * shape[2], shape[1] * shape[3]
             end = begin + chunks * min(self.kept, size)
             values, index = (
@@ -109,7 +120,7 @@ class DeMo(Stepwise):
             if len(numbers) > 1:
                 senders = like.new_zeros(chunks, size).scatter_add_(1, index, torch.ones_like(values))
                 transformed.scatter_(1, index, transformed.gather(1, index) / senders.gather(1, index))
-            x[layer.place] = transform(transformed, shape, back=True)
+            x[place] = transform(transformed, shape, back=True)
             begin = end
         return x
 

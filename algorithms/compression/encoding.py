@@ -21,6 +21,7 @@ from typing import ClassVar
 import torch
 from torch import Tensor
 
+from distsgd.algorithms.compression.number_types import plus
 from distsgd.algorithms.worker import Group, Payload, Vector, Worker
 
 Memory = dict[str, Vector]
@@ -72,7 +73,7 @@ class Encoding(Compression):
         def encoded(rows: Tensor, half: str) -> tuple[Tensor, ...]:
             if not self.feedback:
                 return self.encode(rows, worker.random("compression", k))
-            rows = rows + memory[half] if half in memory else rows
+            rows = plus(rows, memory.get(half))
             sent = self.encode(rows, worker.random("compression", k))
             memory[half] = rows - self.decode(sent, rows, worker.random("compression", k))
             return sent

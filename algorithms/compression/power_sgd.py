@@ -7,7 +7,9 @@ Each layer's gradient, plus the previous error, is a matrix M of shape (n, m):
     Q = mean_j M_j' P
     the mean of M is P Q' ;  M - P Q' is added to the next one
 
-Layers that would not get smaller, such as biases, are sent uncompressed together with P.
+Layers that would not get smaller, such as biases, are sent uncompressed together with P. M' is the conjugate transpose.
+For 16-bit vectors, the products are computed in float32 and the messages are in bfloat16: P grows with the square of M,
+and would leave the range of float16.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Compression, Memory
+from distsgd.algorithms.compression.number_types import narrowed, plus, sum_type, widened
 from distsgd.algorithms.worker import Group, Layer, Vector, Worker
 from distsgd.errors import ConfigError
 
@@ -52,28 +55,28 @@ class PowerSGD(Compression):
         whole = [layer for layer in worker.layers if not self.pays(layer)]
         if not thin:
             return await worker.all_reduce(x, group)
-        x = x + memory["left out"] if "left out" in memory else x
+        x, sent = plus(x, memory.get("left out")), sum_type(x.dtype)
         Ms = [x[layer.place].view(layer.shape[0], -1) for layer in thin]
         if "Q" not in memory:
             generator = torch.Generator().manual_seed(worker.random("compression").getrandbits(63))
             memory["Q"] = torch.randn(sum(M.shape[1] for M in Ms) * self.rank, generator=generator).to(x)
 
-        Ps = [M @ Q for M, Q in zip(Ms, self.columns(memory["Q"], [M.shape[1] for M in Ms]), strict=True)]
+        Ps = [widened(M) @ Q for M, Q in zip(Ms, self.columns(memory["Q"], [M.shape[1] for M in Ms]), strict=True)]
         received = await worker.all_reduce(
-            torch.cat([*map(torch.flatten, Ps), *(x[layer.place] for layer in whole)]), group
+            torch.cat([*map(torch.flatten, Ps), *(x[layer.place] for layer in whole)]).to(sent), group
         )
         Ps = [torch.linalg.qr(P).Q for P in self.columns(received, [len(M) for M in Ms])]
         memory["Q"] = await worker.all_reduce(
-            torch.cat([(M.T @ P).flatten() for M, P in zip(Ms, Ps, strict=True)]), group
+            torch.cat([(widened(M).mH @ P).flatten() for M, P in zip(Ms, Ps, strict=True)]).to(sent), group
         )
 
         mean, left = torch.empty_like(x), torch.zeros_like(x)
         for layer, M, P, Q in zip(thin, Ms, Ps, self.columns(memory["Q"], [M.shape[1] for M in Ms]), strict=True):
-            mean[layer.place] = (P @ Q.T).flatten()
-            left[layer.place] = M.flatten() - mean[layer.place]
+            mean[layer.place] = narrowed(P @ Q.mH, x.dtype).flatten()
+            left[layer.place] = narrowed(widened(M).flatten() - mean[layer.place], x.dtype)
         begin = sum(map(torch.numel, Ps))
         for layer in whole:
-            mean[layer.place] = received[begin : begin + size_of(layer)]
+            mean[layer.place] = narrowed(received[begin : begin + size_of(layer)], x.dtype)
             begin += size_of(layer)
         if self.feedback:
             memory["left out"] = left
@@ -85,7 +88,7 @@ class PowerSGD(Compression):
 
     def thin_size(self, layer: Layer) -> int:
         """Return the number of values in the two factors."""
-        n = layer.shape[0] if layer.shape else 1
+        n = layer.shape[0] if layer.shape and size_of(layer) else 1
         return (n + size_of(layer) // n) * self.rank
 
     def share_by_shape(self, layers: Sequence[Layer]) -> float:
@@ -94,9 +97,9 @@ class PowerSGD(Compression):
         return travel / sum(map(size_of, layers))
 
     def columns(self, x: Tensor, lengths: Sequence[int]) -> list[Tensor]:
-        """Split the start of x into matrices with `rank` columns and the given numbers of rows."""
+        """Split the start of x into matrices with `rank` columns and the given numbers of rows, in 32 bits or more."""
         sizes = [length * self.rank for length in lengths]
-        return [part.view(-1, self.rank) for part in x[: sum(sizes)].split(sizes)]
+        return [part.view(-1, self.rank) for part in widened(x[: sum(sizes)]).split(sizes)]
 
 
 def size_of(layer: Layer) -> int:

@@ -2,6 +2,7 @@
 
 Integers follow QSGD (Alistarh et al., NeurIPS 2017, arXiv:1610.02132), but in blocks and rounded to nearest, as in
 torchft. Signs follow EF-SignSGD (Karimireddy et al., ICML 2019, arXiv:1901.09847).
+A complex number counts as two real ones.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Encoding, in_blocks
+from distsgd.algorithms.compression.number_types import as_real, in_type_of, widened
 from distsgd.errors import ConfigError
 
 SUITS = Encoding.suits | {"early changes"}
@@ -36,10 +38,10 @@ class BFloat16(Encoding):
     share = 0.5
 
     def encode(self, rows: Tensor, stream: Random) -> tuple[Tensor, ...]:
-        return (rows.bfloat16().view(torch.uint8),)  # every backend can send uint8
+        return (as_real(rows).bfloat16().view(torch.uint8),)  # every backend can send uint8
 
     def decode(self, sent: Sequence[Tensor], like: Tensor, stream: Random) -> Tensor:
-        return sent[0].view(torch.bfloat16).to(like.dtype)
+        return in_type_of(like, sent[0].view(torch.bfloat16))
 
 
 @dataclass
@@ -69,6 +71,7 @@ class Quantized(Encoding):
         return self.bits / 32 + 1 / (4 * self.block)
 
     def encode(self, rows: Tensor, stream: Random) -> tuple[Tensor, ...]:
+        rows = widened(as_real(rows))  # float16 cannot hold the scales of small values
         largest = 2 ** (self.bits - 1) - 1
         blocks = in_blocks(rows, self.block).view(len(rows), -1, self.block)
         size = torch.maximum(blocks.amax(2), -blocks.amin(2))
@@ -85,13 +88,14 @@ class Quantized(Encoding):
         if self.bits == 4:
             numbers = torch.stack([numbers << 4, numbers & 240], 2).view(torch.int8) >> 4
         blocks = numbers.view(len(numbers), -1, self.block)
-        return (blocks * power_of_two(exponent, like)).flatten(1)[:, : like.shape[1]]
+        real = as_real(like)
+        return in_type_of(like, (blocks * power_of_two(exponent, real)).flatten(1)[:, : real.shape[1]])
 
 
 def power_of_two(exponent: Tensor, like: Tensor) -> Tensor:
     """Return each block's scale, or NaN for a block that is marked with NO_NUMBER."""
     exponent = exponent.int()
-    powers = torch.ldexp(like.new_ones(exponent.shape), exponent)
+    powers = torch.ldexp(widened(like.new_ones(exponent.shape)), exponent)
     return powers.masked_fill_(exponent.abs() == -NO_NUMBER, torch.nan)[..., None]
 
 
@@ -105,10 +109,11 @@ class Sign(Encoding):
     is_coarse = True
 
     def encode(self, rows: Tensor, stream: Random) -> tuple[Tensor, ...]:
+        rows = as_real(rows)
         signs = in_blocks(rows >= 0, 8).view(torch.int64)  # 8 bytes, of which each is 0 or 1
         return (signs * GATHER >> 56).to(torch.uint8), rows.abs().mean(1, keepdim=True)
 
     def decode(self, sent: Sequence[Tensor], like: Tensor, stream: Random) -> Tensor:
         packed, size = sent
-        signs = (packed.long() * COPIES & ONE_OF_EACH).view(torch.uint8)[:, : like.shape[1]]
-        return torch.where(signs.bool(), size, -size)
+        signs = (packed.long() * COPIES & ONE_OF_EACH).view(torch.uint8)[:, : as_real(like).shape[1]]
+        return in_type_of(like, torch.where(signs.bool(), size, -size))

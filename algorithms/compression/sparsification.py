@@ -15,6 +15,7 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Encoding, Memory
+from distsgd.algorithms.compression.number_types import narrowed, plus, widened
 from distsgd.algorithms.hashing import hashed
 from distsgd.algorithms.worker import Group, Vector, Worker
 from distsgd.errors import ConfigError
@@ -88,13 +89,13 @@ class RandomK(Sparse):
     async def mean(self, worker: Worker, x: Vector, group: Group, memory: Memory) -> Vector:
         if not isinstance(x, Tensor):  # problem=none has no real vectors
             return await super().mean(worker, x, group, memory)
-        x = x + memory["vectors"] if "vectors" in memory else x
+        x = plus(x, memory.get("vectors"))
         places = self.places(x[None], worker.random("compression", worker.progress))
         received = await worker.all_reduce(x[places], group)
         if self.feedback:
             memory["vectors"] = x.index_fill(0, places, 0)
         else:
-            received = received * (len(x) / len(places))
+            received = narrowed(widened(received) * (len(x) / len(places)), x.dtype)
         return torch.zeros_like(x).index_copy_(0, places, received)
 
 
