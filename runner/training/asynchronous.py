@@ -36,8 +36,8 @@ class AsynchronousTraining:
     def __init__(self, checkpointer: Checkpointer, steps: EvaluationSteps) -> None:
         self.checkpointer, self.steps = checkpointer, steps
         self.parts, self.config, self.recorder = checkpointer.parts, checkpointer.config, checkpointer.recorder
-        self.x: Tensor = checkpointer.saved.get("x", self.parts.problem.x0)
-        saved = checkpointer.saved.get("epochs", {"kept": {}, "next_end": steps.after(0)})
+        self.x: Tensor = checkpointer.saved.pop("x", self.parts.problem.x0)
+        saved = checkpointer.saved.pop("epochs", {"kept": {}, "next_end": steps.after(0)})
         self.next_step: int = saved["next_end"]  # the next step to evaluate
         self.snapshots: dict[int, Snapshot] = saved["kept"]
         for snapshot in self.snapshots.values():

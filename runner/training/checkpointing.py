@@ -28,9 +28,9 @@ class Checkpointer:
     def __init__(self, parts: Parts, config: Config, folder: Path) -> None:
         self.parts, self.config, self.folder = parts, config, folder
         self.restarts = count_attempt(folder, gpu_of(config)) - 1 if parts.mesh.rank == 0 else 0
-        self.saved = saved = self._read_newest()
+        self.saved = saved = self._read_newest()  # readers pop its vectors, so that their memory is freed
         if saved:
-            parts.worker.load(saved["worker"])
+            parts.worker.load(saved.pop("worker"))
             if parts.batch_queue is not None:
                 parts.batch_queue.before = saved["claimed"]
         self.every, self.last_due = config.checkpoint_every, parts.worker.draw

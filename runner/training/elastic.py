@@ -111,6 +111,8 @@ class Life:
             self.parts.clock.restart()
         whence = f", with the state of {'a checkpoint' if isinstance(start, int) else 'a living worker'}" * bool(start)
         print(f"worker {worker.rank} begins at step {worker.draw}{whence}", flush=True)
+        if not isinstance(start, int):
+            start.clear()  # the caller would keep its vectors until the run ends
         for x in self.parts.iterates():
             self.x, team.step = x, worker.draw
             self.recorder.step()

@@ -65,7 +65,7 @@ def _train_synchronously(checkpointer: Checkpointer, steps: EvaluationSteps, eva
         is_away = None if parts.attendance is None else worker.is_away
         return evaluator.evaluate(x, parts.centre, last, worker.split.bytes_sent, is_away)
 
-    x = checkpointer.saved.get("x", parts.problem.x0)
+    x = checkpointer.saved.pop("x", parts.problem.x0)
     checkpointer.start_clock()
     halt = Halt(default_store(), dist.get_rank(), dist.get_world_size(), lambda: worker.draw)
     for x in parts.iterates():
