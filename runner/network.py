@@ -29,6 +29,7 @@ class Trial(NamedTuple):
     keeps_state: bool  # it has buffers or draws random numbers, as BatchNorm and dropout do
     parameter_bytes: int
     changed_attribute: str | None  # a plain attribute, such as a counter, that changes during training
+    moves_parameters: bool = False  # a forward pass moves them to other memory
 
 
 def make_network(node: Mapping[str, Any], shape: tuple[int, ...], classes: int, seed: int) -> nn.Module:
@@ -146,6 +147,7 @@ def _trial(frozen: str, shape: tuple[int, ...], classes: int, choice: str, datas
     model = make_network(node, shape, classes, seed=0)
     set_dropout_generator(model, torch.Generator())
     draws, changed = False, None
+    memory = {parameter: parameter.detach() for parameter in model.parameters() if parameter.requires_grad}
     with torch.random.fork_rng(devices=[]):
         _checked_logits(model.eval(), shape, classes, setting, dataset)
         if not node["_target_"].startswith("distsgd.models."):  # a user's model may behave differently in training
@@ -153,9 +155,14 @@ def _trial(frozen: str, shape: tuple[int, ...], classes: int, choice: str, datas
             logits = _checked_logits(model.train(), shape, classes, setting, dataset)
             draws = not torch.equal(state, torch.get_rng_state())
             changed = next((name for name, now in _plain_attributes(model).items() if before.get(name) != now), None)
+            for name, parameter in model.named_parameters():
+                is_kept = not parameter.requires_grad or parameter in memory
+                remedy = "create it once in __init__, or freeze it"
+                require(is_kept, *setting, f"its forward pass makes a new parameter {name}", remedy)
             _check_all_parameters_used(model, logits, setting)
+    moves = not all(parameter.is_set_to(before) for parameter, before in memory.items())
     has_state = bool(draws or [*model.buffers()] or dropout_layers(model))
-    return Trial(has_state, sum(parameter.nbytes for parameter in model.parameters()), changed)
+    return Trial(has_state, sum(parameter.nbytes for parameter in model.parameters()), changed, moves)
 
 
 def _plain_attributes(model: nn.Module) -> dict[str, float]:

@@ -1,6 +1,7 @@
 """Compute a model's loss, gradient and accuracy at a flat parameter vector x."""
 
 import contextlib
+import weakref
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
@@ -8,6 +9,7 @@ from typing import cast
 
 import torch
 from torch import Tensor, nn
+from torch.autograd.graph import get_gradient_edge
 from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.nn.parallel import DistributedDataParallel
 
@@ -25,6 +27,24 @@ class Score:
     correct: int
     loss: float
     samples: int
+
+
+class _Hooks:
+    """The nodes of autograd on which a DDP waits for the gradients.
+
+    `parameter.set_(...)` gives a parameter a new node. DDP would then wait for the old one, and average nothing.
+    """
+
+    def __init__(self, reducer: DistributedDataParallel, parameters: list[nn.Parameter]) -> None:
+        self.reducer = weakref.ref(reducer)
+        self.edges = [(parameter, get_gradient_edge(parameter)) for parameter in parameters]
+        self.may_be_lost = False  # a forward pass has moved a parameter
+
+    def call_lost(self) -> None:
+        """After a backward pass, send zeros through the nodes that it missed. DDP then finds their gradients."""
+        edges = self.edges if self.may_be_lost else ()
+        if lost := [(p, edge) for p, edge in edges if get_gradient_edge(p).node is not edge.node]:
+            torch.autograd.backward([edge for _, edge in lost], [torch.zeros_like(p) for p, _ in lost])
 
 
 class Problem:
@@ -66,6 +86,8 @@ class Problem:
         if compile and self.device.type == "cuda":  # logits of text take gigabytes; this saves their float32 copy
             self._loss = torch.compile(self._plain_loss, dynamic=False)
         self._x: Tensor | None = None  # the parameters are views of this
+        self._views: list[Tensor] = []
+        self._hooks: _Hooks | None = None
         self.x0 = self.flatten([p.detach() for p in self.parameters])
 
     @cached_property
@@ -99,11 +121,19 @@ class Problem:
         return views
 
     def look_at(self, x: Tensor) -> None:
-        """Make the model's parameters views of x."""
+        """Make the model's parameters views of x, also if the model has moved them since the last call.
+
+        A forward pass may move them to other memory, as an LSTM's `flatten_parameters()` does on a GPU.
+        """
         if x is not self._x:
-            for parameter, view in zip(self.parameters, self.views(x), strict=True):
-                parameter.data = view
-            self._x = x
+            self._x, self._views = x, self.views(x)
+        elif not self._have_moved():
+            return
+        for parameter, view in zip(self.parameters, self._views, strict=True):
+            parameter.data = view
+
+    def _have_moved(self) -> bool:
+        return not all(map(Tensor.is_set_to, self.parameters, self._views))  # data_ptr() would copy a copy-on-write x
 
     def gradient(
         self,
@@ -141,7 +171,13 @@ class Problem:
         """Like `gradient`, but return only the loss. The gradient stays in each parameter's `grad`."""
         for parameter in self.parameters:
             parameter.grad = None
+        if reducer is None:
+            self._hooks = None
+        elif self._hooks is None or self._hooks.reducer() is not reducer:
+            self._hooks = _Hooks(reducer, self.parameters)
         loss = self._passes(x, batch, key, reducer, Tensor.backward)
+        if self._hooks is not None:
+            self._hooks.call_lost()
         if reducer is not None and reduced is not None:
             reduced()
         return loss
@@ -228,9 +264,13 @@ class Problem:
         if self.images_last and images.dim() == 4:
             images = images.contiguous(memory_format=torch.channels_last)
         if self.autocast is None:
-            return forward(images)
-        with torch.autocast(self.device.type, self.autocast):
-            return forward(images)
+            logits = forward(images)
+        else:
+            with torch.autocast(self.device.type, self.autocast):
+                logits = forward(images)
+        if self._hooks is not None and self._have_moved():
+            self._hooks.may_be_lost = True
+        return logits
 
     def _set_training(self, training: bool) -> None:
         if self.model.training != training:  # train() visits every module, which would slow down each step

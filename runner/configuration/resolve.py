@@ -373,6 +373,9 @@ def _check_model(config: Config, dataset: "Dataset", launcher: _Rules, steps_per
     if trial.keeps_state and config.problem.batched:
         problem = f"{name} has BatchNorm or dropout, which need a separate state for each worker"
         raise ConfigError("problem.batched", True, problem, "leave it out, or choose mlp or lenet")
+    if trial.moves_parameters and config.problem.batched:
+        problem = f"{name} moves its parameters in its forward pass, which a batched pass cannot do"
+        raise ConfigError("problem.batched", True, problem, "leave it out")
     one_at_a_time = config.batch_size == config.problem.accumulate
     if one_at_a_time and trial.keeps_state and needs_two_samples(model, dataset.shape, dataset.classes):
         problem = f"{name} has BatchNorm layers that cannot train on one sample at a time"

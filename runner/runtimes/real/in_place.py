@@ -54,7 +54,7 @@ class InPlaceSteps:
             return x
         if state is not self._shared:
             self._share(state)
-        problem.look_at(x)  # push-sum takes the gradient at another point
+        problem.look_at(x)  # push-sum takes the gradient at another point, and a forward pass may move the parameters
         if flat.clip_norm is not None:
             torch.nn.utils.clip_grad_norm_(problem.parameters, flat.clip_norm)
         [settings] = flat.optimizer.param_groups
