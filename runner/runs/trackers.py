@@ -5,6 +5,7 @@ unless the user's own variables, such as WANDB_MODE, ask for a server.
 """
 
 import os
+import re
 import shutil
 import time
 import warnings
@@ -18,6 +19,10 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config
 
 AXES = ("step", "epoch", "samples", "time_s")
+OF_ANOTHER_RUN = re.compile(
+    r"WANDB_(SERVICE|RUN_ID|RESUME|(RESUME|FORK)_FROM|SWEEP_\w+|LAUNCH(_\w+)?|CONFIG(_\d+)?|ARTIFACTS)"
+)
+"""The variables of the calling script's own wandb run. Those of a sweep or of W&B Launch would replace our settings."""
 
 
 class Tracker(Protocol):
@@ -58,8 +63,8 @@ class Wandb:
         config = run.config()
         _set_defaults(WANDB_MODE="offline", WANDB_ERROR_REPORTING="false", WANDB_PROJECT=_project(config))
         _set_defaults(WANDB_RUN_GROUP=method_name(config)[:128], WANDB_CACHE_DIR=str(run.path / "wandb" / "cache"))
-        for inherited in ("WANDB_SERVICE", "WANDB_RUN_ID"):  # the calling script may have a wandb run of its own
-            os.environ.pop(inherited, None)
+        for inherited in [*filter(OF_ANOTHER_RUN.fullmatch, os.environ)]:
+            del os.environ[inherited]
         import wandb
 
         for earlier in run.path.glob("wandb/offline-run-*"):

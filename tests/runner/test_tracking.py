@@ -217,6 +217,16 @@ def test_wandb_is_offline_and_reports_no_errors_before_it_is_imported(tmp_path, 
     assert "WANDB_MODE" not in os.environ
 
 
+def test_a_wandb_sweep_around_the_run_changes_none_of_its_settings(tmp_path, monkeypatch):
+    (tmp_path / "sweep.yaml").write_text("optimizer: {value: adam}\nnodes: {value: 7}\n")
+    variables = {"SWEEP_ID": "sweep", "RUN_ID": "theirs", "SWEEP_PARAM_PATH": tmp_path / "sweep.yaml", "RESUME": "must"}
+    for name, value in (variables | {"LAUNCH": "true", "CONFIG": '{"optimizer": "adam"}'}).items():
+        monkeypatch.setenv(f"WANDB_{name}", str(value))
+    _, run = simulated(tmp_path, "recording.tracker=wandb")
+    assert from_wandb(run)  # this compares the optimizer's settings
+    assert not [*run.glob("wandb/*theirs")]
+
+
 def test_a_journal_still_writes_event_files(tmp_path):
     _, run = simulated(tmp_path / "results")
     with closing(Journal(tmp_path, 0, True)) as journal:
