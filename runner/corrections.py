@@ -73,6 +73,7 @@ OF_READING = {
 OF_DATA = OF_READING | {
     "tokenizer_ids": "the model had fewer tokens than the tokenizer's largest id needs",
     "float_scale": "the samples were scaled by a factor of 255 that their mean and std contradict",
+    "transparency": "transparent pixels had no background, so a drawing could become all black",
 }
 
 

@@ -2,7 +2,7 @@
 
 import shlex
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext
 from pathlib import Path
 from typing import Annotated
 
@@ -31,8 +31,10 @@ def pack(
         require(1 <= size <= LARGEST, "--size", size, f"must be between 1 and {LARGEST:,}")
         import torch
 
-        from distsgd.runner.data.packed import ENDING, is_packed, unfinished
+        from distsgd.runner.data.fingerprint import MOST_FILES
+        from distsgd.runner.data.packed import ENDING, Pack, is_packed, unfinished
         from distsgd.runner.data.packing import Packer
+        from distsgd.runner.data.pictures import examine_some
 
         torch.set_num_threads(1)  # the packer has a thread per core
         source = folder.expanduser().absolute()
@@ -41,20 +43,28 @@ def pack(
         require(is_folder, folder, ..., "is a packed file", "give the folder that it was made from")
         path = Path(f"{source}{ENDING}") if output is None else output.expanduser()
         path = path / f"{source.name}{ENDING}" if output and path.is_dir() else path
-        with _progress() as progress:
+        with ExitStack() as stack:
+            stack.callback(_say_notes)  # also before an error
+            progress = stack.enter_context(_progress())
             packer = Packer(source, path, size, decoded, progress)
-            say(*notes)
+            _say_notes()
             existed = path.exists()
             if why := packer.why_outdated() if existed else "is new":
                 say(f"{path} {why}, so it is written again" if existed else None)
                 packer.write()
             elif (draft := unfinished(packer.path)).exists():
                 say(f"{draft} is from another `experiments pack`; delete it unless that is still running")
+            (Pack(packer.path).findings or examine_some(packer.listing.some(MOST_FILES))).tell()
         facts = (
             f"{packer.count:,} images of {len(packer.listing.classes):,} classes, {bytes_written(path.stat().st_size)}"
         )
         typer.echo(f"{path}{'' if why else ' is up to date'}: {facts}")
         typer.echo(f"train on it with: dataset=imagenet {shlex.quote(f'dataset.root={path}')}")
+
+
+def _say_notes() -> None:
+    say(*notes)
+    notes.clear()
 
 
 @contextmanager

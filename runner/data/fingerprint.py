@@ -13,7 +13,7 @@ from torch import Tensor
 
 from distsgd.runner.data.files import bad_file
 from distsgd.runner.data.folders import Listing
-from distsgd.runner.data.pictures import try_some
+from distsgd.runner.data.pictures import Findings, try_some
 
 MOST_BYTES = 1 << 28  # hashing this much takes a quarter of a second; larger datasets are sampled evenly
 MOST_FILES = 1000  # the number of images whose content is hashed
@@ -62,10 +62,14 @@ def unless_published(parts: Iterable[object], *published: str) -> str | None:
 
 def of_images(listing: Listing) -> str:
     """Hash the names of all images and the content of a sample. Refuse a damaged image in that sample."""
+    return examined(listing)[0]
+
+
+def examined(listing: Listing) -> tuple[str, Findings]:
+    """Return the fingerprint of `of_images`, and what its sample showed."""
     paths = listing.some(MOST_FILES)
     contents = of_files(paths, MOST_BYTES // len(paths))
-    try_some(paths)
-    return of_listing(listing, contents)
+    return of_listing(listing, contents), try_some(paths)
 
 
 def of_listing(listing: Listing, contents: object) -> str:

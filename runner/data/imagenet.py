@@ -17,7 +17,7 @@ from distsgd.runner.data.boxes import BoxCutter, Boxes, longest_side
 from distsgd.runner.data.cropping import Crops, Files, Store
 from distsgd.runner.data.dataset import Batch, Batches, Normalisation, batch_ranges
 from distsgd.runner.data.files import base, default_loaders, found_whole, note
-from distsgd.runner.data.fingerprint import of_images, of_listing
+from distsgd.runner.data.fingerprint import examined, of_listing
 from distsgd.runner.data.folders import Listing, held_images, listed
 from distsgd.runner.data.loading import Pixels, Reader, Readers, Source, Stream
 from distsgd.runner.data.packed import Pack, Part, is_packed
@@ -129,11 +129,20 @@ class ImageFolders:
 
     def fingerprint(self) -> str:
         """Hash the names and classes of all images and the content of some. Refuse damaged images among those."""
-        return self._fingerprint
+        return self._examined[0]
 
     @cached_property
-    def _fingerprint(self) -> str:
-        return of_images(self._listing) if self._pack is None else of_listing(self._listing, self._pack.contents())
+    def corrections(self) -> tuple[str, ...]:
+        """The bug fixes that changed how these images are read: see runner/corrections.py."""
+        return ("transparency",) if self._examined[1] else ()
+
+    @cached_property
+    def _examined(self) -> tuple[str, bool]:
+        """The fingerprint, and whether its sample has transparent images."""
+        if self._pack is not None:
+            return of_listing(self._listing, self._pack.contents()), self._pack.has_transparent_files()
+        fingerprint, findings = examined(self._listing)
+        return fingerprint, findings.transparent
 
     def to(self, device: str | torch.device | None = None, dtype: torch.dtype | None = None) -> Self:
         other = copy.copy(self)

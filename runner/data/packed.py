@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from distsgd.runner.data import decoding
+from distsgd.runner.data import decoding, pictures
 from distsgd.runner.data.fingerprint import MOST_FILES
 from distsgd.runner.data.folders import Images, Listing
 from distsgd.runner.errors import DataError
@@ -128,6 +128,20 @@ class Pack:
     def contents(self) -> list[object]:
         """Describe the images for a fingerprint: how they were packed, and the checksums of a sample."""
         return [self.size, self.decoded, [self.record(number).checksum for number in self.sample()]]
+
+    @property
+    def findings(self) -> pictures.Findings | None:
+        """What a sample of the originals showed. None: the file is from a version that ignored transparency."""
+        found = self.about.get("findings")
+        return found and pictures.Findings(found["transparent"], found["brightest"])
+
+    def has_scaled_images(self) -> bool:
+        return any(min(each.height, each.width) == self.size for each in map(self.record, self.sample()))
+
+    def has_transparent_files(self) -> bool:
+        """Return whether a sample has transparent images that were stored as they are."""
+        contents = () if self.decoded else map(self.content, self.sample())
+        return any(pictures.is_transparent(each) for each in contents if not each.startswith(b"\xff\xd8"))  # a JPEG
 
     def record(self, number: int) -> Record:
         return Record(*RECORD.unpack_from(self._map, int(self.offsets[number])))

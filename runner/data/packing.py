@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import BinaryIO, TypeVar
@@ -19,9 +20,9 @@ from typing import BinaryIO, TypeVar
 import numpy as np
 from PIL import Image
 
-from distsgd.runner.data import decoding, packed
-from distsgd.runner.data.files import note
-from distsgd.runner.data.fingerprint import READERS
+from distsgd.runner.data import complaints, decoding, packed, pictures
+from distsgd.runner.data.files import bad_file, note
+from distsgd.runner.data.fingerprint import MOST_FILES, READERS
 from distsgd.runner.data.folders import Listing, unsplit
 from distsgd.runner.data.packed import HEADER, MAGIC, RECORD, VERSION, Pack, Record
 from distsgd.runner.errors import DataError
@@ -31,8 +32,10 @@ from distsgd.runner.machine.resources import cores
 QUALITY = 90  # of the JPEGs that are written
 LONGEST = 65_500  # a JPEG cannot have a longer side
 CHUNK = 32  # images per task of a thread
+JPEG = (".jpg", ".jpeg", ".jfif", ".jpe")
 S = TypeVar("S")
 T = TypeVar("T")
+Decode = Callable[[bytes, str], np.ndarray]  # gets an image's content and its path
 Progress = Callable[[str, int, int], object]  # gets the activity, the images that are done, and all images
 
 
@@ -68,7 +71,7 @@ class Packer:
         if pack.about["source"] != self._place:
             return f"was packed from {pack.folder}"
         with self.path.open("rb") as file:
-            valid = len(self._valid_offsets(file)) - 1
+            valid = len(self._valid_offsets(file, may_be_old=pack.findings is None)) - 1
         return None if valid == self.count else f"differs from {self.listing.path(valid)}"
 
     def write(self) -> None:
@@ -91,11 +94,20 @@ class Packer:
         missing = range(len(offsets) - 1, self.count)
         file.truncate(offsets[-1] if missing.start else 0)
         file.write(b"" if missing.start else self._header)
-        self._check_room(missing)
-        for record in _in_order(self._record, missing, min(cores(), READERS)):
-            offsets.append(offsets[-1] + file.write(record))
-            self.progress("packing", len(offsets) - 1, self.count)
-        about, arrays = packed.index_of(self.listing, self.folder, offsets, source=self._place)
+        damaged: list[DataError] = []
+        with complaints.listening() as listener:
+            attempt = partial(self._attempt, decode=listener.decode)
+            self._check_room(missing, attempt)
+            for done, record in enumerate(_in_order(attempt, missing, min(cores(), READERS)), missing.start + 1):
+                if isinstance(record, DataError):
+                    damaged.append(record)
+                elif not damaged:  # after a damaged image, we only look for more
+                    offsets.append(offsets[-1] + file.write(record))
+                self.progress("checking" if damaged else "packing", done, self.count)
+        if damaged:
+            raise _as_one(damaged)
+        findings = pictures.examine_some(self.listing.some(MOST_FILES))._asdict()
+        about, arrays = packed.index_of(self.listing, self.folder, offsets, source=self._place, findings=findings)
         rest = b"".join([about, arrays, struct.pack("<QQ", offsets[-1], len(about))])
         digest = hashlib.sha256(self._header)
         digest.update(rest)
@@ -103,16 +115,17 @@ class Packer:
         file.flush()
         os.fsync(file.fileno())
 
-    def _check_room(self, missing: range) -> None:
+    def _check_room(self, missing: range, attempt: Callable[[int], bytes | DataError]) -> None:
         """Estimate the space from a sample, and refuse to start if it is clearly not there."""
         if len(missing) > 10 * CHUNK:
-            sample = [len(self._record(number)) for number in missing[:: len(missing) // CHUNK]]
+            records = map(attempt, missing[:: len(missing) // CHUNK])
+            sample = [len(record) if isinstance(record, bytes) else 0 for record in records]
             needed, disk = np.mean(sample) * len(missing), shutil.disk_usage(self.path.parent)
             if disk.total and needed > 1.2 * disk.free:  # some network file systems report no size
                 problem = f"needs about {needed / 1e6:,.0f} MB, but its disk has {disk.free / 1e6:,.0f} MB free"
                 raise DataError(self.path, ..., problem, "make room, or choose another place with --output")
 
-    def _valid_offsets(self, file: BinaryIO) -> "array[int]":
+    def _valid_offsets(self, file: BinaryIO, may_be_old: bool = True) -> "array[int]":
         """Return the bounds of the file's images, up to the first that is damaged or differs from its original."""
         offsets = array("q", [HEADER.size])
         file.seek(0)
@@ -121,7 +134,8 @@ class Packer:
 
         def compare(numbered: tuple[int, Record]) -> Record | None:
             number, record = numbered
-            return record if _is_from(record, self.listing.path(number), self.folder) else None
+            is_valid = _is_from(record, self.listing.path(number), self.folder)
+            return record if is_valid and not (may_be_old and self._lacks_background(number, record)) else None
 
         records = zip(range(self.count), _intact_records(file), strict=False)
         for record in _in_order(compare, records, READERS):
@@ -131,11 +145,24 @@ class Packer:
             self.progress("checking", len(offsets) - 1, self.count)
         return offsets
 
-    def _record(self, number: int) -> bytes:
+    def _lacks_background(self, number: int, record: Record) -> bool:
+        """Return whether an earlier version made this record, and ignored the transparency of its image."""
+        path = self.listing.path(number)
+        if path.lower().endswith(JPEG) or not pictures.is_transparent(path):
+            return False
+        return Record(*RECORD.unpack_from(self._record(number))).checksum != record.checksum
+
+    def _attempt(self, number: int, decode: Decode) -> bytes | DataError:
+        try:
+            return self._record(number, decode)
+        except DataError as error:
+            return error.with_traceback(None)
+
+    def _record(self, number: int, decode: Decode = decoding.decode) -> bytes:
         """Scale and encode one image. A file that needs neither is stored as it is."""
         path = self.listing.path(number)
         stamp, original = _stamp(path, self.folder), decoding.content(path)  # in this order, an edit is noticed
-        pixels, content = decoding.decode(original, path), original
+        pixels, content = decode(original, path), original
         height, width, _ = pixels.shape
         if min(height, width) > self.size:
             height, width = decoding.with_shorter_side(pixels, self.size)
@@ -148,6 +175,14 @@ class Packer:
         return RECORD.pack(len(content), height, width, *checksums, stamp) + content
 
 
+def _as_one(errors: list[DataError]) -> DataError:
+    """Return an error that names all images that cannot be read."""
+    if len(errors) == 1:
+        return errors[0]
+    lines = "".join(f"\n  {error.problem}; {error.remedy}" for error in errors)
+    return bad_file(f"{len(errors):,} images", f"cannot be read. Repeat the command when they are mended:{lines}")
+
+
 def check(pack: Pack, resize: int) -> None:
     """Refuse a packed file that is damaged, too small for `resize`, or out of date.
 
@@ -155,9 +190,11 @@ def check(pack: Pack, resize: int) -> None:
     """
     numbers = pack.sample()
     deque(_in_order(pack.content, numbers, READERS), maxlen=0)  # this verifies their checksums
-    if resize > pack.size and any(min(each.height, each.width) == pack.size for each in map(pack.record, numbers)):
+    if resize > pack.size and pack.has_scaled_images():
         problem = f"has images that were scaled down to {pack.size} pixels, less than dataset.resize={resize}"
         raise DataError(pack.path, ..., problem, f"set dataset.resize={pack.size}, or run `{pack.command(resize)}`")
+    if pack.findings is not None:
+        pack.findings.tell()
     if not pack.folder.is_dir():
         return
     try:
@@ -174,6 +211,17 @@ def check(pack: Pack, resize: int) -> None:
     if difference := _difference(pack, listing, pack.folder) or next(changes, None):
         remedy = f"run `{pack.command()}`, or rename the folder to use the file as it is"
         raise DataError(pack.path, ..., f"is out of date ({difference})", remedy)
+    if pack.findings is None:
+        _examine_originals(pack, listing)
+
+
+def _examine_originals(pack: Pack, listing: Listing) -> None:
+    """Give the notes that a file from an earlier version lacks."""
+    findings = pictures.examine_some(listing.some(MOST_FILES))
+    if findings.transparent and (pack.decoded or pack.has_scaled_images()):
+        note(f"{pack.path} was packed without a background for transparent pixels; run `{pack.command()}`")
+    else:
+        findings.tell()
 
 
 def _difference(pack: Pack, listing: Listing, folder: Path) -> str | None:

@@ -4,8 +4,9 @@ import io
 import os
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
@@ -21,14 +22,15 @@ ENDINGS = (
 )
 OTHERS = (".heic", ".heif", ".jxl", ".svg", ".dng", ".cr2", ".cr3", ".nef", ".arw")  # Pillow cannot read these
 TRIED_BYTES = 1 << 23
+BACKGROUND = (128, 128, 128)  # of transparent pixels. Both black and white drawings show on grey
 REPLACE = "replace or delete it"
 
 
 def read(path: str, content: bytes | None = None) -> "Image.Image":
     """Return an image in 8-bit RGB. `content` holds the file's bytes, if the caller has read them already.
 
-    Like torchvision, this takes the first frame of an animation, and ignores transparency and the EXIF orientation.
-    Unlike torchvision, it scales 16-bit images to 8 bits.
+    Like torchvision, this takes the first frame of an animation, and ignores the EXIF orientation.
+    Unlike torchvision, it scales 16-bit images to 8 bits, and gives transparent pixels a background.
     """
     from PIL import Image, UnidentifiedImageError
 
@@ -36,12 +38,14 @@ def read(path: str, content: bytes | None = None) -> "Image.Image":
     try:
         with Path(path).open("rb") if content is None else io.BytesIO(content) as file:
             image: Image.Image = Image.open(file)
+            alpha = _opacity(image)
             if image.mode in ("I", "F") or image.mode.startswith("I;16"):
                 has_16 = image.mode.startswith("I;16") or image.format in ("PNG", "PPM")  # these have no 32-bit form
                 image = Image.fromarray(_in_8_bits(np.asarray(image), has_16))
             elif image.mode == "P" and "transparency" in image.info:
                 image = image.convert("RGBA")  # Pillow warns about a direct conversion to RGB
-            return image.convert("RGB")
+            image = image.convert("RGB")
+            return image if alpha is None else Image.composite(image, Image.new("RGB", image.size, BACKGROUND), alpha)
     except UnidentifiedImageError:
         why = "Pillow does not recognise its format"
     except Image.DecompressionBombError:
@@ -71,21 +75,67 @@ def _in_8_bits(pixels: np.ndarray, has_16: bool) -> np.ndarray:
     return pixels.astype(np.uint8)
 
 
-def try_some(paths: Sequence[str]) -> None:
-    """Decode the first TRIED_BYTES of these files, to find damaged or very dark images before the run."""
+class Findings(NamedTuple):
+    """What the user should know about a sample of images."""
+
+    transparent: bool = False  # whether any has transparent pixels
+    brightest: int | None = None  # their brightest value, if all have 16 bits per pixel
+
+    def tell(self) -> None:
+        if self.transparent:
+            note("dataset.root: some images have transparent pixels, which get a grey background")
+        if (most := self.brightest) is not None and most < 1 << 14:
+            problem = (
+                f"the images have 16 bits per pixel, so white is 65535, but the brightest pixel we found is {most}"
+            )
+            note(f"dataset.root: {problem}; rescale the images if they are too dark")
+
+
+def try_some(paths: Sequence[str]) -> Findings:
+    """Examine some of these images, and tell the user what was found."""
+    found = examine_some(paths)
+    found.tell()
+    return found
+
+
+def examine_some(paths: Sequence[str]) -> Findings:
+    """Decode the first TRIED_BYTES of these files, to find damaged, transparent or very dark images before the run."""
     with ThreadPoolExecutor() as pool:
         sizes = np.cumsum([*pool.map(os.path.getsize, paths)])
-        few = paths[: int(np.searchsorted(sizes, TRIED_BYTES))]
-        highest = [*pool.map(_try_one, few)]
-    if few and None not in highest and (most := max(filter(None, highest), default=0)) < 1 << 14:
-        problem = f"the images have 16 bits per pixel, so white is 65535, but the brightest pixel we found is {most}"
-        note(f"dataset.root: {problem}; rescale the images if they are too dark")
+        tried = [*pool.map(_try_one, paths[: int(np.searchsorted(sizes, TRIED_BYTES))])]
+    highest = [each.brightest for each in tried if each.brightest is not None]
+    brightest = max(highest, default=None) if len(highest) == len(tried) else None
+    return Findings(any(each.transparent for each in tried), brightest)
 
 
-def _try_one(path: str) -> int | None:
-    """Check that an image can be decoded. Return its brightest value if it has 16 bits per pixel."""
+def _try_one(path: str) -> Findings:
+    """Check that an image can be decoded, and describe it."""
     from PIL import Image
 
     read(path)
     with Image.open(path) as image:
-        return int(np.asarray(image).max()) if image.mode.startswith("I;16") else None
+        brightest = int(np.asarray(image).max()) if image.mode.startswith("I;16") else None
+        return Findings(_opacity(image) is not None, brightest)
+
+
+def is_transparent(file: str | bytes) -> bool:
+    """Return whether an image has transparent pixels, given its path or its content. A damaged one has none."""
+    from PIL import Image
+
+    with suppress(Exception), Image.open(file if isinstance(file, str) else io.BytesIO(file)) as image:
+        return _opacity(image) is not None
+    return False
+
+
+def _opacity(image: "Image.Image") -> "Image.Image | None":
+    """Return the alpha channel, or None if all pixels are opaque. A format without transparency is not decoded."""
+    from PIL import Image
+
+    mode = image.palette.mode if image.mode == "P" and image.palette else image.mode
+    if not (mode.endswith("A") or "transparency" in image.info):
+        return None
+    if image.mode.startswith("I"):  # Pillow would compare the transparent value with 8-bit pixels
+        alpha = Image.fromarray(np.asarray(image) != image.info["transparency"]).convert("L")
+    else:
+        alpha = image.convert("RGBA").getchannel("A")
+    return None if alpha.getextrema() == (255, 255) else alpha

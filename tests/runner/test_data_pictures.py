@@ -54,12 +54,11 @@ def test_a_dark_picture_of_16_bits_is_dark(ending, tmp_path):
         (Image.fromarray(COLOUR).convert("RGBA"), ".png", {}),
         (Image.fromarray(COLOUR).convert("CMYK"), ".tif", {}),
         (FEW, ".png", {}),
-        (FEW, ".png", {"transparency": bytes(range(63))}),
-        (FEW, ".png", {"transparency": 3}),
+        (FEW, ".png", {"transparency": bytes([255] * 63)}),
         (Image.fromarray(COLOUR), ".gif", {"save_all": True, "append_images": [Image.fromarray(255 - COLOUR)]}),
         (Image.fromarray(COLOUR), ".png", {"exif": TURNED}),
     ],
-    ids=["1 bit", "alpha", "colour alpha", "cmyk", "palette", "transparent", "one transparent", "animated", "turned"],
+    ids=["1 bit", "alpha", "colour alpha", "cmyk", "palette", "opaque palette", "animated", "turned"],
 )
 def test_all_others_are_as_torchvision_has_them(image, ending, options, tmp_path):
     found = read_back(image, tmp_path, ending, **options)
