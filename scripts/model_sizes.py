@@ -14,6 +14,7 @@ import pandas as pd
 from matplotlib.figure import Figure
 
 from distsgd.runner.racing import ladder
+from distsgd.runner.report.formats import markdown_prose
 from distsgd.runner.report.looks import STYLE
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.finding import finished
@@ -90,7 +91,7 @@ def settings(frame: pd.DataFrame) -> Iterator[Sequence[str]]:
 
 
 def markdown(table: Iterable[Sequence[str]]) -> str:
-    header, *body = table
+    header, *body = ([*map(markdown_prose, row)] for row in table)
     return "".join(f"| {' | '.join(row)} |\n" for row in (header, ["---"] * len(header), *body))
 
 

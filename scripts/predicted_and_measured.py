@@ -23,6 +23,7 @@ from measured_rows import CLUSTERS, METHODS, Row, read_rows
 
 from distsgd.errors import ConfigError
 from distsgd.runner.cluster.caveats import FASTEST_TCP
+from distsgd.runner.report.formats import csv_cell, markdown_text
 from distsgd.runner.schema import Config
 from distsgd.runner.training.simulation import Simulation
 
@@ -78,7 +79,7 @@ def _within(ratios: "pd.Series[float]", error: float) -> str:
 
 
 def _table(header: str, alignment: str, rows: list[list[Any]]) -> str:
-    cells = ([re.sub(r"([\\|<*\[`])", r"\\\1", " ".join(str(cell).split())) for cell in row] for row in rows)
+    cells = ([markdown_text(" ".join(str(cell).split())) for cell in row] for row in rows)
     return "\n".join([f"| {header} |", alignment, *(f"| {' | '.join(row)} |" for row in cells)])
 
 
@@ -173,7 +174,7 @@ def main() -> None:
         "predicted_ms",
         "ratio",
     ]
-    frame[shown].round(3).to_csv(sys.stdout if own else OUTPUT.with_suffix(".csv"), index=False)
+    frame[shown].round(3).map(csv_cell).to_csv(sys.stdout if own else OUTPUT.with_suffix(".csv"), index=False)
     if own is None:
         PAGE.write_text(page(frame))
         figure(frame).savefig(OUTPUT.with_suffix(".png"), dpi=130)

@@ -135,6 +135,8 @@ def read_trace(trace: str) -> Trace:
         try:
             for row in read_rows(file):
                 worker, step, seconds = row["worker"], row["step"], float(row["compute_s"])
+                if not math.isfinite(seconds):
+                    raise ValueError(f"compute_s is {seconds} at step {step}")
                 count = step - steps.get(worker, 0)
                 if count > 0:  # a row may cover many steps, and the last row may cover none
                     recorded.setdefault((file.name, worker), []).append(max(seconds / count, 0.0))

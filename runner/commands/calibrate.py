@@ -16,7 +16,7 @@ import typer
 from distsgd.runner.cluster.links import Link
 from distsgd.runner.commands.options import user_errors
 from distsgd.runner.configuration.short_names import in_full
-from distsgd.runner.configuration.typed import settings, without_folders
+from distsgd.runner.configuration.typed import refuse_sweeps, settings, without_folders
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.runs.files import read_rows
 from distsgd.runner.runs.folder import RunFolder
@@ -47,6 +47,7 @@ def calibrate(
 
         words, folders = without_folders(in_full(settings(typed or ()), lambda line: [line]))
         words = [word for word in words if _group(word) not in IGNORED]
+        refuse_sweeps(words, "calibrate")
         machines = [word for word in words if _group(word) in HARDWARE]
         common = [f"steps={steps}", "record_every=1", "evaluation.own=end"]
         common += [f"--config-dir={folder}" for folder in folders]

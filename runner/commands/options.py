@@ -14,7 +14,7 @@ import typer
 
 from distsgd.runner.build import nearest
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.report.formats import FORMATS, Table, terminal
+from distsgd.runner.report.formats import FORMATS, Table, markdown_prose, terminal
 from distsgd.runner.runs.finding import filter_runs, find_runs, in_place_of, read_run
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import shorten
@@ -105,6 +105,11 @@ def text_of(made: Table, table_format: Format, *, wrap: bool = True) -> str:
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
     colour = width is not None and "NO_COLOR" not in os.environ and os.environ.get("TERM") != "dumb"
     return terminal(made, width, colour=colour, wrap=wrap)
+
+
+def prose(text: str, table_format: Format) -> str:
+    """Format the sentences that go with a table."""
+    return "\n".join(map(markdown_prose, text.split("\n"))) if table_format == Format.markdown else text
 
 
 def read(results_dir: Path, experiment: str | None, where: Sequence[str] | None) -> list[Run]:

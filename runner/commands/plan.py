@@ -11,8 +11,9 @@ import typer
 from typer import Argument, Option
 
 from distsgd.runner import quantities
-from distsgd.runner.commands.options import Format, text_of, user_errors
-from distsgd.runner.configuration.typed import key_of, settings, without_folders
+from distsgd.runner.commands.options import Format, prose, text_of, user_errors
+from distsgd.runner.config import select
+from distsgd.runner.configuration.typed import key_of, refuse_sweeps, settings, without_folders
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.planning.surviving import DISK, Hazard
 from distsgd.runner.schema import DETECTION_S
@@ -20,6 +21,7 @@ from distsgd.runner.schema import DETECTION_S
 BITS_A_SECOND = re.compile(r"(bits?(/s|ps)?|bps|b?/s)\s*$", re.IGNORECASE)
 BYTES_A_SECOND = re.compile(r"B(ps|/[sS])\s*$")
 INTERVALS = "1,10,100,500"
+MOST_NODES, FEWEST_PARAMETERS, SLOWEST_BITS = 4096, 1000, 1e6
 FIGURES = (".png", ".pdf", ".svg")
 Bandwidth = Annotated[str | None, Option(help="Link speed in bit/s: 1G, 100M. Default: the cluster's.")]
 Parameters = Annotated[str | None, Option(help="Model size: 30M, 7B. Or add model=... to measure it.")]
@@ -71,21 +73,52 @@ def cluster_overrides(
 ) -> list[str]:
     """Check the user's overrides, and add those that describe the cluster."""
     words, folders = without_folders([*typed])
+    flags = [f"--config-dir={folder}" for folder in folders]
+    _refuse_flags(words, command)
+    words, _ = without_folders(settings([*words, *flags]))  # from here on, each setting has one spelling
+    _refuse_flags(words, command)
+    refuse_sweeps(words, command)
     keys = {word.partition("=")[0] for word in words}
     has_method = methods is not None or "algorithm._target_" in keys
     for word in words:
-        require(word[:1] != "-", word, ..., "there is no such option", f"`experiments {command} --help` lists them")
         key, _, value = word.partition("=")
         if key == "algorithm" or (key.startswith("algorithm") and not has_method):
             raise ConfigError(key, value, "choose methods with --methods, and their intervals with --intervals")
     defaults = {"cluster": "cloud_10g", "gpus_per_node": 1, "nodes": nodes}
     words += [f"{key}={value}" for key, value in defaults.items() if key not in keys]
-    words = settings([*words, *(f"--config-dir={folder}" for folder in folders)])
+    words += flags
     if bandwidth is not None:
         bits = quantity(bandwidth, "--bandwidth", "1G", "bits per second")
-        require(bits >= 1e6, "--bandwidth", bandwidth, "must be 1M or more, in bits per second")
+        require(bits >= SLOWEST_BITS, "--bandwidth", bandwidth, "must be 1M or more, in bits per second")
         words.append(f"cluster.inter.bandwidth={bits / 8}")
     return words
+
+
+def _refuse_flags(words: Sequence[str], command: str) -> None:
+    for word in words:
+        require(word[:1] != "-", word, ..., "there is no such option", f"`experiments {command} --help` lists them")
+
+
+def check_limits(words: Sequence[str], most_nodes: int) -> None:
+    """Apply the limits of the options to the settings that they stand for, whether typed or read from a file."""
+    from distsgd.runner.configuration.compose import compose
+
+    groups = ("nodes", "cluster", "cost", "experiment", "scale", "--config-dir")
+    [(config, _)] = compose(
+        ["launcher=simulated", *(word for word in words if re.split("[.@]", key_of(word))[0] in groups)]
+    )
+    problem = f"must be 2 or more, and at most {most_nodes:,}"
+    require(2 <= config.nodes <= most_nodes, "nodes", config.nodes, problem, "give the number of machines")
+    limits = (
+        ("cluster.inter.bandwidth", SLOWEST_BITS / 8, "bytes per second", "--bandwidth 1G"),
+        ("cost.message_bytes", 4 * FEWEST_PARAMETERS, "bytes", "--parameters 30M"),
+    )
+    for key, least, unit, option in limits:
+        if isinstance(value := select(config, key), int | float):
+            problem = f"must be {least:,.0f} or more, in {unit}"
+            require(least <= value < math.inf, key, value, problem, f"or use the option, as in {option}")
+    if isinstance(value := select(config, key := "cost.seconds_per_gradient"), int | float):
+        require(0 < value < math.inf, key, value, "must be a number above 0", "or use the option, as in --seconds 0.1")
 
 
 def cost_overrides(words: list[str], parameters: str | None, seconds: float | None) -> list[str]:
@@ -93,7 +126,9 @@ def cost_overrides(words: list[str], parameters: str | None, seconds: float | No
     from distsgd.runner.planning.measuring import measured
 
     count = None if parameters is None else quantity(parameters, "--parameters", "30M")
-    require(not count or count >= 1000, "--parameters", parameters, "is too few", "write 30M for 30 million")
+    require(
+        not count or count >= FEWEST_PARAMETERS, "--parameters", parameters, "is too few", "write 30M for 30 million"
+    )
     if (count is None or seconds is None) and not any(key_of(word) == "cost" and word != "cost=none" for word in words):
         if not any(key_of(word) in ("model", "model._target_") for word in words):
             remedy = "set --parameters and --seconds, or name a model to measure (model=resnet18 dataset=cifar10)"
@@ -154,7 +189,7 @@ def plan(
         list[str] | None,
         Argument(metavar="[KEY=VALUE]...", help="Settings as for run-experiment, such as cluster=mine."),
     ] = None,
-    nodes: Annotated[int, Option(help="Number of machines.", min=2, max=4096)] = 8,
+    nodes: Annotated[int, Option(help="Number of machines.", min=2, max=MOST_NODES)] = 8,
     bandwidth: Bandwidth = None,
     parameters: Parameters = None,
     seconds: Seconds = None,
@@ -191,6 +226,7 @@ def plan(
         require(are_whole, "--intervals", intervals, f"must be whole numbers of steps, such as {INTERVALS}")
         chosen = [name.strip() for name in methods.split(",")] if methods else None
         left_out: dict[str, list[str]] = {}
+        check_limits(words, MOST_NODES)
         words += cost_overrides(words, parameters, seconds)
         words += _layer_overrides(words)
         words = [word for word in words if key_of(word).partition(".")[0] not in ("model", "dataset")]
@@ -209,7 +245,7 @@ def plan(
         budget = planning.Budget(length, price_per_hour, watts)
         table = planning.table(ways, config.nodes, budget, title, left_out, hazard)
         is_prose = table_format in (Format.terminal, Format.markdown)
-        typer.echo(planning.advice(ways, config.nodes) + "\n", err=not is_prose)
+        typer.echo(prose(planning.advice(ways, config.nodes), table_format) + "\n", err=not is_prose)
         typer.echo(text_of(table, table_format), nl=False)
         save(planning.figure(ways, title), figure)
         typer.echo(figure, err=True)

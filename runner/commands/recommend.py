@@ -12,9 +12,9 @@ import typer
 from typer import Argument, Option
 
 from distsgd.runner.commands import plan
-from distsgd.runner.commands.options import Format, names_in, say, text_of, user_errors
+from distsgd.runner.commands.options import Format, names_in, prose, say, text_of, user_errors
 from distsgd.runner.configuration.short_names import in_full
-from distsgd.runner.configuration.typed import key_of, refusal, settings
+from distsgd.runner.configuration.typed import key_of, refusal, refuse_sweeps, settings
 from distsgd.runner.errors import InterruptedRunError, require
 
 if TYPE_CHECKING:
@@ -27,6 +27,7 @@ NOT_TYPED = {
     "failures": ("does not apply to a race", "leave it out, or use --failures-per-hour"),
     "experiment": ("a race takes no preset", "type its dataset and model instead"),
 }
+MOST_NODES = 256
 CLOSING_S = 10.0  # kept for the table and the figure
 
 
@@ -35,7 +36,7 @@ def recommend(
         list[str] | None,
         Argument(metavar="[KEY=VALUE]...", help="Your dataset, model and cluster, as for run-experiment."),
     ] = None,
-    nodes: Annotated[int, Option(help="Number of machines.", min=2, max=256)] = 4,
+    nodes: Annotated[int, Option(help="Number of machines.", min=2, max=MOST_NODES)] = 4,
     bandwidth: plan.Bandwidth = None,
     parameters: plan.Parameters = None,
     seconds: plan.Seconds = None,
@@ -66,7 +67,8 @@ def recommend(
         plan.check_figure(figure)
         hazard = plan.hazard_of(failures_per_hour, restart_seconds, checkpoint_seconds, typed or ())
         words = plan.cluster_overrides(_checked(typed or ()), nodes, bandwidth, None, "recommend")
-        words = in_full(words, lambda line: [line])
+        words, raced = _checked(in_full(words, lambda line: [line])), _checked(settings(race or ()))
+        refuse_sweeps(raced, "recommend")
         keys = {key_of(word).partition(".")[0] for word in words}
         require("dataset" in keys, "dataset", ..., "is missing", "add your data: dataset=text dataset.root=mine.txt")
         for key in keys & {"steps", "epochs", "tokens"}:
@@ -78,13 +80,15 @@ def recommend(
         from distsgd.runner.racing import length
         from distsgd.runner.racing.answer import Answer
         from distsgd.runner.racing.race import Limits, Race
-        from distsgd.runner.racing.task import ONLY_REAL, composed, make_task, without
+        from distsgd.runner.racing.task import ONLY_REAL, composed, make_task, overridden, without
         from distsgd.runner.racing.track import Track
         from distsgd.runner.report.figures import save
 
+        plan.check_limits(words, MOST_NODES)
+        if raced:
+            plan.check_limits(overridden(words, raced), MOST_NODES)
         cost = plan.cost_overrides([*without(words, *ONLY_REAL), "gpus_per_node=1"], parameters, seconds)
-        task, chosen = make_task([*words, *cost], _checked(settings(race or ()))), names_in(methods) or ()
-        require(task.config.nodes > 1, "nodes", task.config.nodes, "must be 2 or more; one machine always races too")
+        task, chosen = make_task([*words, *cost], raced), names_in(methods) or ()
         for name in chosen:
             composed([*task.raced, f"algorithm={name}"])
         limits = Limits(target, hours and 3600 * hours, composed(words).steps, gigabytes and 1e9 * gigabytes)
@@ -103,11 +107,11 @@ def recommend(
         say(str(figure))
 
 
-def _checked(words: Sequence[str]) -> Sequence[str]:
+def _checked(words: Sequence[str]) -> list[str]:
     for word in words:
         if why := NOT_TYPED.get(key_of(word).partition(".")[0]):
             raise refusal(word, *why)
-    return words
+    return [*words]
 
 
 @contextlib.contextmanager
@@ -143,7 +147,7 @@ def _print(answer: "Answer", table_format: Format) -> None:
         parts = {"recommendation": answer.sentence(), "command": command, "own_loop": own_loop}
         typer.echo(json.dumps(parts | json.loads(table), indent=2))
         return
-    lines = [answer.sentence(), f"    {command}"]
+    lines = [prose(answer.sentence(), table_format), f"    {command}"]
     if not (task.is_text or task.has_typed("model")):
         lines.append("Add your model to this command with model=.")
     if own_loop:

@@ -1,5 +1,6 @@
 """Normalise what people type into the words that Hydra accepts: flags, and key=value for each setting."""
 
+import contextlib
 import os
 import re
 from collections.abc import Iterator, Sequence
@@ -52,6 +53,17 @@ def refusal(word: str, problem: str, remedy: str = "") -> ConfigError:
     """Return an error about one word of the command line."""
     key, equals, value = word.partition("=")
     return ConfigError(key, value if equals else ..., problem, remedy)
+
+
+def refuse_sweeps(words: Sequence[str], command: str) -> None:
+    """Refuse a sweep before anything is composed, because range(1000000) would fill the memory."""
+    from hydra.core.override_parser.overrides_parser import OverridesParser
+    from hydra.errors import HydraException
+
+    for word in without_folders(words)[0]:
+        with contextlib.suppress(HydraException):  # composing explains a word that cannot be parsed
+            if OverridesParser.create().parse_override(word).is_sweep_override():
+                raise refusal(word, f"`experiments {command}` takes no sweep", "give one value")
 
 
 def settings(arguments: Sequence[str]) -> list[str]:

@@ -89,7 +89,7 @@ def _texts(path: Path, reading: Reading) -> Iterable[str]:
     if not reading.column:
         return [text]
     ending = unpacked_name(path).suffix.lower()
-    record = {} if ending in JSON else records.first_record(text)
+    record = {} if ending in JSON else records.first_record(text, path)
     if ending in JSON or reading.match(record) is not None:
         return records.json_texts(text, path, ending, reading)
     if (ending in TABLES and text.strip()) or records.has_header(text, reading):

@@ -6,6 +6,7 @@ import re
 import reprlib
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
+from decimal import Decimal
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,7 @@ from distsgd.runner.errors import DataError
 SEPARATORS = ",;\t|"
 MOST_TITLE_LINES = 20
 LINE, NOT_BLANK = re.compile(r".*\n|.+"), re.compile(r"\S")
+DECODER = json.JSONDecoder()
 QUOTING = 'put texts in double quotes, and write a quote inside a text as ""'
 
 
@@ -63,11 +65,13 @@ def unix_lines(text: str) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def first_record(content: str) -> dict[str, Any]:
+def first_record(content: str, path: Path = Path()) -> dict[str, Any]:
     """Return the first JSON object in a file, or {} if the file does not start with one."""
     try:
-        value = next(_values(content, Path()))[1] if re.match(r"\s*(\[\s*)?\{", content) else {}
-    except DataError:
+        value = next(_values(content, path))[1] if re.match(r"\s*(\[\s*)?\{", content) else {}
+    except DataError as error:
+        if isinstance(error.__cause__, RecursionError):  # this is JSON, so it must not be read as plain text
+            raise
         return {}
     return dict(value[0] if isinstance(value, list) else value)
 
@@ -92,18 +96,30 @@ def json_texts(content: str, path: Path, ending: str, reading: Reading) -> Itera
 
 def _values(content: str, path: Path) -> Iterator[tuple[int, Any, bool]]:
     """Yield each top-level JSON value as (its first line, the value, whether it is the only one)."""
-    decoder, line, counted = json.JSONDecoder(), 1, 0
+    line, counted = 1, 0
     first = ahead = NOT_BLANK.search(content)
     while begin := ahead:
         line, counted = line + content.count("\n", counted, begin.start()), begin.start()
         try:
-            value, end = decoder.raw_decode(content, begin.start())
+            value, end = _value_at(content, begin.start())
+        except RecursionError as error:
+            raise bad_file(
+                f"{path}:{line}:", "the JSON is nested too deeply", "flatten or delete that record"
+            ) from error
         except json.JSONDecodeError as error:
             within = f", in the value that begins in line {line}" if error.lineno != line else ""
             problem = f"is not valid JSON ({error.msg}: column {error.colno}{within})"
             raise bad_file(f"{path}:{error.lineno}:", problem, "correct or delete that record") from error
         ahead = NOT_BLANK.search(content, end)
         yield line, value, begin is first and ahead is None
+
+
+def _value_at(content: str, start: int) -> tuple[Any, int]:
+    """Return the JSON value that begins at `start`, and its end."""
+    try:
+        return DECODER.raw_decode(content, start)
+    except ValueError:  # Python refuses an int of more than 4,300 digits. Invalid JSON fails again
+        return json.JSONDecoder(parse_int=Decimal).raw_decode(content, start)
 
 
 def _records(value: Any, reading: Reading) -> list[Any] | None:

@@ -28,7 +28,7 @@ def cached(key: str, encode: Callable[[], Encoded]) -> Encoded:
     base = os.environ.get("DISTSGD_CACHE") or Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache", "distsgd")
     with _writing(Path(base)):
         folder = Path(base).expanduser() / "tokens" / key
-    with suppress(OSError, ValueError, EOFError, KeyError, TypeError):
+    with suppress(OSError, ValueError, EOFError, KeyError, TypeError, RecursionError):
         return _read_entry(folder)
     with _writing(folder.parent):  # fail before the encoding, which can take minutes
         folder.parent.mkdir(parents=True, exist_ok=True)

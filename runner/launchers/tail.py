@@ -24,6 +24,6 @@ class Tail:
             text = file.read()
         for line in text.split(b"\n")[:-1]:
             self.offset += len(line) + 1
-            with contextlib.suppress(ValueError):  # reading may begin in the middle of a row
+            with contextlib.suppress(ValueError, RecursionError):  # reading may begin in the middle of a row
                 rows.append(json.loads(line))
         return [row for row in rows if isinstance(row, dict)]

@@ -1,7 +1,5 @@
 """Learning curves: as CSV, averaged over seeds for figures, and the time until they reach a score."""
 
-import csv
-import io
 import itertools
 import math
 from collections.abc import Sequence
@@ -9,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.report.derived import tell_apart
+from distsgd.runner.report.formats import csv_lines
 from distsgd.runner.runs.divergence import has_diverged, without_scores
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
@@ -46,12 +45,10 @@ class Curve:
 def csv_of(runs: Sequence[Run]) -> tuple[str, list[str]]:
     """Return a CSV with one row per evaluation of each finished run, and what could not be read."""
     trained, problems = _with_evaluations(runs)
-    out = io.StringIO()
-    writer = csv.writer(out, lineterminator="\n")
-    writer.writerow([*_RUN_COLUMNS, *_EVALUATION_COLUMNS])
+    lines: list[list[object]] = [[*_RUN_COLUMNS, *_EVALUATION_COLUMNS]]
     for run, rows in trained:
-        writer.writerows([*map(run.values.get, _RUN_COLUMNS), *map(row.get, _EVALUATION_COLUMNS)] for row in rows)
-    return out.getvalue(), problems
+        lines += ([*map(run.values.get, _RUN_COLUMNS), *map(row.get, _EVALUATION_COLUMNS)] for row in rows)
+    return csv_lines(lines), problems
 
 
 def folded_curves(runs: Sequence[Run], by: Sequence[str], value: str) -> tuple[list[Curve], list[str]]:

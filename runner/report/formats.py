@@ -6,7 +6,7 @@ import json
 import math
 import re
 import textwrap
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -18,6 +18,9 @@ _GAP = "  "
 _MIN_SENTENCE, _MIN_TEXT, _MIN_HEADER = 22, 12, 7  # the narrowest readable columns, in characters
 _SINGLE_WIDTH = re.compile("[ -~±×–…]*")  # the usual text of tables, which can be laid out without importing rich
 _CONTROL_CODES = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]|[\x00-\x08\x0e-\x1f\x7f-\x9f]")  # except tabs and line breaks
+_FORMULA = re.compile(r"(?![+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?\Z)\s*[=+@-]")  # a number such as -1.5 is none
+_MARKUP = r"[\\|<>*`~$]|(?<![^\W_])_|_(?![^\W_])|(?<=\])\(|&(?=#?\w+;)"  # an _ inside a word has no effect
+_CODE = r"(?<!`)`[^`|]+`(?!`)"
 COLOURS = {"failed": "31", "finished": "32", "interrupted": "33", "running": "36"}
 _LATEX = {character: "\\" + character for character in "&%$#_{}"} | {
     "\\": r"\textbackslash{}",
@@ -90,13 +93,26 @@ class Table:
         ]
 
 
+def markdown_text(text: str) -> str:
+    """Escape text, so that Markdown shows it as it is and on one line."""
+    return re.sub(_MARKUP, r"\\\g<0>", _printable(text, wrap=False))
+
+
+def markdown_prose(text: str) -> str:
+    """Escape our own sentences, which may hold the user's names. Their `code` stays code."""
+    return re.sub(f"({_CODE})|{_MARKUP}", lambda found: found[1] or f"\\{found[0]}", _printable(text, wrap=False))
+
+
 def markdown(table: Table) -> str:
     """Write GitHub-flavoured Markdown with aligned columns."""
-    rows = [[text.replace("|", r"\|") for text in row] for row in (table.headers(), *table.texts())]
+    escapes = [markdown_prose if column.wraps else markdown_text for column in table.columns]
+    rows = [[*map(markdown_text, table.headers())]]
+    rows += ([escape(text) for escape, text in zip(escapes, row, strict=True)] for row in table.texts())
     widths = [max(3, *map(_width, texts)) for texts in zip(*rows, strict=True)]
     head, *body = (f"| {' | '.join(map(Column.pad, table.columns, row, widths))} |" for row in rows)
     rules = ["-" * widths[i] + ("--" if column.kind == "text" else "-:") for i, column in enumerate(table.columns)]
-    return _paragraphs(table.title, "\n".join([head, f"|{'|'.join(rules)}|", *body]), " ".join(table.notes))
+    notes = markdown_prose(" ".join(table.notes))
+    return _paragraphs(markdown_text(table.title), "\n".join([head, f"|{'|'.join(rules)}|", *body]), notes)
 
 
 def latex(table: Table) -> str:
@@ -130,9 +146,21 @@ def csv_text(table: Table) -> str:
         if not column.redundant and (column.measured or attribute == "value")
     ]
     rows = [[getattr(row[index], attribute) for index, attribute, _ in fields] for row in table.rows]
+    return csv_lines([[name for _, _, name in fields], *rows])
+
+
+def csv_lines(rows: Iterable[Iterable[object]]) -> str:
     out = io.StringIO()
-    csv.writer(out, lineterminator="\n").writerows([[name for _, _, name in fields], *rows])
+    csv.writer(out, lineterminator="\n").writerows(map(csv_cell, row) for row in rows)
     return out.getvalue()
+
+
+def csv_cell(value: object) -> object:
+    """Put ' before text that a spreadsheet would take for a formula. Numbers stay as they are."""
+    if not isinstance(value, str):
+        return value
+    text = re.sub("\r\n?", "\n", value)  # Python 3.11.7 does not quote a \r, which would start a new row
+    return f"'{text}" if _FORMULA.match(text) else text
 
 
 def json_text(table: Table) -> str:

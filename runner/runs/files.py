@@ -87,11 +87,22 @@ def read_json(path: Path) -> Row | None:
 
 
 def read_rows(path: Path) -> Iterator[Row]:
-    """Yield the rows of a .jsonl file. Skip the last row if it is still being written."""
-    *whole, last = read_text(path).split("\n")
-    yield from (json.loads(line) for line in whole if line.strip())
-    with contextlib.suppress(ValueError):
-        yield json.loads(last)
+    """Yield the rows of a .jsonl file. Skip the last row if it is still being written. A ValueError names the line."""
+    lines = read_text(path).split("\n")
+    for number, line in enumerate(lines, 1):
+        try:
+            row = json.loads(line, parse_int=_integer)
+        except (ValueError, RecursionError) as error:
+            if line.strip() and number < len(lines):
+                why = "nested too deeply" if isinstance(error, RecursionError) else getattr(error, "msg", error)
+                raise ValueError(f"{path}:{number}: no valid JSON ({why})") from error
+        else:
+            yield row
+
+
+def _integer(digits: str) -> int | float:
+    """Python refuses an int of thousands of digits, and cannot convert one of hundreds to a float."""
+    return int(digits) if len(digits) < 300 else float(digits)
 
 
 class RowWriter:
