@@ -3,6 +3,7 @@
 import csv
 import io
 import json
+import runpy
 from pathlib import Path
 
 import pytest
@@ -70,6 +71,16 @@ def test_curves_write_no_formula(tmp_path):
     write_run(tmp_path / "results", identity="0", dataset="=1+1")
     rows = [*csv.DictReader(io.StringIO(CliRunner().invoke(app, ["curves"]).stdout))]
     assert {row["dataset"] for row in rows} == {"'=1+1"}
+
+
+def test_the_predictions_for_ones_own_rows_have_no_formula(monkeypatch, capsys):
+    root = Path(__file__).parents[2]
+    header, first, *_ = (root / "results/published/cluster_times.csv").read_text("utf-8-sig").splitlines()
+    Path("mine.csv").write_text(f"{header}\n=1+1,{first.partition(',')[2]}\n", "utf-8")
+    monkeypatch.syspath_prepend(root / "scripts")
+    monkeypatch.setattr("sys.argv", ["script", "mine.csv"])
+    runpy.run_path(str(root / "scripts/predicted_and_measured.py"), run_name="__main__")
+    assert "\n'=1+1," in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
