@@ -125,7 +125,7 @@ class StreamingDiLoCo(Stepwise):
         momentum = self.outer_momentum, self.nesterov
         fragment.x, fragment.m = nesterov_step(fragment.x, delta, fragment.m, self.outer_lr, *momentum)
         x, begin = torch.clone(self.base.mass(s.inner)), 0
-        merged = torch.lerp(fragment.x, part(x, fragment.places), keep) if keep else fragment.x
+        merged = torch.lerp(fragment.x, part(x, fragment.places).to(fragment.x), keep) if keep else fragment.x
         for first, last in fragment.places:
             x[first:last] = merged[begin : begin + last - first]
             begin += last - first

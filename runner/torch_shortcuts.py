@@ -1,5 +1,6 @@
 """Shortcuts through torch's private parts. Each falls back to the public way if torch lacks what it needs.
 
+`after_backward` and `running_node` have no fallback, because torch has no public way.
 Importing this module changes nothing in torch. The timings are for torch 2.15 on one CPU core.
 """
 
@@ -52,13 +53,20 @@ def bare_step(kind: type[Optimizer]) -> Callable[[Optimizer], Any]:
     return step
 
 
-def quick_step(optimizer: Optimizer) -> Callable[[], Any]:
-    """Return a function that takes the `bare_step` of a torch optimizer, unless it has hooks or a replaced `step`."""
+def is_torchs(optimizer: Optimizer) -> bool:
+    return type(optimizer).__module__.startswith("torch.optim.")
+
+
+def quick_step(optimizer: Optimizer) -> Callable[..., Any]:
+    """Return a function that takes the `bare_step` of a torch optimizer, unless it has hooks or a replaced `step`.
+
+    Other optimizers also get the function's argument, a closure.
+    """
     kind, own = type(optimizer), vars(optimizer)
-    if not kind.__module__.startswith("torch.optim."):
-        return lambda: optimizer.step()
+    if not is_torchs(optimizer):
+        return lambda *closure: optimizer.step(*closure)
     bare, before, after = bare_step(kind), *(own.get(f"_optimizer_step_{when}_hooks", True) for when in ("pre", "post"))
-    return lambda: optimizer.step() if before or after or "step" in own else bare(optimizer)
+    return lambda *_: optimizer.step() if before or after or "step" in own else bare(optimizer)
 
 
 def fused_sgd_step(optimizer: Optimizer, x: Tensor, g: Tensor) -> bool:
@@ -128,6 +136,19 @@ def after_backward(callback: Callable[[], None]) -> None:
             callback()
 
     queue()
+
+
+def running_node() -> Any:
+    """Return the node of the autograd graph that is calling a hook."""
+    return torch._C._current_autograd_node()
+
+
+def shares_memory(tensor: Tensor) -> bool:
+    """Return whether another tensor uses the same storage. The fallback only sees that the storage is larger."""
+    storage = tensor.untyped_storage()
+    if hasattr(torch._C, "_storage_Use_Count"):
+        return torch._C._storage_Use_Count(storage._cdata) > 2  # `tensor` and `storage` count too
+    return storage.nbytes() > tensor.nbytes
 
 
 def get_buffer(module: nn.Module, name: str) -> Any:

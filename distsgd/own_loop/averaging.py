@@ -1,29 +1,37 @@
 """Puts the average of all workers' models into the user's model, and takes it out again."""
 
-import warnings
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import torch
 from torch import Tensor
 
 from distsgd.algorithms.worker import Vector
-from distsgd.own_loop.flat_model import FlatModel, reshard
+from distsgd.own_loop.comparing import Entry, Kind, differing, has_drifted
+from distsgd.own_loop.flat_model import FlatModel, is_sharded, local, reshard
 from distsgd.own_loop.stepper import Stepper
+
+BATCH = 2**22  # small tensors are averaged together, up to so many numbers
 
 
 class Weights(NamedTuple):
     x: Vector
     statistics: list[Tensor]
+    others: Mapping[str, Tensor] = {}  # parameters outside of x, by name
 
     @classmethod
-    def of(cls, flat: FlatModel) -> "Weights":
-        return cls(flat.read().clone(), [buffer.clone() for buffer in flat.statistics()])
+    def of(cls, flat: FlatModel, others: Collection[str] = ()) -> "Weights":
+        statistics = [buffer.clone() for buffer in flat.statistics()]
+        return cls(flat.read().clone(), statistics, {name: x.clone() for name, x in flat.named(others).items()})
 
     def put_into(self, flat: FlatModel) -> None:
         reshard(flat.model)
         flat.write(self.x)
         for buffer, value in zip(flat.statistics(), self.statistics, strict=True):
-            buffer.copy_(value)
+            if buffer is not value:
+                buffer.copy_(value)
+        for name, parameter in flat.named(self.others).items():
+            parameter.copy_(self.others[name])
 
 
 def own_weights(stepper: Stepper) -> Weights:
@@ -33,19 +41,34 @@ def own_weights(stepper: Stepper) -> Weights:
 
 
 def average(stepper: Stepper) -> Weights:
-    """Return the mean of all workers' models. Integer buffers stay as they are. All processes must call this."""
-    worker, (x, statistics) = stepper.worker, own_weights(stepper)
+    """Return the mean of all workers' models, and warn of unexpected differences. All processes must call this."""
+    worker, flat, (x, statistics, _) = stepper.worker, stepper.flat, own_weights(stepper)
     with stepper.watch:
-        if has_drifted := stepper.method.keeps_workers_equal and worker.differs():
-            warnings.warn(
-                f"the workers' models have drifted apart, although {stepper.method.name} should keep them equal; "
-                "all ranks must run the same backward passes and the same clipping in each step",
-                stacklevel=3,
-            )
-        if has_drifted or not stepper.method.keeps_workers_equal:
+        stepper.report_nans()
+        if (has_drifted(stepper) or not stepper.method.keeps_workers_equal) and worker.size > 1:
             x = worker.wire.gathered(worker.uncounted_mean(worker.wire.share(x)), len(x))
-        if floating := [buffer.flatten() for buffer in statistics if buffer.is_floating_point()]:
-            mean = worker.uncounted_mean(torch.cat(floating).double(), of_processes=True)  # constants stay exact
-            pieces = iter(mean.split([*map(len, floating)]))
-            statistics = [next(pieces).view(each.shape) if each.is_floating_point() else each for each in statistics]
-    return Weights(x, statistics)
+        merged = dict(_merged(stepper, differing(stepper)))
+    names = [name for name, _, _ in flat.buffers()]
+    return Weights(x, [merged.pop(name, own) for name, own in zip(names, statistics, strict=True)], merged)
+
+
+def _merged(stepper: Stepper, entries: Sequence[Entry]) -> Iterator[tuple[str, Tensor]]:
+    """Yield one value for all workers: the mean, or the first rank's where DDP would take it or no mean exists."""
+    groups: dict[tuple[bool, bool, torch.dtype], list[tuple[str, Tensor]]] = {}
+    for name, kind, value in entries:
+        if kind not in (Kind.UNTRAINED, Kind.UNEQUAL):
+            has_mean = kind is not Kind.BROADCAST and (value.is_floating_point() or value.is_complex())
+            groups.setdefault((has_mean, is_sharded(value), value.dtype), []).append((name, local(value)))
+    for (has_mean, sharded, dtype), members in groups.items():
+        while members:
+            sizes = torch.tensor([value.numel() for _, value in members]).cumsum(0)
+            count = 1 if sharded else max(1, int((sizes <= BATCH).sum()))  # shards differ in size
+            batch, members = members[:count], members[count:]
+            joined = torch.cat([value.flatten().to(stepper.flat.device) for _, value in batch])
+            if has_mean:
+                exact = joined.to(torch.promote_types(dtype, torch.float64))  # equal numbers stay as they are
+                joined = stepper.worker.uncounted_mean(exact, of_processes=not sharded).to(dtype)
+            else:
+                joined = stepper.worker.of_first(joined, of_processes=not sharded)
+            for (name, value), piece in zip(batch, joined.split([value.numel() for _, value in batch]), strict=True):
+                yield name, piece.view(value.shape)

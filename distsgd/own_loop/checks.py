@@ -3,7 +3,7 @@
 import re
 import warnings
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from difflib import SequenceMatcher
 from typing import Any
 
@@ -13,9 +13,14 @@ from torch.optim import Optimizer
 
 from distsgd.errors import ConfigError, require
 from distsgd.own_loop.flat_model import FlatModel, is_sharded, local
+from distsgd.own_loop.inner import communicating, with_own_weights
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.method import Method
+from distsgd.own_loop.parameters import overlapping
+from distsgd.own_loop.probe import Behaviour
 from distsgd.runner.configuration.method import momentum_problem
+
+ROW = 1024  # a fingerprint sums rows and columns of so many words
 
 
 def check_arguments(optimizers: Sequence[Any], model: Any, steps_per_epoch: Any, seed: Any, timeout_s: Any) -> None:
@@ -33,8 +38,10 @@ def check_arguments(optimizers: Sequence[Any], model: Any, steps_per_epoch: Any,
     require(isinstance(timeout_s, int | float) and timeout_s > 0, "timeout_s", timeout_s, "must be a positive number")
 
 
-def trained_parameters(optimizers: Sequence[Optimizer], model: nn.Module) -> dict[str, Tensor]:
-    """Return the parameters that the optimizers train, in the model's order."""
+def trained_parameters(
+    optimizers: Sequence[Optimizer], model: nn.Module, private: Collection[Tensor] = frozenset()
+) -> dict[str, Tensor]:
+    """Return the parameters that the optimizers train, in the model's order and without the `private` ones."""
     names, given = {parameter: name for name, parameter in model.named_parameters()}, set()
     for number, group in enumerate(group for optimizer in optimizers for group in optimizer.param_groups):
         for parameter in group["params"]:
@@ -45,12 +52,16 @@ def trained_parameters(optimizers: Sequence[Optimizer], model: nn.Module) -> dic
             given.add(parameter)
     named: dict[str, Tensor] = {name: each for each, name in names.items() if each in given and each.requires_grad}
     require(named, "optimizer", ..., "all its parameters are frozen")
+    named = {name: each for name, each in named.items() if each not in private}
+    require(named, "optimizer", ..., "DDP was told to ignore all its parameters", "use it without DistributedOptimizer")
     for name, each in named.items():
         has_values = not nn.parameter.is_lazy(each) and not each.is_meta
         require(has_values, "model", ..., f"its parameter {name} has no values yet", "initialize the model first")
     devices = sorted({str(each.device) for each in named.values()})
     require(len(devices) == 1, "model", ..., f"is on several devices ({', '.join(devices)})", "use one per process")
-    require(len({each.is_complex() for each in named.values()}) == 1, "model", ..., "mixes real and complex parameters")
+    problem, remedy = "mixes real and complex parameters", "store the complex ones with torch.view_as_real"
+    require(len({each.is_complex() for each in named.values()}) == 1, "model", ..., problem, remedy)
+    given.update(private)
     if others := [name for each, name in names.items() if each.requires_grad and each not in given]:
         warnings.warn(
             f"the optimizer lacks {len(others)} of the model's trainable parameters, such as {others[0]}, so they are "
@@ -66,13 +77,46 @@ def check_fit(method: Method, optimizers: Sequence[Optimizer], named: dict[str, 
         if problem := momentum_problem(method.algorithm, method.name, optimizer.param_groups):
             raise ConfigError("optimizer", type(optimizer).__name__, problem, "use torch.optim.SGD with momentum=0")
     if method.declares("optimizer_steps", "plain"):
-        rates = sorted({float(group.get("initial_lr", group["lr"])) for group in groups})
+        rates = sorted({float(group.get("initial_lr", group.get("lr")) or 0) for group in groups})
         require(len(rates) == 1, "lr", rates, f"{method.name} needs one learning rate for all parameter groups")
     if len(layout.row) > 1:
         problem = "is asynchronous, so each worker must be one process"
         require(method.synchronous, "method", method.name, problem, "leave out worker=, or use a synchronous method")
     if any(map(is_sharded, named.values())):
         _check_shards(method, optimizers, named, layout)
+    if not method.steps_in_place and (pair := overlapping(named)):
+        problem = f"{pair[0]} and {pair[1]} share memory, and {method.name} would treat them as two"
+        raise ConfigError("model", ..., problem, "tie them as one Parameter, or use allreduce, local_sgd or diloco")
+
+
+def check_behaviour(method: Method, optimizer: Optimizer, behaviour: Behaviour) -> None:
+    """Refuse an optimizer that does not do what the method assumes."""
+    if behaviour.communicates and not method.shares_gradients:
+        raise communicating(optimizer)
+    if behaviour.undoes_moves and not method.shares_gradients:
+        raise with_own_weights(optimizer, "rebuilds")
+    if behaviour.calls_closure and method.reads_gradients:
+        problem = f"needs several gradients per step, and {method.name} gives it one"
+        remedy = "use allreduce without compression, local_sgd, diloco or sgp"
+        raise ConfigError("optimizer", type(optimizer).__name__, problem, remedy)
+
+
+def warn_of_wide_messages(method: Method, named: dict[str, Tensor], dtype: torch.dtype) -> None:
+    """Warn if a few parameters make the whole vector much wider. Plain AllReduce sends each in its own dtype."""
+    numbers, nbytes = sum(each.numel() for each in named.values()), sum(each.nbytes for each in named.values())
+    if (
+        (factor := numbers * dtype.itemsize / nbytes) >= 1.5
+        and method.compression is None
+        and not method.shares_gradients
+    ):
+        name = next((name for name, each in named.items() if each.dtype == dtype), "a mix of dtypes")
+        can_compress = "parameters" not in getattr(method.algorithm, "sends", {"parameters"})
+        remedy = "give all parameters one dtype" + (', or pass compression="bfloat16"' if can_compress else "")
+        warnings.warn(
+            f"{name} makes {method.name} send all weights as {dtype}, which takes {factor:.1f} times their bytes; "
+            f"to avoid that, {remedy}",
+            stacklevel=3,
+        )
 
 
 def _check_shards(method: Method, optimizers: Sequence[Optimizer], named: dict[str, Any], layout: Layout) -> None:
@@ -135,13 +179,27 @@ def checksum(tensor: Tensor) -> int:
     return zlib.crc32(tensor.cpu().contiguous().view(-1).view(torch.uint8).numpy().data)
 
 
+def fingerprint(tensor: Tensor) -> int:
+    """Return a checksum of a tensor's bits. A large one is summed by rows and columns on its own device first."""
+    if tensor.is_meta or nn.parameter.is_lazy(tensor) or not tensor.numel():
+        return 0
+    octets = (
+        (tensor.dequantize() if tensor.is_quantized else tensor.to_dense()).reshape(-1).contiguous().view(torch.uint8)
+    )
+    if (whole := len(octets) // (4 * ROW) * 4 * ROW) == 0:
+        return checksum(octets)
+    words = (octets.clone() if octets.storage_offset() % 4 else octets)[:whole].view(torch.int32).view(-1, ROW)
+    sums = [words.sum(dim, dtype=torch.int32).view(torch.uint8) for dim in (0, 1)]
+    return checksum(torch.cat([*sums, octets[whole:]]))
+
+
 def workers_differ(flat: FlatModel, layout: Layout) -> bool:
     return bool(_differing([flat.read()], layout, _counterparts(flat, layout)))
 
 
 def _differing(tensors: Sequence[Tensor], layout: Layout, ranks: Sequence[int]) -> list[Tensor]:
     """Return the tensors that are not the same on these ranks. Only checksums are sent, because links may be slow."""
-    sums = layout.gather([checksum(each) for each in tensors])
+    sums = layout.gather([*map(fingerprint, tensors)])
     require(len({*map(len, sums)}) == 1, "model", ..., "has different parameters or buffers on different ranks")
     return [each for index, each in enumerate(tensors) if len({sums[rank][index] for rank in ranks}) > 1]
 
@@ -150,11 +208,16 @@ def _counterparts(flat: FlatModel, layout: Layout) -> Sequence[int]:
     return [row[layout.lane] for row in layout.rows] if is_sharded(flat.parameters[0]) else range(layout.ranks)
 
 
-def copy_first_model(flat: FlatModel, layout: Layout) -> None:
-    """Give all workers the first worker's parameters and buffers, as DDP does."""
-    ranks = _counterparts(flat, layout)
-    for each in _differing([*map(local, flat.model.parameters()), *flat.statistics()], layout, ranks):
+def copy_first_model(flat: FlatModel, layout: Layout) -> bool:
+    """Give all workers the first worker's parameters and buffers, as DDP does. Return whether any differed."""
+    ranks, named = (
+        _counterparts(flat, layout),
+        [*flat.model.named_parameters(), *((n, x) for n, _, x in flat.buffers())],
+    )
+    different = _differing([local(each) for name, each in named if name not in flat.private], layout, ranks)
+    for each in different:
         each.copy_(layout.broadcast(each.contiguous(), ranks[0], layout.group_of(ranks)))
+    return bool(different)
 
 
 def check_first_step(flat: FlatModel, layout: Layout) -> None:
@@ -163,5 +226,5 @@ def check_first_step(flat: FlatModel, layout: Layout) -> None:
     device = flat.parameters[0].device
     require(device == flat.device, "model", ..., f"was moved from {flat.device} to {device}", remedy)
     problem = "got different weights on different ranks before the first step"
-    remedy += ", and do not change weights in the forward pass, as Embedding(max_norm=) does"
+    remedy += ", and do not change weights in a forward or backward pass, as Embedding(max_norm=) does"
     require(not workers_differ(flat, layout), "model", ..., problem, remedy)

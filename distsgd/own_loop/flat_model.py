@@ -2,20 +2,29 @@
 
 The parameters live in one buffer, `home`, whose address stays the same. After an optimizer step the method gets that
 buffer on loan. If the method still holds the loan when the buffer must change, it silently gets a copy instead.
+
+Some parameters cannot live there: shards, other dtypes, and those that share memory with another tensor. They are
+copied to and from their slots.
 """
 
 import sys
 import weakref
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import reduce
+from itertools import accumulate
 
 import torch
 from torch import Tensor, nn
 from torch.utils import dlpack
 
 from distsgd.algorithms.worker import Vector
+from distsgd.errors import LoopError
 from distsgd.runner.layered import Layer
-from distsgd.runner.torch_shortcuts import version
+from distsgd.runner.torch_shortcuts import shares_memory, version
+
+NEW_OPTIMIZER = "call finish(), and create a new DistributedOptimizer"
+ALIGNMENT = 16  # GPU kernels expect each tensor at a multiple of so many bytes
 
 
 def is_sharded(tensor: Tensor) -> bool:
@@ -40,11 +49,31 @@ def _alias(tensor: Tensor) -> Tensor:
     return dlpack.from_dlpack(dlpack.to_dlpack(tensor))  # type: ignore[attr-defined]
 
 
-class FlatModel:
-    """Takes the place of `runner.problem.Problem`. `named` holds the parameters that are trained."""
+def best_offset(sizes: Sequence[int], itemsize: int) -> int:
+    """Return where to begin a vector in an aligned buffer, so that most of its numbers are in aligned parameters.
 
-    def __init__(self, model: nn.Module, named: dict[str, Tensor]) -> None:
-        self.model, self.parameters = model, [*named.values()]
+    Padding between the parameters would change what compressions and checkpoints see.
+
+    >>> best_offset([1, 64, 64], itemsize=4)
+    3
+    """
+    aligned = Counter[int]()
+    for start, size in zip(accumulate(sizes, initial=0), sizes, strict=False):
+        aligned[-start % max(1, ALIGNMENT // itemsize)] += size
+    return aligned.most_common(1)[0][0]
+
+
+class FlatModel:
+    """Takes the place of `runner.problem.Problem`.
+
+    `named` holds the parameters that the method trains. `private` names the parameters and buffers that each process
+    keeps to itself.
+    """
+
+    def __init__(self, model: nn.Module, named: dict[str, Tensor], private: Collection[str] = ()) -> None:
+        self.model, self.parameters, self.private = model, [*named.values()], private
+        self._may_move = [type(each) is nn.Parameter and not shares_memory(each) for each in self.parameters]
+        self.writes = 0  # how often the weights were changed from outside the optimizer
         pieces = [*map(local, self.parameters)]
         self.layers = [Layer(name, piece.shape, embeds=False) for name, piece in zip(named, pieces, strict=True)]
         self.dtype, self.device = reduce(torch.promote_types, (piece.dtype for piece in pieces)), pieces[0].device
@@ -56,23 +85,28 @@ class FlatModel:
         self._move_home()
 
     def _move_home(self) -> None:
-        self.home = torch.empty(sum(self._sizes), dtype=self.dtype, device=self.device)
+        offset = 0 if self.device.type == "cpu" else best_offset(self._sizes, self.dtype.itemsize)
+        self.home = torch.empty(offset + sum(self._sizes), dtype=self.dtype, device=self.device)[offset:]
         self._slots = self.cut(self.home)
         self._addresses: list[int | None] = []
-        for parameter, slot in zip(self.parameters, self._slots, strict=True):
+        for parameter, slot, may_move in zip(self.parameters, self._slots, self._may_move, strict=True):
             slot.copy_(local(parameter))
-            is_aligned = slot.is_cpu or slot.data_ptr() % 16 == 0  # GPU kernels expect this
-            if fits := is_aligned and type(parameter) is nn.Parameter and parameter.dtype == self.dtype:
+            is_aligned = slot.is_cpu or slot.data_ptr() % ALIGNMENT == 0
+            if fits := is_aligned and may_move and parameter.dtype == self.dtype:
                 parameter.data = _alias(slot)
             self._addresses.append(slot.data_ptr() if fits else None)
 
-    def _elsewhere(self) -> list[tuple[Tensor, Tensor]]:
-        """Return the parameters that must be copied, with their slots: shards, other dtypes and replaced `.data`."""
-        return [
-            (local(parameter), slot)
-            for parameter, slot, address in zip(self.parameters, self._slots, self._addresses, strict=True)
-            if address is None or parameter.data_ptr() != address
-        ]
+    def _elsewhere(self) -> Iterator[tuple[Tensor, Tensor]]:
+        """Yield the parameters that do not live in their slots, also because the script has replaced their `.data`."""
+        for index, (parameter, address) in enumerate(zip(self.parameters, self._addresses, strict=True)):
+            if address is None or parameter.data_ptr() != address:
+                piece, layer = local(parameter), self.layers[index]
+                if piece.shape != layer.shape:
+                    raise LoopError(
+                        f"{layer.name} has changed its shape from {tuple(layer.shape)} to {tuple(piece.shape)}; "
+                        f"before that, {NEW_OPTIMIZER}"
+                    )
+                yield piece, self._slots[index]
 
     def cut(self, x: Vector) -> list[Tensor]:
         """Return a view of x for each parameter."""
@@ -90,6 +124,7 @@ class FlatModel:
         if x is not self._loan():
             self.end_loan()
             self.home.copy_(x)
+        self.writes += 1
         for piece, slot in self._elsewhere():
             piece.copy_(slot)
 
@@ -136,7 +171,7 @@ class FlatModel:
         """Return g as one gradient per parameter. Without `copy`, these are views where possible."""
         pieces = self.cut(g)
         for index, parameter in enumerate(self.parameters):
-            if copy or self._addresses[index] is None:
+            if copy or self._addresses[index] is None or parameter.dtype != g.dtype:
                 gradient = torch.empty_like(parameter)
                 local(gradient).copy_(pieces[index])
                 pieces[index] = gradient
@@ -149,11 +184,17 @@ class FlatModel:
             parameter.grad = gradient
         return old
 
+    def named(self, names: Collection[str]) -> dict[str, Tensor]:
+        """Return the values of these parameters of the model."""
+        return {name: local(each) for name, each in self.model.named_parameters() if name in names} if names else {}
+
+    def buffers(self) -> Iterator[tuple[str, nn.Module, Tensor]]:
+        """Yield the buffers that belong to the model's `state_dict`, with names and owners. The others are caches."""
+        for prefix, module in self.model.named_modules():
+            for name, buffer in module.named_buffers(prefix, recurse=False):
+                if name.rpartition(".")[2] not in getattr(module, "_non_persistent_buffers_set", ()):
+                    yield name, module, buffer
+
     def statistics(self) -> list[Tensor]:
-        """Return the buffers that belong to the model's `state_dict`, such as BatchNorm's. The others are caches."""
-        return [
-            local(buffer)
-            for module in self.model.modules()
-            for name, buffer in module.named_buffers(recurse=False)
-            if name not in getattr(module, "_non_persistent_buffers_set", ())
-        ]
+        """Return the values of `buffers`, such as BatchNorm's."""
+        return [local(buffer) for _, _, buffer in self.buffers()]

@@ -1,31 +1,63 @@
 """The user's optimizers, as the function (x, g) -> new x that methods call."""
 
-from collections.abc import Sequence
+import warnings
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import Any
 
 import torch
 from torch import Tensor, optim
 
 from distsgd.algorithms.worker import Vector
+from distsgd.errors import ConfigError
 from distsgd.own_loop.flat_model import FlatModel
+from distsgd.own_loop.probe import Behaviour, holds_a_copy, update_masters
+from distsgd.own_loop.traffic import foreign_collectives
 from distsgd.runner.torch_shortcuts import quick_step, version
 
 DECAY_GRADIENTS = (optim.SGD, optim.Adam, optim.Adagrad, optim.RMSprop, optim.Adamax, optim.NAdam, optim.RAdam)
 """These add the weight decay to the gradient, unless a group sets `decoupled_weight_decay`, as AdamW does."""
+WATCHED_STEPS = 3  # an optimizer that could not be tried beforehand is watched in its first steps
+
+
+def communicating(optimizer: optim.Optimizer) -> ConfigError:
+    problem = "communicates between workers, so it needs the same gradient on all of them, and they have their own"
+    remedy = 'use its local version (AdamW for ZeRO, torch.optim.Muon for a distributed Muon), or method="allreduce"'
+    return ConfigError("optimizer", type(optimizer).__name__, problem, remedy)
+
+
+def with_own_weights(optimizer: optim.Optimizer, keeps: str) -> ConfigError:
+    remedy = 'use an optimizer such as AdamW, or method="allreduce", which can also compress'
+    problem = f"{keeps} the weights from its own copy, which undoes the workers' averaging"
+    return ConfigError("optimizer", type(optimizer).__name__, problem, remedy)
 
 
 class Inner:
-    """Takes the place of `runner.optimizer.LocalOptimizer`. The user's loop does the clipping and the scheduling."""
+    """Takes the place of `runner.optimizer.LocalOptimizer`. The user's loop does the clipping and the scheduling.
+
+    `stay_inside` holds the ranks of this worker, if workers have their own gradients and weights.
+    """
 
     has_stepped = True
 
-    def __init__(self, optimizers: Sequence[optim.Optimizer], flat: FlatModel, in_place: bool) -> None:
-        self.optimizers, self.flat, self.in_place = optimizers, flat, in_place
-        self.descents = 0
+    def __init__(
+        self,
+        optimizers: Sequence[optim.Optimizer],
+        flat: FlatModel,
+        in_place: bool,
+        behaviours: Sequence[Behaviour] = (),
+        stay_inside: Collection[int] | None = None,
+    ) -> None:
+        self.optimizers, self.flat, self.in_place, self.stay_inside = optimizers, flat, in_place, stay_inside
+        self.behaviours = behaviours or [Behaviour() for _ in optimizers]
+        self.calls_closure = any(each.calls_closure for each in self.behaviours)
+        self.closure: Callable[[], Any] | None = None  # what the optimizers get in this step
+        self.descents = self._taken = 0
         self._steps = [*map(quick_step, optimizers)]  # the profiler and global hooks already see the outer step
         self._own: tuple[Vector, int] | None = None  # the vector that equals the parameters' `.grad`, and its version
         self._is_empty = False
         self._placeholder = torch.empty(0)
+        self._writes = -1  # the model's count when the optimizers' master weights were last updated
 
     @property
     def groups(self) -> list[dict[str, Any]]:
@@ -60,32 +92,75 @@ class Inner:
             self._step(prepared)
         return self.flat.lend()
 
+    def update_masters(self) -> None:
+        """Pass the method's changes on to optimizers that keep master weights."""
+        if self._writes != self.flat.writes:
+            self._writes = self.flat.writes
+            for optimizer, behaviour in zip(self.optimizers, self.behaviours, strict=True):
+                update_masters(optimizer, behaviour.master_keys)
+
     def _step(self, prepared: bool) -> None:
-        decays = [(group, group["weight_decay"]) for group in self._decaying_gradients()] if prepared else []
-        for group, _ in decays:
-            group["weight_decay"] = 0.0
-        for step in self._steps:
-            step()
-        for group, decay in decays:
-            group["weight_decay"] = decay
+        self.update_masters()
+        settings = self._already_applied() if prepared else []
+        for group, key, value in settings:
+            group[key] = type(value)(0)
+        self._taken += 1
+        for optimizer, step, behaviour in zip(self.optimizers, self._steps, self.behaviours, strict=True):
+            closure = (self.closure,) if self.closure is not None and behaviour.takes_closure else ()
+            if self._taken <= WATCHED_STEPS and self.stay_inside is not None and not behaviour.is_known:
+                self._watched_step(optimizer, partial(step, *closure), self.stay_inside)
+            else:
+                step(*closure)
+        for group, key, value in settings:
+            group[key] = value
+
+    def _watched_step(self, optimizer: optim.Optimizer, step: Callable[[], Any], worker: Collection[int]) -> None:
+        before = foreign_collectives(worker)
+        step()
+        if foreign_collectives(worker) != before:
+            raise communicating(optimizer)
+        if self._taken == WATCHED_STEPS and holds_a_copy(optimizer):
+            warnings.warn(str(with_own_weights(optimizer, "may rebuild")), stacklevel=2)
+
+    def _already_applied(self) -> list[tuple[dict[str, Any], str, Any]]:
+        """Return the settings that `prepared` has taken care of, with their groups."""
+        decays = [(group, "weight_decay", group["weight_decay"]) for group in self._decaying_gradients()]
+        return decays + [(group, "maximize", True) for group in self.groups if group.get("maximize")]
 
     def _decaying_gradients(self) -> list[dict[str, Any]]:
         groups = (group for each in self.optimizers if isinstance(each, DECAY_GRADIENTS) for group in each.param_groups)
         return [group for group in groups if not group.get("decoupled_weight_decay")]
 
     def prepared(self, x: Vector, g: Vector, plain: bool = False) -> Vector:
-        """Return g with weight decay. If `plain`, also scale it so that x - lr g respects each group's own rate."""
-        lr, groups = self.lr, self.groups if plain else self._decaying_gradients()
-        changes = [(each.get("weight_decay", 0), float(each["lr"]) / lr if plain and lr else 1) for each in groups]
-        if all(change == (0, 1) for change in changes):
+        """Return the gradient of what is minimized, with weight decay.
+
+        If `plain`, also scale it so that x - lr g respects each group's own rate.
+        """
+        lr, groups, decaying = self.lr, self.groups, {*map(id, self._decaying_gradients())}
+        changes = [
+            (
+                -1 if group.get("maximize") else 1,
+                group.get("weight_decay", 0) if plain or id(group) in decaying else 0,
+                float(group["lr"]) / lr if plain and lr else 1,
+            )
+            for group in groups
+        ]
+        g = g.to(torch.promote_types(g.dtype, torch.float32)) if plain else g  # methods add many of these up
+        if all(change == (1, 0, 1) for change in changes):
             return g
         result = g.clone()
         pieces: dict[Tensor, tuple[Tensor, Tensor]] = dict(
             zip(self.flat.parameters, zip(self.flat.cut(x), self.flat.cut(result), strict=True), strict=True)
         )
-        for group, (decay, factor) in zip(groups, changes, strict=True):
-            for weights, gradient in (pieces[parameter] for parameter in group["params"] if parameter in pieces):
-                gradient.add_(weights, alpha=decay)
+        for group, (sign, decay, factor) in zip(groups, changes, strict=True):
+            for parameter in group["params"]:
+                if parameter in pieces:
+                    weights, gradient = pieces[parameter]
+                elif parameter.grad is not None and not plain:  # a private one, which `descend` steps with the others
+                    weights, gradient = parameter, parameter.grad
+                else:
+                    continue
+                (gradient.neg_() if sign < 0 else gradient).add_(weights, alpha=decay)
                 if factor != 1:
                     gradient.mul_(factor)
         return result

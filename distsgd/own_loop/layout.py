@@ -9,7 +9,7 @@ import socket
 from collections.abc import Hashable, Sequence
 from datetime import timedelta
 from typing import Any, Literal, TypeVar, cast
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 import torch
 import torch.distributed as dist
@@ -17,12 +17,15 @@ from torch.distributed.device_mesh import DeviceMesh
 
 from distsgd.algorithms.worker import Group
 from distsgd.errors import ConfigError, LoopError, require
+from distsgd.own_loop.gloo_interface import reachable_interface, using_interface
 from distsgd.runner.runtimes.real.mesh import NO_TIMEOUT, Mesh
 
 T = TypeVar("T")
 Processes = dist.ProcessGroup | DeviceMesh | Literal["gpu", "node"] | None
 IDLE: WeakKeyDictionary[dist.ProcessGroup, dict[Hashable, list[dist.ProcessGroup]]] = WeakKeyDictionary()
 """The groups of finished optimizers, by the script's default group and then by their arguments."""
+OURS: WeakSet[dist.ProcessGroup] = WeakSet()
+PROCESS_COUNTS = ("WORLD_SIZE", "SLURM_STEP_NUM_TASKS", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE")  # launchers set these
 
 
 class Layout(Mesh):
@@ -33,14 +36,10 @@ class Layout(Mesh):
     """
 
     def __init__(self, worker: Processes, sharded: bool, device: torch.device, timeout_s: float) -> None:
-        if not dist.is_initialized():
-            raise LoopError(
-                "there is no process group; call torch.distributed.init_process_group() first, and start the script "
-                "with torchrun --nproc-per-node=2 train.py"
-            )
         self.rank, self.ranks, self.timeout = dist.get_rank(), dist.get_world_size(), timedelta(seconds=timeout_s)
         self.servers, self.is_server, self.groups = 0, False, {}
         self.host_staged = device.type != "cuda" or "nccl" not in dist.get_backend_config()
+        self.device, self._interface = device, reachable_interface()
         self._taken: list[tuple[list[dist.ProcessGroup], dist.ProcessGroup]] = []  # each with its list in IDLE
         everybody = range(self.ranks)
         self.control = self._take_group(everybody, gloo=True)  # for Python objects
@@ -70,6 +69,9 @@ class Layout(Mesh):
         dist.all_gather_object(values, value, self.control)
         return values
 
+    def barrier(self) -> None:
+        dist.barrier(self.control)
+
     def peer(self, worker: int) -> int:
         return self.rows[worker][self.lane]
 
@@ -98,14 +100,50 @@ class Layout(Mesh):
         backend = "gloo" if gloo or self.host_staged else "cpu:gloo,cuda:nccl"
         world, options = dist.group.WORLD, {"backend": backend, "timeout": self.timeout, **options}
         assert world is not None
+        if backend != "gloo":
+            options["device_id"] = self.device  # otherwise torch guesses the GPU from the rank
         idle = IDLE.setdefault(world, {}).setdefault((*ranks, gloo, *options.items()), [])
         bound, world.bound_device_id = world.bound_device_id, None  # see `runtimes.real.group.prepare_nccl`
         try:
-            group = idle.pop() if idle else cast("dist.ProcessGroup", dist.new_group([*ranks], **options))
+            with using_interface(self._interface):
+                group = idle.pop() if idle else cast("dist.ProcessGroup", dist.new_group([*ranks], **options))
         finally:
             world.bound_device_id = bound
         self._taken.append((idle, group))
+        if self.rank in ranks:
+            OURS.add(group)
         return group
+
+
+class Solo(Layout):
+    """A script that runs as one plain process. It gets no process group, because it may ask whether there is one."""
+
+    def __init__(self, worker: Processes, timeout_s: float) -> None:
+        for name in PROCESS_COUNTS:
+            if (count := os.environ.get(name, "")).isdigit() and int(count) > 1:
+                raise LoopError(
+                    f"this is one of {count} processes ({name}={count}), but there is no process group; "
+                    f"call torch.distributed.init_process_group() first, or unset {name} to train alone"
+                )
+        require(worker in (None, "gpu", "node"), "worker", worker, 'must be "gpu" or "node" without a process group')
+        self.rank = self.worker = self.lane = self.servers = 0
+        self.ranks = self.workers = self.per_worker = 1
+        self.rows, self.row, self.node, self.timeout = [(0,)], (0,), Group((0,)), timedelta(seconds=timeout_s)
+        self.is_server, self.host_staged, self.inside, self.quiet, self._taken = False, True, None, None, []
+
+    def allow_asynchronous_messages(self) -> None:
+        pass
+
+    def gather(self, value: T) -> list[T]:
+        if dist.is_initialized() and dist.get_world_size() > 1:
+            raise LoopError(
+                "the process group was made after DistributedOptimizer, so each process would train alone; "
+                "call torch.distributed.init_process_group() first"
+            )
+        return [value]
+
+    def barrier(self) -> None:
+        pass
 
 
 def _ranks_of(worker: Processes) -> list[int]:

@@ -43,14 +43,24 @@ class Method:
     def steps_in_place(self) -> bool:
         return steps_in_place(self.algorithm)
 
+    @cached_property
+    def reads_gradients(self) -> bool:
+        compresses = self.compression is not None and "gradients" in getattr(self.algorithm, "sends", ())
+        return compresses or not self.steps_in_place
+
     @property
     def classes(self) -> str:
         return " with ".join(type(part).__name__ for part in methods_in(self.algorithm))
 
     @property
+    def shares_gradients(self) -> bool:
+        """Whether all workers step along the same gradient, which may be compressed."""
+        return getattr(self.algorithm, "sends", None) == {"gradients"}
+
+    @property
     def keeps_workers_equal(self) -> bool:
         """Whether all workers have the same state after every step, as in AllReduce."""
-        return getattr(self.algorithm, "sends", None) == {"gradients"} and self.compression is None
+        return self.shares_gradients and self.compression is None
 
     def declares(self, attribute: str, value: object = True) -> bool:
         """Return whether the method, or a method inside it, has an attribute with this value."""

@@ -4,10 +4,9 @@ import os
 import sys
 import warnings
 import weakref
-from collections import ChainMap
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
-from typing import Any
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING, Any
 
 import torch
 from torch import Tensor, nn
@@ -17,22 +16,22 @@ from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.topology import Topology
 from distsgd.algorithms.worker import Algorithm
 from distsgd.errors import LoopError, require
-from distsgd.own_loop import checkpoints, checks, saving
+from distsgd.own_loop import checkpoints, checks, passing_on, saving, wrappers
 from distsgd.own_loop.averaging import Weights, average
 from distsgd.own_loop.elastic import checks as elastic_checks
 from distsgd.own_loop.elastic.handover import Stateful
 from distsgd.own_loop.elastic.membership import Membership
 from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.elastic.stepper import TeamStepper, TeamWorker
-from distsgd.own_loop.flat_model import FlatModel, is_sharded, local, reshard
+from distsgd.own_loop.flat_model import NEW_OPTIMIZER, FlatModel, is_sharded, reshard
 from distsgd.own_loop.inner import Inner
-from distsgd.own_loop.layout import Layout, Processes
+from distsgd.own_loop.layout import Layout, Processes, Solo
 from distsgd.own_loop.method import Option, make_method
+from distsgd.own_loop.probe import behaviour_of, holds_a_copy
 from distsgd.own_loop.stepper import STEPPERS, Boundary, Stepper
+from distsgd.own_loop.steps import Scaling, Steps, plain_arithmetic
 from distsgd.own_loop.worker import LoopWorker
 from distsgd.runner.runtimes.accounting import all_reduce_bytes
-
-NEW_OPTIMIZER = "call finish(), and create a new DistributedOptimizer"
 
 
 class DistributedOptimizer(Optimizer):
@@ -40,7 +39,8 @@ class DistributedOptimizer(Optimizer):
 
     >>> optimizer = DistributedOptimizer(torch.optim.AdamW(model.parameters()), model, "diloco", period=100)
 
-    All processes create it together, and start from the first worker's weights.
+    All processes create it together, and start from the first worker's weights. Without a process group, it trains as
+    one worker. Other attributes, such as `train()` and `eval()`, are those of the inner optimizer.
 
     Args:
         optimizer: takes each worker's local steps. Pass a list if several optimizers share the model, as with Muon.
@@ -80,12 +80,14 @@ class DistributedOptimizer(Optimizer):
         self.optimizers = [*optimizer] if isinstance(optimizer, Sequence) else [optimizer]
         checks.check_arguments(self.optimizers, model, steps_per_epoch, seed, timeout_s)
         reshard(model)
-        named = checks.trained_parameters(self.optimizers, model)
+        ddps = wrappers.around([*model.parameters()])
+        private = wrappers.ignored_by_ddp(model, *ddps)
+        named = checks.trained_parameters(self.optimizers, model, private)
         first, *_ = parameters = [*named.values()]
         place = None if elastic in (False, None) else Place(elastic, rank, workers, detection_s, timeout_s)
         for key, value in {"rank": rank, "workers": workers, "detection_s": detection_s}.items():
             require(place or value is None, key, value, "only works with elastic=True")
-        layout = place or Layout(worker, is_sharded(first), first.device, timeout_s)
+        layout = place or _layout(worker, first, timeout_s)
         self.rank, self.workers = layout.worker, layout.workers
         built = make_method(method, settings, topology, compression, layout.workers, steps_per_epoch)
         if place:
@@ -94,40 +96,75 @@ class DistributedOptimizer(Optimizer):
         same: dict[str, object] = {"method": built.description, "model": checks.describe(parameters), "seed": seed}
         same["steps_per_epoch"] = steps_per_epoch if built.synchronous else None
         checks.check_agreement(layout, **same)
+        behaviours = [behaviour_of(each, layout.row, first.device) for each in self.optimizers]
+        for each, behaviour in zip(self.optimizers, behaviours, strict=True):
+            checks.check_behaviour(built, each, behaviour)
+        has_copy = any(b.undoes_moves and holds_a_copy(o) for o, b in zip(self.optimizers, behaviours, strict=True))
         for earlier in [each for each in STEPPERS if not {*parameters}.isdisjoint(each.flat.parameters)]:
             earlier.close()
 
         self.defaults = self.optimizers[0].defaults
         Optimizer.__setstate__(self, {})  # sets up torch's hooks; the constructor would also copy the groups
         self._uncompiled_step = torch.compiler.disable(DistributedOptimizer._step)
-        self._groups = len(self.param_groups)
-        self._frozen = [each for group in self.param_groups for each in group["params"] if not each.requires_grad]
         self._hidden: list[Weights] = []  # this worker's weights during `averaged()`
-        with _plain_arithmetic(first.device), ExitStack() as on_error:
-            flat = FlatModel(model, named)
-            inner = Inner(self.optimizers, flat, built.steps_in_place)
+        with plain_arithmetic(first.device), ExitStack() as on_error:
+            entries = (*model.named_parameters(), *model.named_buffers())
+            flat = FlatModel(model, named, {name for name, each in entries if each in private})
+            if layout.workers > 1:
+                checks.warn_of_wide_messages(built, named, flat.dtype)
+            stay_inside = None if built.shares_gradients else layout.row
+            inner = Inner(self.optimizers, flat, built.steps_in_place, behaviours, stay_inside)
             self._membership: Membership | None = None
             if place:
-                stepper = TeamStepper(built, TeamWorker(place, inner, built, steps_per_epoch, seed))
+                stepper = TeamStepper(built, TeamWorker(place, inner, built, steps_per_epoch, seed), ddps)
                 same |= elastic_checks.not_handed_over(flat, self.optimizers) | {"workers": place.workers}
                 self._stepper: Stepper = stepper
                 self._membership = Membership(stepper, place, same)
             else:
-                checks.copy_first_model(flat, layout)
-                self._stepper = Stepper(built, LoopWorker(layout, inner, built, steps_per_epoch, seed))
+                is_stale = checks.copy_first_model(flat, layout) and any(layout.gather(has_copy))
+                problem = "differs between ranks, and the optimizer has already copied each rank's weights"
+                require(not is_stale, "model", ..., problem, "build the model with the same seed on all ranks")
+                self._stepper = Stepper(built, LoopWorker(layout, inner, built, steps_per_epoch, seed), ddps)
             on_error.callback(self._stepper.close)
+            self._steps = Steps(self._stepper, is_audited=place is None)
             self._stepper.prepare(Boundary())
             on_error.pop_all()
         weakref.finalize(self, _close, self._stepper)
 
     @property
-    def param_groups(self) -> list[dict[str, Any]]:  # type: ignore[override]
+    def param_groups(self) -> list[dict[str, Any]]:
         return [group for optimizer in self.optimizers for group in optimizer.param_groups]
 
+    @param_groups.setter
+    def param_groups(self, groups: Sequence[dict[str, Any]]) -> None:
+        if len(groups) != len(self.param_groups):
+            raise LoopError(f"a running method cannot take other parameter groups; {NEW_OPTIMIZER}")
+        given = iter([*groups])
+        for optimizer in self.optimizers:
+            optimizer.param_groups[:] = [next(given) for _ in optimizer.param_groups]
+
     @property
-    def state(self) -> Any:  # type: ignore[override]
-        states = [optimizer.state for optimizer in self.optimizers]
-        return states[0] if len(states) == 1 else ChainMap(*map(dict, states))
+    def state(self) -> Any:
+        return self.optimizers[0].state if len(self.optimizers) == 1 else passing_on.JoinedState(self.optimizers)
+
+    @state.setter
+    def state(self, state: Mapping[Tensor, Any]) -> None:
+        given = dict(state)
+        self.state.clear()
+        self.state.update(given)
+
+    if not TYPE_CHECKING:  # type checkers would accept any name
+
+        def __getattr__(self, name: str) -> Any:
+            found = passing_on.attribute(vars(self).get("optimizers", ()), name)
+            if name not in ("train", "eval") or not self._hidden or not self._stepper.method.shares_gradients:
+                return found
+
+            def switch(*arguments: Any) -> None:  # it changes the weights, and that must outlast `averaged()`
+                found(*arguments)
+                self._hidden[0].x.copy_(self._stepper.flat.read())
+
+            return switch
 
     @property
     def _step_supports_amp_scaling(self) -> bool:
@@ -153,7 +190,7 @@ class DistributedOptimizer(Optimizer):
         while not (membership and worker.is_over):
             stepper = self._training("steps()")
             if membership:
-                with _plain_arithmetic(stepper.flat.device), stepper.watch:
+                with plain_arithmetic(stepper.flat.device), stepper.watch:
                     membership.between_steps(total)
             if (step := worker.draw) >= total or worker.is_over:
                 return
@@ -167,50 +204,23 @@ class DistributedOptimizer(Optimizer):
         return step(self, closure, loss)
 
     def _step(self, closure: Callable[[], Any] | None, loss: Tensor | float | None) -> Any:
-        stepper = self._training("step()")
-        flat, worker, result = stepper.flat, stepper.worker, None
+        self._training("step()")
+        given = vars(self)
+        scaling = Scaling(given.get("grad_scale"), given["found_inf"]) if "found_inf" in given else None
         if self._membership:
-            elastic_checks.check_step(self._membership, has_scaler=hasattr(self, "found_inf"))
-        if closure is not None:
-            with torch.enable_grad():
-                result = closure()
-        stepper.reduction.check_backward_ended()
-        is_empty = all(parameter.grad is None for parameter in flat.parameters)  # a closure may skip its batch
-        if is_empty and closure is None:
-            raise LoopError("step() found no gradients; call loss.backward() before it, and zero_grad() after it")
-        if len(self.param_groups) != self._groups or any(each.requires_grad for each in self._frozen):
-            raise LoopError(f"parameters were added or unfrozen, and the method does not know them; {NEW_OPTIMIZER}")
-        if not all(parameter.requires_grad for parameter in flat.parameters):
-            raise LoopError(f"parameters were frozen, but the method would still change them; {NEW_OPTIMIZER}")
-        if worker.draw and stepper.was_loaded and not stepper.method.keeps_workers_equal:
-            warnings.warn(
-                f"other weights were loaded during training, and {stepper.method.name} takes that change for "
-                "progress; to go back to a checkpoint, load the optimizer's state after the model's",
-                stacklevel=4,
-            )
-        stepper.watch.begin_step()
-        with _plain_arithmetic(flat.device):
-            is_late = stepper.reduction.complete()
-            if is_late and hasattr(self, "found_inf"):
-                raise LoopError("GradScaler must see the averaged gradient; run the last backward() outside no_sync()")
-            is_empty &= not is_late
-            is_empty |= self._unscale()
-            if worker.draw == 0:
-                with stepper.watch:
-                    checks.check_first_step(flat, worker.mesh)
-            worker.given_loss = result if loss is None else loss
-            stepper.step(is_empty)
-        stepper.watch.end_step()
-        return result
+            elastic_checks.check_step(self._membership, has_scaler=scaling is not None)
+        return self._steps.step(closure, loss, scaling)
 
-    def _unscale(self) -> bool:
-        """Undo GradScaler's scaling, unless the loop has done so. Return whether the gradients have overflowed."""
-        if (scale := getattr(self, "grad_scale", None)) is not None:
-            factor = scale.double().reciprocal().float()
-            for parameter in self._stepper.flat.parameters:
-                if parameter.grad is not None:
-                    local(parameter.grad).mul_(factor)
-        return bool(getattr(self, "found_inf", False))
+    def skip(self, clip: Callable[[], Any] | None = None) -> None:
+        """Drop this worker's batch. Call this instead of `step()`, so that the workers stay in step.
+
+        If the method averages every gradient, a rank that has run no backward pass still takes the step of the others.
+        It then needs the function with which your loop would `clip` their gradient.
+        """
+        self._training("skip()")
+        if self._membership:
+            elastic_checks.check_step(self._membership, has_scaler=False)
+        self._steps.skip(clip)
 
     def zero_grad(self, set_to_none: bool = True) -> None:
         for optimizer in self.optimizers:
@@ -234,15 +244,17 @@ class DistributedOptimizer(Optimizer):
             yield
             return
         self._training("averaged()").watch.meet("averaged()")
-        with _plain_arithmetic(flat.device), stepper.turn:
+        with plain_arithmetic(flat.device), stepper.turn:
             mean = average(stepper)
-            self._hidden.append(Weights.of(flat))
+            self._hidden.append(Weights.of(flat, mean.others))
             mean.put_into(flat)
             del mean
         try:
+            stepper.reduction.is_paused = True
             yield
         finally:
-            with _plain_arithmetic(flat.device), stepper.turn:
+            stepper.reduction.is_paused = False
+            with plain_arithmetic(flat.device), stepper.turn:
                 self._hidden.pop().put_into(flat)
 
     def finish(self) -> None:
@@ -252,7 +264,7 @@ class DistributedOptimizer(Optimizer):
             return
         stepper = self._training("finish()")
         if self._membership:
-            with _plain_arithmetic(stepper.flat.device), stepper.watch:
+            with plain_arithmetic(stepper.flat.device), stepper.watch:
                 self._membership.finish()
             stepper.close()
             return
@@ -261,15 +273,16 @@ class DistributedOptimizer(Optimizer):
                 "finish() found no steps; call step() on DistributedOptimizer, not the inner one", stacklevel=2
             )
         stepper.watch.meet("finish()")
-        with _plain_arithmetic(stepper.flat.device):
+        with plain_arithmetic(stepper.flat.device):
             # Weights that were loaded after the last step, such as those of the best checkpoint, must stay.
             loaded = average(stepper) if all(stepper.worker.mesh.gather(stepper.was_loaded)) else None
             loaded = loaded and loaded._replace(x=loaded.x.clone())
             stepper.finish()
             (loaded or average(stepper)).put_into(stepper.flat)
+            stepper.inner.update_masters()
         stepper.iterate = None
         with stepper.watch:
-            torch.distributed.barrier(stepper.worker.mesh.control)  # rank 0 may hold the store that the others read
+            stepper.worker.mesh.barrier()  # rank 0 may hold the store that the others read
         stepper.close()
         stepper.worker.mesh.release()
 
@@ -300,7 +313,7 @@ class DistributedOptimizer(Optimizer):
             stepper.watch.meet("state_dict(all_ranks=True)")
         for before in self._optimizer_state_dict_pre_hooks.values():
             before(self)
-        with _plain_arithmetic(stepper.flat.device):
+        with plain_arithmetic(stepper.flat.device):
             saved = saving.save(stepper, self._hidden[0] if self._hidden else None)
         for after in self._optimizer_state_dict_post_hooks.values():
             saved = after(self, saved) or saved
@@ -318,7 +331,7 @@ class DistributedOptimizer(Optimizer):
         state_dict = dict(state_dict)
         for before in self._optimizer_load_state_dict_pre_hooks.values():
             state_dict = before(self, state_dict) or state_dict
-        with _plain_arithmetic(stepper.flat.device):
+        with plain_arithmetic(stepper.flat.device):
             saving.load(stepper, state_dict, stands_for_all=self._membership is not None)
         for after in self._optimizer_load_state_dict_post_hooks.values():
             after(self)
@@ -346,20 +359,20 @@ class DistributedOptimizer(Optimizer):
 
     def _training(self, call: str) -> Stepper:
         if self._stepper.is_closed:
-            raise LoopError(f"{call} was called on a finished or replaced optimizer; use a new DistributedOptimizer")
+            raise LoopError(
+                f"{call} was called on a finished or replaced optimizer; use a new DistributedOptimizer. "
+                "Optimizers that share parameters go into the same one, as a list"
+            )
         if self._hidden:
             raise LoopError(f"{call} was called inside averaged(); call it after the with block")
         return self._stepper
 
 
-def _plain_arithmetic(device: torch.device) -> AbstractContextManager[Any]:
-    """Switch off the caller's inference mode, autocast and autograd."""
-    if not torch.is_inference_mode_enabled() and not torch.is_autocast_enabled(device.type):
-        return torch.set_grad_enabled(False)
-    stack = ExitStack()
-    for context in (torch.inference_mode(False), torch.autocast(device.type, enabled=False), torch.no_grad()):
-        stack.enter_context(context)
-    return stack
+def _layout(worker: Processes, first: Tensor, timeout_s: float) -> Layout:
+    if not torch.distributed.is_initialized():
+        return Solo(worker, timeout_s)
+    with plain_arithmetic(first.device):
+        return Layout(worker, is_sharded(first), first.device, timeout_s)
 
 
 def _close(stepper: Stepper) -> None:

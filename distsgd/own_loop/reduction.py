@@ -2,24 +2,27 @@
 
 from collections.abc import Sequence
 from functools import partial
+from itertools import compress
 from typing import Any
 
 import torch
 import torch.distributed as dist
 from torch import Tensor, nn
+from torch.autograd.graph import get_gradient_edge
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.algorithms.worker import Group
 from distsgd.errors import ConfigError, LoopError
-from distsgd.own_loop.flat_model import is_sharded, local
+from distsgd.own_loop.flat_model import NEW_OPTIMIZER, is_sharded, local
 from distsgd.own_loop.layout import Layout
+from distsgd.own_loop.uneven import Event
 from distsgd.own_loop.watch import Watch
 from distsgd.own_loop.wrappers import Parameters, Wrappers
 from distsgd.runner.runtimes.accounting import all_reduce_bytes
 from distsgd.runner.runtimes.real.exchange import wait_for
 from distsgd.runner.runtimes.real.processes import OWN_BUFFERS
 from distsgd.runner.runtimes.real.wire import Wire
-from distsgd.runner.torch_shortcuts import after_backward
+from distsgd.runner.torch_shortcuts import after_backward, running_node, version
 
 INTERRUPTED = (
     "an exception interrupted a backward pass while its gradients were being averaged; "
@@ -51,11 +54,29 @@ class Buckets(Reducer):
         self.ddp = DistributedDataParallel(
             held, process_group=group, gradient_as_bucket_view=True, init_sync=False, **OWN_BUFFERS
         )
+        self._hooked = {  # the node that holds DDP's hook, and what DDP knows of the parameter
+            each: (get_gradient_edge(each).node, index, each.dtype, each.device)
+            for index, each in enumerate(parameters, start=1)
+        }
 
     def begin(self) -> None:
         """Do only what we need of DDP's forward pass. All of it takes 300 us."""
         self.ddp.reducer.prepare_for_forward()
         self.ddp.reducer.prepare_for_backward([])
+
+    def add(self, parameter: Tensor) -> None:
+        """Call DDP's hook if the parameter has lost it, as it does in `model.cpu()` and back.
+
+        A new DDP would not do, because the other ranks may have kept theirs.
+        """
+        node, index, dtype, device = self._hooked[parameter]
+        if running_node() is not node:
+            if (parameter.dtype, parameter.device) != (dtype, device):
+                raise LoopError(
+                    f"the model was converted from {dtype} on {device} to {parameter.dtype} on {parameter.device}; "
+                    f"convert it back before the next backward pass, or {NEW_OPTIMIZER}"
+                )
+            self.ddp.reducer._autograd_hook(index)  # type: ignore[attr-defined]
 
     def end(self, missing: Sequence[Tensor]) -> None:
         for parameter in (*missing, self.last):
@@ -89,51 +110,114 @@ class Shards(Reducer):
 
 
 class Reduction:
-    """Averages each gradient over this worker's processes, and over the workers that the method asks for."""
+    """Averages each gradient over this worker's processes, and over the workers that the method asks for.
+
+    Among the same processes, it does the rest of what the script's DDP wrappers did before they were switched off.
+    """
+
+    replaces_ddp = True
 
     def __init__(
         self, parameters: Sequence[Tensor], layout: Layout, wire: Wire, watch: Watch, wrappers: Wrappers
     ) -> None:
         self.parameters, self.layout, self.wire, self.watch = parameters, layout, wire, watch
-        self.wrappers = wrappers
+        self.wrappers, self._own = wrappers, parameters
         self.sharded = is_sharded(parameters[0])
         self.nbytes = sum(local(parameter).nbytes for parameter in parameters) // layout.per_worker
         self.accumulates = False  # inside `no_sync()`
+        self.is_paused = False  # inside `averaged()`, where not all ranks run the same forward passes
+        self.is_done = False  # the gradients are means
         self.first_order: list[int] = []  # DDP arranges its buckets by the order of the first gradients
+        self.ranks: list[int] = []
         self._workers: tuple[int, ...] = ()
-        self._ranks: list[int] = []
         self._reducer: Reducer | None = None
         self._hooks: list[Any] = []
         self._ready: dict[int, None] | None = None  # the parameters with a gradient, while a reduction is running
-        self._is_done = False
+        self._mean: tuple[Tensor | None, int] = None, 0  # one averaged gradient, and its version
+        self._buffers: list[tuple[nn.Module, str]] | None = None
+        self._buffers_are_due = False
+        wrappers.on_change, wrappers.before_forward = self._follow_wrappers, self.share_buffers
 
     def expect(self, group: Group | None) -> None:
         """Prepare to average the next gradient over these workers."""
-        self._is_done, layout = False, self.layout
-        workers = (layout.worker,) if group is None else group.ranks
-        if workers == self._workers:
-            return
+        self.is_done, self._mean = False, (None, 0)
+        workers = (self.layout.worker,) if group is None else group.ranks
+        if workers != self._workers or (self._reducer is None and self._is_needed):
+            self._prepare(workers)
+
+    def _prepare(self, workers: tuple[int, ...]) -> None:
+        layout = self.layout
         self.reset()
         self._workers = workers
-        self._ranks = [*map(layout.peer, workers)] if self.sharded else [r for w in workers for r in layout.rows[w]]
+        self.ranks = [*map(layout.peer, workers)] if self.sharded else [r for w in workers for r in layout.rows[w]]
         self.wrappers.choose(stays_inside=len(workers) == 1)
+        self.parameters = self._with_strays()
         if self._is_needed:
             self._reducer = self._new_reducer()
             for index, parameter in enumerate(self.parameters):
                 self._hooks.append(parameter.register_post_accumulate_grad_hook(partial(self._on_gradient, index)))
 
+    def _with_strays(self) -> list[Tensor]:
+        return [*self._own, *(self.wrappers.strays() if self.replaces_ddp else ())]
+
+    def _follow_wrappers(self) -> None:
+        self._buffers = None
+        is_same = [*map(id, self._with_strays())] == [*map(id, self.parameters)]
+        if self._workers and (not is_same or (self._reducer is None and self._is_needed)):
+            self._prepare(self._workers)
+
     def _new_reducer(self) -> Reducer:
-        processes = self.layout.group_of(self._ranks)
+        processes = self.layout.group_of(self.ranks)
         with torch.enable_grad():
             return Shards(processes) if self.sharded else Buckets(self.parameters, processes)
 
     @property
     def _is_needed(self) -> bool:
-        return len(self._ranks) > 1 and not any(gate.is_open for gate in self.wrappers.gates)
+        return len(self.ranks) > 1 and not any(gate.is_open for gate in self.wrappers.gates)
+
+    @property
+    def is_due(self) -> bool:
+        """Whether this step's gradients must still be averaged."""
+        return self._reducer is not None and not self.is_done and self._is_needed
+
+    @property
+    def averages_workers(self) -> bool:
+        return len(self._workers) > 1
+
+    @property
+    def spans_all(self) -> bool:
+        return len(self._workers) == self.layout.workers
+
+    @property
+    def was_edited(self) -> bool:
+        """Whether the script has changed the mean, for example by clipping."""
+        return version(self._mean[0]) != self._mean[1]
+
+    @property
+    def shared_buffers(self) -> list[tuple[nn.Module, str]]:
+        if self._buffers is None:
+            self._buffers = self.wrappers.shared_buffers() if self.replaces_ddp else []
+        return self._buffers
+
+    def share_buffers(self) -> None:
+        """Give all processes the first one's buffers, as DDP does in the forward pass after each mean."""
+        if not self._buffers_are_due or self.is_paused:
+            return
+        self._buffers_are_due = False
+        if not self._is_needed or not (buffers := [getattr(*place).data for place in self.shared_buffers]):
+            return
+        with self.watch:
+            source = self.wrappers.announce(Event.BUFFERS)
+            source = source if source in self.ranks else self.ranks[0]
+            own = torch.cat([each.reshape(-1).view(torch.uint8).to(self._own[0].device) for each in buffers])
+            first = self.wire.timed(lambda: self.layout.broadcast(own, source, self.layout.group_of(self.ranks)))
+        for buffer, piece in zip(buffers, first.split([each.nbytes for each in buffers]), strict=True):
+            buffer.copy_(piece.clone().view(buffer.dtype).view(buffer.shape))
+        self.wire.split.bytes_sent += all_reduce_bytes(own.nbytes, len(self._workers)) // 2
 
     def _on_gradient(self, index: int, parameter: Tensor) -> None:
         if self._ready is None:
-            self._is_done = False
+            self.is_done = False
             if self.accumulates or any(gate.accumulates for gate in self.wrappers.gates) or not self._is_needed:
                 return
             self._begin()
@@ -151,19 +235,32 @@ class Reduction:
         self._ready = {}
         self.watch.begin_step()
         with self.watch:
+            self.wrappers.announce(Event.GRADIENTS)
             self._reducer.begin()
 
     def _end(self, order: Sequence[int] = ()) -> None:
         reducer, ready = self._reducer, self._ready
         assert reducer is not None and ready is not None  # noqa: PT018
-        missing = [self.parameters[index] for index in order or range(len(self.parameters)) if index not in ready]
+        indices = range(len(self.parameters))
+        missing = [self.parameters[i] for i in (order if {*order} == {*indices} else indices) if i not in ready]
         if not all(parameter.requires_grad for parameter in missing):
             raise LoopError("parameters were frozen during training; create a new DistributedOptimizer after that")
+        unused = [each.grad is None for each in self.parameters] if self.wrappers.finds_unused else None
         with self.watch:
             self.wire.timed(lambda: reducer.end(missing))
+            if unused and self.replaces_ddp:
+                self._leave_without_gradient(unused)
         self._count_bytes()
         self.first_order = self.first_order or [*ready]
-        self._ready, self._is_done = None, True
+        self._ready, self.is_done, self._buffers_are_due = None, True, True
+        self._mean = (mean := self.parameters[0].grad), version(mean)
+
+    def _leave_without_gradient(self, unused: list[bool]) -> None:
+        """Remove the zero gradient of each parameter that no process has used, so that optimizers skip it."""
+        votes = torch.tensor(unused, dtype=torch.int32)
+        self.wire.timed(lambda: dist.all_reduce(votes, dist.ReduceOp.MIN, self.layout.group_of(self.ranks)))
+        for parameter in compress(self.parameters, votes.tolist()):
+            parameter.grad = None
 
     def _count_bytes(self) -> None:
         self.wire.split.bytes_sent += all_reduce_bytes(self.nbytes, len(self._workers))
@@ -174,11 +271,14 @@ class Reduction:
 
     def complete(self) -> bool:
         """Average the gradients now, unless the last backward pass did. Return whether that was necessary."""
-        if self._reducer is None or self._is_done or not self._is_needed:
-            return False
+        if is_due := self.is_due:
+            self.average_now()
+        return is_due
+
+    def average_now(self) -> None:
+        self.share_buffers()  # if this process has had no forward pass
         self._begin()
         self._end()
-        return True
 
     def replay(self, first_order: Sequence[int]) -> None:
         """Give a resumed run the buckets of the original run. They decide how sums of three or more numbers round."""
@@ -186,7 +286,7 @@ class Reduction:
             self._ready = {}
             self._reducer.begin()
             self._end(first_order)
-            self._is_done = False
+            self.is_done = False
             for parameter in self.parameters:
                 parameter.grad = None
 

@@ -10,6 +10,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 from torch import Tensor
+from torch.utils._pytree import tree_leaves, tree_map_only
 
 from distsgd.errors import ConfigError, LoopError, require
 from distsgd.own_loop.averaging import Weights
@@ -36,7 +37,8 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
         state = encode(boundary.state)
     worker.clock.now()
     worker.split.wait_s = counted["wait_s"]
-    x, statistics = own or (flat.read(), flat.statistics())
+    x, statistics, hidden = own or Weights(flat.read(), flat.statistics())
+    private = {name for name, each in flat.model.named_parameters() if name in flat.private and each.requires_grad}
     x = next((each for each in instances_in(boundary.state, Tensor) if _equal(each, x)), x)  # store it only once
     first, *others = (optimizer.state_dict() for optimizer in stepper.inner.optimizers)
     ours = {
@@ -57,6 +59,8 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
         "counted": counted,
         "optimizers": others,
     }
+    if own_parameters := flat.named(private) | dict(hidden):
+        ours["own_parameters"] = own_parameters
     return first | {KEY: ours}
 
 
@@ -66,8 +70,9 @@ def gather(stepper: Stepper, saved: Saved) -> Saved:
     problem = "the state of a sharded model may not fit into one process"
     require(_shard(stepper) is None, "all_ranks", True, problem, "let each rank save its own file")
     states: list[Any] | None = [None] * layout.ranks if layout.rank == 0 else None
-    with stepper.watch:
-        dist.gather_object(_copied(saved, "cpu", {}) if layout.rank else None, states, 0, layout.control)
+    if layout.ranks > 1:
+        with stepper.watch:
+            dist.gather_object(_copied(saved, "cpu", {}) if layout.rank else None, states, 0, layout.control)
     return saved if states is None else saved | {KEY: saved[KEY] | {"other_ranks": states[1:]}}
 
 
@@ -83,6 +88,7 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
     check_agreement(layout, state_dict=kind if ours else "a plain optimizer's state")
     states = [{key: value for key, value in saved.items() if key != KEY}, *(ours["optimizers"] if ours else ())]
     if ours:
+        ours = _without_private(stepper, ours)
         _check(stepper, ours)
     problem = f"holds {len(states)} optimizers, but there are {len(stepper.inner.optimizers)}"
     require(len(states) == len(stepper.inner.optimizers), "state_dict", ..., problem)
@@ -111,7 +117,11 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         )
         # The memory of these methods describes a worker's neighbours, so it would be wrong on another worker.
         boundary = Boundary(None if method.declares("needs_every_message") else boundary.state, None, boundary.steps)
+    if method.keeps_workers_equal and stepper.was_loaded and not _equal(flat.read(), weights.x):
+        _warn(stepper, "the state holds other weights than you have loaded; to keep yours, load them after the state")
     weights = weights._replace(x=weights.x.clone())  # the method may change its own x
+    if ours["rank"] == layout.rank:
+        weights = weights._replace(others=ours.get("own_parameters", {}))
     weights.put_into(flat)
     stepper.reduction.reset()
     stepper.prepare(boundary)
@@ -120,6 +130,32 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         stepper.iterate = ours["iterate"]
     stepper.reduction.replay(ours["first_order"])
     worker.split.load(ours["counted"])
+
+
+def _without_private(stepper: Stepper, ours: Saved) -> Saved:
+    """Convert a state whose vectors still hold the parameters that DDP ignores. Commit e11851f4 has written those."""
+    flat, given = stepper.flat, {each for group in stepper.inner.groups for each in group["params"]}
+    trained = {name: each for name, each in flat.model.named_parameters() if each in given and each.requires_grad}
+    if len(trained) == len(flat.parameters) or ours["model"] != describe([*trained.values()]):
+        return ours
+    sizes = [each.numel() for each in trained.values()]
+    is_kept = torch.tensor([name not in flat.private for name in trained]).repeat_interleave(torch.tensor(sizes))
+    private = {
+        name: piece.as_strided(each.shape, torch.empty_like(each, device="meta").stride())
+        for (name, each), piece in zip(trained.items(), ours["x"].split(sizes), strict=True)
+        if name in flat.private
+    }
+    if any(each.shape != is_kept.shape for each in tree_leaves(ours["state"]) if isinstance(each, Tensor)):
+        _warn(stepper, f"DDP ignores some parameters of this state, so {stepper.method.name} starts a new interval")
+        ours = ours | {"state": None}
+    vectors: Saved = tree_map_only(Tensor, lambda x: x[is_kept], {key: ours[key] for key in ("state", "x", "iterate")})
+    changed: Saved = {
+        "model": describe(flat.parameters),
+        "own_parameters": private,
+        "left_out": None,
+        "first_order": [],
+    }
+    return ours | vectors | changed
 
 
 def _check(stepper: Stepper, ours: Saved) -> None:

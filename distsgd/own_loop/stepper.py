@@ -10,8 +10,7 @@ state from just before that, for checkpoints and for the end of training.
 import contextlib
 import warnings
 import weakref
-from collections.abc import Generator, Iterator
-from functools import cached_property
+from collections.abc import Generator, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from torch import Tensor, nn
@@ -20,9 +19,11 @@ from distsgd.algorithms.compression.encoding import Memory
 from distsgd.algorithms.worker import Vector
 from distsgd.errors import LoopError
 from distsgd.own_loop.checks import checksum
+from distsgd.own_loop.layout import Solo
 from distsgd.own_loop.method import Method
+from distsgd.own_loop.nans import Cause
 from distsgd.own_loop.reduction import Reduction
-from distsgd.own_loop.watch import Watch
+from distsgd.own_loop.watch import NoWatch, Watch, log
 from distsgd.own_loop.worker import Backward, LoopWorker
 from distsgd.own_loop.wrappers import Wrappers
 from distsgd.runner.runtimes.encoding import state_of
@@ -66,10 +67,21 @@ def _notice_loading(module: nn.Module, *_: object) -> None:
             stepper.before_loading, stepper.iterate = checksum(stepper.flat.read()), None
 
 
+def _notice_saving(module: nn.Module, *_: object) -> None:
+    for stepper in STEPPERS:
+        if stepper.first_module is module and stepper.shows_own_model and not stepper.has_told_of_saving:
+            stepper.has_told_of_saving = True
+            log.warning(
+                "distsgd: after step %d, model.state_dict() holds only the model of rank 0. To save the average of "
+                "all workers, call optimizer.save(folder) on all ranks, or save inside `with optimizer.averaged():`",
+                stepper.worker.draw,
+            )
+
+
 class Stepper:
-    def __init__(self, method: Method, worker: LoopWorker) -> None:
+    def __init__(self, method: Method, worker: LoopWorker, wrappers: Sequence[Any] | None = None) -> None:
         self.method, self.worker, self.inner, self.flat = method, worker, worker.inner, worker.inner.flat
-        self.watch, self.reduction = self._connect(Wrappers(self.flat.parameters, worker.mesh.row))
+        self.watch, self.reduction = self._connect(Wrappers(self.flat.parameters, worker.mesh.row, wrappers))
         self.turn: Any = contextlib.nullcontext() if worker.post is None else worker.post.turn.lock
         self.iterate: Vector | None = None  # the model that the method wants evaluated
         self.request: Backward | None = None
@@ -80,18 +92,51 @@ class Stepper:
         self._vectors: list[tuple[Tensor, int]] = []
         self._descents = self._sent = self._sent_early = 0
         self._has_warned = False
+        self.has_told_of_saving = worker.mesh.rank != 0
+        self.differing: set[str] = set()  # the entries of the `state_dict` that were reported to differ
+        self._looked_at = -1, 0  # the last step whose weights were checked for NaN, and the bytes sent until then
         self.first_module = self.flat.model.get_submodule(self.flat.layers[0].name.rpartition(".")[0])
-        self._hook = self.first_module.register_load_state_dict_pre_hook(_notice_loading)
+        self._hooks = [
+            self.first_module.register_load_state_dict_pre_hook(_notice_loading),
+            self.first_module.register_state_dict_pre_hook(_notice_saving),
+            self.flat.parameters[0].register_post_accumulate_grad_hook(self._on_last_gradient),
+        ]
         STEPPERS.add(self)
 
     def _connect(self, wrappers: Wrappers) -> tuple[Watch, Reduction]:
-        watch = Watch(self.worker.mesh, self.method.synchronous)
+        watch = NoWatch() if isinstance(self.worker.mesh, Solo) else Watch(self.worker.mesh, self.method.synchronous)
         return watch, Reduction(self.flat.parameters, self.worker.mesh, self.worker.wire, watch, wrappers)
 
     @property
     def was_loaded(self) -> bool:
         """Whether the script has loaded other weights into the model since the last step."""
         return self.before_loading is not None and self.before_loading != checksum(self.flat.read())
+
+    @property
+    def shows_own_model(self) -> bool:
+        """Whether the model may differ from that of other workers."""
+        worker = self.worker
+        is_average = self.is_closed or worker.is_over or self.reduction.is_paused or worker.met_at == worker.draw
+        return worker.size > 1 and not (is_average or self.method.shares_gradients or self.reduction.spans_all)
+
+    def _on_last_gradient(self, parameter: Tensor) -> None:
+        """The first parameter gets its gradient last, so a NaN anywhere in the backward pass tends to reach it."""
+        self._look_for_nans()
+        if parameter.grad is not None:
+            self.worker.nans.look_at_gradient(self.worker.draw + 1, parameter.grad)
+
+    def _look_for_nans(self) -> None:
+        worker, (step, sent) = self.worker, self._looked_at
+        if step != worker.draw:
+            self._looked_at = worker.draw, worker.split.bytes_sent
+            is_alone = sent == worker.split.bytes_sent and self.method.synchronous
+            worker.nans.look(worker.draw, Cause.OWN_STEP if is_alone else Cause.OTHERS)
+
+    def report_nans(self) -> None:
+        """Name the rank that had the first NaN. All processes must call this."""
+        self._look_for_nans()
+        self.worker.nans.read()
+        self.worker.nans.report(self.worker.mesh.gather(self.worker.nans.onset))
 
     def prepare(self, boundary: Boundary) -> None:
         """Get ready for the next gradient. An asynchronous method can start only once, so it waits for `step`."""
@@ -124,6 +169,7 @@ class Stepper:
             self.start(Boundary(steps=worker.draw))
         if (request := self.request) is None:
             raise LoopError(f"{self.method.name} has stopped, after an earlier error or by itself")
+        self._look_for_nans()
         self._boundary, self._vectors, self.iterate, self.request = None, [], None, None
         with self.watch, self.turn:
             worker.knows_lr = True
@@ -132,11 +178,9 @@ class Stepper:
             request.answer(self.inner.gradient(self.reads_gradients, is_empty))
             self._advance()
 
-    @cached_property
+    @property
     def reads_gradients(self) -> bool:
-        method = self.method
-        compresses = method.compression is not None and "gradients" in getattr(method.algorithm, "sends", ())
-        return compresses or not method.steps_in_place
+        return self.method.reads_gradients
 
     def _advance(self) -> None:
         assert self._requests is not None
@@ -157,13 +201,12 @@ class Stepper:
             self._mark_boundary()
 
     def _until_next_iterate(self, waits: Generator[Any, Any, Vector]) -> Iterator[Backward]:
-        post = self.worker.post
         try:
             request = next(waits)
             while True:
                 if isinstance(request, Backward) and request.is_open:
                     yield request
-                request = waits.send(request.wait() if post is None else post.turn.waited_for(request))
+                request = waits.send(self.worker.wait_for(request))
         except StopIteration as stop:
             self.iterate = stop.value
 
@@ -188,7 +231,7 @@ class Stepper:
 
     def _check_lr(self) -> None:
         guessed, self.worker.guessed_lr = self.worker.guessed_lr, None
-        if guessed not in (None, self.worker.last_lr) and not self._has_warned:
+        if guessed is not None and guessed != self.worker.last_lr and not self._has_warned:
             self._has_warned = True
             warnings.warn(
                 f"{self.method.name} reads the next learning rate before your loop sets it, so it gets the previous "
@@ -213,7 +256,8 @@ class Stepper:
         if self.is_closed:
             return
         self.is_closed = True
-        self._hook.remove()
+        for hook in self._hooks:
+            hook.remove()
         self.reduction.close()
         if drain and (self.method.synchronous or self.worker.is_over):
             with contextlib.suppress(RuntimeError, ValueError):  # the other processes or the groups may be gone

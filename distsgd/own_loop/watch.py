@@ -47,7 +47,7 @@ class Watch:
         self._lock, self._closed = threading.RLock(), threading.Event()
         self._thread = threading.Thread(target=self._run, name="distsgd watch", daemon=True)
         self._publish()
-        dist.barrier(layout.control)  # now every process has a status
+        layout.barrier()  # now every process has a status
         self._thread.start()
 
     def begin_step(self) -> None:
@@ -88,7 +88,7 @@ class Watch:
                 return f"rank {rank} has not called {self.place.split()[0]} yet; all ranks must call it"
         return None
 
-    def meet(self, call: str, ranks: Sequence[int] | None = None) -> None:
+    def meet(self, call: str, ranks: Sequence[int] | None = None, why: str = "") -> None:
         """Wait until these ranks, by default all, make the same call. Raise an error if one of them never will."""
         ranks = ranks or self.everybody
         scope = f"among {len(ranks)} from {ranks[0]}"
@@ -109,7 +109,7 @@ class Watch:
                         when = ", after the same number of steps" if self.synchronous else ""
                         raise LoopError(
                             f"rank {self.rank} called {call} after step {self.done}, but {reason}; "
-                            f"all ranks must call it{when}"
+                            f"all ranks must call it{why or when}"
                         )
             self._passed.add(self.place)
         finally:
@@ -147,3 +147,19 @@ class Watch:
             self.place = EXITED
             with contextlib.suppress(RuntimeError):
                 self._publish()
+
+
+class NoWatch(Watch):
+    """Publishes nothing and waits for nobody. It is for processes without a process group."""
+
+    def __init__(self) -> None:
+        self.done, self.synchronous = 0, False
+
+    def meet(self, call: str, ranks: Sequence[int] | None = None, why: str = "") -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        pass
+
+    def close(self, tell_others: bool) -> None:
+        pass

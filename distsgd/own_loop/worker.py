@@ -1,28 +1,32 @@
 """The worker of `run-experiment`, except that its gradients come from the user's loop."""
 
 import sys
-from collections.abc import Collection, Mapping
+import threading
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, TypeVar, cast
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
 
-from distsgd.algorithms.worker import Group, Payload, Vector
+from distsgd.algorithms.worker import Group, Handle, Payload, Vector
 from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.checks import workers_differ
 from distsgd.own_loop.inner import Inner
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.method import Method
+from distsgd.own_loop.nans import Cause, Nans
 from distsgd.runner.machine.clock import clock_for
 from distsgd.runner.runtimes.encoding import instances_in
-from distsgd.runner.runtimes.handles import Composed
-from distsgd.runner.runtimes.real.driver import drive
+from distsgd.runner.runtimes.handles import Composed, Ready
+from distsgd.runner.runtimes.real.driver import Request, drive
 from distsgd.runner.runtimes.real.exchange import Exchange, wait_for
 from distsgd.runner.runtimes.real.processes import GradientRequest, MeanRequest, ProcessWorker
 from distsgd.runner.runtimes.real.wire import Wire
+from distsgd.runner.runtimes.vectors import as_it_is
 
 S = TypeVar("S")
+Checksums = dict[str, tuple[int, int]]  # of each tensor's shape and content, by name
 
 
 class Backward(GradientRequest):
@@ -39,6 +43,10 @@ class Backward(GradientRequest):
 
 def _not_yet() -> Vector:
     raise LoopError("the method's state holds a gradient that it has not awaited, so the state cannot be saved")
+
+
+async def _then(handle: Handle[Vector], change: Callable[[Vector], Vector]) -> Vector:
+    return change(await handle)
 
 
 class OuterWire(Wire):
@@ -77,6 +85,8 @@ class LoopWorker(ProcessWorker):
         self.given_loss: Tensor | float | None = None
         self.knows_lr = False  # true between a gradient and its `descend`
         self.guessed_lr: float | None = None  # what the method was told at another time
+        self.nans = Nans(inner.flat, layout.rank)
+        self.met_at = 0  # the last step with a mean of the whole model over all workers
         self._exchanges: list[Exchange] = []
         self._means: list[dist.Work] = []
 
@@ -98,7 +108,25 @@ class LoopWorker(ProcessWorker):
     def lr(self) -> float:
         if not self.knows_lr:
             self.guessed_lr = self.inner.lr
-        return self.inner.lr
+        return self._required(self.inner.lr)
+
+    @property
+    def last_lr(self) -> float:
+        return self._required(self._last_lr)
+
+    @last_lr.setter
+    def last_lr(self, lr: float) -> None:
+        self._last_lr = lr
+
+    def _required(self, lr: float) -> float:
+        if any(group.get("lr") is None for group in self.inner.groups):
+            remedy = "give the optimizer one, or use a method that does not, such as local_sgd or diloco"
+            raise ConfigError("lr", None, f"{self.name} computes with the learning rate", remedy)
+        return lr
+
+    def next_batch(self) -> tuple[int, int]:
+        self.draw, self.last_lr = self.draw + 1, self.inner.lr
+        return self.rank, self.draw - 1
 
     @property
     def last_loss(self) -> float:
@@ -119,13 +147,49 @@ class LoopWorker(ProcessWorker):
     def exchange(
         self, outgoing: Mapping[int, Payload], incoming: Collection[int], like: Payload | None = None
     ) -> Exchange:
+        self._before_sending()
         self._exchanges.append(super().exchange(outgoing, incoming, like))
         return self._exchanges[-1]
 
-    def mean_of(self, x: Vector, group: Group) -> MeanRequest:
+    def send(self, to: int, channel: str, payload: Payload) -> None:
+        if threading.current_thread() not in self._posted.beside:  # the script may be changing the weights
+            self._before_sending()
+        super().send(to, channel, payload)
+
+    def _before_sending(self) -> None:
+        if self.inner.descents > self.nans.descents:
+            self.nans.descents = self.inner.descents
+            self.nans.look(self.draw, Cause.OWN_STEP)
+
+    def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
+        """With 16-bit weights, a sum would round away small changes. So this sends the change, and returns float32."""
+        home = self.inner.flat.home
+        self._before_sending()
+        if len(group.ranks) == self.size and x.numel() == home.numel():
+            self.met_at = self.draw
+        if home.dtype.itemsize > 2:
+            return super().all_reduce(x, group, since, of)
+        if since is None:  # nothing to subtract, so the sum needs the digits
+            mean = super().all_reduce(x.float(), group)
+            return Composed(_then(mean, lambda whole: whole.to(x.dtype)), mean)
+        start = as_it_is(since) if isinstance(since, Tensor) else x.new_tensor(since, dtype=torch.float32)
+        mean = super().all_reduce(x.to(home.dtype) - start.to(home.dtype), group, 0.0, of)
+        return Composed(_then(mean, lambda change: change.float().add_(start)), mean)
+
+    def mean_of(self, x: Vector, group: Group) -> Any:
+        if self.mesh.ranks == 1:
+            return Ready(x.clone())
         request = super().mean_of(x, group)
         self._means += request.works
         return request
+
+    def wait_for(self, request: Request[S]) -> S:
+        """Wait on the host too. NCCL blocks only the GPU, and the script's next collective would time out behind it."""
+        value = request.wait() if self.post is None else self.post.turn.waited_for(request)
+        is_long = isinstance(request, MeanRequest) or (isinstance(request, Exchange) and len(self.mesh.row) > 1)
+        if is_long and not self.mesh.host_staged:
+            torch.cuda.current_stream(self.inner.flat.device).synchronize()
+        return value
 
     def uncounted_mean(self, x: Tensor, of_processes: bool = False) -> Tensor:
         """Return the mean over all workers, or over all their processes. It does not count as training."""
@@ -133,6 +197,15 @@ class LoopWorker(ProcessWorker):
         total = x.to(torch.promote_types(x.dtype, torch.float32), copy=True)
         dist.all_reduce(total, group=group)
         return total.div_(group.size())
+
+    def of_first(self, x: Tensor, of_processes: bool) -> Tensor:
+        """Return the x of the first worker, or of the first of all processes."""
+        ranks = range(self.mesh.ranks) if of_processes else [*map(self.mesh.peer, self.everyone.ranks)]
+        return self.mesh.broadcast(x.view(torch.uint8), ranks[0], self.mesh.group_of(ranks)).view(x.dtype)
+
+    def tables(self, own: Checksums) -> dict[int, Checksums]:
+        """Return the checksums of each process, by rank."""
+        return dict(enumerate(self.mesh.gather(own)))
 
     def differs(self) -> bool:
         """Return whether the workers' models differ. All processes must call this."""

@@ -1,11 +1,14 @@
 """Keeps a script's DistributedDataParallel wrapper from averaging gradients between workers.
 
 Hugging Face and Lightning wrap the model by themselves, before or after the optimizer is created. Left alone, that
-wrapper would send every gradient, and no method could save any traffic.
+wrapper would send every gradient, and no method could save any traffic. `Reduction` takes over what else it did.
 """
 
 import gc
-from collections.abc import Sequence
+import sys
+import weakref
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 import torch
@@ -14,64 +17,220 @@ from torch import Tensor, nn
 from torch.nn.modules.module import register_module_module_registration_hook
 from torch.nn.parallel import DistributedDataParallel
 
-from distsgd.errors import require
+from distsgd.errors import ConfigError, require
+from distsgd.own_loop import uneven
+
+REPLACED = {"_pre_forward": "before", "_post_forward": "after", "join_hook": "join_hook"}
+"""The wrapper's methods, and those of `Gate` that replace them. Hooks would miss `forward(x)` and `replicate`."""
+LIVING: "weakref.WeakSet[Wrappers]" = weakref.WeakSet()
+
+
+def around(parameters: Sequence[Tensor]) -> list[DistributedDataParallel]:
+    """Return the script's wrappers that hold any of these parameters. A module does not know what wraps it."""
+    wrappers = [each for each in gc.get_objects() if issubclass(type(each), DistributedDataParallel)]
+    return [each for each in wrappers if _holds(getattr(each, "module", None), parameters)]
+
+
+def _holds(module: nn.Module | None, parameters: Sequence[Tensor]) -> bool:
+    is_scripts = module is not None and not isinstance(module, Parameters)
+    return is_scripts and module is not None and not {*parameters}.isdisjoint(module.parameters())
+
+
+def ignored_by_ddp(*roots: nn.Module) -> set[Tensor]:
+    """Return the parameters and buffers that DDP or `replicate` was told to leave alone."""
+    found: set[Tensor] = set()
+    for module in (each for root in roots for each in root.modules()):
+        if names := getattr(module, "_ddp_params_and_buffers_to_ignore", None):
+            found |= {each for name, each in (*module.named_parameters(), *module.named_buffers()) if name in names}
+        if state := _replicate_state(module):
+            if state.has_initialized:
+                found |= {*module.parameters()} - {*state._param_list}
+            found.update(each for part in state._init_kwargs.get("ignored_modules", ()) for each in part.parameters())
+    return found
+
+
+def _replicate_state(module: nn.Module) -> Any:
+    composable = sys.modules.get("torch.distributed._composable")
+    is_replicated = composable and "replicate" in (composable._get_registry(module) or ())
+    state = composable.replicate.state(module) if composable and is_replicated else None
+    return state if hasattr(state, "_param_list") else None
 
 
 class Gate:
-    """The forward hooks that switch one wrapper on and off."""
+    """Switches one wrapper on and off. All optimizers around its parameters share it."""
 
-    def __init__(self, ranks: list[int]) -> None:
-        self.ranks, self.is_open = ranks, False
+    def __init__(self, wrapper: DistributedDataParallel) -> None:
+        self._wrapper = weakref.ref(wrapper)
+        self.ranks = sorted(dist.get_process_group_ranks(wrapper.process_group))
+        self.users: list[Wrappers] = []
         self.accumulates = False  # the last training pass ran under the wrapper's `no_sync()`
-        self._syncs = True
+        self.join: uneven.Shadow | None = None
+        for theirs, ours in REPLACED.items():
+            setattr(wrapper, theirs, getattr(self, ours))
 
-    def before(self, wrapper: DistributedDataParallel, _: Any) -> None:
-        self._syncs = wrapper.require_backward_grad_sync
+    @classmethod
+    def of(cls, wrapper: DistributedDataParallel) -> "Gate":
+        return getattr(vars(wrapper).get("join_hook"), "__self__", None) or cls(wrapper)
+
+    @property
+    def wrapper(self) -> Any:
+        return self._wrapper()
+
+    @property
+    def is_open(self) -> bool:
+        return bool(self.users) and all(user.lets_through for user in self.users)
+
+    @torch.compiler.disable  # type: ignore[untyped-decorator]
+    def before(self, *inputs: Any, **keywords: Any) -> Any:
+        wrapper = self.wrapper
         if torch.is_grad_enabled():
-            self.accumulates = not self._syncs
-        if not self.is_open:
-            wrapper.require_backward_grad_sync = wrapper.require_forward_param_sync = False
+            self.accumulates = not wrapper.require_backward_grad_sync
+            for user in self.users if wrapper.training else ():
+                user.before_forward()
+        with self._switched():
+            return type(wrapper)._pre_forward(wrapper, *inputs, **keywords)
 
-    def after(self, wrapper: DistributedDataParallel, *_: Any) -> None:
-        wrapper.require_backward_grad_sync = self._syncs
+    @torch.compiler.disable  # type: ignore[untyped-decorator]
+    def after(self, output: Any) -> Any:
+        with self._switched():
+            return type(self.wrapper)._post_forward(self.wrapper, output)
+
+    @contextmanager
+    def _switched(self) -> Iterator[None]:
+        """Unless the gate is open, the wrapper only moves and casts its inputs."""
+        settings = vars(self.wrapper)
+        off = {"require_backward_grad_sync": False, "require_forward_param_sync": False, "static_graph": False}
+        off = {} if self.is_open else off | {"_join_config": uneven.NOT_JOINING}
+        kept = {name: settings[name] for name in off}
+        settings.update(off)
+        try:
+            yield
+        finally:
+            settings.update(kept)
+
+    def join_hook(self, **options: Any) -> Any:
+        if self.is_open:
+            return type(self.wrapper).join_hook(self.wrapper, **options)
+        self.join = uneven.Shadow(self._wrapper, self.users, **options)
+        return self.join
+
+    def leave(self, user: "Wrappers") -> None:
+        self.users.remove(user)
+        for name in REPLACED if not self.users and self.wrapper is not None else ():
+            delattr(self.wrapper, name)
+
+    def __getstate__(self) -> tuple[Any, list[int]]:
+        """A copy of the wrapper, such as a moving average, stays switched off."""
+        return self.wrapper, self.ranks
+
+    def __setstate__(self, state: tuple[Any, list[int]]) -> None:
+        self._wrapper, self.ranks = weakref.ref(state[0]), state[1]
+        self.users, self.accumulates, self.join = [], False, None
 
 
 class Wrappers:
-    """Finds all present and future DDP wrappers around these parameters, and gives each a `Gate`."""
+    """Finds all present and future DDP wrappers around these parameters, and gives each a `Gate`.
 
-    def __init__(self, parameters: Sequence[Tensor], row: Sequence[int]) -> None:
-        self._parameters, self._row = {*map(id, parameters)}, sorted(row)
-        self.gates: list[Gate] = []
-        self._stays_inside = False
-        self._hooks: list[Any] = []
-        for each in gc.get_objects():  # a module does not know what wraps it
-            if issubclass(type(each), DistributedDataParallel):
-                self._notice(each, "module", getattr(each, "module", None))
-        self._hooks.append(register_module_module_registration_hook(self._notice))
+    Its owner sets the three callbacks.
+    """
 
-    def _notice(self, wrapper: nn.Module, name: str, module: nn.Module | None) -> None:
-        if not isinstance(wrapper, DistributedDataParallel) or name != "module" or module is None:
+    def __init__(
+        self, parameters: Sequence[Tensor], row: Sequence[int], present: Sequence[DistributedDataParallel] | None = None
+    ) -> None:
+        self.parameters, self._row = parameters, sorted(row)
+        self.on_change: Callable[[], None] = lambda: None
+        self.before_forward: Callable[[], None] = lambda: None
+        self.shadow: Callable[[uneven.Event, int], None] = lambda *_: None
+        self.lets_through = self._stays_inside = False
+        self._gates: list[Gate] = []
+        self._covered: dict[Tensor, str] = {}  # the parameters whose gradients the wrappers would average
+        self._hook = register_module_module_registration_hook(self._notice)
+        LIVING.add(self)
+        try:
+            for each in around(parameters) if present is None else present:
+                self._notice(each, "module", each.module)
+        except ConfigError:
+            self.close()
+            raise
+
+    @property
+    def gates(self) -> list[Gate]:
+        return [gate for gate in self._gates if gate.wrapper is not None]
+
+    def _notice(self, wrapper: Any, name: str, module: nn.Module | None) -> None:
+        if not isinstance(wrapper, DistributedDataParallel) or name != "module" or not _holds(module, self.parameters):
             return
-        if isinstance(module, Parameters) or self._parameters.isdisjoint(map(id, module.parameters())):
-            return
-        gate = Gate(sorted(dist.get_process_group_ranks(wrapper.process_group)))
-        fits = gate.ranks == self._row or len(gate.ranks) == dist.get_world_size()
-        problem = f"DDP averages over the ranks {gate.ranks}, but this worker has the ranks {self._row}"
+        assert module is not None
+        ranks = sorted(dist.get_process_group_ranks(wrapper.process_group))
+        problem = f"DDP averages over the ranks {ranks}, but this worker has the ranks {self._row}"
+        fits = ranks == self._row or len(ranks) == dist.get_world_size()
         require(fits, "worker", ..., problem, "pass DDP's process group as worker=")
-        self.gates.append(gate)
-        self._hooks.append(wrapper.register_forward_pre_hook(gate.before))
-        self._hooks.append(wrapper.register_forward_hook(gate.after, prepend=True, always_call=True))
+        ignored, own = wrapper.parameters_to_ignore, {*self.parameters}
+        for name in (name for name, each in module.named_parameters() if name in ignored and each in own):
+            problem = f"DDP leaves {name} out of its averaging, but DistributedOptimizer averages it"
+            remedy = "name it in model._ddp_params_and_buffers_to_ignore before you create DistributedOptimizer"
+            raise ConfigError("model", ..., problem, remedy)
+        self._covered |= {each: name for name, each in module.named_parameters() if name not in ignored}
+        self._gates.append(gate := Gate.of(wrapper))
+        gate.users.append(self)
         self.choose(self._stays_inside)
+        for user in gate.users:
+            user.on_change()
 
     def choose(self, stays_inside: bool) -> None:
-        """Switch a wrapper on only if it spans this worker, and the next gradient stays inside the worker."""
-        self._stays_inside = stays_inside
-        for gate in self.gates:
-            gate.is_open = stays_inside and gate.ranks == self._row
+        """Switch the wrappers on only if they do all that this worker needs: average all its gradients inside it."""
+        gates, before = self.gates, self.lets_through
+        fit = all(gate.ranks == self._row for gate in gates) and {*self.parameters} <= {*self._covered}
+        self._stays_inside, self.lets_through = stays_inside, stays_inside and fit
+        for user in {user for gate in gates for user in gate.users} - {self} if self.lets_through != before else ():
+            user.on_change()
+
+    def strays(self) -> list[Tensor]:
+        """Return the trainable parameters that the wrappers cover, and that no DistributedOptimizer trains."""
+        taken = {each for wrappers in LIVING for each in wrappers.parameters} if self._covered else set()
+        return [each for each in self._covered if each.requires_grad and each not in taken]
+
+    def strays_outside(self, model: nn.Module) -> dict[str, Tensor]:
+        """Return the `strays` that this model does not have, by their names in the wrapper."""
+        inside = {*model.parameters()}
+        return {self._covered[each]: each for each in self.strays() if each not in inside}
+
+    @property
+    def finds_unused(self) -> bool:
+        """Whether the script counts on DDP to give no gradient to a parameter that no rank has used."""
+        return any(gate.wrapper.find_unused_parameters or gate.wrapper.static_graph for gate in self.gates)
+
+    def shared_buffers(self) -> list[tuple[nn.Module, str]]:
+        """Return the buffers that the wrappers would broadcast, by owner and name. Each worker keeps its statistics."""
+        return [
+            (module, name.rpartition(".")[2])
+            for wrapper in (gate.wrapper for gate in self.gates)
+            if wrapper.broadcast_buffers
+            for prefix, module in wrapper.module.named_modules()
+            if not keeps_statistics(module)
+            for name, _ in module.named_buffers(prefix, recurse=False)
+            if name not in wrapper.parameters_to_ignore
+        ]
+
+    @property
+    def join(self) -> uneven.Shadow | None:
+        """The wrapper's `join()`, if the script uses it."""
+        return next((gate.join for gate in self._gates if gate.join is not None and gate.join.is_enabled), None)
+
+    def announce(self, event: uneven.Event) -> int | None:
+        """Inside `join()`, tell the ranks without data what comes next. Return the last rank that still has data."""
+        return None if (join := self.join) is None else join.announce(self, event)
 
     def close(self) -> None:
-        for hook in self._hooks:
-            hook.remove()
+        self._hook.remove()
+        LIVING.discard(self)
+        while self._gates:
+            self._gates.pop().leave(self)
+
+
+def keeps_statistics(module: nn.Module) -> bool:
+    """Return whether a module's buffers are running statistics that training does not read, like BatchNorm's."""
+    return bool(getattr(module, "track_running_stats", False))
 
 
 class Parameters(nn.Module):

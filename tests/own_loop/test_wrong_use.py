@@ -33,7 +33,9 @@ def method(name, topology=None, compression=None, **settings):
     return make_method(name, settings, topology, compression, workers=4, steps_per_epoch=None)
 
 
-def test_no_process_group():
+@pytest.mark.parametrize("variable", ["WORLD_SIZE", "SLURM_STEP_NUM_TASKS"])
+def test_no_process_group(variable, monkeypatch):
+    monkeypatch.setenv(variable, "2")
     with pytest.raises(LoopError, match="init_process_group"):
         wrapped("diloco")
 

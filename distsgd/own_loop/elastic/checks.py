@@ -33,8 +33,8 @@ def check_fit(method: Method, worker: Processes, parameters: Sequence[Tensor]) -
 
 def not_handed_over(flat: FlatModel, optimizers: Sequence[Optimizer]) -> dict[str, object]:
     """Describe what each worker must build in the same way. Frozen weights are not sent, because they may be huge."""
-    trained = {*flat.parameters}
-    sums = [checksum(each.detach()) for each in flat.model.parameters() if each not in trained]
+    trained, named = {*flat.parameters}, flat.model.named_parameters()
+    sums = [checksum(each.detach()) for name, each in named if each not in trained and name not in flat.private]
     return {
         "optimizer": ", ".join(type(each).__name__ for each in optimizers),
         "frozen parameters": f"values with the checksum {zlib.crc32(repr(sums).encode()):08x}",

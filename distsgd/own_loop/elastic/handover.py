@@ -39,7 +39,7 @@ def pack(stepper: TeamStepper, shared: Sequence[Stateful]) -> State:
     states = [each.state_dict() for each in (*stepper.inner.optimizers, *shared)]
     return {
         "state": encode(copied(boundary.state)),  # without messages in flight
-        "weights": tuple(own_weights(stepper)),
+        "weights": own_weights(stepper)[:2],
         "steps": boundary.steps,
         "exchanges": stepper.exchanges,
         "last_sum": last and tuple(last),  # another member may still ask for it

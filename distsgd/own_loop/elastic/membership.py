@@ -83,7 +83,9 @@ class Membership:
             team, worker.takes_part = worker.team, True
             stepper.finish()
             mean = average(stepper)
-            final = {"weights": tuple(loaded or mean), "steps": worker.draw, "missed": asdict(worker.missed)}
+            x, statistics, others = loaded or mean
+            weights = (x, statistics, others) if others else (x, statistics)
+            final = {"weights": weights, "steps": worker.draw, "missed": asdict(worker.missed)}
 
             def leads() -> bool:
                 return min(team.refresh().members) == team.rank and team.is_member

@@ -14,8 +14,8 @@ from distsgd.errors import LoopError
 from distsgd.own_loop.checks import checksum
 from distsgd.own_loop.reduction import Reducer, Reduction
 from distsgd.own_loop.stepper import Boundary, Stepper
-from distsgd.own_loop.watch import Watch
-from distsgd.own_loop.worker import LoopWorker
+from distsgd.own_loop.watch import NoWatch, Watch
+from distsgd.own_loop.worker import Checksums, LoopWorker
 from distsgd.own_loop.wrappers import Wrappers
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.runtimes.elastic.team import Team
@@ -53,6 +53,18 @@ class TeamWorker(LoopWorker, Communicating):  # type: ignore[misc]
         _, total, present = self.sums.of(table.flatten(), self.everyone.ranks, step)
         return {rank: total.view_as(table)[rank].tolist() for rank in present}
 
+    def of_first(self, x: Tensor, of_processes: bool) -> Tensor:
+        first = min(self.table_of([0], self.draw))
+        own = x.view(torch.uint8) * (self.rank == first)
+        _, total, present = self.sums.of(own, self.everyone.ranks, self.draw)
+        return total.to(x.device).view(x.dtype) if first in present else x
+
+    def tables(self, own: Checksums) -> dict[int, Checksums]:
+        if not self.takes_part or not own:
+            return {self.rank: own}
+        rows = self.table_of([number for pair in own.values() for number in pair], self.draw)
+        return {rank: dict(zip(own, zip(row[::2], row[1::2], strict=True), strict=True)) for rank, row in rows.items()}
+
     def differs(self) -> bool:
         own = [checksum(self.inner.flat.read())]
         return self.takes_part and any(row != own for row in self.table_of(own, self.draw).values())
@@ -73,6 +85,7 @@ class Summed(Reducer):
 
 class TeamReduction(Reduction):
     worker: TeamWorker
+    replaces_ddp = False  # that needs a process group
 
     def _new_reducer(self) -> Reducer:
         return Summed(self.worker, Group(self._workers))
@@ -81,21 +94,12 @@ class TeamReduction(Reduction):
         """Do nothing: the sum counts its own bytes."""
 
 
-class TeamWatch(Watch):
-    """Publishes nothing and waits for nobody, because the team has its own heartbeats."""
-
-    def __init__(self) -> None:
-        self.done, self.synchronous = 0, False
-
-    def meet(self, call: str, ranks: Sequence[int] | None = None) -> None:
-        pass
+class TeamWatch(NoWatch):
+    """The team has its own heartbeats."""
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if isinstance(error, RunFailedError):
             raise LoopError(str(error)) from error
-
-    def close(self, tell_others: bool) -> None:
-        pass
 
 
 class TeamStepper(Stepper):

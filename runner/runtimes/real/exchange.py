@@ -25,11 +25,11 @@ def wait_for(works: Works) -> None:
 def _post(operations: list[tuple[bool, Tensor, int, int]], mesh: Mesh) -> tuple[Works, Works, Works]:
     """Start each (is_send, tensor, peer, tag). Return gloo's receives, gloo's sends and NCCL's batch."""
     group = mesh.neighbours or dist.group.WORLD
-    assert group is not None
     receives: Works = []
     sends: Works = []
     batch = []
     for is_send, part, peer, tag in operations:
+        assert group is not None
         if not part.is_cpu:
             batch.append(dist.P2POp(dist.isend if is_send else dist.irecv, part, peer, group, tag))
         else:  # gloo has no batches, so torch's checks of a batch would only take time

@@ -47,12 +47,12 @@ def prepare_nccl(device: torch.device) -> None:
     dist.group.WORLD.bound_device_id = None
 
 
-def interface(store: Any, rank: int, processes: int) -> str:
-    """Return the network interface that connects this machine to the run's first machine.
+def interface(store: Any, rank: int, processes: int, host: str | None = None) -> str:
+    """Return the network interface that connects this machine to the first machine: `host`, or else MASTER_ADDR.
 
     The first machine may resolve its own name to 127.0.1.1, as Debian does. It then learns its address from the others.
     """
-    mine, first = interfaces.route(os.environ["MASTER_ADDR"], int(os.environ["MASTER_PORT"]))
+    mine, first = interfaces.route(host or os.environ["MASTER_ADDR"])
     store.set(f"the first machine, seen by {rank}", first)
     if interfaces.is_loopback(mine):
         seen = store.multi_get([f"the first machine, seen by {other}" for other in range(processes)])

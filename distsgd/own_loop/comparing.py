@@ -1,0 +1,136 @@
+"""Compares the workers' whole `state_dict`, and says what differs although the method does not train it.
+
+Only checksums are sent, because links may be slow.
+"""
+
+import warnings
+import zlib
+from collections.abc import Iterator, Sequence
+from enum import Enum
+from typing import Any, NamedTuple
+
+from torch import Tensor, nn
+from torch.utils._pytree import tree_leaves
+
+from distsgd.own_loop.checks import fingerprint
+from distsgd.own_loop.flat_model import is_sharded, local, reshard
+from distsgd.own_loop.stepper import Stepper
+from distsgd.own_loop.wrappers import LIVING, keeps_statistics
+
+KEEP = "To let each rank keep its own, name it in model._ddp_params_and_buffers_to_ignore"
+
+
+class Kind(Enum):
+    """Each value is the likely cause of a difference, and what becomes of it."""
+
+    STATISTIC = "BatchNorm's, which are averaged without a word"
+    BROADCAST = "DDP's, of which the first rank's count without a word"
+    BUFFER = (
+        "Each rank updates these buffers from its own data. averaged() and finish() take the mean, or the first rank's "
+        f"whole numbers. That suits running statistics, but not a codebook or a queue: all-reduce its updates. {KEEP}"
+    )
+    FROZEN = (
+        "Each rank changes these frozen parameters by itself. averaged() and finish() take the mean. That suits a "
+        f"moving average of the model, but not a codebook: all-reduce its updates. {KEEP}"
+    )
+    UNTRAINED = (
+        "Another optimizer seems to train these parameters, and they are never averaged. "
+        f"Pass all your optimizers to DistributedOptimizer, as a list. {KEEP}"
+    )
+    UNEQUAL = "They are not tensors of the same shape on all ranks, so each rank keeps its own"
+
+
+class Entry(NamedTuple):
+    name: str
+    kind: Kind
+    value: Any
+
+
+def differing(stepper: Stepper) -> list[Entry]:
+    """Return the entries outside the method's vector that differ between workers. All processes must call this."""
+    reshard(stepper.flat.model)
+    entries, worker = [*_entries(stepper)], stepper.worker
+    tables = worker.tables({entry.name: _checksums(entry.value) for entry in entries})
+    found = []
+    for entry in entries:
+        rows = {rank: table.get(entry.name) for rank, table in tables.items()}
+        groups = [*zip(*worker.mesh.rows, strict=True)] if is_sharded(entry.value) else [[*rows]]
+        if any(len({rows[rank] for rank in group}) > 1 for group in groups):
+            has_equal_shapes = len({row and row[0] for row in rows.values()}) == 1
+            found.append(entry if has_equal_shapes else entry._replace(kind=Kind.UNEQUAL))
+    only_theirs = {name for table in tables.values() for name in table} - {entry.name for entry in entries}
+    found += [Entry(name, Kind.UNEQUAL, None) for name in sorted(only_theirs)]
+    _warn(stepper, found)
+    return found
+
+
+def _entries(stepper: Stepper) -> Iterator[Entry]:
+    flat, reduction = stepper.flat, stepper.reduction
+    broadcast = {id(getattr(*place)) for place in reduction.shared_buffers} if reduction.spans_all else set()
+    for name, module, buffer in flat.buffers():
+        kind = (
+            Kind.STATISTIC if keeps_statistics(module) else Kind.BROADCAST if id(buffer) in broadcast else Kind.BUFFER
+        )
+        if name not in flat.private:
+            yield Entry(name, kind, buffer)
+    seen = {each for wrappers in LIVING for each in wrappers.parameters}
+    for name, parameter in flat.model.named_parameters():
+        if parameter not in seen and name not in flat.private:
+            yield Entry(name, Kind.UNTRAINED if parameter.requires_grad else Kind.FROZEN, parameter)
+    for name, stray in reduction.wrappers.strays_outside(flat.model).items():
+        yield Entry(f"{name} of the DDP wrapper", Kind.UNTRAINED, stray)
+    for name, module in flat.model.named_modules():
+        if type(module).get_extra_state is not nn.Module.get_extra_state:
+            yield Entry(f"{name}._extra_state".lstrip("."), Kind.UNEQUAL, module.get_extra_state())
+
+
+def _checksums(value: Any) -> tuple[int, int]:
+    """Return a checksum of the shape, and one of the content."""
+    if isinstance(value, Tensor):
+        return zlib.crc32(repr((tuple(value.shape), value.dtype)).encode()), fingerprint(local(value))
+    plain = Tensor | bool | int | float | str | bytes
+    parts = [_checksums(x) if isinstance(x, Tensor) else x for x in tree_leaves(value) if isinstance(x, plain)]
+    return 0, zlib.crc32(repr(parts).encode())
+
+
+def _warn(stepper: Stepper, entries: Sequence[Entry]) -> None:
+    """Name each entry only once."""
+    for kind in (Kind.BUFFER, Kind.FROZEN, Kind.UNTRAINED, Kind.UNEQUAL):
+        if names := [each.name for each in entries if each.kind is kind and each.name not in stepper.differing]:
+            stepper.differing.update(names)
+            warnings.warn(f"the workers' models differ in {listed(names)}. {kind.value}", stacklevel=2)
+
+
+def listed(names: Sequence[str]) -> str:
+    """Name the first three.
+
+    >>> listed(["a", "b", "c", "d", "e"])
+    'a, b, c and 2 more'
+    """
+    return ", ".join(names[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
+
+
+def has_drifted(stepper: Stepper) -> bool:
+    """Warn of trained parameters that differ between processes that should be equal. All processes must call this."""
+    worker, flat, method = stepper.worker, stepper.flat, stepper.method
+    rows, sharded = worker.mesh.rows, is_sharded(flat.parameters[0])
+    if method.shares_gradients:
+        groups = [*zip(*rows, strict=True)] if sharded else [tuple(range(worker.mesh.ranks))]
+    elif not (groups := [] if sharded or len(rows[0]) == 1 else rows):
+        return False
+    pieces = zip(flat.layers, flat.cut(flat.read()), strict=True)
+    tables = worker.tables({layer.name: (0, fingerprint(piece)) for layer, piece in pieces})
+    names = [
+        layer.name
+        for layer in flat.layers
+        if any(len({tables[rank][layer.name] for rank in group if rank in tables}) > 1 for group in groups)
+    ]
+    if names:
+        who = "the workers' models" if method.shares_gradients else "the processes of a worker"
+        warnings.warn(
+            f"{who} have drifted apart in {listed(names)}, although {method.name} should keep them equal. All ranks "
+            "need the same backward passes, clipping, learning rate, edits of the weights and optimizer state, and "
+            "must call skip() together after a backward pass",
+            stacklevel=2,
+        )
+    return bool(names)

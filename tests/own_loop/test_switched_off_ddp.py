@@ -1,0 +1,164 @@
+"""What DDP did or respected stays true after it is switched off. `test_differential.py` has more."""
+
+import copy
+import gc
+import io
+
+import pytest
+import torch
+import torch.distributed as dist
+from loops import average_by_hand, loss_of, network, of_all, on_ranks, sgd, stored, train, vector, wrapped
+from refusals import refused
+from torch import nn
+from torch.nn.parallel import DistributedDataParallel
+
+from distsgd import DistributedOptimizer
+from distsgd.errors import LoopError
+
+
+class Codebook(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.register_buffer("codes", torch.zeros(9))
+        self.register_buffer("count", torch.zeros((), dtype=torch.int64))
+
+    def forward(self, x):
+        self.codes.lerp_(x.detach()[0], 0.5)
+        self.count += 1 + dist.get_rank()
+        return x + self.codes
+
+
+@on_ranks(2)
+def test_buffers_are_broadcast_and_end_as_the_first_ranks():
+    ddp, reference = (DistributedDataParallel(network(Codebook())) for _ in range(2))
+    _, optimizer = wrapped("allreduce", ddp)
+    assert torch.equal(train(ddp, optimizer, 11), train(reference, sgd(reference), 11))
+    with optimizer.averaged():
+        if dist.get_rank() == 0:  # must not wait for the other rank
+            loss_of(ddp, 0)
+    optimizer.finish()
+    assert torch.equal(ddp.module[1].codes, of_all(reference.module[1].codes)[0])
+    assert ddp.module[1].count == 11
+    assert optimizer.stats()["bytes_sent"] > optimizer.stats()["allreduce_bytes"]
+
+
+@on_ranks(2)
+def test_the_wrappers_other_parameters_are_still_averaged_or_named():
+    def script(method):
+        ddp = DistributedDataParallel(network())
+        body, head = sgd(ddp.module[0]), sgd(ddp.module[1:])
+        body = body if method == "DDP" else DistributedOptimizer(body, ddp.module[0], method)
+        for step in range(4):
+            loss_of(ddp, step).backward()
+            body.step(), head.step()
+            ddp.zero_grad()
+        return vector(ddp)
+
+    assert torch.equal(script("allreduce"), script("DDP"))
+    with pytest.warns(UserWarning, match=r"2\.weight, 2\.bias, 4\.weight and 1 more will not be averaged"):
+        script("diloco")
+
+
+@on_ranks(2)
+def test_two_optimizers_share_a_wrapper_and_give_it_back():
+    ddp, reference = DistributedDataParallel(network()), DistributedDataParallel(network())
+    parts = [wrapped("allreduce", part)[1] for part in (ddp.module[0], ddp.module[1:])]
+    for step in range(3):
+        loss_of(ddp, step).backward()
+        for each in parts:
+            each.step(), each.zero_grad()
+    assert torch.equal(vector(ddp), train(reference, sgd(reference), 3))
+    assert [each.stats()["bytes_sent"] for each in parts] == [each.stats()["allreduce_bytes"] for each in parts]
+    for each in parts:
+        each.finish()
+    assert torch.equal(train(ddp, sgd(ddp), 2), train(reference, sgd(reference), 2))
+
+
+@on_ranks(2)
+def test_a_wrapper_can_be_copied_saved_and_compiled():
+    ddp, optimizer = wrapped("diloco", DistributedDataParallel(network()))
+    torch.save(ddp, io.BytesIO())
+    twin = copy.deepcopy(ddp)
+    if dist.get_rank() == 0:
+        assert torch.equal(loss_of(twin, 0), loss_of(ddp.module, 0))
+    torch.compiler.reset()
+    assert torch.equal(train(torch.compile(ddp, backend="eager"), optimizer, 3), train(*wrapped("diloco"), 3))
+
+
+@on_ranks(2)
+def test_gradients_that_something_else_averages_are_reported_and_then_refused():
+    ddp = DistributedDataParallel(network())
+    gc.freeze()
+    try:
+        _, optimizer = wrapped("diloco", ddp.module)
+    finally:
+        gc.unfreeze()
+    with pytest.warns(UserWarning, match="the same gradient in step 1,"):
+        train(ddp, optimizer, 9)
+    with pytest.raises(LoopError, match="the same gradient in step 10,"):
+        train(ddp, optimizer, 1)
+    _, optimizer = wrapped("diloco", hidden := DistributedDataParallel(network()))
+    train(hidden, optimizer, 10, ranks=[0])  # the same data are no error
+
+
+def ignoring(*names):
+    model = network(Codebook(), seed=dist.get_rank())
+    model._ddp_params_and_buffers_to_ignore = ["1.codes", "1.count", *names]
+    return model
+
+
+@on_ranks(2)
+def test_ignored_parameters_stay_each_ranks_own_and_are_saved():
+    model, optimizer = wrapped("diloco", ignoring("0.weight"))
+    assert torch.equal(model[0].weight, network(seed=dist.get_rank())[0].weight)
+    train(model, optimizer, 5)
+    resumed, other = wrapped("diloco", ignoring("0.weight"))
+    other.load_state_dict(stored(optimizer.state_dict()))
+    assert torch.equal(train(model, optimizer, range(5, 11)), train(resumed, other, range(5, 11)))
+    own = model[0].weight.clone()
+    optimizer.finish()
+    assert torch.equal(model[0].weight, own)
+    assert not torch.equal(*of_all(model[1].codes))
+
+    model, optimizer = wrapped("diloco", ignoring())
+    model._ddp_params_and_buffers_to_ignore.append("0.bias")
+    with refused("model", mentions="DDP leaves 0.bias out"):
+        DistributedDataParallel(model)
+
+
+@on_ranks(2)
+def test_a_state_whose_vector_holds_ignored_parameters_opens():
+    model, optimizer = wrapped("diloco", ignoring(), period=2)  # as commit e11851f4 saw every model
+    train(model, optimizer, 3)
+    resumed, other = wrapped("diloco", ignoring("0.weight"), period=2)
+    other.load_state_dict(stored(optimizer.state_dict()))
+    assert torch.equal(vector(resumed), vector(model))
+    skipped = model[0].weight.numel()
+    assert torch.equal(train(resumed, other, [3])[skipped:], train(model, optimizer, [3])[skipped:])
+
+
+def uneven(ddp, optimizer, batches):
+    with ddp.join():
+        train(ddp, optimizer, batches[dist.get_rank()])
+    return vector(ddp)
+
+
+@pytest.mark.parametrize("batches", [(3, 11), (5, 0), (4, 4)])
+@on_ranks(2)
+def test_join(batches):
+    ddp, reference = (DistributedDataParallel(network(Codebook())) for _ in range(2))
+    _, optimizer = wrapped("allreduce", ddp)
+    assert torch.equal(uneven(ddp, optimizer, batches), uneven(reference, sgd(reference), batches))
+    optimizer.finish()
+
+    (ddp, optimizer), model = wrapped("local_sgd", DistributedDataParallel(network()), period=2), network()
+    plain = sgd(model)
+    for step in range(max(batches)):
+        train(model, plain, [step] * (step < batches[dist.get_rank()]))
+        if step % 2:
+            average_by_hand(model)
+    assert torch.equal(uneven(ddp, optimizer, batches), vector(model))
+    optimizer.finish()
+    ddp, optimizer = wrapped("diloco", ddp)
+    with refused("divide_by_initial_world_size"):
+        ddp.join(divide_by_initial_world_size=False)
