@@ -68,10 +68,10 @@ class Distribution(TrainerCallback):
         assert self.optimizer is not None
         self.optimizer.finish()
 
-    def _create_optimizer(self, create: Callable[..., Any], *args: Any, **kwargs: Any) -> DistributedOptimizer:
+    def _create_optimizer(self, create: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         trainer, last = self.trainer, self.optimizer
         if last is not None:
-            inner = last.optimizers[0]
+            (inner,) = last.optimizers
             if trainer.optimizer is last:  # the script has called this before train()
                 return last
             if getattr(trainer.optimizer, "optimizer", None) is last:  # a second train() finds Accelerate's wrapper

@@ -66,6 +66,35 @@ def test_the_same_script_starts_and_resumes_bit_for_bit_without_a_shared_disk(tm
         assert script(folder, method, settings, seed=5, stop=8) == (True, *whole), method
 
 
+def test_one_process_without_a_group_saves_and_resumes(tmp_path):
+    (model, optimizer), (other, resumed) = diloco(), diloco(network(seed=1))
+    assert not optimizer.load(tmp_path / "new")
+    train(model, optimizer, 4, [0])
+    optimizer.save(tmp_path / "new")
+    assert resumed.load(tmp_path / "new")
+    assert torch.equal(train(other, resumed, range(4, 7), [0]), train(model, optimizer, range(4, 7), [0]))
+    optimizer.finish()
+    resumed.finish()
+
+
+@on_ranks(2)
+def test_a_parameter_that_ddp_ignores_stays_each_ranks_own(tmp_path):
+    def with_expert():
+        DistributedDataParallel._set_params_and_buffers_to_ignore_for_model(model := network(), ["2.weight"])
+        return diloco(DistributedDataParallel(model))
+
+    model, optimizer = with_expert()
+    train(model, optimizer, 4)
+    with mock.patch("logging.Logger._log") as log:
+        optimizer.save(tmp_path)
+    log.assert_not_called()  # there is no note that the script saves one worker's model
+    expected = train(model, optimizer, range(4, 6))
+    assert not torch.equal(*of_all(model.module[2].weight.detach()))
+    other, resumed = with_expert()
+    assert resumed.load(tmp_path)
+    assert torch.equal(train(other, resumed, range(4, 6)), expected)
+
+
 class Outer(nn.Module):
     def __init__(self, seed=0):
         super().__init__()
