@@ -183,9 +183,9 @@ def fingerprint(tensor: Tensor) -> int:
     """Return a checksum of a tensor's bits. A large one is summed by rows and columns on its own device first."""
     if tensor.is_meta or nn.parameter.is_lazy(tensor) or not tensor.numel():
         return 0
-    octets = (
-        (tensor.dequantize() if tensor.is_quantized else tensor.to_dense()).reshape(-1).contiguous().view(torch.uint8)
-    )
+    tensor = tensor.dequantize() if tensor.is_quantized else tensor
+    tensor = tensor if tensor.layout == torch.strided else tensor.to_dense()
+    octets = tensor.reshape(-1).contiguous().view(torch.uint8)
     if (whole := len(octets) // (4 * ROW) * 4 * ROW) == 0:
         return checksum(octets)
     words = (octets.clone() if octets.storage_offset() % 4 else octets)[:whole].view(torch.int32).view(-1, ROW)

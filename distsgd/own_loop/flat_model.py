@@ -93,7 +93,7 @@ class FlatModel:
             slot.copy_(local(parameter))
             is_aligned = slot.is_cpu or slot.data_ptr() % ALIGNMENT == 0
             if fits := is_aligned and may_move and parameter.dtype == self.dtype:
-                parameter.data = _alias(slot)
+                parameter.data = _alias(slot).as_strided_(slot.shape, slot.stride())  # torch 2.8 changes some strides
             self._addresses.append(slot.data_ptr() if fits else None)
 
     def _elsewhere(self) -> Iterator[tuple[Tensor, Tensor]]:

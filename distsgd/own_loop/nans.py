@@ -38,6 +38,7 @@ class Nans:
         self.onset: Onset | None = None
         self._sums: list[tuple[int, Cause, Tensor]] = []
         self.descents = 0  # the optimizer's count when the weights were last summed before sending
+        self.gradient_sum: Tensor | None = None  # the latest
         self._bad_gradient = -1
         self._has_told = False
 
@@ -45,12 +46,14 @@ class Nans:
         self._add(step, cause, self.flat.home)
 
     def look_at_gradient(self, step: int, gradient: Tensor) -> None:
-        self._add(step, Cause.GRADIENT, local(gradient))
+        self.gradient_sum = self._add(step, Cause.GRADIENT, local(gradient))
 
-    def _add(self, step: int, cause: Cause, x: Tensor) -> None:
-        self._sums.append((step, cause, x.sum(dtype=torch.float32) if x.dtype == torch.float16 else x.sum()))
+    def _add(self, step: int, cause: Cause, x: Tensor) -> Tensor:
+        total = x.sum(dtype=torch.float32) if x.dtype == torch.float16 else x.sum()
+        self._sums.append((step, cause, total))
         if x.is_cpu or len(self._sums) >= LAG:
             self.read()
+        return total
 
     def read(self) -> None:
         sums, self._sums = self._sums, []

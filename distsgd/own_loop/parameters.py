@@ -30,7 +30,7 @@ class Roster:
     def check(self) -> None:
         given = self._in_groups()
         is_same = [*map(id, given)] == self._ids and [each.requires_grad for each in given] == self._flags
-        if not (is_same and all(table.get(name) is value for table, name, value in self._places)):
+        if not (is_same and all(name in table and table[name] is value for table, name, value in self._places)):
             self._explain()
             self._remember()  # they were only renamed or regrouped
 

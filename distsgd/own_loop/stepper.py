@@ -95,10 +95,10 @@ class Stepper:
         self.has_told_of_saving = worker.mesh.rank != 0
         self.differing: set[str] = set()  # the entries of the `state_dict` that were reported to differ
         self._looked_at = -1, 0  # the last step whose weights were checked for NaN, and the bytes sent until then
-        self.first_module = self.flat.model.get_submodule(self.flat.layers[0].name.rpartition(".")[0])
-        self._hooks = [
-            self.first_module.register_load_state_dict_pre_hook(_notice_loading),
-            self.first_module.register_state_dict_pre_hook(_notice_saving),
+        self.first_module = dict(self.flat.model.named_modules())[self.flat.layers[0].name.rpartition(".")[0]]
+        self._hooks = [  # through the base class, because TorchScript's modules hide these methods
+            nn.Module._register_load_state_dict_pre_hook(self.first_module, _notice_loading, with_module=True),
+            nn.Module.register_state_dict_pre_hook(self.first_module, _notice_saving),
             self.flat.parameters[0].register_post_accumulate_grad_hook(self._on_last_gradient),
         ]
         STEPPERS.add(self)

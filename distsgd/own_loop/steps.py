@@ -12,6 +12,7 @@ from torch import Tensor
 
 from distsgd.errors import LoopError
 from distsgd.own_loop import checks
+from distsgd.own_loop.averaging import Weights
 from distsgd.own_loop.comparing import differing, has_drifted, listed
 from distsgd.own_loop.flat_model import local
 from distsgd.own_loop.parameters import Roster
@@ -55,7 +56,8 @@ class Steps:
         self.roster = Roster(stepper.inner.optimizers, stepper.flat)
         self._is_audited = is_audited
         self._collectives = foreign_collectives(stepper.worker.mesh.row)
-        self._has_seen_a_mean = self._edits_gradients = False
+        self._edits_gradients = False
+        self.reduction.wrappers.keeping_weights = self._keeping_weights
         if stepper.method.synchronous:
             self.reduction.wrappers.shadow = self._shadow
 
@@ -199,24 +201,35 @@ class Steps:
             self._check_own_gradients()
 
     def _check_own_gradients(self) -> None:
+        """Refuse gradients that the backward passes have left different, and that communication has made equal."""
         stepper, layout = self.stepper, self.stepper.worker.mesh
-        gradients = [local(each.grad).to_dense() for each in self.flat.parameters if each.grad is not None]
-        is_telling = any(each.any() for each in gradients) and all(each.isfinite().all() for each in gradients)
         before, self._collectives = self._collectives, foreign_collectives(layout.row)
-        own = [*map(checks.fingerprint, gradients)] if is_telling and self._collectives != before else None
-        of_all = layout.gather(own)
-        if all(of_all[row[0]] == of_all[0] for row in layout.rows) and of_all[0] is not None:
-            text = (
-                f"all workers have the same gradient in step {stepper.worker.draw + 1}, so {stepper.method.name} saves "
-                "nothing, and stats() misses that traffic. Remove what averages the gradients: your own all_reduce, "
-                "or a DDP wrapper that gc.freeze() has hidden. Or the workers have the same data"
+        gradients = [local(each.grad) for each in self.flat.parameters if each.grad is not None]
+        own = None
+        if self._collectives != before and (computed := stepper.worker.nans.gradient_sum) is not None:
+            is_telling = any(each.abs().sum() for each in gradients) and all(
+                each.sum().isfinite() for each in gradients
             )
-            if self._has_seen_a_mean:
-                raise LoopError(text)
-            self._has_seen_a_mean = True
-            warnings.warn(text, stacklevel=2)
+            own = (computed.item(), tuple(map(checks.fingerprint, gradients))) if is_telling else None
+        of_all = layout.gather(own)
+        firsts = [each for row in layout.rows if (each := of_all[row[0]]) is not None]
+        if len(firsts) == layout.workers and len({now for _, now in firsts}) == 1 < len({then for then, _ in firsts}):
+            raise LoopError(
+                f"something has averaged the gradients of step {stepper.worker.draw + 1} between the workers, so "
+                f"{stepper.method.name} would save no traffic; remove your own all_reduce of gradients, or create "
+                "DistributedOptimizer before gc.freeze() hides the DDP wrapper from it"
+            )
 
-    # -- DDP's join() ----------------------------------------------------------------------------------------------
+    # -- DDP -------------------------------------------------------------------------------------------------------
+
+    @contextmanager
+    def _keeping_weights(self) -> Iterator[None]:
+        """Undo a new wrapper's broadcast in a running training. nanoGPT, for one, wraps its model after resuming."""
+        own = Weights.of(self.flat) if self.stepper.worker.draw else None
+        yield
+        if own is not None:
+            with plain_arithmetic(self.flat.device), self.stepper.turn:
+                own.put_into(self.flat)
 
     def _shadow(self, event: Event, source: int) -> None:
         """Do what the ranks that still have data do. `source` is one of them."""

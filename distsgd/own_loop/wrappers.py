@@ -8,7 +8,7 @@ import gc
 import sys
 import weakref
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from typing import Any
 
 import torch
@@ -131,7 +131,7 @@ class Gate:
 class Wrappers:
     """Finds all present and future DDP wrappers around these parameters, and gives each a `Gate`.
 
-    Its owner sets the three callbacks.
+    Its owners set the callbacks.
     """
 
     def __init__(
@@ -141,6 +141,7 @@ class Wrappers:
         self.on_change: Callable[[], None] = lambda: None
         self.before_forward: Callable[[], None] = lambda: None
         self.shadow: Callable[[uneven.Event, int], None] = lambda *_: None
+        self.keeping_weights: Callable[[], AbstractContextManager[None]] = nullcontext
         self.lets_through = self._stays_inside = False
         self._gates: list[Gate] = []
         self._covered: dict[Tensor, str] = {}  # the parameters whose gradients the wrappers would average
@@ -170,6 +171,8 @@ class Wrappers:
             problem = f"DDP leaves {name} out of its averaging, but DistributedOptimizer averages it"
             remedy = "name it in model._ddp_params_and_buffers_to_ignore before you create DistributedOptimizer"
             raise ConfigError("model", ..., problem, remedy)
+        if not hasattr(wrapper, "reducer"):
+            _during_broadcast(wrapper, self.keeping_weights())
         self._covered |= {each: name for name, each in module.named_parameters() if name not in ignored}
         self._gates.append(gate := Gate.of(wrapper))
         gate.users.append(self)
@@ -226,6 +229,19 @@ class Wrappers:
         LIVING.discard(self)
         while self._gates:
             self._gates.pop().leave(self)
+
+
+def _during_broadcast(wrapper: Any, context: AbstractContextManager[None]) -> None:
+    """Enter a context now, and leave it after the wrapper's constructor has broadcast the weights of rank 0."""
+    stack, rest = ExitStack(), wrapper._ddp_init_helper
+    stack.enter_context(context)
+
+    def helper(*arguments: Any) -> None:
+        vars(wrapper).pop("_ddp_init_helper", None)
+        stack.close()
+        rest(*arguments)
+
+    wrapper._ddp_init_helper = helper
 
 
 def keeps_statistics(module: nn.Module) -> bool:

@@ -86,19 +86,35 @@ def test_a_wrapper_can_be_copied_saved_and_compiled():
 
 
 @on_ranks(2)
-def test_gradients_that_something_else_averages_are_reported_and_then_refused():
+def test_gradients_that_something_else_averages_are_refused():
     ddp = DistributedDataParallel(network())
     gc.freeze()
     try:
         _, optimizer = wrapped("diloco", ddp.module)
     finally:
         gc.unfreeze()
-    with pytest.warns(UserWarning, match="the same gradient in step 1,"):
-        train(ddp, optimizer, 9)
-    with pytest.raises(LoopError, match="the same gradient in step 10,"):
+    with pytest.raises(LoopError, match="averaged the gradients of step 1 "):
         train(ddp, optimizer, 1)
-    _, optimizer = wrapped("diloco", hidden := DistributedDataParallel(network()))
-    train(hidden, optimizer, 10, ranks=[0])  # the same data are no error
+
+    model, optimizer = wrapped("diloco")
+    for step in range(9):  # the same data, and a script that communicates for other reasons
+        train(model, optimizer, [step], ranks=[0])
+        dist.barrier()
+    loss_of(model, 9).backward()
+    for each in model.parameters():
+        dist.all_reduce(each.grad)
+    with pytest.raises(LoopError, match="averaged the gradients of step 10 "):
+        optimizer.step()
+
+
+@on_ranks(2)
+def test_a_wrapper_that_is_made_after_resuming_leaves_each_worker_its_weights():
+    (model, optimizer), (resumed, other) = (wrapped("diloco", network(nn.BatchNorm1d(9))) for _ in range(2))
+    train(model, optimizer, 5)
+    other.load_state_dict(stored(optimizer.state_dict()))
+    ddp = DistributedDataParallel(resumed)
+    assert torch.equal(train(ddp, other, range(5, 9)), train(model, optimizer, range(5, 9)))
+    assert torch.equal(resumed[1].running_mean, model[1].running_mean)
 
 
 def ignoring(*names):
