@@ -113,7 +113,7 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         _warn(
             stepper,
             "some workers continue from another worker's state, so the run differs slightly from an uninterrupted one. "
-            f"To {goal}, save state_dict(all_ranks=True) and keep the number of workers",
+            f"To {goal}, use save() or state_dict(all_ranks=True), and keep the number of workers",
         )
         # The memory of these methods describes a worker's neighbours, so it would be wrong on another worker.
         boundary = Boundary(None if method.declares("needs_every_message") else boundary.state, None, boundary.steps)
