@@ -4,12 +4,15 @@
 
 Two gloo processes hold both loops. The loops take turns of a few steps, in changing order, so both see the same machine
 load. Each pair of turns gives one ratio. The script also checks that both loops compute the same weights.
+
+With --checks, the other loop is DistributedOptimizer without its checks for changed parameters, NaN and drift.
 """
 
 import argparse
 import statistics
 import time
 from collections.abc import Callable
+from typing import Any, cast
 
 import torch
 import torch.distributed as dist
@@ -83,6 +86,12 @@ class Loop:
         else:
             self.communicate = (bare_diloco if method == "diloco" else bare_sgp)(self.model)
 
+    def switch_off_checks(self) -> None:
+        steps = cast("Any", self.optimizer)._steps
+        steps._audit = None
+        steps.roster.check = steps.stepper.worker.nans.look = steps.stepper._look_for_nans = lambda *_: None
+        steps.stepper._hooks[-1].remove()
+
     def seconds(self, steps: int) -> float:
         dist.barrier()
         start = time.perf_counter()
@@ -96,9 +105,11 @@ class Loop:
         return float(slowest)
 
 
-def measure(name: str, method: str, seconds: float) -> list[tuple[float, float]]:
-    """Return our time per step and the hand-written loop's, for each pair of turns."""
-    loops = Loop(name, method, is_ours=True), Loop(name, method, is_ours=False)
+def measure(name: str, method: str, seconds: float, checks: bool = False) -> list[tuple[float, float]]:
+    """Return our time per step and the other loop's, for each pair of turns."""
+    loops = Loop(name, method, is_ours=True), Loop(name, method, is_ours=checks)
+    if checks:
+        loops[1].switch_off_checks()
     steps = PERIOD if method == "diloco" or name == "lenet" else 2
     for loop in loops:
         loop.seconds(PERIOD)
@@ -116,15 +127,16 @@ def main() -> None:
     parser.add_argument("--model", nargs="+", choices=MODELS, default=[*MODELS])
     parser.add_argument("--method", nargs="+", choices=methods, default=methods)
     parser.add_argument("--seconds", type=float, default=30, help="for each model and method")
+    parser.add_argument("--checks", action="store_true", help="measure what the checks cost")
     arguments = parser.parse_args()
     for name in arguments.model:
         for method in arguments.method:
-            pairs = run_in_group(measure, 2, name, method, arguments.seconds)[0]
+            pairs = run_in_group(measure, 2, name, method, arguments.seconds, arguments.checks)[0]
             low, median, high = statistics.quantiles(ours / theirs for ours, theirs in pairs)
             step_ms = 1e3 * statistics.median(theirs for _, theirs in pairs)
             print(
                 f"{name:9} {method:10} median ratio {median:.3f} (quartiles {low:.3f} to {high:.3f}, "
-                f"{len(pairs)} pairs; a hand-written step takes {step_ms:.1f} ms)",
+                f"{len(pairs)} pairs; a step of the other loop takes {step_ms:.1f} ms)",
                 flush=True,
             )
 

@@ -47,7 +47,7 @@ def prepare(accelerator: Accelerator, *objects: Any, method: str | Algorithm = "
 
 
 def save_model(accelerator: Accelerator, *args: Any, **kwargs: Any) -> Any:
-    with all_averaged(_optimizers(accelerator)):
+    with all_averaged(_optimizers(accelerator), call="save_model()"):
         return type(accelerator).save_model(accelerator, *args, **kwargs)
 
 
@@ -59,7 +59,8 @@ def save_state(accelerator: Accelerator, *args: Any, **kwargs: Any) -> Any:
                 optimizers[0], Path(folder), {"optimizers": states, "scaler": scaler and scaler.state_dict()}
             )
 
-    with all_averaged(_optimizers(accelerator)), accelerator.register_save_state_pre_hook(save_own):
+    averaged = all_averaged(_optimizers(accelerator), call="save_state()")
+    with averaged, accelerator.register_save_state_pre_hook(save_own):
         return type(accelerator).save_state(accelerator, *args, **kwargs)
 
 

@@ -9,6 +9,7 @@ import uuid
 from collections.abc import Mapping
 from contextlib import ExitStack
 from copy import deepcopy
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -53,6 +54,12 @@ class DistributedStrategy(DDPStrategy):
         self.optimizers = [*self._hooks.optimizers]
         callbacks: list[Callback] = trainer.callbacks  # type: ignore[attr-defined]
         callbacks[:] = [self._hooks, *(each for each in callbacks if each is not self._hooks)]
+        vars(trainer)["save_checkpoint"] = partial(self._save_the_average, trainer)
+
+    def _save_the_average(self, trainer: Trainer, *args: Any, **kwargs: Any) -> None:
+        """Callbacks may put their own weights into a checkpoint, so they too must see the average."""
+        with all_averaged(self._hooks.optimizers, *_copies(trainer), call="save_checkpoint()"):
+            type(trainer).save_checkpoint(trainer, *args, **kwargs)
 
     def on_validation_end(self) -> None:
         self._hooks.averaging.close()  # after all callbacks and the module
@@ -118,8 +125,15 @@ class _Hooks(Callback):
 
     def on_validation_start(self, trainer: Trainer, pl_module: LightningModule) -> None:
         if trainer.state.fn == "fit":
-            self.averaging = all_averaged(self.optimizers)
+            self.averaging = all_averaged(self.optimizers, *_copies(trainer))
 
     def on_train_end(self, trainer: Trainer, pl_module: LightningModule) -> None:
         for optimizer in self.optimizers:
-            optimizer.finish()
+            optimizer.finish(*_copies(trainer))
+
+
+def _copies(trainer: Trainer) -> list[torch.nn.Module]:
+    """Return the models that callbacks keep, as EMA and SWA do."""
+    callbacks: list[Callback] = trainer.callbacks  # type: ignore[attr-defined]
+    modules = (each for callback in callbacks for each in vars(callback).values() if isinstance(each, torch.nn.Module))
+    return [each for each in modules if any(True for _ in each.parameters())]

@@ -18,9 +18,11 @@ def trained_by(optimizer: Optimizer, modules: Iterable[nn.Module]) -> nn.Module 
     return parts[0] if len(parts) == 1 else parts
 
 
-def all_averaged(optimizers: Iterable[DistributedOptimizer]) -> ExitStack:
-    """Enter `averaged()` of each optimizer. Closing the result leaves them all."""
+def all_averaged(optimizers: Iterable[DistributedOptimizer], *copies: nn.Module, call: str = "") -> ExitStack:
+    """Enter `averaged()` of each optimizer. Closing the result leaves them all. Errors name the user's `call`."""
     with ExitStack() as stack:
-        for optimizer in optimizers:
-            stack.enter_context(optimizer.averaged())
+        for number, optimizer in enumerate(optimizers):
+            if call and not optimizer._stepper.is_closed:
+                optimizer._stepper.watch.meet(call)
+            stack.enter_context(optimizer.averaged(*copies if number == 0 else ()))
         return stack.pop_all()

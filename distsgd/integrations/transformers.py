@@ -55,9 +55,12 @@ class Distribution(TrainerCallback):
             # There is no hook before loading, and on_save comes after the older checkpoints are deleted.
             "_save_optimizer_and_scheduler": self._save,
             "_load_optimizer_and_scheduler": self._load,
+            "_load_best_model": self._load_best_model,
         }.items():
             original = getattr(trainer, name)
             setattr(trainer, name, wraps(original)(partial(around, original)))
+        handler = trainer.callback_handler  # some callbacks save the model by themselves
+        handler.on_save = partial(self._on_the_average, handler.on_save)
 
     def on_train_begin(self, *_: Any, **__: Any) -> None:
         if self._scaler_state and (scaler := self.trainer.accelerator.scaler):  # Trainer has loaded that of rank 0
@@ -83,6 +86,11 @@ class Distribution(TrainerCallback):
     def _on_the_average(self, call: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         with nullcontext() if self.optimizer is None else self.optimizer.averaged():
             return call(*args, **kwargs)
+
+    def _load_best_model(self, load: Callable[[], None]) -> None:
+        if self.optimizer is not None:
+            self.optimizer._stepper.has_told_of_saving = True  # peft reads the state_dict in order to load one
+        load()
 
     def _save(self, save: Callable[[str], None], output_dir: str) -> None:
         assert self.optimizer is not None

@@ -1,17 +1,19 @@
 """Puts the average of all workers' models into the user's model, and takes it out again."""
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
 
 import torch
-from torch import Tensor
+from torch import Tensor, nn
 
 from distsgd.algorithms.worker import Vector
-from distsgd.own_loop.comparing import Entry, Kind, differing, has_drifted
+from distsgd.errors import require
+from distsgd.own_loop.comparing import Entry, Kind, differing, has_drifted, unequal
 from distsgd.own_loop.flat_model import FlatModel, is_sharded, local, reshard
 from distsgd.own_loop.stepper import Stepper
 
 BATCH = 2**22  # small tensors are averaged together, up to so many numbers
+Copy = nn.Module | Iterable[Tensor]  # of the model, such as its moving average
 
 
 class Weights(NamedTuple):
@@ -50,6 +52,30 @@ def average(stepper: Stepper) -> Weights:
         merged = dict(_merged(stepper, differing(stepper)))
     names = [name for name, _, _ in flat.buffers()]
     return Weights(x, [merged.pop(name, own) for name, own in zip(names, statistics, strict=True)], merged)
+
+
+def average_copies(stepper: Stepper, copies: Sequence[Copy]) -> list[tuple[Tensor, Tensor]]:
+    """Put the workers' mean into these objects, and return the changed tensors with their old values.
+
+    All processes must call this.
+    """
+    tensors: list[Any] = []
+    for each in copies:
+        is_list = isinstance(each, Iterable) and not isinstance(each, nn.Module | Tensor)
+        tensors += (*each.parameters(), *each.buffers()) if isinstance(each, nn.Module) else each if is_list else [None]
+    require(all(map(torch.is_tensor, tensors)), "copies", ..., "must be modules or lists of tensors")
+    if not tensors:
+        return []
+    own = {*stepper.flat.model.parameters(), *stepper.flat.model.buffers()}  # a moving average may hold the model
+    named = {str(number): each for number, each in enumerate(dict.fromkeys(tensors)) if each not in own}
+    with stepper.watch:
+        entries = unequal(stepper, [Entry(name, Kind.FROZEN, each) for name, each in named.items()])
+        require(all(each.kind is Kind.FROZEN for each in entries), "copies", ..., "have other shapes on other ranks")
+        changed = []
+        for name, mean in _merged(stepper, entries):
+            changed.append((tensor := local(named[name]), tensor.clone()))
+            tensor.copy_(mean)
+    return changed
 
 
 def _merged(stepper: Stepper, entries: Sequence[Entry]) -> Iterator[tuple[str, Tensor]]:

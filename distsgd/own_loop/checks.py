@@ -12,6 +12,8 @@ from torch import Tensor, nn
 from torch.optim import Optimizer
 
 from distsgd.errors import ConfigError, require
+from distsgd.own_loop.fingerprints import checksum as checksum  # its released place
+from distsgd.own_loop.fingerprints import fingerprint
 from distsgd.own_loop.flat_model import FlatModel, is_sharded, local
 from distsgd.own_loop.inner import communicating, with_own_weights
 from distsgd.own_loop.layout import Layout
@@ -19,8 +21,6 @@ from distsgd.own_loop.method import Method
 from distsgd.own_loop.parameters import overlapping
 from distsgd.own_loop.probe import Behaviour
 from distsgd.runner.configuration.method import momentum_problem
-
-ROW = 1024  # a fingerprint sums rows and columns of so many words
 
 
 def check_arguments(optimizers: Sequence[Any], model: Any, steps_per_epoch: Any, seed: Any, timeout_s: Any) -> None:
@@ -173,24 +173,6 @@ def describe(parameters: Sequence[Tensor]) -> str:
     """Describe a model's size and shapes in a few words."""
     shapes = zlib.crc32(repr([(tuple(each.shape), each.dtype) for each in parameters]).encode())
     return f"{sum(each.numel() for each in parameters):,} trained parameters (checksum of their shapes: {shapes:08x})"
-
-
-def checksum(tensor: Tensor) -> int:
-    return zlib.crc32(tensor.cpu().contiguous().view(-1).view(torch.uint8).numpy().data)
-
-
-def fingerprint(tensor: Tensor) -> int:
-    """Return a checksum of a tensor's bits. A large one is summed by rows and columns on its own device first."""
-    if tensor.is_meta or nn.parameter.is_lazy(tensor) or not tensor.numel():
-        return 0
-    tensor = tensor.dequantize() if tensor.is_quantized else tensor
-    tensor = tensor if tensor.layout == torch.strided else tensor.to_dense()
-    octets = tensor.reshape(-1).contiguous().view(torch.uint8)
-    if (whole := len(octets) // (4 * ROW) * 4 * ROW) == 0:
-        return checksum(octets)
-    words = (octets.clone() if octets.storage_offset() % 4 else octets)[:whole].view(torch.int32).view(-1, ROW)
-    sums = [words.sum(dim, dtype=torch.int32).view(torch.uint8) for dim in (0, 1)]
-    return checksum(torch.cat([*sums, octets[whole:]]))
 
 
 def workers_differ(flat: FlatModel, layout: Layout) -> bool:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from torch import Tensor, nn
 from torch.utils._pytree import tree_leaves
 
-from distsgd.own_loop.checks import fingerprint
+from distsgd.own_loop.fingerprints import fingerprint
 from distsgd.own_loop.flat_model import is_sharded, local, reshard
 from distsgd.own_loop.stepper import Stepper
 from distsgd.own_loop.wrappers import LIVING, keeps_statistics
@@ -49,7 +49,14 @@ class Entry(NamedTuple):
 def differing(stepper: Stepper) -> list[Entry]:
     """Return the entries outside the method's vector that differ between workers. All processes must call this."""
     reshard(stepper.flat.model)
-    entries, worker = [*_entries(stepper)], stepper.worker
+    found = unequal(stepper, [*_entries(stepper)])
+    _warn(stepper, found)
+    return found
+
+
+def unequal(stepper: Stepper, entries: Sequence[Entry]) -> list[Entry]:
+    """Return those entries that differ between workers. All processes must call this."""
+    worker = stepper.worker
     tables = worker.tables({entry.name: _checksums(entry.value) for entry in entries})
     found = []
     for entry in entries:
@@ -59,14 +66,12 @@ def differing(stepper: Stepper) -> list[Entry]:
             has_equal_shapes = len({row and row[0] for row in rows.values()}) == 1
             found.append(entry if has_equal_shapes else entry._replace(kind=Kind.UNEQUAL))
     only_theirs = {name for table in tables.values() for name in table} - {entry.name for entry in entries}
-    found += [Entry(name, Kind.UNEQUAL, None) for name in sorted(only_theirs)]
-    _warn(stepper, found)
-    return found
+    return found + [Entry(name, Kind.UNEQUAL, None) for name in sorted(only_theirs)]
 
 
 def _entries(stepper: Stepper) -> Iterator[Entry]:
     flat, reduction = stepper.flat, stepper.reduction
-    broadcast = {id(getattr(*place)) for place in reduction.shared_buffers} if reduction.spans_all else set()
+    broadcast = {*map(id, reduction.buffers.tensors)} if reduction.spans_all else set()
     for name, module, buffer in flat.buffers():
         kind = (
             Kind.STATISTIC if keeps_statistics(module) else Kind.BROADCAST if id(buffer) in broadcast else Kind.BUFFER

@@ -10,6 +10,7 @@ from torch import Tensor, optim
 
 from distsgd.algorithms.worker import Vector
 from distsgd.errors import ConfigError
+from distsgd.own_loop.closures import Closure
 from distsgd.own_loop.flat_model import FlatModel
 from distsgd.own_loop.probe import Behaviour, holds_a_copy, update_masters
 from distsgd.own_loop.traffic import foreign_collectives
@@ -51,7 +52,7 @@ class Inner:
         self.optimizers, self.flat, self.in_place, self.stay_inside = optimizers, flat, in_place, stay_inside
         self.behaviours = behaviours or [Behaviour() for _ in optimizers]
         self.calls_closure = any(each.calls_closure for each in self.behaviours)
-        self.closure: Callable[[], Any] | None = None  # what the optimizers get in this step
+        self.closure: Closure | None = None  # of this step
         self.descents = self._taken = 0
         self._steps = [*map(quick_step, optimizers)]  # the profiler and global hooks already see the outer step
         self._own: tuple[Vector, int] | None = None  # the vector that equals the parameters' `.grad`, and its version
@@ -106,7 +107,9 @@ class Inner:
             group[key] = type(value)(0)
         self._taken += 1
         for optimizer, step, behaviour in zip(self.optimizers, self._steps, self.behaviours, strict=True):
-            closure = (self.closure,) if self.closure is not None and behaviour.takes_closure else ()
+            closure = []
+            if self.closure is not None and behaviour.takes_closure:
+                closure.append(self.closure.again if behaviour.calls_closure else self.closure.replay_for(optimizer))
             if self._taken <= WATCHED_STEPS and self.stay_inside is not None and not behaviour.is_known:
                 self._watched_step(optimizer, partial(step, *closure), self.stay_inside)
             else:

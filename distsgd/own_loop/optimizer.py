@@ -17,7 +17,7 @@ from distsgd.algorithms.topology import Topology
 from distsgd.algorithms.worker import Algorithm
 from distsgd.errors import LoopError, require
 from distsgd.own_loop import checkpoints, checks, passing_on, saving, wrappers
-from distsgd.own_loop.averaging import Weights, average
+from distsgd.own_loop.averaging import Copy, Weights, average, average_copies
 from distsgd.own_loop.elastic import checks as elastic_checks
 from distsgd.own_loop.elastic.handover import Stateful
 from distsgd.own_loop.elastic.membership import Membership
@@ -96,7 +96,7 @@ class DistributedOptimizer(Optimizer):
         same: dict[str, object] = {"method": built.description, "model": checks.describe(parameters), "seed": seed}
         same["steps_per_epoch"] = steps_per_epoch if built.synchronous else None
         checks.check_agreement(layout, **same)
-        behaviours = [behaviour_of(each, layout.row, first.device) for each in self.optimizers]
+        behaviours = layout.gather([behaviour_of(each, layout.row, first.device) for each in self.optimizers])[0]
         for each, behaviour in zip(self.optimizers, behaviours, strict=True):
             checks.check_behaviour(built, each, behaviour)
         has_copy = any(b.undoes_moves and holds_a_copy(o) for o, b in zip(self.optimizers, behaviours, strict=True))
@@ -133,7 +133,8 @@ class DistributedOptimizer(Optimizer):
 
     @property
     def param_groups(self) -> list[dict[str, Any]]:
-        return [group for optimizer in self.optimizers for group in optimizer.param_groups]
+        groups = [optimizer.param_groups for optimizer in self.optimizers]
+        return groups[0] if len(groups) == 1 else [group for each in groups for group in each]
 
     @param_groups.setter
     def param_groups(self, groups: Sequence[dict[str, Any]]) -> None:
@@ -165,6 +166,14 @@ class DistributedOptimizer(Optimizer):
                 self._hidden[0].x.copy_(self._stepper.flat.read())
 
             return switch
+
+        def __setattr__(self, name: str, value: Any) -> None:
+            is_ours = "_steps" not in vars(self) or name in vars(self) or hasattr(type(self), name)
+            owners = [] if is_ours else passing_on.owners(self.optimizers, name)
+            for owner in owners:
+                setattr(owner, name, value)
+            if not owners:
+                super().__setattr__(name, value)
 
     @property
     def _step_supports_amp_scaling(self) -> bool:
@@ -237,8 +246,24 @@ class DistributedOptimizer(Optimizer):
             reduction.accumulates = before
 
     @contextmanager
-    def averaged(self) -> Iterator[None]:
-        """Make the model the average of all workers' models, to evaluate or save it. All processes must enter."""
+    def averaged(self, *copies: Copy) -> Iterator[None]:
+        """Make the model the average of all workers' models, to evaluate or save it. All processes must enter.
+
+        `copies` of the model are averaged too, such as a moving average. Each is a module or a list of tensors.
+        """
+        stepper = self._stepper
+        with self._averaged_model():
+            with plain_arithmetic(stepper.flat.device):
+                changed = [] if stepper.is_closed else average_copies(stepper, copies)
+            try:
+                yield
+            finally:
+                with plain_arithmetic(stepper.flat.device):
+                    for tensor, own in changed:
+                        tensor.copy_(own)
+
+    @contextmanager
+    def _averaged_model(self) -> Iterator[None]:
         stepper, flat = self._stepper, self._stepper.flat
         if stepper.worker.is_over or self._hidden:  # it is the average already
             yield
@@ -257,14 +282,18 @@ class DistributedOptimizer(Optimizer):
             with plain_arithmetic(flat.device), stepper.turn:
                 self._hidden.pop().put_into(flat)
 
-    def finish(self) -> None:
-        """End the training: complete the method's last block, and leave the average in every worker's model."""
+    def finish(self, *copies: Copy) -> None:
+        """End the training: complete the method's last block, and leave the average in every worker's model.
+
+        `copies` of the model get their average too, as in `averaged()`.
+        """
         if self._stepper.worker.is_over:
             self._stepper.close()
             return
         stepper = self._training("finish()")
         if self._membership:
             with plain_arithmetic(stepper.flat.device), stepper.watch:
+                average_copies(stepper, copies)
                 self._membership.finish()
             stepper.close()
             return
@@ -280,6 +309,7 @@ class DistributedOptimizer(Optimizer):
             stepper.finish()
             (loaded or average(stepper)).put_into(stepper.flat)
             stepper.inner.update_masters()
+            average_copies(stepper, copies)
         stepper.iterate = None
         with stepper.watch:
             stepper.worker.mesh.barrier()  # rank 0 may hold the store that the others read

@@ -11,10 +11,14 @@ from distsgd.errors import LoopError
 OURS = ("optimizer", "optimizers", "found_inf", "grad_scale")  # frameworks and GradScaler look for these on the wrapper
 
 
+def owners(optimizers: Sequence[Optimizer], name: str) -> list[Optimizer]:
+    is_public = not name.startswith("_") and name not in OURS
+    return [each for each in optimizers if is_public and hasattr(each, name)]
+
+
 def attribute(optimizers: Sequence[Optimizer], name: str) -> Any:
     """Return an attribute of the inner optimizers. A method, such as `train`, is called on all that have it."""
-    is_public = not name.startswith("_") and name not in OURS
-    if not (found := [getattr(each, name) for each in optimizers if is_public and hasattr(each, name)]):
+    if not (found := [getattr(each, name) for each in owners(optimizers, name)]):
         raise AttributeError(f"'DistributedOptimizer' object has no attribute {name!r}")
     if not callable(found[0]):
         return found[0]

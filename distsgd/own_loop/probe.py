@@ -12,21 +12,22 @@ import random
 import warnings
 from collections import OrderedDict
 from collections.abc import Collection, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from types import FunctionType, MethodType
 from typing import Any
 
+import numpy as np
 import torch
 from torch import Tensor
 from torch.optim import Optimizer
 
 from distsgd.own_loop.flat_model import local
-from distsgd.own_loop.traffic import foreign_collectives
+from distsgd.own_loop.traffic import Silence
 from distsgd.runner.torch_shortcuts import is_torchs
 
 CORNER = 8  # the twin's tensors have at most this length in each dimension
-STEPS = 12  # enough to see a copy pull the weights back: Lookahead does so every 5 or 6 steps
+STEPS, PATIENCE = 12, 5  # a twin with a copy gets 5 times as many steps, because Lookahead uses it only now and then
 LR, MOVE = 1e-4, 0.25  # the twin's own steps are small against the move
 CONSTANTS = (type(None), int, float, complex, str, bytes, type, enum.Enum, torch.dtype, torch.device, torch.Size)
 
@@ -42,31 +43,39 @@ class Behaviour:
 
 
 def behaviour_of(optimizer: Optimizer, worker: Collection[int], device: torch.device) -> Behaviour:
-    """All processes must call this, because the twin may communicate. `worker` holds the ranks of this worker."""
+    """Try an optimizer's twin. `worker` holds the ranks of this worker."""
     found = Behaviour(is_known=is_torchs(optimizer))
     if found.is_known:
         return found
-    found.takes_closure = _takes_closure(optimizer)
-    before, python_random = foreign_collectives(worker), random.getstate()
-    with (
-        suppress(Exception),  # the twin of an unusual optimizer may fail in any way
-        warnings.catch_warnings(action="ignore"),
-        torch.random.fork_rng([device] if device.type == "cuda" else []),
-        torch.compiler.set_stance("force_eager"),
-    ):
+    found.takes_closure, silence = _takes_closure(optimizer), Silence(worker)
+    with suppress(Exception), _without_traces(device):  # the twin of an unusual optimizer may fail in any way
         twin = Twin(optimizer)
-        twin.step()
+        with silence:
+            twin.run(2)
         found.calls_closure = twin.calls_closure
-        if foreign_collectives(worker) == before:
-            twin.run()  # some make their copy late, or begin with steps that do nothing
-            enough = 0.9 if holds_a_copy(twin.optimizer) else 0.2  # a constraint may take back a part too
-            if twin.kept_share_of_a_move(()) < enough:
-                found.master_keys = twin.master_keys()
-                found.undoes_moves = twin.kept_share_of_a_move(found.master_keys) < enough
-            found.is_known = True
-    random.setstate(python_random)
-    found.communicates = foreign_collectives(worker) != before
+        twin.run(STEPS)  # some make their copy late, or begin with steps that do nothing
+        if twin.undoes_a_move(()):
+            found.master_keys = tuple(sorted(twin.master_keys))
+            found.undoes_moves = not found.master_keys or twin.undoes_a_move(found.master_keys)
+        found.is_known = True
+    found.communicates = silence.was_broken
     return found
+
+
+@contextmanager
+def _without_traces(device: torch.device) -> Iterator[None]:
+    """Leave no warning, no compiled code, and all random generators as they were."""
+    pythons, numpys = random.getstate(), np.random.get_state()
+    try:
+        with (
+            warnings.catch_warnings(action="ignore"),
+            torch.random.fork_rng([device] if device.type == "cuda" else []),
+            torch.compiler.set_stance("force_eager"),
+        ):
+            yield
+    finally:
+        random.setstate(pythons)
+        np.random.set_state(numpys)
 
 
 def _takes_closure(optimizer: Optimizer) -> bool:
@@ -83,14 +92,16 @@ def update_masters(optimizer: Optimizer, keys: Collection[str]) -> None:
 
 
 def holds_a_copy(optimizer: Optimizer) -> bool:
-    """Return whether the optimizer keeps a tensor that is close to its largest parameter, or to all in one vector."""
+    """Return whether the optimizer keeps a tensor that is close to a parameter, or to all of them in one vector."""
     parameters = [each for group in optimizer.param_groups for each in group["params"] if each.requires_grad]
-    largest, total = max(parameters, key=Tensor.numel), sum(local(each).numel() for each in parameters)
-    for tensor in map(local, _tensors_in(optimizer, {*map(id, parameters)})):
-        weights = local(largest if tensor.numel() == local(largest).numel() else parameters[0])
-        if tensor.is_floating_point() and tensor.numel() in (local(largest).numel(), total):
+    seen, total = {*map(id, parameters)}, sum(local(each).numel() for each in parameters)
+    pairs = [(x, each) for each in parameters for x in _tensors_in(optimizer.state.get(each), seen)]
+    largest = max(parameters, key=Tensor.numel)
+    pairs += [(x, parameters[0] if x.numel() == total else largest) for x in _tensors_in(optimizer, seen)]
+    for tensor, weights in ((local(x), local(each)) for x, each in pairs):
+        if tensor.is_floating_point() and tensor.numel() in (weights.numel(), total):
             theirs, ours = (each.flatten()[: min(1024, weights.numel())].cpu().double() for each in (tensor, weights))
-            if (theirs - ours).norm() < ours.norm() / 2:
+            if len(ours) > 1 and (theirs - ours).norm() < ours.norm() / 2:
                 return True
     return False
 
@@ -112,10 +123,13 @@ class Twin:
     def __init__(self, optimizer: Optimizer) -> None:
         self.optimizer: Optimizer = _shrunk(optimizer, {})
         self.calls_closure = False
+        self._is_master: dict[str, bool] = {}
         groups = self.optimizer.param_groups
         self.parameters: list[Tensor] = [each for group in groups for each in group["params"] if each.requires_grad]
         self._idle = [torch.arange(each.numel(), device=each.device).view_as(each) % 2 == 1 for each in self.parameters]
+        counters = {key: x for key, x in self.optimizer.defaults.items() if type(x) in (int, float) and x == 0}
         for group in groups:
+            group.update(counters)  # a schedule-free optimizer pulls less and less towards its copy
             if group.get("lr") is not None:
                 group["lr"] = group["lr"] * 0 + LR  # it may be a tensor
             if "weight_decay" in group:
@@ -134,9 +148,13 @@ class Twin:
         self._backward()
         self.optimizer.step(*[closure] * _takes_closure(self.optimizer))  # type: ignore[arg-type]
 
-    def run(self) -> None:
-        for _ in range(STEPS):
+    def run(self, steps: int) -> None:
+        for _ in range(steps):
             self.step()
+            for weights in self.parameters:
+                for key, value in self.optimizer.state.get(weights, {}).items():
+                    if self._is_master.setdefault(key, True):
+                        self._is_master[key] = isinstance(value, Tensor) and torch.equal(value.to(weights), weights)
 
     def _backward(self) -> Tensor:
         for parameter, idle in zip(self.parameters, self._idle, strict=True):
@@ -146,22 +164,28 @@ class Twin:
     def _weights(self) -> Tensor:
         return torch.cat([each.detach().flatten() for each in self.parameters])
 
-    def master_keys(self) -> tuple[str, ...]:
-        def is_master(value: object, weights: Tensor) -> bool:
-            return isinstance(value, Tensor) and torch.equal(value.to(weights.dtype), weights)
+    @property
+    def master_keys(self) -> set[str]:
+        """The entries of the state that have equalled the weights after every step."""
+        return {key for key, is_master in self._is_master.items() if is_master}
 
-        entries = [(key, value, each) for each in self.parameters for key, value in self.optimizer.state[each].items()]
-        return tuple({key for key, *_ in entries} - {key for key, *pair in entries if not is_master(*pair)})
-
-    def kept_share_of_a_move(self, master_keys: Collection[str]) -> float:
-        """Move the weights as an average would, and return how much of that is left some steps later."""
-        start = self._weights()
+    def undoes_a_move(self, master_keys: Collection[str]) -> bool:
+        """Move the weights as an average would, and see how much of that is left some steps later."""
+        has_copy, starts = holds_a_copy(self.optimizer), self._idle_weights()
         for parameter, idle in zip(self.parameters, self._idle, strict=True):
             parameter.detach().add_(idle, alpha=MOVE)
+        moved = self._idle_weights()
         update_masters(self.optimizer, master_keys)
-        self.run()
-        moved = (self._weights() - start)[torch.cat([*map(torch.flatten, self._idle)])]
-        return float(moved.real.float().mean()) / MOVE
+        for _ in range(PATIENCE if has_copy else 1):
+            self.run(STEPS)
+            kept = (self._idle_weights() - starts) / (moved - starts)
+            if kept.min() < 0.98 if has_copy else kept.mean() < 0.2:  # a constraint may take back a part too
+                return True
+        return False
+
+    def _idle_weights(self) -> Tensor:
+        pairs = zip(self.parameters, self._idle, strict=True)
+        return torch.stack([each.detach()[idle].real.double().mean() for each, idle in pairs if each.numel() > 1])
 
 
 def _shrunk(value: Any, made: dict[int, Any]) -> Any:

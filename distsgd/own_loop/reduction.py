@@ -13,6 +13,7 @@ from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.algorithms.worker import Group
 from distsgd.errors import ConfigError, LoopError
+from distsgd.own_loop.buffers import SharedBuffers
 from distsgd.own_loop.flat_model import NEW_OPTIMIZER, is_sharded, local
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.uneven import Event
@@ -134,13 +135,13 @@ class Reduction:
         self._hooks: list[Any] = []
         self._ready: dict[int, None] | None = None  # the parameters with a gradient, while a reduction is running
         self._mean: tuple[Tensor | None, int] = None, 0  # one averaged gradient, and its version
-        self._buffers: list[tuple[nn.Module, str]] | None = None
-        self._buffers_are_due = False
-        wrappers.on_change, wrappers.before_forward = self._follow_wrappers, self.share_buffers
+        self.buffers = SharedBuffers(wrappers.shared_buffers if self.replaces_ddp else list)
+        self.means = self.broadcasts = 0  # in this step
+        wrappers.on_change, wrappers.before_forward = self._follow_wrappers, self._before_forward
 
     def expect(self, group: Group | None) -> None:
         """Prepare to average the next gradient over these workers."""
-        self.is_done, self._mean = False, (None, 0)
+        self.is_done, self._mean, self.means, self.broadcasts = False, (None, 0), 0, 0
         workers = (self.layout.worker,) if group is None else group.ranks
         if workers != self._workers or (self._reducer is None and self._is_needed):
             self._prepare(workers)
@@ -161,7 +162,7 @@ class Reduction:
         return [*self._own, *(self.wrappers.strays() if self.replaces_ddp else ())]
 
     def _follow_wrappers(self) -> None:
-        self._buffers = None
+        self.buffers.forget()
         is_same = [*map(id, self._with_strays())] == [*map(id, self.parameters)]
         if self._workers and (not is_same or (self._reducer is None and self._is_needed)):
             self._prepare(self._workers)
@@ -189,23 +190,25 @@ class Reduction:
         return len(self._workers) == self.layout.workers
 
     @property
+    def together(self) -> list[int]:
+        """The ranks whose gradients are averaged with this one's, also by the script's DDP or FSDP2."""
+        return [rank for worker in self._workers for rank in self.layout.rows[worker]]
+
+    @property
     def was_edited(self) -> bool:
         """Whether the script has changed the mean, for example by clipping."""
         return version(self._mean[0]) != self._mean[1]
 
-    @property
-    def shared_buffers(self) -> list[tuple[nn.Module, str]]:
-        if self._buffers is None:
-            self._buffers = self.wrappers.shared_buffers() if self.replaces_ddp else []
-        return self._buffers
+    def _before_forward(self, has_grad: bool, is_training: bool, is_synced: bool) -> None:
+        is_synced &= not self.accumulates
+        if not self.is_paused and self.buffers.is_sent_before_forward(has_grad, is_training, is_synced):
+            self.share_buffers()
 
     def share_buffers(self) -> None:
-        """Give all processes the first one's buffers, as DDP does in the forward pass after each mean."""
-        if not self._buffers_are_due or self.is_paused:
+        """Give all processes the first one's buffers."""
+        if not self._is_needed or not (buffers := [each.data for each in self.buffers.tensors]):
             return
-        self._buffers_are_due = False
-        if not self._is_needed or not (buffers := [getattr(*place).data for place in self.shared_buffers]):
-            return
+        self.broadcasts += 1
         with self.watch:
             source = self.wrappers.announce(Event.BUFFERS)
             source = source if source in self.ranks else self.ranks[0]
@@ -226,7 +229,7 @@ class Reduction:
         if not self.first_order and parameter.grad is not None and parameter.grad.is_sparse:
             raise ConfigError("model", ..., "has sparse gradients, which cannot be averaged here", "use sparse=False")
         if index in self._ready and not self.sharded:  # DDP takes each gradient only once
-            raise LoopError(f"{INTERRUPTED} (if there was no exception, checkpoint with use_reentrant=False)")
+            raise LoopError(f"a parameter got a second gradient; checkpoint with use_reentrant=False. Or {INTERRUPTED}")
         self._ready[index] = None
         self._reducer.add(parameter)
 
@@ -252,7 +255,7 @@ class Reduction:
                 self._leave_without_gradient(unused)
         self._count_bytes()
         self.first_order = self.first_order or [*ready]
-        self._ready, self.is_done, self._buffers_are_due = None, True, True
+        self._ready, self.is_done, self.means = None, True, self.means + 1
         self._mean = (mean := self.parameters[0].grad), version(mean)
 
     def _leave_without_gradient(self, unused: list[bool]) -> None:
@@ -272,11 +275,12 @@ class Reduction:
     def complete(self) -> bool:
         """Average the gradients now, unless the last backward pass did. Return whether that was necessary."""
         if is_due := self.is_due:
+            if not self.broadcasts:  # this process may have had no forward pass
+                self._before_forward(True, any(gate.wrapper.training for gate in self.wrappers.gates), True)
             self.average_now()
         return is_due
 
     def average_now(self) -> None:
-        self.share_buffers()  # if this process has had no forward pass
         self._begin()
         self._end()
 

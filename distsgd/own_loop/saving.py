@@ -22,6 +22,7 @@ from distsgd.runner.runtimes.handles import Composed
 from distsgd.runner.runtimes.real.driver import Request
 
 KEY, FORMAT = "distsgd", 1
+MARK = "from_distsgd"  # in the first parameter group, where it outlasts loading by a plain optimizer
 Saved = dict[str, Any]
 
 
@@ -40,7 +41,7 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
     x, statistics, hidden = own or Weights(flat.read(), flat.statistics())
     private = {name for name, each in flat.model.named_parameters() if name in flat.private and each.requires_grad}
     x = next((each for each in instances_in(boundary.state, Tensor) if _equal(each, x)), x)  # store it only once
-    first, *others = (optimizer.state_dict() for optimizer in stepper.inner.optimizers)
+    first, *others = map(_state_of, stepper.inner.optimizers)
     ours = {
         "format": FORMAT,
         "method": stepper.method.classes,
@@ -61,7 +62,21 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
     }
     if own_parameters := flat.named(private) | dict(hidden):
         ours["own_parameters"] = own_parameters
+    if not stepper.method.keeps_workers_equal and first.get("param_groups"):
+        first = first | {"param_groups": [first["param_groups"][0] | {MARK: True}, *first["param_groups"][1:]]}
     return first | {KEY: ours}
+
+
+def _state_of(optimizer: torch.optim.Optimizer) -> Saved:
+    try:
+        return optimizer.state_dict()
+    except RuntimeError as error:
+        if not hasattr(optimizer, "consolidate_state_dict"):
+            raise
+        raise LoopError(
+            f"{type(optimizer).__name__} gives its state to one rank only; call optimizer.consolidate_state_dict() on "
+            "all ranks, and then save optimizer.state_dict() on rank 0"
+        ) from error
 
 
 def gather(stepper: Stepper, saved: Saved) -> Saved:
@@ -94,6 +109,7 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
     require(len(states) == len(stepper.inner.optimizers), "state_dict", ..., problem)
     for optimizer, state in zip(stepper.inner.optimizers, states, strict=True):
         optimizer.load_state_dict(state)
+        optimizer.param_groups[0].pop(MARK, None)
     if not ours and not method.keeps_workers_equal:
         _warn(stepper, f"the state comes from a plain optimizer, so {method.name} starts without its own memory")
     if not ours or (method.synchronous and not ours["steps"]):
@@ -130,6 +146,15 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         stepper.iterate = ours["iterate"]
     stepper.reduction.replay(ours["first_order"])
     worker.split.load(ours["counted"])
+
+
+def warn_of_plain_loading(stepper: Stepper) -> None:
+    if stepper.inner.groups[0].pop(MARK, False) and not stepper.method.keeps_workers_equal:
+        _warn(
+            stepper,
+            f"the state was loaded into the inner optimizer, so {stepper.method.name} starts without its own memory; "
+            "create DistributedOptimizer first, and call its load_state_dict()",
+        )
 
 
 def _without_private(stepper: Stepper, ours: Saved) -> Saved:

@@ -18,7 +18,7 @@ from torch import Tensor, nn
 from distsgd.algorithms.compression.encoding import Memory
 from distsgd.algorithms.worker import Vector
 from distsgd.errors import LoopError
-from distsgd.own_loop.checks import checksum
+from distsgd.own_loop.fingerprints import checksum
 from distsgd.own_loop.layout import Solo
 from distsgd.own_loop.method import Method
 from distsgd.own_loop.nans import Cause
@@ -94,6 +94,7 @@ class Stepper:
         self._has_warned = False
         self.has_told_of_saving = worker.mesh.rank != 0
         self.differing: set[str] = set()  # the entries of the `state_dict` that were reported to differ
+        self._gradient_at = -1
         self._looked_at = -1, 0  # the last step whose weights were checked for NaN, and the bytes sent until then
         self.first_module = dict(self.flat.model.named_modules())[self.flat.layers[0].name.rpartition(".")[0]]
         self._hooks = [  # through the base class, because TorchScript's modules hide these methods
@@ -119,9 +120,15 @@ class Stepper:
         is_average = self.is_closed or worker.is_over or self.reduction.is_paused or worker.met_at == worker.draw
         return worker.size > 1 and not (is_average or self.method.shares_gradients or self.reduction.spans_all)
 
+    @property
+    def has_gradient(self) -> bool:
+        """Whether this step has had a backward pass."""
+        return self._gradient_at == self.worker.draw or any(each.grad is not None for each in self.flat.parameters)
+
     def _on_last_gradient(self, parameter: Tensor) -> None:
         """The first parameter gets its gradient last, so a NaN anywhere in the backward pass tends to reach it."""
         self._look_for_nans()
+        self._gradient_at = self.worker.draw
         if parameter.grad is not None:
             self.worker.nans.look_at_gradient(self.worker.draw + 1, parameter.grad)
 
@@ -129,7 +136,7 @@ class Stepper:
         worker, (step, sent) = self.worker, self._looked_at
         if step != worker.draw:
             self._looked_at = worker.draw, worker.split.bytes_sent
-            is_alone = sent == worker.split.bytes_sent and self.method.synchronous
+            is_alone = sent == worker.split.bytes_sent and self.method.synchronous and len(worker.mesh.row) == 1
             worker.nans.look(worker.draw, Cause.OWN_STEP if is_alone else Cause.OTHERS)
 
     def report_nans(self) -> None:
@@ -175,8 +182,14 @@ class Stepper:
             worker.knows_lr = True
             worker.next_batch()
             self._check_lr()
-            request.answer(self.inner.gradient(self.reads_gradients, is_empty))
+            request.answer(self._gradient(is_empty))
             self._advance()
+
+    def _gradient(self, is_empty: bool) -> Vector:
+        g = self.inner.gradient(self.reads_gradients, is_empty)
+        if self.reads_gradients and len(self.reduction.together) == 1:  # the method may send it before any step
+            self.worker.nans.look_at_gradient(self.worker.draw, g)
+        return g
 
     @property
     def reads_gradients(self) -> bool:

@@ -1,6 +1,5 @@
 """One call of `step()` or `skip()`: completes the gradient, checks the script, and hands over to the method."""
 
-import itertools
 import math
 import warnings
 from collections.abc import Callable, Iterator
@@ -11,17 +10,19 @@ import torch
 from torch import Tensor
 
 from distsgd.errors import LoopError
-from distsgd.own_loop import checks
+from distsgd.own_loop import checks, saving
+from distsgd.own_loop.audit import Audit
 from distsgd.own_loop.averaging import Weights
-from distsgd.own_loop.comparing import differing, has_drifted, listed
+from distsgd.own_loop.closures import Closure
 from distsgd.own_loop.flat_model import local
 from distsgd.own_loop.parameters import Roster
 from distsgd.own_loop.stepper import Stepper
-from distsgd.own_loop.traffic import foreign_collectives
 from distsgd.own_loop.uneven import Event
-from distsgd.runner.torch_shortcuts import version
 
-AUDITED = {10**power for power in range(10)}  # the workers compare their models in these steps
+CLIPS = (
+    "skip() came before the backward pass, so that rank takes the step of the others, but your loop clips their "
+    "gradient; pass that as a function: skip(lambda: clip_grad_norm_(...))"
+)
 NO_GRADIENTS = (
     "step() found no gradients; call loss.backward() before it, and zero_grad() after it. To drop a batch, call "
     "optimizer.skip() instead of step(). Optimizers that step inside the backward pass do not work here"
@@ -54,62 +55,65 @@ class Steps:
     def __init__(self, stepper: Stepper, is_audited: bool) -> None:
         self.stepper, self.flat, self.reduction = stepper, stepper.flat, stepper.reduction
         self.roster = Roster(stepper.inner.optimizers, stepper.flat)
-        self._is_audited = is_audited
-        self._collectives = foreign_collectives(stepper.worker.mesh.row)
-        self._edits_gradients = False
+        self._audit = Audit(stepper) if is_audited else None
+        self._clips = False  # the loop changes the mean gradient
+        self._needs_backward = "SAM's second gradient" if stepper.inner.calls_closure else ""  # why no rank may skip it
         self.reduction.wrappers.keeping_weights = self._keeping_weights
         if stepper.method.synchronous:
             self.reduction.wrappers.shadow = self._shadow
 
-    def step(self, closure: Callable[[], Any] | None, loss: Tensor | float | None, scaling: Scaling | None) -> Any:
-        stepper, inner, result = self.stepper, self.stepper.inner, None
+    def step(self, function: Callable[[], Any] | None, loss: Tensor | float | None, scaling: Scaling | None) -> Any:
+        stepper, inner, reduction = self.stepper, self.stepper.inner, self.reduction
+        closure = None if function is None else Closure(function, self.flat.device, reduction.complete)
         leaves_closure = closure is not None and inner.calls_closure
         if closure is not None and not leaves_closure:
-            with torch.enable_grad():
-                result = closure()
+            closure.run()
         self._check()
         is_empty = all(parameter.grad is None for parameter in self.roster.trained)  # a closure may skip its batch
         if is_empty and closure is None:
             raise LoopError(NO_GRADIENTS)
-        self._edits_gradients |= scaling is not None or self.reduction.was_edited
-        results = [result]
-        if closure is not None:
-            inner.closure = self._repeated(closure, results) if leaves_closure else self._replayed(result)
+        self._clips |= reduction.was_edited
+        if scaling is not None or reduction.means > 1 or reduction.broadcasts > 1:
+            self._needs_backward = "GradScaler" if scaling is not None else "several passes per step outside no_sync()"
         stepper.watch.begin_step()
+        inner.closure = closure
         try:
             with plain_arithmetic(self.flat.device):
-                is_late = not (leaves_closure and is_empty) and self.reduction.complete()
+                is_late = not (leaves_closure and is_empty) and reduction.complete()
                 if is_late and scaling is not None:
                     problem = "GradScaler must see the averaged gradient; run the last backward() outside no_sync()"
                     raise LoopError(problem)
                 is_empty &= not is_late and not leaves_closure
                 is_empty |= scaling is not None and self._unscale(scaling)
-                stepper.worker.given_loss = result if loss is None else loss
+                stepper.worker.given_loss = closure.result if loss is None and closure is not None else loss
                 self._take(is_empty)
         finally:
             inner.closure = None
-        return results[1] if len(results) > 1 else result
+        return closure and closure.result
 
     def skip(self, clip: Callable[[], Any] | None) -> None:
         stepper, reduction = self.stepper, self.reduction
         self._check()
-        shares_a_mean = reduction.is_due
-        if shares_a_mean and self._edits_gradients and clip is None:
+        is_inside = len(stepper.worker.mesh.row) > 1 and (reduction.sharded or not reduction.is_due)
+        is_early = reduction.is_due or (is_inside and not reduction.is_done and not stepper.has_gradient)
+        if is_early and (why := "DDP or FSDP2 inside a worker" if is_inside else self._needs_backward):
             raise LoopError(
-                "skip() came before the backward pass, so this rank takes the step of the others, but your loop clips "
-                "or unscales their gradient; pass that as a function: skip(lambda: clip_grad_norm_(...))"
+                f"skip() came before the backward pass, but with {why}, the other ranks need this one in theirs; "
+                "run it on 0 * the loss of any good batch, and go on as usual"
             )
-        if reduction.is_done and reduction.wrappers.join is None:
+        if is_early and self._clips and clip is None:
+            raise LoopError(CLIPS)
+        if not is_early and len(reduction.together) > 1 and reduction.wrappers.join is None:
             why = ", because the backward pass has averaged their gradients; or call skip() instead of backward()"
-            stepper.watch.meet("skip()", reduction.ranks, why)
+            stepper.watch.meet("skip()", reduction.together, why)
         self._drop_gradients()
         stepper.watch.begin_step()
         with plain_arithmetic(self.flat.device):
-            if shares_a_mean and reduction.complete() and clip is not None:
+            if is_early and reduction.complete() and clip is not None:
                 clip()
             if stepper.worker.given_loss is None:
                 stepper.worker.given_loss = math.inf
-            self._take(is_empty=not shares_a_mean)
+            self._take(is_empty=not is_early, is_unclipped=is_early and clip is None)
         self._drop_gradients()
 
     def _drop_gradients(self) -> None:
@@ -120,6 +124,8 @@ class Steps:
         stepper = self.stepper
         self.reduction.check_backward_ended()
         self.roster.check()
+        if not stepper.watch.done:
+            saving.warn_of_plain_loading(stepper)
         if stepper.worker.draw and stepper.was_loaded and not stepper.method.keeps_workers_equal:
             warnings.warn(
                 f"other weights were loaded during training, and {stepper.method.name} takes that change for "
@@ -127,15 +133,17 @@ class Steps:
                 stacklevel=6,
             )
 
-    def _take(self, is_empty: bool) -> None:
+    def _take(self, is_empty: bool, is_unclipped: bool = False) -> None:
         stepper, synchronous = self.stepper, self.stepper.method.synchronous
         with stepper.watch:
             if synchronous:
                 self.reduction.wrappers.announce(Event.STEP)
             if stepper.worker.draw == 0:
                 checks.check_first_step(self.flat, stepper.worker.mesh)
-            if self._is_audited and (stepper.watch.step in AUDITED if synchronous else stepper.worker.draw == 0):
-                self._audit()
+            if self._audit is not None and self._audit.is_due:
+                self._audit.run()
+                if all(map(any, zip(*stepper.worker.mesh.gather((is_unclipped, self._clips)), strict=True))):
+                    raise LoopError(CLIPS)  # in the first step, the rank that skips could not know
         stepper.step(is_empty)
         stepper.watch.end_step()
 
@@ -147,78 +155,6 @@ class Steps:
                 if parameter.grad is not None:
                     local(parameter.grad).mul_(factor)
         return bool(scaling.found_inf)
-
-    # -- closures --------------------------------------------------------------------------------------------------
-
-    def _repeated(self, closure: Callable[[], Any], results: list[Any]) -> Callable[[], Any]:
-        """Return the closure for an optimizer that takes several gradients. Each is averaged like the first."""
-        kind = self.flat.device.type
-        autocast = torch.autocast(kind, torch.get_autocast_dtype(kind), torch.is_autocast_enabled(kind))
-
-        def gradient() -> Any:
-            with torch.enable_grad(), autocast:
-                results.append(loss := closure())
-            self.reduction.complete()
-            if self.stepper.worker.given_loss is None:
-                self.stepper.worker.given_loss = loss
-            return loss
-
-        return gradient
-
-    def _replayed(self, result: Any) -> Callable[[], Any]:
-        """Return a closure that has already run, for an optimizer that insists on one or reads the loss."""
-        first, calls = self.flat.parameters[0], itertools.count()
-        before = version(first), first.grad is None, self.flat.writes
-
-        def loss() -> Any:
-            has_moved = version(first) != before[0] and self.flat.writes == before[2]
-            if next(calls) or has_moved or (first.grad is None and not before[1]):
-                raise LoopError(
-                    "the optimizer asks for a second gradient in one step, which could not be found out beforehand; "
-                    "compute both gradients in your loop, and give DistributedOptimizer the optimizer inside it"
-                )
-            return result
-
-        return loss
-
-    # -- comparing the workers -------------------------------------------------------------------------------------
-
-    def _audit(self) -> None:
-        """Find out early what `finish()` would say, and whether the gradients are this worker's own."""
-        stepper, wrappers = self.stepper, self.reduction.wrappers
-        if stepper.watch.step == 1:
-            if not self.reduction.spans_all and (strays := wrappers.strays_outside(self.flat.model)):
-                warnings.warn(
-                    f"DDP is switched off, so {listed([*strays])} will not be averaged any more; "
-                    "pass the whole model and all its optimizers to DistributedOptimizer",
-                    stacklevel=2,
-                )
-        elif wrappers.join is None:
-            stepper.report_nans()
-            has_drifted(stepper)
-            differing(stepper)
-        if not self.reduction.averages_workers and stepper.worker.size > 1:
-            self._check_own_gradients()
-
-    def _check_own_gradients(self) -> None:
-        """Refuse gradients that the backward passes have left different, and that communication has made equal."""
-        stepper, layout = self.stepper, self.stepper.worker.mesh
-        before, self._collectives = self._collectives, foreign_collectives(layout.row)
-        gradients = [local(each.grad) for each in self.flat.parameters if each.grad is not None]
-        own = None
-        if self._collectives != before and (computed := stepper.worker.nans.gradient_sum) is not None:
-            is_telling = any(each.abs().sum() for each in gradients) and all(
-                each.sum().isfinite() for each in gradients
-            )
-            own = (computed.item(), tuple(map(checks.fingerprint, gradients))) if is_telling else None
-        of_all = layout.gather(own)
-        firsts = [each for row in layout.rows if (each := of_all[row[0]]) is not None]
-        if len(firsts) == layout.workers and len({now for _, now in firsts}) == 1 < len({then for then, _ in firsts}):
-            raise LoopError(
-                f"something has averaged the gradients of step {stepper.worker.draw + 1} between the workers, so "
-                f"{stepper.method.name} would save no traffic; remove your own all_reduce of gradients, or create "
-                "DistributedOptimizer before gc.freeze() hides the DDP wrapper from it"
-            )
 
     # -- DDP -------------------------------------------------------------------------------------------------------
 
@@ -240,12 +176,17 @@ class Steps:
             elif event == Event.GRADIENTS:
                 self._drop_gradients()
                 reduction.average_now()
+                reduction.buffers.are_due = True
             elif event == Event.STEP:
+                if stepper.worker.reads_lr:
+                    raise LoopError(
+                        f"{stepper.method.name} computes with the learning rate, which a rank without data cannot "
+                        "follow in join(); give each worker the same number of batches"
+                    )
                 self._drop_gradients()
                 stepper.watch.begin_step()
                 self._take(is_empty=True)
             elif stepper.method.shares_gradients or reduction.spans_all:  # DDP ends with the last rank's model too
-                buffers = [getattr(*place) for place in reduction.shared_buffers]
-                for each in map(local, (*reduction.parameters, *buffers)):
+                for each in map(local, (*reduction.parameters, *reduction.buffers.tensors)):
                     each.copy_(layout.broadcast(each.contiguous(), source, layout.group_of(range(layout.ranks))))
                 self.flat.write(self.flat.lend())

@@ -2,8 +2,11 @@
 
 from collections.abc import Collection
 from contextlib import suppress
+from typing import Any
 
+import torch
 import torch.distributed as dist
+from torch.utils._python_dispatch import TorchDispatchMode
 
 from distsgd.own_loop.layout import OURS
 
@@ -16,3 +19,19 @@ def foreign_collectives(worker: Collection[int]) -> int:
             with suppress(RuntimeError):  # only gloo, NCCL and a few other backends count
                 count += group._get_sequence_number_for_group()  # type: ignore[attr-defined]
     return count
+
+
+class Silence(TorchDispatchMode):
+    """Raises an error instead of communicating. `was_broken` tells whether a message would have left these ranks."""
+
+    def __init__(self, worker: Collection[int]) -> None:
+        super().__init__()  # type: ignore[no-untyped-call]
+        self.worker, self.was_broken = worker, False
+
+    def __torch_dispatch__(self, function: Any, types: Any, arguments: Any = (), options: Any = None) -> Any:
+        if "c10d" not in function.namespace:
+            return function(*arguments, **options or {})
+        boxed = next((each for each in arguments if isinstance(each, torch.ScriptObject)), None)
+        if boxed is not None:
+            self.was_broken |= not {*dist.get_process_group_ranks(dist.ProcessGroup.unbox(boxed))} <= {*self.worker}
+        raise RuntimeError(f"{function} would communicate")

@@ -25,13 +25,15 @@ class Event(IntEnum):
 
 
 class Shadow(JoinHook):
-    """`users` are the `Wrappers` of all optimizers around the wrapper's parameters."""
+    """`users` are the `Wrappers` of the optimizers around the wrapper's parameters, now and later."""
 
     def __init__(
         self, wrapper: Callable[[], Any], users: Sequence[Any], divide_by_initial_world_size: bool = True, **_: Any
     ) -> None:
         problem = "a worker without data counts in every mean"
         require(divide_by_initial_world_size, "divide_by_initial_world_size", False, problem, "leave it out")
+        problem = "join() works with only one DistributedOptimizer around the wrapper's parameters"
+        require(len(users) <= 1, "optimizer", ..., problem, "pass all your optimizers to one, as a list")
         self.wrapper, self.users = wrapper, users
         self._is_in_step = False  # `main_hook` is running on the other ranks
         self._source: int | None = None  # set while this rank follows the others
@@ -40,21 +42,21 @@ class Shadow(JoinHook):
     def is_enabled(self) -> bool:
         return self.wrapper() is not None and self.wrapper()._join_config.enable
 
-    def announce(self, user: Any, event: Event) -> int:
+    def announce(self, event: Event) -> int:
         if self._source is not None:
             return self._source
         if not self._is_in_step and (work := Join.notify_join_context(self.wrapper())):
             work.wait()
         self._is_in_step = event != Event.STEP
-        return self._largest([self.users.index(user), event, dist.get_rank()])[2]
+        return self._largest([event, dist.get_rank()])[1]
 
     def main_hook(self) -> None:
         """Follow the other ranks through one step."""
         event = None
         while event != Event.STEP:
-            user, event, self._source = self._largest([-1, -1, -1])
+            event, self._source = self._largest([-1, -1])
             try:
-                self.users[user].shadow(Event(event), self._source)
+                self.users[0].shadow(Event(event), self._source)
             finally:
                 self._source = None
 

@@ -83,6 +83,7 @@ class LoopWorker(ProcessWorker):
         self.compress(method.compression, method.algorithm)
         self.resumed: Any = None  # the state that the method gets when it starts
         self.given_loss: Tensor | float | None = None
+        self.reads_lr = False  # the method has asked for it
         self.knows_lr = False  # true between a gradient and its `descend`
         self.guessed_lr: float | None = None  # what the method was told at another time
         self.nans = Nans(inner.flat, layout.rank)
@@ -119,6 +120,7 @@ class LoopWorker(ProcessWorker):
         self._last_lr = lr
 
     def _required(self, lr: float) -> float:
+        self.reads_lr = True
         if any(group.get("lr") is None for group in self.inner.groups):
             remedy = "give the optimizer one, or use a method that does not, such as local_sgd or diloco"
             raise ConfigError("lr", None, f"{self.name} computes with the learning rate", remedy)
@@ -159,7 +161,7 @@ class LoopWorker(ProcessWorker):
     def _before_sending(self) -> None:
         if self.inner.descents > self.nans.descents:
             self.nans.descents = self.inner.descents
-            self.nans.look(self.draw, Cause.OWN_STEP)
+            self.nans.look(self.draw, Cause.OWN_STEP if len(self.mesh.row) == 1 else Cause.OTHERS)
 
     def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
         """With 16-bit weights, a sum would round away small changes. So this sends the change, and returns float32."""

@@ -82,11 +82,11 @@ class Gate:
 
     @torch.compiler.disable  # type: ignore[untyped-decorator]
     def before(self, *inputs: Any, **keywords: Any) -> Any:
-        wrapper = self.wrapper
-        if torch.is_grad_enabled():
+        wrapper, has_grad = self.wrapper, torch.is_grad_enabled()
+        if has_grad:
             self.accumulates = not wrapper.require_backward_grad_sync
-            for user in self.users if wrapper.training else ():
-                user.before_forward()
+        for user in self.users:
+            user.before_forward(has_grad, wrapper.training, wrapper.require_backward_grad_sync)
         with self._switched():
             return type(wrapper)._pre_forward(wrapper, *inputs, **keywords)
 
@@ -139,7 +139,7 @@ class Wrappers:
     ) -> None:
         self.parameters, self._row = parameters, sorted(row)
         self.on_change: Callable[[], None] = lambda: None
-        self.before_forward: Callable[[], None] = lambda: None
+        self.before_forward: Callable[[bool, bool, bool], None] = lambda *_: None
         self.shadow: Callable[[uneven.Event, int], None] = lambda *_: None
         self.keeping_weights: Callable[[], AbstractContextManager[None]] = nullcontext
         self.lets_through = self._stays_inside = False
@@ -222,7 +222,7 @@ class Wrappers:
 
     def announce(self, event: uneven.Event) -> int | None:
         """Inside `join()`, tell the ranks without data what comes next. Return the last rank that still has data."""
-        return None if (join := self.join) is None else join.announce(self, event)
+        return None if (join := self.join) is None else join.announce(event)
 
     def close(self) -> None:
         self._hook.remove()

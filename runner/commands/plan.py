@@ -21,7 +21,7 @@ from distsgd.runner.schema import DETECTION_S
 BITS_A_SECOND = re.compile(r"(bits?(/s|ps)?|bps|b?/s)\s*$", re.IGNORECASE)
 BYTES_A_SECOND = re.compile(r"B(ps|/[sS])\s*$")
 INTERVALS = "1,10,100,500"
-MOST_NODES, FEWEST_PARAMETERS, SLOWEST_BITS = 4096, 1000, 1e6
+MOST_NODES = 4096
 FIGURES = (".png", ".pdf", ".svg")
 Bandwidth = Annotated[str | None, Option(help="Link speed in bit/s: 1G, 100M. Default: the cluster's.")]
 Parameters = Annotated[str | None, Option(help="Model size: 30M, 7B. Or add model=... to measure it.")]
@@ -89,7 +89,7 @@ def cluster_overrides(
     words += flags
     if bandwidth is not None:
         bits = quantity(bandwidth, "--bandwidth", "1G", "bits per second")
-        require(bits >= SLOWEST_BITS, "--bandwidth", bandwidth, "must be 1M or more, in bits per second")
+        require(bits >= 1e6, "--bandwidth", bandwidth, "must be 1M or more, in bits per second")
         words.append(f"cluster.inter.bandwidth={bits / 8}")
     return words
 
@@ -109,14 +109,6 @@ def check_limits(words: Sequence[str], most_nodes: int) -> None:
     )
     problem = f"must be 2 or more, and at most {most_nodes:,}"
     require(2 <= config.nodes <= most_nodes, "nodes", config.nodes, problem, "give the number of machines")
-    limits = (
-        ("cluster.inter.bandwidth", SLOWEST_BITS / 8, "bytes per second", "--bandwidth 1G"),
-        ("cost.message_bytes", 4 * FEWEST_PARAMETERS, "bytes", "--parameters 30M"),
-    )
-    for key, least, unit, option in limits:
-        if isinstance(value := select(config, key), int | float):
-            problem = f"must be {least:,.0f} or more, in {unit}"
-            require(least <= value < math.inf, key, value, problem, f"or use the option, as in {option}")
     if isinstance(value := select(config, key := "cost.seconds_per_gradient"), int | float):
         require(0 < value < math.inf, key, value, "must be a number above 0", "or use the option, as in --seconds 0.1")
 
@@ -126,9 +118,7 @@ def cost_overrides(words: list[str], parameters: str | None, seconds: float | No
     from distsgd.runner.planning.measuring import measured
 
     count = None if parameters is None else quantity(parameters, "--parameters", "30M")
-    require(
-        not count or count >= FEWEST_PARAMETERS, "--parameters", parameters, "is too few", "write 30M for 30 million"
-    )
+    require(not count or count >= 1000, "--parameters", parameters, "is too few", "write 30M for 30 million")
     if (count is None or seconds is None) and not any(key_of(word) == "cost" and word != "cost=none" for word in words):
         if not any(key_of(word) in ("model", "model._target_") for word in words):
             remedy = "set --parameters and --seconds, or name a model to measure (model=resnet18 dataset=cifar10)"

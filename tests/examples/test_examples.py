@@ -217,6 +217,20 @@ for key in ("deepspeed", "fsdp"):
     assert len([*checkpoint.glob("distsgd_rank*.pt")]) == 2
 
 
+def test_lightnings_moving_average_ends_the_same_on_all_ranks(run):
+    same = "both = trainer.strategy.all_gather(model.layers[2].weight)\nassert torch.equal(*both)\n"
+    edits = {
+        "import ModelCheckpoint": "import EMAWeightAveraging, ModelCheckpoint",
+        "callbacks=ModelCheckpoint(": "callbacks=[EMAWeightAveraging(decay=0.9), ModelCheckpoint(",
+        "save_top_k=-1)": "save_top_k=-1)]",
+        "(metrics,) =": f"{same}(metrics,) =",
+    }
+    ours = run("with_lightning", edits)
+    last = torch.load(ours.out / f"checkpoint-{STEPS:06}.ckpt")["state_dict"]
+    final = torch.load(ours.out / "final.ckpt")["state_dict"]
+    torch.testing.assert_close(last, final, rtol=0, atol=0)
+
+
 def test_lightning_deletes_the_ranks_files_with_their_checkpoint(run):
     out = run("with_lightning", {"save_top_k=-1": "save_top_k=1, save_last=True"}).out
     named = {file.name: torch.load(file)["distsgd_folder"] for file in out.glob("*.ckpt") if file.stem != "final"}

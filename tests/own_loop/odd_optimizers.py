@@ -1,5 +1,8 @@
 """Small optimizers that break the assumptions of methods in the same ways as well-known ones."""
 
+import random
+
+import numpy as np
 import torch
 import torch.distributed as dist
 
@@ -55,6 +58,24 @@ class ScheduleFree(Plain):
         for each, state in self.state.items() if is_training != self.is_training else ():
             each.data.lerp_(state["z"], share) if state else None
         self.is_training = is_training
+
+
+class SomeMasters(Masters):
+    def update(self, weights, state, lr):
+        (Masters if weights.dim() == 1 else Plain).update(self, weights, state, lr)
+
+
+class Lookahead(Plain):
+    def update(self, weights, state, lr):
+        slow, state["k"] = state.setdefault("slow", weights.clone()), state.get("k", 0) + 1
+        super().update(weights, state, lr)
+        if state["k"] % 26 == 0:
+            weights.copy_(slow.lerp_(weights, 0.5))
+
+
+class Noisy(Plain):
+    def update(self, weights, state, lr):
+        super().update(weights, state, lr * (np.random.random() + random.random() + torch.rand(()).item()))
 
 
 class RemembersItsStart(Plain):

@@ -1,5 +1,7 @@
 """Parameters that are replaced, converted or 16 bits wide, and the state that no gradient changes."""
 
+import warnings
+
 import pytest
 import torch
 import torch.distributed as dist
@@ -10,7 +12,8 @@ from torch.nn.utils import prune
 from torch.testing import assert_close
 
 from distsgd.errors import LoopError
-from distsgd.own_loop.checks import fingerprint
+from distsgd.own_loop import fingerprints
+from distsgd.own_loop.fingerprints import fingerprint
 from distsgd.own_loop.flat_model import best_offset
 
 CHANGES = {
@@ -110,8 +113,9 @@ def test_most_of_a_vector_is_aligned():
     assert best_offset([8, 1, 64, 1], itemsize=2) == 7
 
 
-def test_a_fingerprint_sees_every_change_and_swap():
-    x = torch.randn(5000, generator=torch.Generator().manual_seed(0)).bfloat16()[1:]
+def test_a_fingerprint_of_a_large_tensor_sees_changes_swaps_and_round_numbers(monkeypatch):
+    monkeypatch.setattr(fingerprints, "ROWS", 2)
+    x = torch.randn(9000, generator=torch.Generator().manual_seed(0)).bfloat16()[1:]
     changed = [x.clone() for _ in range(5)]
     changed[1][7] *= -1
     changed[2][-1] *= 2
@@ -119,6 +123,8 @@ def test_a_fingerprint_sees_every_change_and_swap():
     changed[4][[0, 2]] = x[[2, 0]]
     assert fingerprint(x) == fingerprint(changed[0])
     assert len({*map(fingerprint, changed)}) == 5
+    monkeypatch.setattr(fingerprints, "ROWS", 1024)
+    assert len({fingerprint(torch.full([2**20], number)) for number in (0.0, 1.0, -1.0, 2.0)}) == 4
 
 
 class Learner(nn.Module):
@@ -160,6 +166,37 @@ def test_what_differs_is_named_once_and_made_equal():
     optimizer.finish()
     assert torch.equal(*of_all(vector(model)))
     assert model.seen == 11
+
+
+@on_ranks(2)
+def test_copies_of_the_model_are_averaged_on_request():
+    (model, optimizer), ema, shadows = (
+        wrapped("diloco"),
+        network(seed=dist.get_rank()),
+        [torch.ones(2) * dist.get_rank()],
+    )
+    train(model, optimizer, 1)
+    own = vector(ema)
+    with optimizer.averaged(ema, model):
+        assert torch.equal(vector(ema), of_all(own).mean(0))
+    assert torch.equal(vector(ema), own)
+    with refused("copies", mentions="modules or lists"), optimizer.averaged(7):
+        pass
+    optimizer.finish(ema, shadows)
+    assert torch.equal(vector(ema), of_all(own).mean(0))
+    assert shadows[0].tolist() == [0.5, 0.5]
+
+
+@on_ranks(2)
+def test_a_state_that_was_loaded_before_wrapping_is_reported():
+    model, optimizer = wrapped("diloco")
+    train(model, optimizer, 1)
+    (inner := sgd(resumed := network())).load_state_dict(stored(optimizer.state_dict()))
+    with warnings.catch_warnings(record=True, action="always") as said:
+        train(*wrapped("diloco", resumed, lambda _: inner), 2)
+    assert ["create DistributedOptimizer first" in str(each.message) for each in said] == [True] * (
+        dist.get_rank() == 0
+    )
 
 
 class WithExtraState(nn.Identity):

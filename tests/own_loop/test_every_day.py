@@ -101,6 +101,29 @@ def test_one_rank_cannot_take_its_gradient_out_of_a_mean():
     optimizer.step()
 
 
+@on_ranks(2)
+def test_skipping_before_the_backward_pass_is_refused_where_the_others_need_it():
+    ddp, optimizer = wrapped("diloco", DistributedDataParallel(network()), worker="node")
+    with pytest.raises(LoopError, match="DDP or FSDP2 inside a worker"):
+        optimizer.skip()
+    loss_of(ddp, 0).backward()
+    optimizer.skip()
+    assert torch.equal(vector(ddp), vector(network()))
+
+    model, optimizer = wrapped("allreduce")
+    loss_of(model, 0).backward()
+    train(model, optimizer, 1)
+    with pytest.raises(LoopError, match="several passes per step"):
+        optimizer.skip()
+
+    model, optimizer = wrapped("allreduce")
+    if dist.get_rank() == 0:
+        loss_of(model, 0).backward()
+        nn.utils.clip_grad_norm_(model.parameters(), 1)
+    with pytest.raises(LoopError, match="your loop clips"):
+        (optimizer.skip if dist.get_rank() else optimizer.step)()
+
+
 @pytest.mark.parametrize("method", ["allreduce", "diloco", "sgp"])
 @pytest.mark.parametrize("bad_step", [3, 8])
 @on_ranks(2)

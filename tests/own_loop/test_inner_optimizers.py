@@ -1,5 +1,9 @@
 """Inner optimizers that are not local, keep their own weights, or need more than `step()`."""
 
+import pickle
+import random
+
+import numpy as np
 import odd_optimizers as odd
 import pytest
 import torch
@@ -14,6 +18,10 @@ from distsgd.errors import LoopError
 from distsgd.own_loop.probe import Behaviour, behaviour_of
 
 
+def other_random_states():
+    return random.getstate(), pickle.dumps(np.random.get_state())
+
+
 def of(kind, **settings):
     return lambda model: kind(model.parameters(), **settings)
 
@@ -25,6 +33,9 @@ def of(kind, **settings):
         (odd.RemembersItsStart, {}),
         (odd.OnTheSphere, {}),
         (odd.Masters, {"master_keys": ("master",)}),
+        (odd.Noisy, {}),
+        (odd.SomeMasters, {"master_keys": ("master",)}),
+        (odd.Lookahead, {"undoes_moves": True}),
         (odd.MastersInAList, {"undoes_moves": True}),
         (odd.ScheduleFree, {"undoes_moves": True}),
         (odd.Sharpness, {"calls_closure": True}),
@@ -35,10 +46,11 @@ def test_a_twin_shows_how_an_optimizer_behaves_and_changes_nothing(kind, expecte
     model = network().to(dtype)
     optimizer = kind(model.parameters())
     torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: step)  # a warm-up that starts at 0
-    weights, random_state = vector(model), torch.get_rng_state()
+    weights, random_state, others = vector(model), torch.get_rng_state(), other_random_states()
     assert behaviour_of(optimizer, [0], torch.device("cpu")) == Behaviour(takes_closure=True, **expected)
     assert torch.equal(vector(model), weights)
     assert torch.equal(torch.get_rng_state(), random_state)
+    assert other_random_states() == others
     assert (optimizer.state, optimizer.param_groups[0]["lr"]) == ({}, 0)
 
 
@@ -50,6 +62,8 @@ def test_an_optimizer_that_communicates_needs_the_same_gradient_on_all_workers()
     model, optimizer = wrapped("allreduce_then_diloco", make=zero, after_steps=100)
     with refused("optimizer", "ZeroRedundancyOptimizer", mentions="AdamW for ZeRO"):
         train(model, optimizer, 1)
+    with pytest.raises(LoopError, match="consolidate_state_dict"):
+        wrapped("allreduce", make=zero)[1].state_dict()
     for settings in ({}, {"compression": "int8"}):
         expected = train(*wrapped("allreduce", make=of(torch.optim.SGD, lr=0.05), **settings), 4)
         assert torch.equal(train(*wrapped("allreduce", make=zero, **settings), 4), expected)
@@ -109,15 +123,18 @@ def test_closures():
         optimizer.step(lambda: loss_of(model, 0).backward())
 
     class ReadsTheLoss(odd.Plain):
+        losses = ()
+
         def step(self, closure):
             self.losses.append(closure())
+            super().step()
 
     model, calls = network(), []
-    inner = ReadsTheLoss(model.parameters())
-    inner.losses = []
-    optimizer = DistributedOptimizer(inner, model, "sasgd")
+    first, second = ReadsTheLoss(model[0].parameters()), ReadsTheLoss(model[1:].parameters())
+    optimizer = DistributedOptimizer([first, second], model, "sasgd")
+    optimizer.losses = losses = []
     assert optimizer.step(lambda: calls.append(loss_of(model, 0).backward()) or 7) == 7
-    assert (inner.losses, len(calls)) == ([7], 1)
+    assert (losses, len(calls)) == ([7, 7], 1)
 
 
 @on_ranks(2)

@@ -42,6 +42,34 @@ def test_buffers_are_broadcast_and_end_as_the_first_ranks():
     assert optimizer.stats()["bytes_sent"] > optimizer.stats()["allreduce_bytes"]
 
 
+@pytest.mark.parametrize("loop", ["teacher", "twice", "eval"])
+@on_ranks(2)
+def test_buffers_are_broadcast_in_the_same_forward_passes_as_by_ddp(loop):
+    ddp, reference = (DistributedDataParallel(network(Codebook())).train(loop != "eval") for _ in range(2))
+    for model, optimizer in (wrapped("allreduce", ddp), (reference, sgd(reference))):
+        for step in range(4):
+            with torch.set_grad_enabled(loop == "twice"):
+                other = 0 if loop == "eval" else loss_of(model, 9 + step)
+            (loss_of(model, step) + other).backward()
+            optimizer.step(), optimizer.zero_grad()
+    assert torch.equal(vector(ddp), vector(reference))
+
+
+@on_ranks(2)
+def test_constant_buffers_let_one_rank_evaluate_and_caches_may_differ():
+    model = network()
+    model.register_buffer("mask", torch.ones(3))
+    model.register_buffer("cache", torch.ones(1), persistent=False)
+    ddp, optimizer = wrapped("allreduce", DistributedDataParallel(model), timeout_s=10)
+    model.cache = torch.ones(1 + dist.get_rank())
+    for step in range(3):
+        train(ddp, optimizer, [step])
+        if dist.get_rank() == 0:
+            with torch.no_grad():
+                loss_of(ddp, 0)
+    assert torch.equal(vector(model), train(*wrapped("allreduce"), 3))
+
+
 @on_ranks(2)
 def test_the_wrappers_other_parameters_are_still_averaged_or_named():
     def script(method):

@@ -10,8 +10,8 @@ from torch import Tensor
 from torch.optim import Optimizer
 
 from distsgd.errors import LoopError, require
-from distsgd.own_loop.checks import checksum
 from distsgd.own_loop.elastic.membership import Membership
+from distsgd.own_loop.fingerprints import checksum
 from distsgd.own_loop.flat_model import FlatModel, is_sharded
 from distsgd.own_loop.layout import Processes
 from distsgd.own_loop.method import Method

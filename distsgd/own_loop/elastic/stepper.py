@@ -11,7 +11,7 @@ from torch import Tensor
 
 from distsgd.algorithms.worker import Group, Vector
 from distsgd.errors import LoopError
-from distsgd.own_loop.checks import checksum
+from distsgd.own_loop.fingerprints import checksum
 from distsgd.own_loop.reduction import Reducer, Reduction
 from distsgd.own_loop.stepper import Boundary, Stepper
 from distsgd.own_loop.watch import NoWatch, Watch
