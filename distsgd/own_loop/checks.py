@@ -19,7 +19,7 @@ from distsgd.own_loop.inner import communicating, with_own_weights
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.method import Method
 from distsgd.own_loop.parameters import overlapping
-from distsgd.own_loop.probe import Behaviour
+from distsgd.own_loop.probe import Behaviour, behaviour_of
 from distsgd.runner.configuration.method import momentum_problem
 
 
@@ -89,8 +89,17 @@ def check_fit(method: Method, optimizers: Sequence[Optimizer], named: dict[str, 
         raise ConfigError("model", ..., problem, "tie them as one Parameter, or use allreduce, local_sgd or diloco")
 
 
-def check_behaviour(method: Method, optimizer: Optimizer, behaviour: Behaviour) -> None:
-    """Refuse an optimizer that does not do what the method assumes."""
+def checked_behaviours(
+    method: Method, optimizers: Sequence[Optimizer], layout: Layout, device: torch.device
+) -> list[Behaviour]:
+    """Refuse an optimizer that does not do what the method assumes. All ranks go by what the first has found."""
+    behaviours = layout.gather([behaviour_of(each, layout.row, device) for each in optimizers])[0]
+    for optimizer, behaviour in zip(optimizers, behaviours, strict=True):
+        _check_behaviour(method, optimizer, behaviour)
+    return behaviours
+
+
+def _check_behaviour(method: Method, optimizer: Optimizer, behaviour: Behaviour) -> None:
     if behaviour.communicates and not method.shares_gradients:
         raise communicating(optimizer)
     if behaviour.undoes_moves and not method.shares_gradients:

@@ -27,7 +27,7 @@ from distsgd.own_loop.flat_model import NEW_OPTIMIZER, FlatModel, is_sharded, re
 from distsgd.own_loop.inner import Inner
 from distsgd.own_loop.layout import Layout, Processes, Solo
 from distsgd.own_loop.method import Option, make_method
-from distsgd.own_loop.probe import behaviour_of, holds_a_copy
+from distsgd.own_loop.probe import holds_a_copy
 from distsgd.own_loop.stepper import STEPPERS, Boundary, Stepper
 from distsgd.own_loop.steps import Scaling, Steps, plain_arithmetic
 from distsgd.own_loop.worker import LoopWorker
@@ -96,9 +96,7 @@ class DistributedOptimizer(Optimizer):
         same: dict[str, object] = {"method": built.description, "model": checks.describe(parameters), "seed": seed}
         same["steps_per_epoch"] = steps_per_epoch if built.synchronous else None
         checks.check_agreement(layout, **same)
-        behaviours = layout.gather([behaviour_of(each, layout.row, first.device) for each in self.optimizers])[0]
-        for each, behaviour in zip(self.optimizers, behaviours, strict=True):
-            checks.check_behaviour(built, each, behaviour)
+        behaviours = checks.checked_behaviours(built, self.optimizers, layout, first.device)
         has_copy = any(b.undoes_moves and holds_a_copy(o) for o, b in zip(self.optimizers, behaviours, strict=True))
         for earlier in [each for each in STEPPERS if not {*parameters}.isdisjoint(each.flat.parameters)]:
             earlier.close()

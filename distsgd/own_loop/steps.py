@@ -162,6 +162,8 @@ class Steps:
     def _keeping_weights(self) -> Iterator[None]:
         """Undo a new wrapper's broadcast in a running training. nanoGPT, for one, wraps its model after resuming."""
         own = Weights.of(self.flat) if self.stepper.worker.draw else None
+        if own is not None:
+            self.flat.end_loan()
         yield
         if own is not None:
             with plain_arithmetic(self.flat.device), self.stepper.turn:
