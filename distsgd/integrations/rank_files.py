@@ -10,7 +10,8 @@ from typing import Any
 
 import torch
 
-from distsgd.own_loop.checkpoints import plain_numbers, together, write
+from distsgd.own_loop.checkpoints import together, write
+from distsgd.own_loop.elastic.handover import plain_numbers
 from distsgd.own_loop.optimizer import DistributedOptimizer
 from distsgd.own_loop.saving import KEY
 

@@ -59,10 +59,7 @@ def average_copies(stepper: Stepper, copies: Sequence[Copy]) -> list[tuple[Tenso
 
     All processes must call this.
     """
-    tensors: list[Any] = []
-    for each in copies:
-        is_list = isinstance(each, Iterable) and not isinstance(each, nn.Module | Tensor)
-        tensors += (*each.parameters(), *each.buffers()) if isinstance(each, nn.Module) else each if is_list else [None]
+    tensors = [tensor for each in copies for tensor in _content_of(each)]
     require(all(map(torch.is_tensor, tensors)), "copies", ..., "must be modules or lists of tensors")
     if not tensors:
         return []
@@ -76,6 +73,13 @@ def average_copies(stepper: Stepper, copies: Sequence[Copy]) -> list[tuple[Tenso
             changed.append((tensor := local(named[name]), tensor.clone()))
             tensor.copy_(mean)
     return changed
+
+
+def _content_of(copy: Copy) -> list[Any]:
+    """Return a module's tensors, a list's items, or None in place of anything else."""
+    if isinstance(copy, nn.Module):
+        return [*copy.parameters(), *copy.buffers()]
+    return [*copy] if isinstance(copy, Iterable) and not isinstance(copy, Tensor) else [None]
 
 
 def _merged(stepper: Stepper, entries: Sequence[Entry]) -> Iterator[tuple[str, Tensor]]:

@@ -8,7 +8,6 @@ Ranks may have different disks, so they tell each other what they see. With `ela
 """
 
 import os
-import random
 import re
 import uuid
 from collections import OrderedDict
@@ -17,14 +16,13 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.nn.parallel import DistributedDataParallel
-from torch.utils._pytree import tree_map_only
 
 from distsgd.errors import ConfigError, LoopError, require
-from distsgd.own_loop.elastic.handover import Stateful
+from distsgd.own_loop import random_states
+from distsgd.own_loop.elastic.handover import Stateful, plain_numbers
 from distsgd.own_loop.elastic.stepper import TeamWorker
 from distsgd.own_loop.flat_model import is_sharded, local, reshard
 
@@ -63,7 +61,7 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
             _join_shards(weights, keep=mesh.rank == 0)
         with together(optimizer, f"save into {folder}"):
             state |= {"kinds": _kinds(objects), "objects": [*map(_state_of, objects)]}
-            state["random"] = _random_states(stepper.flat.device)
+            state["random"] = random_states.read(stepper.flat.device)
             write(state, folder / f"{number}.rank{mesh.rank}-of-{mesh.ranks}.pt", mesh.rank)
         with together(optimizer, f"save into {folder}"):
             (folder / f"{number}.complete").touch()
@@ -108,7 +106,7 @@ def load(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
             elif is_own:
                 each.set_state(saved)
         if is_own:
-            _set_random_states(state["random"], stepper.flat.device)
+            random_states.restore(state["random"], stepper.flat.device)
     return True
 
 
@@ -143,11 +141,6 @@ def write(content: Any, path: Path, rank: int) -> None:
     finally:
         with suppress(OSError):
             draft.unlink()
-
-
-def plain_numbers(state: Any) -> Any:
-    """Convert numpy's numbers, which a hand-written schedule may leave in a state, and `torch.load` refuses."""
-    return tree_map_only(np.generic, lambda number: number.item(), state)
 
 
 def _gather(optimizer: "DistributedOptimizer", value: Any) -> list[Any]:
@@ -201,24 +194,6 @@ def _kinds(objects: Sequence[Saveable]) -> list[str]:
 
 def _state_of(each: Saveable) -> Any:
     return each.get_state() if isinstance(each, torch.Generator) else plain_numbers(each.state_dict())
-
-
-def _random_states(device: torch.device) -> dict[str, Any]:
-    kind, keys, *rest = np.random.get_state()
-    states = {
-        "python": random.getstate(),
-        "numpy": (kind, np.array(keys).tolist(), *rest),
-        "cpu": torch.get_rng_state(),
-    }
-    return states | ({"cuda": torch.cuda.get_rng_state(device)} if device.type == "cuda" else {})
-
-
-def _set_random_states(states: dict[str, Any], device: torch.device) -> None:
-    random.setstate(states["python"])
-    np.random.set_state(states["numpy"])
-    torch.set_rng_state(states["cpu"])
-    if device.type == "cuda" and "cuda" in states:
-        torch.cuda.set_rng_state(states["cuda"], device)
 
 
 def _wrappers(model: nn.Module) -> list[tuple[str, str]]:

@@ -201,10 +201,8 @@ def _counterparts(flat: FlatModel, layout: Layout) -> Sequence[int]:
 
 def copy_first_model(flat: FlatModel, layout: Layout) -> bool:
     """Give all workers the first worker's parameters and buffers, as DDP does. Return whether any differed."""
-    ranks, named = (
-        _counterparts(flat, layout),
-        [*flat.model.named_parameters(), *((n, x) for n, _, x in flat.buffers())],
-    )
+    ranks = _counterparts(flat, layout)
+    named = [*flat.model.named_parameters(), *((name, buffer) for name, _, buffer in flat.buffers())]
     different = _differing([local(each) for name, each in named if name not in flat.private], layout, ranks)
     for each in different:
         each.copy_(layout.broadcast(each.contiguous(), ranks[0], layout.group_of(ranks)))

@@ -23,8 +23,8 @@ KEEP = "To let each rank keep its own, name it in model._ddp_params_and_buffers_
 class Kind(Enum):
     """Each value is the likely cause of a difference, and what becomes of it."""
 
-    STATISTIC = "BatchNorm's, which are averaged without a word"
-    BROADCAST = "DDP's, of which the first rank's count without a word"
+    STATISTIC = "BatchNorm's statistics. They are averaged, with no warning"
+    BROADCAST = "Buffers that DDP would broadcast. All get the first rank's, with no warning"
     BUFFER = (
         "Each rank updates these buffers from its own data. averaged() and finish() take the mean, or the first rank's "
         f"whole numbers. That suits running statistics, but not a codebook or a queue: all-reduce its updates. {KEEP}"

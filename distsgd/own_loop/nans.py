@@ -77,7 +77,8 @@ class Nans:
         step, cause, _ = first[0]
         if step and not self._has_told:  # weights that are infinite from the start are meant to be
             self._has_told = True
-            ranks, what = ", ".join(str(each.rank) for each in first), "weights" if cause else "gradient"
+            ranks = ", ".join(str(each.rank) for each in first)
+            what = "gradient" if cause == Cause.GRADIENT else "weights"
             text = f"rank {ranks} got NaN or infinity in its {what} in step {step}, and the method passes that on"
             if cause == Cause.OTHERS:
                 text = f"NaN or infinity came with the averaging of step {step}; the rank that sent it may have said so"

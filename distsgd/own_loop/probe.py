@@ -17,11 +17,11 @@ from dataclasses import dataclass
 from types import FunctionType, MethodType
 from typing import Any
 
-import numpy as np
 import torch
 from torch import Tensor
 from torch.optim import Optimizer
 
+from distsgd.own_loop import random_states
 from distsgd.own_loop.flat_model import local
 from distsgd.own_loop.traffic import Silence
 from distsgd.runner.torch_shortcuts import is_torchs
@@ -65,17 +65,12 @@ def behaviour_of(optimizer: Optimizer, worker: Collection[int], device: torch.de
 @contextmanager
 def _without_traces(device: torch.device) -> Iterator[None]:
     """Leave no warning, no compiled code, and all random generators as they were."""
-    pythons, numpys = random.getstate(), np.random.get_state()
+    before = random_states.read(device)
     try:
-        with (
-            warnings.catch_warnings(action="ignore"),
-            torch.random.fork_rng([device] if device.type == "cuda" else []),
-            torch.compiler.set_stance("force_eager"),
-        ):
+        with warnings.catch_warnings(action="ignore"), torch.compiler.set_stance("force_eager"):
             yield
     finally:
-        random.setstate(pythons)
-        np.random.set_state(numpys)
+        random_states.restore(before, device)
 
 
 def _takes_closure(optimizer: Optimizer) -> bool:

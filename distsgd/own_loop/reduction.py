@@ -150,7 +150,7 @@ class Reduction:
         layout = self.layout
         self.reset()
         self._workers = workers
-        self.ranks = [*map(layout.peer, workers)] if self.sharded else [r for w in workers for r in layout.rows[w]]
+        self.ranks = [*map(layout.peer, workers)] if self.sharded else self.together
         self.wrappers.choose(stays_inside=len(workers) == 1)
         self.parameters = self._with_strays()
         if self._is_needed:

@@ -158,7 +158,7 @@ def warn_of_plain_loading(stepper: Stepper) -> None:
 
 
 def _without_private(stepper: Stepper, ours: Saved) -> Saved:
-    """Convert a state whose vectors still hold the parameters that DDP ignores. Commit e11851f4 has written those."""
+    """Take the parameters that DDP ignores out of a state's vectors. States from commit e11851f4 include them."""
     flat, given = stepper.flat, {each for group in stepper.inner.groups for each in group["params"]}
     trained = {name: each for name, each in flat.model.named_parameters() if each in given and each.requires_grad}
     if len(trained) == len(flat.parameters) or ours["model"] != describe([*trained.values()]):

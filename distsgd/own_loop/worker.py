@@ -11,7 +11,6 @@ from torch import Tensor
 
 from distsgd.algorithms.worker import Group, Handle, Payload, Vector
 from distsgd.errors import ConfigError, LoopError
-from distsgd.own_loop.checks import workers_differ
 from distsgd.own_loop.inner import Inner
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.method import Method
@@ -208,10 +207,6 @@ class LoopWorker(ProcessWorker):
     def tables(self, own: Checksums) -> dict[int, Checksums]:
         """Return the checksums of each process, by rank."""
         return dict(enumerate(self.mesh.gather(own)))
-
-    def differs(self) -> bool:
-        """Return whether the workers' models differ. All processes must call this."""
-        return workers_differ(self.inner.flat, self.mesh)
 
     def drain(self) -> None:
         """Complete all messages in flight. Other workers may still need them, even if this one stops."""

@@ -32,8 +32,9 @@ def around(parameters: Sequence[Tensor]) -> list[DistributedDataParallel]:
 
 
 def _holds(module: nn.Module | None, parameters: Sequence[Tensor]) -> bool:
-    is_scripts = module is not None and not isinstance(module, Parameters)
-    return is_scripts and module is not None and not {*parameters}.isdisjoint(module.parameters())
+    if module is None or isinstance(module, Parameters):
+        return False
+    return not {*parameters}.isdisjoint(module.parameters())
 
 
 def ignored_by_ddp(*roots: nn.Module) -> set[Tensor]:

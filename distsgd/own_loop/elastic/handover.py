@@ -32,6 +32,11 @@ class Stateful(Protocol):
     def load_state_dict(self, state: Any, /) -> Any: ...
 
 
+def plain_numbers(state: Any) -> Any:
+    """Convert numpy's numbers, which a hand-written schedule may leave in a state, and `torch.load` refuses."""
+    return tree_map_only(np.generic, lambda number: number.item(), state)
+
+
 def pack(stepper: TeamStepper, shared: Sequence[Stateful]) -> State:
     """Return this worker's state. It includes the optimizers, because AllReduce needs them equal on all workers."""
     worker, boundary = stepper.worker, stepper.boundary("steps()")
@@ -44,7 +49,7 @@ def pack(stepper: TeamStepper, shared: Sequence[Stateful]) -> State:
         "exchanges": stepper.exchanges,
         "last_sum": last and tuple(last),  # another member may still ask for it
         "missed": asdict(worker.missed),
-        "states": tree_map_only(np.generic, lambda number: number.item(), states),  # torch.load refuses numpy's
+        "states": plain_numbers(states),
     }
 
 

@@ -11,7 +11,6 @@ from torch import Tensor
 
 from distsgd.algorithms.worker import Group, Vector
 from distsgd.errors import LoopError
-from distsgd.own_loop.fingerprints import checksum
 from distsgd.own_loop.reduction import Reducer, Reduction
 from distsgd.own_loop.stepper import Boundary, Stepper
 from distsgd.own_loop.watch import NoWatch, Watch
@@ -64,10 +63,6 @@ class TeamWorker(LoopWorker, Communicating):  # type: ignore[misc]
             return {self.rank: own}
         rows = self.table_of([number for pair in own.values() for number in pair], self.draw)
         return {rank: dict(zip(own, zip(row[::2], row[1::2], strict=True), strict=True)) for rank, row in rows.items()}
-
-    def differs(self) -> bool:
-        own = [checksum(self.inner.flat.read())]
-        return self.takes_part and any(row != own for row in self.table_of(own, self.draw).values())
 
 
 class Summed(Reducer):
