@@ -14,7 +14,7 @@ from distsgd.errors import ConfigError
 _MODULES = {
     "DistributedOptimizer": "distsgd.own_loop.optimizer",
     "Run": "distsgd.api.one_run",
-    "RunFailedError": "distsgd.runner.errors",
+    "RunFailedError": "distsgd.errors",
     "run": "distsgd.api.starting",
     "runs": "distsgd.api.all_runs",
     "simulate": "distsgd.api.starting",
@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from distsgd.api.all_runs import runs
     from distsgd.api.one_run import Run
     from distsgd.api.starting import run, simulate
+    from distsgd.errors import RunFailedError
     from distsgd.own_loop.optimizer import DistributedOptimizer
-    from distsgd.runner.errors import RunFailedError
 else:  # type checkers would accept any name if they saw `__getattr__`
 
     def __getattr__(name: str) -> object:

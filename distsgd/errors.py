@@ -38,6 +38,19 @@ class LoopError(DistsgdError, RuntimeError):
     """A training loop calls `DistributedOptimizer` at the wrong time, or its workers are out of step."""
 
 
+class RunFailedError(DistsgdError):
+    """A run failed. The message says which rank failed first, and how."""
+
+    rank: int | None = None
+
+
+class UnwritableError(RunFailedError, OSError):
+    """A file of a run cannot be written: the disk or a quota is full, or the file system is read-only."""
+
+    def __str__(self) -> str:
+        return f"{self.filename}: cannot be written ({self.strerror}); make room there, or choose another results_dir"
+
+
 def require(holds: object, key: object, value: Any, problem: str, remedy: str = "") -> None:
     """Raise a `ConfigError` unless the condition holds."""
     if not holds:

@@ -1,1 +1,5 @@
 """Runs algorithms on real or simulated clusters, and records and reports the results."""
+
+from distsgd.runner.moved import forward
+
+forward()

@@ -19,6 +19,8 @@ import signal
 
 from distsgd.errors import ConfigError as ConfigError
 from distsgd.errors import DistsgdError as DistsgdError
+from distsgd.errors import RunFailedError as RunFailedError
+from distsgd.errors import UnwritableError as UnwritableError
 from distsgd.errors import require as require
 
 
@@ -40,19 +42,6 @@ class LimitError(SubmissionError):
 
 class QueueError(DistsgdError):
     """SLURM did not report the state of jobs. The message is its output."""
-
-
-class RunFailedError(DistsgdError):
-    """A run failed. The message says which rank failed first, and how."""
-
-    rank: int | None = None
-
-
-class UnwritableError(RunFailedError, OSError):
-    """A file of a run cannot be written: the disk or a quota is full, or the file system is read-only."""
-
-    def __str__(self) -> str:
-        return f"{self.filename}: cannot be written ({self.strerror}); make room there, or choose another results_dir"
 
 
 class InterruptedRunError(DistsgdError):

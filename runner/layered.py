@@ -5,44 +5,17 @@ All other optimizers treat every element alike, so they see one flat vector, whi
 
 import contextlib
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 import torch
 from torch import Tensor, nn
 
-from distsgd.algorithms import worker
+from distsgd.core.layers import Layer as Layer
+from distsgd.core.layers import placed as placed
+from distsgd.core.torch_shortcuts import bare_step, quick_step, scale_all
 from distsgd.errors import ConfigError
-from distsgd.runner.torch_shortcuts import bare_step, quick_step, scale_all
 
 _adamw_step = bare_step(torch.optim.AdamW)
-
-
-class Layer(NamedTuple):
-    """One parameter tensor. A flat vector holds these one after the other."""
-
-    name: str
-    shape: torch.Size
-    embeds: bool  # whether it is an embedding table
-
-    @property
-    def is_map(self) -> bool:
-        """Whether it is the weight matrix of a linear map."""
-        return len(self.shape) == 2 and not self.embeds
-
-    @property
-    def decays(self) -> bool:
-        """Whether weight decay applies. Gains and biases have none."""
-        return len(self.shape) > 1
-
-
-def placed(layers: Iterable[Layer]) -> list[worker.Layer]:
-    """Return the layers with their slices of the flat vector, as algorithms see them."""
-    found, begin = [], 0
-    for layer in layers:
-        end = begin + layer.shape.numel()
-        found.append(worker.Layer(layer.name, tuple(layer.shape), slice(begin, end)))
-        begin = end
-    return found
 
 
 class ByLayer:

@@ -7,25 +7,19 @@ with different names are independent.
 from __future__ import annotations
 
 import contextlib
-import hashlib
-import json
 import math
 import random
 import threading
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from distsgd.core.seeds import stream_seed as stream_seed
+
 if TYPE_CHECKING:
     import torch
     from torch import Tensor
 
 _GLOBAL_GENERATOR = threading.RLock()  # all threads of a process share torch's generator
-
-
-def stream_seed(seed: int, purpose: str, *keys: int) -> int:
-    """Return the 63-bit seed of a stream. It is the same on every machine and in every version."""
-    name = json.dumps([seed, purpose, *keys]).encode()
-    return int.from_bytes(hashlib.blake2b(name, digest_size=8).digest(), "little") >> 1
 
 
 def generator(seed: int, purpose: str, *keys: int, device: str | torch.device = "cpu") -> torch.Generator:

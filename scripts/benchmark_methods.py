@@ -20,8 +20,8 @@ import torch
 from configuring import configure
 from gloo_processes import run_in_group
 
+from distsgd.core.real.driver import Request, drive
 from distsgd.runner.config import conf_dir
-from distsgd.runner.runtimes.real.driver import Request, drive
 from distsgd.runner.schema import Config
 from distsgd.runner.training.components import assemble
 

@@ -145,8 +145,8 @@ def parts(iterations: list[float], count: int) -> list[list[float]]:
 
 def bookkeeping() -> None:
     """Measure the seconds per step of the coroutine driver and of the recorder."""
-    from distsgd.runner.machine.clock import Split, TrainingClock
-    from distsgd.runner.runtimes.real.driver import Request, iterates
+    from distsgd.core.clock import TimeBreakdown, TrainingClock
+    from distsgd.core.real.driver import Request, iterates
     from distsgd.runner.training.recording import Journal, Recorder
 
     async def steps(count: int) -> AsyncGenerator[int, None]:
@@ -161,14 +161,14 @@ def bookkeeping() -> None:
         pass
     driver_s = (time.perf_counter() - start) / count
     counted = {"rank": 0, "draw": 0, "lr": 0.05, "is_away": False}
-    worker: Any = SimpleNamespace(**counted, loss=torch.tensor(0.5), split=Split(), clock=TrainingClock())
+    worker: Any = SimpleNamespace(**counted, loss=torch.tensor(0.5), split=TimeBreakdown(), clock=TrainingClock())
     settings: Any = {"record_every": 1, "warmup_iterations": WARM_UP, "batch_size": 16, "nodes": 2, "gpus_per_node": 1}
     with tempfile.TemporaryDirectory() as name:
         journal = Journal(Path(name), 0, tensorboard=False)
         recorder = Recorder(journal, settings, worker, 100, "wall")
         start = time.perf_counter()
         for _ in range(count):
-            worker.draw += 1
+            worker.step += 1
             recorder.step()
         recorder_s = (time.perf_counter() - start) / count
         recorder.close()

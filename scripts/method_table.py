@@ -119,7 +119,7 @@ def count(option: str) -> tuple[list[dict[str, float]], dict[str, float]]:
     def yielded(worker: VirtualWorker, x: torch.Tensor) -> None:
         mine = counts[worker.rank]
         mine["steps"] += 1
-        mine["bytes"] = worker.split.bytes_sent
+        mine["bytes"] = worker.breakdown.bytes_sent
         if mine["steps"] % steps == 0:
             marks.setdefault(mine["steps"], Counter()).update(mine)
 

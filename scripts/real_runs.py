@@ -20,12 +20,12 @@ import torch.distributed as dist
 from gloo_processes import run_in_group
 
 from distsgd.algorithms.worker import Algorithm
+from distsgd.core.real.driver import iterates
 from distsgd.runner.config import ranks
 from distsgd.runner.configuration.factories import make_model
 from distsgd.runner.data import load
 from distsgd.runner.emulation.switch import Hosts
 from distsgd.runner.runtimes.probes import Exchanges, Reductions
-from distsgd.runner.runtimes.real.driver import iterates
 from distsgd.runner.runtimes.real.processes import ProcessWorker
 from distsgd.runner.schema import Config
 from distsgd.runner.training.components import assemble
@@ -87,7 +87,7 @@ class OpenRun:
     def turn(self, iterations: int) -> list[tuple[float, float, float]]:
         """Return the duration, waiting time and end time of each iteration."""
         rows = []
-        split = self.worker.split
+        split = self.worker.breakdown
         dist.barrier()
         for _ in range(SETTLE + iterations):
             waited_s, started_s = split.wait_s, time.perf_counter()

@@ -26,8 +26,8 @@ import torch
 from configuring import configure
 
 from distsgd.algorithms.worker import Group
+from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner.emulation.cabling import CABLE
-from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runtimes.attendance import Attendance
 from distsgd.runner.training import simulation
@@ -55,7 +55,7 @@ def replay(typed: Sequence[str], absences: Sequence[Sequence[int]]) -> dict[str,
         step = 0  # of the mean that is being voted on
 
         async def _vote(self, group: Group, ahead: int = 0) -> Group:
-            self.step = self._member.draw + ahead
+            self.step = self._member.step + ahead
             present = await super()._vote(group, ahead)
             self.step = 0
             return present
@@ -83,7 +83,7 @@ def strike(kind: str, pid: int) -> Callable[[], object]:
     return (lambda: None) if kind == "kill" else (lambda: os.kill(pid, signal.SIGCONT))
 
 
-def rage(run: subprocess.Popen[bytes], board: Board, kinds: list[str], seconds: float) -> Counter[str]:
+def rage(run: subprocess.Popen[bytes], board: Rendezvous, kinds: list[str], seconds: float) -> Counter[str]:
     """Strike at random moments until `kinds` is used up. At least three workers stay unharmed."""
     done, pause_s = Counter[str](), seconds / len(kinds)
     hurt: dict[int, tuple[float, Callable[[], object]]] = {}  # rank -> when and how it recovers
@@ -94,7 +94,7 @@ def rage(run: subprocess.Popen[bytes], board: Board, kinds: list[str], seconds: 
             hurt.pop(rank)[1]()
         if kinds and time.monotonic() > next_s and len(well := sorted({*board.present()} - {*hurt})) > 3:
             rank = random.choice(well)
-            if (pid := board.card(rank).get("pid")) is None or pid in killed:  # the launcher has not noticed yet
+            if (pid := board.record(rank).get("pid")) is None or pid in killed:  # the launcher has not noticed yet
                 continue
             with contextlib.suppress(ProcessLookupError):  # the run has just finished
                 kind = kinds.pop()
@@ -129,7 +129,7 @@ def main() -> int:
             assert run.poll() is None, "the run did not start"
             time.sleep(0.2)
         folder, began_s = next(Path(results).glob("runs/*/*/team")).parent, time.monotonic()
-        done = rage(run, Board(folder), kinds, 0.85 * arguments.seconds)
+        done = rage(run, Rendezvous(folder), kinds, 0.85 * arguments.seconds)
         assert run.wait() == 0, "the run failed"
         minutes, summary = (time.monotonic() - began_s) / 60, RunFolder(folder).summary() or {}
         absences = json.loads((folder / "absences.json").read_text())["absences"]

@@ -23,6 +23,7 @@ import numpy as np
 from matplotlib.figure import Figure
 from rich.console import Console
 
+from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.launchers.launch import run_all
@@ -33,7 +34,6 @@ from distsgd.runner.planning.methods import on_cluster
 from distsgd.runner.planning.plan import speed
 from distsgd.runner.planning.surviving import Hazard, Job, restarting, surviving
 from distsgd.runner.report.looks import STYLE
-from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.folder import RunFolder, run_folder
 
@@ -128,12 +128,16 @@ class Killer(threading.Thread):
     def is_over(self) -> bool:
         """Whether the last step is done. The final evaluation does not count."""
         has_ended = self.folder.evaluating_file.exists() or self.folder.summary_file.exists()
-        return has_ended or Board(self.folder.path).card(0).get("step") == self.steps
+        return has_ended or Rendezvous(self.folder.path).record(0).get("step") == self.steps
 
     def _ready(self, rank: int, but: int | None = None) -> int | None:
         """Wait for a process that is ready to train, and return its pid. A run that restarts names only rank 0."""
         while not self.is_over:
-            card = Board(self.folder.path).card(rank) if self.survives else read_json(self.folder.attempts_file) or {}
+            card = (
+                Rendezvous(self.folder.path).record(rank)
+                if self.survives
+                else read_json(self.folder.attempts_file) or {}
+            )
             if card.get("pid", but) != but:
                 return int(card["pid"])
             time.sleep(0.02)

@@ -21,7 +21,7 @@ class Audit:
     def is_due(self) -> bool:
         """Asynchronous workers are only together in their first step."""
         stepper = self.stepper
-        return stepper.watch.step in STEPS if stepper.method.synchronous else stepper.worker.draw == 0
+        return stepper.watch.step in STEPS if stepper.method.synchronous else stepper.worker.step == 0
 
     def run(self) -> None:
         """All processes must call this, after the step's backward pass."""
@@ -54,7 +54,7 @@ class Audit:
         firsts = [each for row in layout.rows if (each := of_all[row[0]]) is not None]
         if len(firsts) == layout.workers and len({now for _, now in firsts}) == 1 < len({then for then, _ in firsts}):
             raise LoopError(
-                f"something has averaged the gradients of step {stepper.worker.draw + 1} between the workers, so "
+                f"something has averaged the gradients of step {stepper.worker.step + 1} between the workers, so "
                 f"{stepper.method.name} would save no traffic; remove your own all_reduce of gradients, or create "
                 "DistributedOptimizer before gc.freeze() hides the DDP wrapper from it"
             )

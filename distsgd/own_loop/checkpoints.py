@@ -50,7 +50,7 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
     with together(optimizer, f"save into {folder}"):
         folder.mkdir(parents=True, exist_ok=True)
         used = 0 if isinstance(worker, TeamWorker) else max((file.number + 1 for file in _files(folder)), default=0)
-    offers = _gather(optimizer, (max(used, worker.draw), uuid.uuid4().hex))
+    offers = _gather(optimizer, (max(used, worker.step), uuid.uuid4().hex))
     number, label = max(offers)
 
     with optimizer.averaged():

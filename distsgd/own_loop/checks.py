@@ -196,7 +196,7 @@ def _differing(tensors: Sequence[Tensor], layout: Layout, ranks: Sequence[int]) 
 
 
 def _counterparts(flat: FlatModel, layout: Layout) -> Sequence[int]:
-    return [row[layout.lane] for row in layout.rows] if is_sharded(flat.parameters[0]) else range(layout.ranks)
+    return [row[layout.local_rank] for row in layout.rows] if is_sharded(flat.parameters[0]) else range(layout.ranks)
 
 
 def copy_first_model(flat: FlatModel, layout: Layout) -> bool:

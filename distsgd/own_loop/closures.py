@@ -7,8 +7,8 @@ from typing import Any
 import torch
 from torch.optim import Optimizer
 
+from distsgd.core.torch_shortcuts import version
 from distsgd.errors import LoopError
-from distsgd.runner.torch_shortcuts import version
 
 
 class Closure:

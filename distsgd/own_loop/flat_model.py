@@ -19,9 +19,9 @@ from torch import Tensor, nn
 from torch.utils import dlpack
 
 from distsgd.algorithms.worker import Vector
+from distsgd.core.layers import Layer
+from distsgd.core.torch_shortcuts import shares_memory, version
 from distsgd.errors import LoopError
-from distsgd.runner.layered import Layer
-from distsgd.runner.torch_shortcuts import shares_memory, version
 
 NEW_OPTIMIZER = "call finish(), and create a new DistributedOptimizer"
 ALIGNMENT = 16  # GPU kernels expect each tensor at a multiple of so many bytes

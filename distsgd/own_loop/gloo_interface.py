@@ -14,9 +14,9 @@ from typing import Any
 import torch.distributed as dist
 from torch.distributed import PrefixStore, TCPStore  # type: ignore[attr-defined]
 
-from distsgd.runner.machine.halting import default_store
-from distsgd.runner.runtimes.real import interfaces
-from distsgd.runner.runtimes.real.group import interface
+from distsgd.core.real import interfaces
+from distsgd.core.real.interfaces import interface
+from distsgd.core.real.store import default_store
 
 VARIABLE = "GLOO_SOCKET_IFNAME"
 

@@ -9,12 +9,12 @@ import torch
 from torch import Tensor, optim
 
 from distsgd.algorithms.worker import Vector
+from distsgd.core.torch_shortcuts import quick_step, version
 from distsgd.errors import ConfigError
 from distsgd.own_loop.closures import Closure
 from distsgd.own_loop.flat_model import FlatModel
 from distsgd.own_loop.probe import Behaviour, holds_a_copy, update_masters
 from distsgd.own_loop.traffic import foreign_collectives
-from distsgd.runner.torch_shortcuts import quick_step, version
 
 DECAY_GRADIENTS = (optim.SGD, optim.Adam, optim.Adagrad, optim.RMSprop, optim.Adamax, optim.NAdam, optim.RAdam)
 """These add the weight decay to the gradient, unless a group sets `decoupled_weight_decay`, as AdamW does."""

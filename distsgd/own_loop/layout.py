@@ -16,9 +16,9 @@ import torch.distributed as dist
 from torch.distributed.device_mesh import DeviceMesh
 
 from distsgd.algorithms.worker import Group
+from distsgd.core.real.mesh import NO_TIMEOUT, Mesh
 from distsgd.errors import ConfigError, LoopError, require
 from distsgd.own_loop.gloo_interface import reachable_interface, using_interface
-from distsgd.runner.runtimes.real.mesh import NO_TIMEOUT, Mesh
 
 T = TypeVar("T")
 Processes = dist.ProcessGroup | DeviceMesh | Literal["gpu", "node"] | None
@@ -50,13 +50,17 @@ class Layout(Mesh):
         if sorted(rank for row in self.rows for rank in row) != [*everybody] or len({*map(len, self.rows)}) > 1:
             problem = "the workers must have the same number of processes, and each process must be in one worker"
             raise ConfigError("worker", [*map(list, self.rows)], problem)
-        self.workers, self.worker, self.lane = len(self.rows), self.rows.index(self.row), self.row.index(self.rank)
+        self.workers, self.worker, self.local_rank = (
+            len(self.rows),
+            self.rows.index(self.row),
+            self.row.index(self.rank),
+        )
         self.per_worker = 1 if sharded else len(self.row)
         self.node = Group(tuple(number for number, row in enumerate(self.rows) if hosts[row[0]] == hosts[self.row[0]]))
 
         self.inside = [*map(self._take_group, self.rows)][self.worker] if len(self.row) > 1 else None
         lanes = [*zip(*self.rows, strict=True)]
-        self.groups[lanes[self.lane]] = self.neighbours = [*map(self._take_group, lanes)][self.lane]
+        self.groups[lanes[self.local_rank]] = self.neighbours = [*map(self._take_group, lanes)][self.local_rank]
         if not self.host_staged:  # NCCL's first operation needs all ranks of the group, and an exchange may not
             dist.all_reduce(torch.zeros(1, device=device), group=self.neighbours)
 
@@ -73,7 +77,7 @@ class Layout(Mesh):
         dist.barrier(self.control)
 
     def peer(self, worker: int) -> int:
-        return self.rows[worker][self.lane]
+        return self.rows[worker][self.local_rank]
 
     def across(self, group: Group) -> dist.ProcessGroup:
         return self.group_of([self.peer(worker) for worker in group.ranks])
@@ -126,7 +130,7 @@ class Solo(Layout):
                     f"call torch.distributed.init_process_group() first, or unset {name} to train alone"
                 )
         require(worker in (None, "gpu", "node"), "worker", worker, 'must be "gpu" or "node" without a process group')
-        self.rank = self.worker = self.lane = self.servers = 0
+        self.rank = self.worker = self.local_rank = self.servers = 0
         self.ranks = self.workers = self.per_worker = 1
         self.rows, self.row, self.node, self.timeout = [(0,)], (0,), Group((0,)), timedelta(seconds=timeout_s)
         self.is_server, self.host_staged, self.inside, self.quiet, self._taken = False, True, None, None, []

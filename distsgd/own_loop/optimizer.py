@@ -15,12 +15,13 @@ from torch.optim import Optimizer
 from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.topology import Topology
 from distsgd.algorithms.worker import Algorithm
+from distsgd.core.accounting import all_reduce_bytes
 from distsgd.errors import LoopError, require
 from distsgd.own_loop import checkpoints, checks, passing_on, saving, wrappers
 from distsgd.own_loop.averaging import Copy, Weights, average, average_copies
 from distsgd.own_loop.elastic import checks as elastic_checks
 from distsgd.own_loop.elastic.handover import Stateful
-from distsgd.own_loop.elastic.membership import Membership
+from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.elastic.stepper import TeamStepper, TeamWorker
 from distsgd.own_loop.flat_model import NEW_OPTIMIZER, FlatModel, is_sharded, reshard
@@ -31,7 +32,6 @@ from distsgd.own_loop.probe import holds_a_copy
 from distsgd.own_loop.stepper import STEPPERS, Boundary, Stepper
 from distsgd.own_loop.steps import Scaling, Steps, plain_arithmetic
 from distsgd.own_loop.worker import LoopWorker
-from distsgd.runner.runtimes.accounting import all_reduce_bytes
 
 
 class DistributedOptimizer(Optimizer):
@@ -112,12 +112,12 @@ class DistributedOptimizer(Optimizer):
                 checks.warn_of_wide_messages(built, named, flat.dtype)
             stay_inside = None if built.shares_gradients else layout.row
             inner = Inner(self.optimizers, flat, built.steps_in_place, behaviours, stay_inside)
-            self._membership: Membership | None = None
+            self._membership: ElasticLoop | None = None
             if place:
                 stepper = TeamStepper(built, TeamWorker(place, inner, built, steps_per_epoch, seed), ddps)
                 same |= elastic_checks.not_handed_over(flat, self.optimizers) | {"workers": place.workers}
                 self._stepper: Stepper = stepper
-                self._membership = Membership(stepper, place, same)
+                self._membership = ElasticLoop(stepper, place, same)
             else:
                 is_stale = checks.copy_first_model(flat, layout) and any(layout.gather(has_copy))
                 problem = "differs between ranks, and the optimizer has already copied each rank's weights"
@@ -199,10 +199,10 @@ class DistributedOptimizer(Optimizer):
             if membership:
                 with plain_arithmetic(stepper.flat.device), stepper.watch:
                     membership.between_steps(total)
-            if (step := worker.draw) >= total or worker.is_over:
+            if (step := worker.step) >= total or worker.is_over:
                 return
             yield step
-            if worker.draw == step:
+            if worker.step == step:
                 raise LoopError("the loop over steps() did not call step(); call it once for each step")
 
     def step(self, closure: Callable[[], Any] | None = None, *, loss: Tensor | float | None = None) -> Any:
@@ -295,7 +295,7 @@ class DistributedOptimizer(Optimizer):
                 self._membership.finish()
             stepper.close()
             return
-        if stepper.worker.draw == 0:
+        if stepper.worker.step == 0:
             warnings.warn(
                 "finish() found no steps; call step() on DistributedOptimizer, not the inner one", stacklevel=2
             )
@@ -324,10 +324,10 @@ class DistributedOptimizer(Optimizer):
         worker = self._stepper.worker
         worker.clock.now()  # counts the waits that a GPU has not reached yet
         return {
-            "steps": worker.draw,
-            "bytes_sent": worker.split.bytes_sent,
-            "allreduce_bytes": worker.draw * all_reduce_bytes(self._stepper.reduction.nbytes, worker.size),
-            "wait_s": worker.split.wait_s,
+            "steps": worker.step,
+            "bytes_sent": worker.breakdown.bytes_sent,
+            "allreduce_bytes": worker.step * all_reduce_bytes(self._stepper.reduction.nbytes, worker.size),
+            "wait_s": worker.breakdown.wait_s,
         } | (worker.missed.summary(worker.size) if self._membership else {})
 
     def state_dict(self, *, all_ranks: bool = False) -> dict[str, Any]:

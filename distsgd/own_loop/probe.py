@@ -21,10 +21,10 @@ import torch
 from torch import Tensor
 from torch.optim import Optimizer
 
+from distsgd.core.torch_shortcuts import is_torchs
 from distsgd.own_loop import random_states
 from distsgd.own_loop.flat_model import local
 from distsgd.own_loop.traffic import Silence
-from distsgd.runner.torch_shortcuts import is_torchs
 
 CORNER = 8  # the twin's tensors have at most this length in each dimension
 STEPS, PATIENCE = 12, 5  # a twin with a copy gets 5 times as many steps, because Lookahead uses it only now and then

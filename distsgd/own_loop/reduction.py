@@ -12,6 +12,10 @@ from torch.autograd.graph import get_gradient_edge
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.algorithms.worker import Group
+from distsgd.core.accounting import all_reduce_bytes
+from distsgd.core.real.exchange import wait_for
+from distsgd.core.real.wire import Wire
+from distsgd.core.torch_shortcuts import after_backward, running_node, version
 from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.buffers import SharedBuffers
 from distsgd.own_loop.flat_model import NEW_OPTIMIZER, is_sharded, local
@@ -19,11 +23,7 @@ from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.uneven import Event
 from distsgd.own_loop.watch import Watch
 from distsgd.own_loop.wrappers import Parameters, Wrappers
-from distsgd.runner.runtimes.accounting import all_reduce_bytes
-from distsgd.runner.runtimes.real.exchange import wait_for
 from distsgd.runner.runtimes.real.processes import OWN_BUFFERS
-from distsgd.runner.runtimes.real.wire import Wire
-from distsgd.runner.torch_shortcuts import after_backward, running_node, version
 
 INTERRUPTED = (
     "an exception interrupted a backward pass while its gradients were being averaged; "
@@ -216,7 +216,7 @@ class Reduction:
             first = self.wire.timed(lambda: self.layout.broadcast(own, source, self.layout.group_of(self.ranks)))
         for buffer, piece in zip(buffers, first.split([each.nbytes for each in buffers]), strict=True):
             buffer.copy_(piece.clone().view(buffer.dtype).view(buffer.shape))
-        self.wire.split.bytes_sent += all_reduce_bytes(own.nbytes, len(self._workers)) // 2
+        self.wire.breakdown.bytes_sent += all_reduce_bytes(own.nbytes, len(self._workers)) // 2
 
     def _on_gradient(self, index: int, parameter: Tensor) -> None:
         if self._ready is None:
@@ -266,7 +266,7 @@ class Reduction:
             parameter.grad = None
 
     def _count_bytes(self) -> None:
-        self.wire.split.bytes_sent += all_reduce_bytes(self.nbytes, len(self._workers))
+        self.wire.breakdown.bytes_sent += all_reduce_bytes(self.nbytes, len(self._workers))
 
     def check_backward_ended(self) -> None:
         if self._ready is not None:

@@ -12,14 +12,14 @@ import torch.distributed as dist
 from torch import Tensor
 from torch.utils._pytree import tree_leaves, tree_map_only
 
+from distsgd.core.handles import Composed
+from distsgd.core.real.driver import Request
+from distsgd.core.serialization import decode, encode, instances_in
 from distsgd.errors import ConfigError, LoopError, require
 from distsgd.own_loop.averaging import Weights
 from distsgd.own_loop.checks import check_agreement, describe, differences
 from distsgd.own_loop.flat_model import is_sharded
 from distsgd.own_loop.stepper import Boundary, Stepper
-from distsgd.runner.runtimes.encoding import decode, encode, instances_in
-from distsgd.runner.runtimes.handles import Composed
-from distsgd.runner.runtimes.real.driver import Request
 
 KEY, FORMAT = "distsgd", 1
 MARK = "from_distsgd"  # in the first parameter group, where it outlasts loading by a plain optimizer
@@ -33,11 +33,11 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
     if layout.per_worker > 1 and instances_in(boundary.state, Request | Composed):
         stepper.watch.meet("state_dict()", layout.row)  # each process receives a share of the messages in flight
     worker.clock.now()  # counts the waits that a GPU has not reached yet
-    counted = worker.split.state()
+    counted = worker.breakdown.state()
     with stepper.watch:
         state = encode(boundary.state)
     worker.clock.now()
-    worker.split.wait_s = counted["wait_s"]
+    worker.breakdown.wait_s = counted["wait_s"]
     x, statistics, hidden = own or Weights(flat.read(), flat.statistics())
     private = {name for name, each in flat.model.named_parameters() if name in flat.private and each.requires_grad}
     x = next((each for each in instances_in(boundary.state, Tensor) if _equal(each, x)), x)  # store it only once
@@ -145,7 +145,7 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         weights.put_into(flat)  # again, because the loop may have edited the model after the last step
         stepper.iterate = ours["iterate"]
     stepper.reduction.replay(ours["first_order"])
-    worker.split.load(ours["counted"])
+    worker.breakdown.load(ours["counted"])
 
 
 def warn_of_plain_loading(stepper: Stepper) -> None:
@@ -199,7 +199,7 @@ def _check(stepper: Stepper, ours: Saved) -> None:
 
 def _shard(stepper: Stepper) -> str | None:
     layout = stepper.worker.mesh
-    return f"shard {layout.lane + 1} of {len(layout.row)}" if is_sharded(stepper.flat.parameters[0]) else None
+    return f"shard {layout.local_rank + 1} of {len(layout.row)}" if is_sharded(stepper.flat.parameters[0]) else None
 
 
 def _warn(stepper: Stepper, text: str) -> None:

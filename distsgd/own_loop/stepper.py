@@ -17,6 +17,8 @@ from torch import Tensor, nn
 
 from distsgd.algorithms.compression.encoding import Memory
 from distsgd.algorithms.worker import Vector
+from distsgd.core.serialization import state_of
+from distsgd.core.torch_shortcuts import version
 from distsgd.errors import LoopError
 from distsgd.own_loop.fingerprints import checksum
 from distsgd.own_loop.layout import Solo
@@ -26,8 +28,6 @@ from distsgd.own_loop.reduction import Reduction
 from distsgd.own_loop.watch import NoWatch, Watch, log
 from distsgd.own_loop.worker import Backward, LoopWorker
 from distsgd.own_loop.wrappers import Wrappers
-from distsgd.runner.runtimes.encoding import state_of
-from distsgd.runner.torch_shortcuts import version
 
 STEPPERS: "weakref.WeakSet[Stepper]" = weakref.WeakSet()
 PLAIN = {int, float, bool, str, type(None)}
@@ -74,7 +74,7 @@ def _notice_saving(module: nn.Module, *_: object) -> None:
             log.warning(
                 "distsgd: after step %d, model.state_dict() holds only the model of rank 0. To save the average of "
                 "all workers, call optimizer.save(folder) on all ranks, or save inside `with optimizer.averaged():`",
-                stepper.worker.draw,
+                stepper.worker.step,
             )
 
 
@@ -117,27 +117,27 @@ class Stepper:
     def shows_own_model(self) -> bool:
         """Whether the model may differ from that of other workers."""
         worker = self.worker
-        is_average = self.is_closed or worker.is_over or self.reduction.is_paused or worker.met_at == worker.draw
+        is_average = self.is_closed or worker.is_over or self.reduction.is_paused or worker.met_at == worker.step
         return worker.size > 1 and not (is_average or self.method.shares_gradients or self.reduction.spans_all)
 
     @property
     def has_gradient(self) -> bool:
         """Whether this step has had a backward pass."""
-        return self._gradient_at == self.worker.draw or any(each.grad is not None for each in self.flat.parameters)
+        return self._gradient_at == self.worker.step or any(each.grad is not None for each in self.flat.parameters)
 
     def _on_last_gradient(self, parameter: Tensor) -> None:
         """The first parameter gets its gradient last, so a NaN anywhere in the backward pass tends to reach it."""
         self._look_for_nans()
-        self._gradient_at = self.worker.draw
+        self._gradient_at = self.worker.step
         if parameter.grad is not None:
-            self.worker.nans.look_at_gradient(self.worker.draw + 1, parameter.grad)
+            self.worker.nans.look_at_gradient(self.worker.step + 1, parameter.grad)
 
     def _look_for_nans(self) -> None:
         worker, (step, sent) = self.worker, self._looked_at
-        if step != worker.draw:
-            self._looked_at = worker.draw, worker.split.bytes_sent
-            is_alone = sent == worker.split.bytes_sent and self.method.synchronous and len(worker.mesh.row) == 1
-            worker.nans.look(worker.draw, Cause.OWN_STEP if is_alone else Cause.OTHERS)
+        if step != worker.step:
+            self._looked_at = worker.step, worker.breakdown.bytes_sent
+            is_alone = sent == worker.breakdown.bytes_sent and self.method.synchronous and len(worker.mesh.row) == 1
+            worker.nans.look(worker.step, Cause.OWN_STEP if is_alone else Cause.OTHERS)
 
     def report_nans(self) -> None:
         """Name the rank that had the first NaN. All processes must call this."""
@@ -150,7 +150,7 @@ class Stepper:
         if self.method.synchronous:
             self.start(boundary)
         else:
-            self._boundary, self.worker.draw, self.before_loading = boundary, boundary.steps, None
+            self._boundary, self.worker.step, self.before_loading = boundary, boundary.steps, None
 
     def start(self, boundary: Boundary) -> None:
         """Start the method from a state, and abandon the step that it has begun."""
@@ -160,8 +160,8 @@ class Stepper:
                 worker.drain()
                 self._requests.close()
                 if self._boundary is not None:  # the abandoned messages are sent again, or not needed
-                    worker.split.bytes_sent -= self._sent_early
-            worker.state, worker.left_out, worker.draw = boundary.state, boundary.left_out or {}, boundary.steps
+                    worker.breakdown.bytes_sent -= self._sent_early
+            worker.state, worker.error_feedback, worker.step = boundary.state, boundary.left_out or {}, boundary.steps
             worker.resumed, worker.guessed_lr, self.iterate = boundary.state, None, None
             worker.saved = {"steps": boundary.steps} if boundary.steps else None
             self._mark_boundary()
@@ -172,8 +172,8 @@ class Stepper:
     def step(self, is_empty: bool) -> None:
         """Give the method the model's gradients. In an empty step it still communicates, but has no gradient."""
         worker = self.worker
-        if worker.draw == 0 or self._requests is None:  # the script may have loaded other weights since `prepare`
-            self.start(Boundary(steps=worker.draw))
+        if worker.step == 0 or self._requests is None:  # the script may have loaded other weights since `prepare`
+            self.start(Boundary(steps=worker.step))
         if (request := self.request) is None:
             raise LoopError(f"{self.method.name} has stopped, after an earlier error or by itself")
         self._look_for_nans()
@@ -188,7 +188,7 @@ class Stepper:
     def _gradient(self, is_empty: bool) -> Vector:
         g = self.inner.gradient(self.reads_gradients, is_empty)
         if self.reads_gradients and len(self.reduction.together) == 1:  # the method may send it before any step
-            self.worker.nans.look_at_gradient(self.worker.draw, g)
+            self.worker.nans.look_at_gradient(self.worker.step, g)
         return g
 
     @property
@@ -198,7 +198,7 @@ class Stepper:
     def _advance(self) -> None:
         assert self._requests is not None
         self.request, self.before_loading = next(self._requests, None), None
-        self._sent_early = self.worker.split.bytes_sent - self._sent
+        self._sent_early = self.worker.breakdown.bytes_sent - self._sent
         if self.request is not None:
             self.flat.show(self.request.x)
             self.reduction.expect(self.request.mean_over)
@@ -225,10 +225,10 @@ class Stepper:
 
     def _mark_boundary(self) -> None:
         self._vectors, self._descents, worker = [], self.inner.descents, self.worker
-        worker.knows_lr, self._sent = False, worker.split.bytes_sent
+        worker.knows_lr, self._sent = False, worker.breakdown.bytes_sent
         state = worker.state if self.method.synchronous else None  # other workers change it at any time
-        state, left_out = _without_copying_vectors((state, worker.left_out), self._vectors)
-        self._boundary = Boundary(state, left_out, worker.draw)
+        state, left_out = _without_copying_vectors((state, worker.error_feedback), self._vectors)
+        self._boundary = Boundary(state, left_out, worker.step)
 
     def boundary(self, call: str) -> Boundary:
         """Return the state after the last step. `call` names the caller in errors."""
@@ -261,7 +261,7 @@ class Stepper:
             self.iterate = last if self.iterate is None else self.iterate
         while self.request is not None:  # background tasks cannot start again, so complete the step instead
             self.step(is_empty=True)
-        self.worker.draw = boundary.steps
+        self.worker.step = boundary.steps
         self._mark_boundary()
 
     def close(self, drain: bool = True) -> None:

@@ -126,7 +126,7 @@ class Steps:
         self.roster.check()
         if not stepper.watch.done:
             saving.warn_of_plain_loading(stepper)
-        if stepper.worker.draw and stepper.was_loaded and not stepper.method.keeps_workers_equal:
+        if stepper.worker.step and stepper.was_loaded and not stepper.method.keeps_workers_equal:
             warnings.warn(
                 f"other weights were loaded during training, and {stepper.method.name} takes that change for "
                 "progress; to go back to a checkpoint, load the optimizer's state after the model's",
@@ -138,7 +138,7 @@ class Steps:
         with stepper.watch:
             if synchronous:
                 self.reduction.wrappers.announce(Event.STEP)
-            if stepper.worker.draw == 0:
+            if stepper.worker.step == 0:
                 checks.check_first_step(self.flat, stepper.worker.mesh)
             if self._audit is not None and self._audit.is_due:
                 self._audit.run()
@@ -161,7 +161,7 @@ class Steps:
     @contextmanager
     def _keeping_weights(self) -> Iterator[None]:
         """Undo a new wrapper's broadcast in a running training. nanoGPT, for one, wraps its model after resuming."""
-        own = Weights.of(self.flat) if self.stepper.worker.draw else None
+        own = Weights.of(self.flat) if self.stepper.worker.step else None
         if own is not None:
             self.flat.end_loan()
         yield

@@ -15,9 +15,9 @@ from typing import NamedTuple
 
 import torch.distributed as dist
 
+from distsgd.core.real.store import default_store
 from distsgd.errors import DistsgdError, LoopError
 from distsgd.own_loop.layout import Layout
-from distsgd.runner.machine.halting import default_store
 
 BEAT_S = 1.0
 PATIENCE_S = 20.0  # a longer wait for another process is reported

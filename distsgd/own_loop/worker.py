@@ -10,19 +10,19 @@ import torch.distributed as dist
 from torch import Tensor
 
 from distsgd.algorithms.worker import Group, Handle, Payload, Vector
+from distsgd.core.clock import clock_for
+from distsgd.core.handles import Composed, Ready
+from distsgd.core.real.driver import Request, drive
+from distsgd.core.real.exchange import Exchange, wait_for
+from distsgd.core.real.wire import Wire
+from distsgd.core.serialization import instances_in
+from distsgd.core.vectors import as_it_is
 from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.inner import Inner
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.method import Method
 from distsgd.own_loop.nans import Cause, Nans
-from distsgd.runner.machine.clock import clock_for
-from distsgd.runner.runtimes.encoding import instances_in
-from distsgd.runner.runtimes.handles import Composed, Ready
-from distsgd.runner.runtimes.real.driver import Request, drive
-from distsgd.runner.runtimes.real.exchange import Exchange, wait_for
 from distsgd.runner.runtimes.real.processes import GradientRequest, MeanRequest, ProcessWorker
-from distsgd.runner.runtimes.real.wire import Wire
-from distsgd.runner.runtimes.vectors import as_it_is
 
 S = TypeVar("S")
 Checksums = dict[str, tuple[int, int]]  # of each tensor's shape and content, by name
@@ -52,9 +52,9 @@ class OuterWire(Wire):
     """Counts only the bytes that go to other workers."""
 
     def gathered(self, share: Tensor, length: int) -> Vector:
-        sent = self.split.bytes_sent
+        sent = self.breakdown.bytes_sent
         whole = super().gathered(share, length)
-        self.split.bytes_sent = sent
+        self.breakdown.bytes_sent = sent
         return whole
 
 
@@ -78,7 +78,7 @@ class LoopWorker(ProcessWorker):
             asynchronous=not method.synchronous,
             timeout_s=layout.timeout.total_seconds(),
         )
-        self.wire, self.inner, self.name = OuterWire(layout, clock, self.split), inner, method.name
+        self.wire, self.inner, self.name = OuterWire(layout, clock, self.breakdown), inner, method.name
         self.compress(method.compression, method.algorithm)
         self.resumed: Any = None  # the state that the method gets when it starts
         self.given_loss: Tensor | float | None = None
@@ -126,8 +126,8 @@ class LoopWorker(ProcessWorker):
         return lr
 
     def next_batch(self) -> tuple[int, int]:
-        self.draw, self.last_lr = self.draw + 1, self.inner.lr
-        return self.rank, self.draw - 1
+        self.step, self.last_lr = self.step + 1, self.inner.lr
+        return self.rank, self.step - 1
 
     @property
     def last_loss(self) -> float:
@@ -160,14 +160,14 @@ class LoopWorker(ProcessWorker):
     def _before_sending(self) -> None:
         if self.inner.descents > self.nans.descents:
             self.nans.descents = self.inner.descents
-            self.nans.look(self.draw, Cause.OWN_STEP if len(self.mesh.row) == 1 else Cause.OTHERS)
+            self.nans.look(self.step, Cause.OWN_STEP if len(self.mesh.row) == 1 else Cause.OTHERS)
 
     def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
         """With 16-bit weights, a sum would round away small changes. So this sends the change, and returns float32."""
         home = self.inner.flat.home
         self._before_sending()
         if len(group.ranks) == self.size and x.numel() == home.numel():
-            self.met_at = self.draw
+            self.met_at = self.step
         if home.dtype.itemsize > 2:
             return super().all_reduce(x, group, since, of)
         if since is None:  # nothing to subtract, so the sum needs the digits

@@ -15,6 +15,7 @@ from contextlib import ExitStack, suppress
 from importlib import metadata
 from pathlib import Path
 
+from distsgd.core.real import interfaces
 from distsgd.runner.commands import gpu_numbers, surroundings
 from distsgd.runner.commands.findings import Finding
 from distsgd.runner.errors import ConfigError, QueueError, require
@@ -22,7 +23,6 @@ from distsgd.runner.launchers.queue import output_of
 from distsgd.runner.machine import locks, variables
 from distsgd.runner.machine.slurm import why_no_slurm
 from distsgd.runner.runs.folder import check_writable
-from distsgd.runner.runtimes.real import interfaces
 
 PYTHON = ((3, 11), (3, 14))  # the first supported version, and the first unsupported one
 TORCH = (2, 8)

@@ -5,11 +5,11 @@ import time
 from collections import deque
 from pathlib import Path
 
+from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner.commands import status
 from distsgd.runner.commands.options import ASK_SLURM_S, say, settled
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.launchers import job_record, jobs
-from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.finding import read_run
 from distsgd.runner.runs.folder import RunFolder
@@ -29,7 +29,7 @@ def path_of(run: Run, rank: int | None, *, submission: bool) -> Path:
             raise ConfigError("--rank", rank, f"has no job in {run.folder}", "see `experiments status`")
         return jobs.errors(run.folder, job)
     if rank is None:
-        present = Board(run.folder).present() if run.status == "running" else []
+        present = Rendezvous(run.folder).present() if run.status == "running" else []
         rank = (status.first_rank(run) if run.status == "failed" else min(present, default=None)) or 0
     path = RunFolder(run.folder).log_file(rank)
     ranks = sorted(int(log.stem[5:]) for log in path.parent.glob("rank-*.log"))

@@ -10,11 +10,11 @@ from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
+from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner.launchers.queue import Job
 from distsgd.runner.launchers.tail import Tail
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.runs import configured
-from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
@@ -107,12 +107,12 @@ def _row(run: Run, job: Job | None, overrides: Sequence[str]) -> Row:
 def _add_progress(row: Row, run: Run, judged_by: str) -> None:
     """Fill in an unfinished run's latest score and epoch, and its remaining time at the speed so far."""
     files = RunFolder(run.folder)
-    if row["status"] == "running" and (present := Board(run.folder).present()):
+    if row["status"] == "running" and (present := Rendezvous(run.folder).present()):
         first, workers = present[0], run.values.get("workers") or 0
         absent = shorten([rank for rank in range(workers) if rank not in present])
         row["present"] = f"{len(present)} of {workers}" + (f" (away: {absent})" if len(present) < workers else "")
     else:
-        first = min(Board(run.folder).newest().members, default=0)  # rank 0 may have left long before the others
+        first = min(Rendezvous(run.folder).newest().members, default=0)  # rank 0 may have left long before the others
     if evaluations := tail(files.evaluations_file):
         score = evaluations[-1].get(score_key(judged_by, run.values.get("evaluated_model")))
         row[judged_by] = math.nan if has_diverged(evaluations[-1]) else score

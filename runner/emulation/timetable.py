@@ -4,10 +4,10 @@ import threading
 import time
 from typing import Any
 
+from distsgd.core.clock import TrainingClock
 from distsgd.runner.cluster import make
 from distsgd.runner.emulation import cabling
 from distsgd.runner.emulation.switch import DUE
-from distsgd.runner.machine.clock import TrainingClock
 from distsgd.runner.schema import Config
 
 POLL_S = 0.005

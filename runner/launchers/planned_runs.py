@@ -13,6 +13,7 @@ from typing import Self
 
 from rich.console import Console
 
+from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner import names, version
 from distsgd.runner.build import targets
 from distsgd.runner.config import freeze
@@ -20,7 +21,6 @@ from distsgd.runner.configuration import provenance
 from distsgd.runner.errors import UnwritableError
 from distsgd.runner.identity import method_name
 from distsgd.runner.runs import checkpoints, configured
-from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.files import Row, write_json, write_text, writing
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.schema import Cell, Config
@@ -110,10 +110,12 @@ def open_folder(
     aside. A new run that cannot be written raises `UnwritableError` and leaves no folder.
     """
     config, run = Config.of(config), RunFolder(folder)
-    if config.is_elastic and run.status() != "finished" and Board(folder).is_alive():  # other machines are training
+    if (
+        config.is_elastic and run.status() != "finished" and Rendezvous(folder).is_alive()
+    ):  # other machines are training
         run.write_state("running")
         return None
-    shutil.rmtree(Board(folder).path, ignore_errors=True)
+    shutil.rmtree(Rendezvous(folder).path, ignore_errors=True)
     checkpoint = None if config.rerun or run.status() == "finished" else checkpoints.newest(folder)
     if folder.exists() and checkpoint is None:
         if all(path.name in INITIAL_FILES for path in folder.rglob("*")):

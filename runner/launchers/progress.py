@@ -11,9 +11,9 @@ from rich.console import Console
 from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeRemainingColumn
 from rich.table import Column
 
+from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner.launchers.planned_runs import say
 from distsgd.runner.launchers.tail import Tail
-from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row, read_json
@@ -169,7 +169,7 @@ def shown(folder: Path, title: str, view: View, progress: Progress) -> Iterator[
 def _poll(progress: Progress, run: RunFolder, view: View, task: TaskID, done: threading.Event) -> Iterator[str]:
     """Update a run's bar. Yield a line for at most one evaluation per epoch, and after a long silence."""
     rows, evaluations = Tail(run.rows_file(0), new_only=True), Tail(run.evaluations_file, new_only=True)
-    board = Board(run.path)
+    board = Rendezvous(run.path)
     members, title = board.newest(), next(each.description for each in progress.tasks if each.id == task)
     silence, printed_epoch, last = Silence(time.monotonic()), 0, False
     while not last:

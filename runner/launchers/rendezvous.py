@@ -13,8 +13,8 @@ import uuid
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
+from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.files import Row, read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config
@@ -74,7 +74,8 @@ def wait_for_node_0(folder: Path, config: Config) -> None:
     if RunFolder(folder).status() != "running":
         print(f"waiting for node 0 to start the run. {_advice(folder, [0])}", flush=True)
     if not any(
-        RunFolder(folder).status() in ("running", "finished") or Board(folder).present() for _ in _polls(folder, config)
+        RunFolder(folder).status() in ("running", "finished") or Rendezvous(folder).present()
+        for _ in _polls(folder, config)
     ):
         raise _absent(folder, [0], config)
     print("this machine trains now; `experiments status` shows the progress", flush=True)

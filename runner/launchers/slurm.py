@@ -17,6 +17,7 @@ from typing import Any
 
 from rich.console import Console
 
+from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner.configuration.slurm_settings import parameters
 from distsgd.runner.errors import ConfigError, LimitError, SubmissionError, UnreachableError
 from distsgd.runner.launchers import job_record, jobs, queue, sbatch, snapshot
@@ -26,7 +27,6 @@ from distsgd.runner.launchers.slurm_task import SlurmTask, WorkerTask
 from distsgd.runner.machine import locks
 from distsgd.runner.machine.open_files import allow_many
 from distsgd.runner.machine.slurm import why_no_slurm
-from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.files import Row, write_json
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import ACTIVE
@@ -171,7 +171,7 @@ def _skip(run: Placed, console: Console, alive: queue.Job | None = None) -> bool
         run.report(console, f"is {status}, and a worker's job is still ending, skipped; try again in a minute")
     elif job and status in ACTIVE:
         run.report(console, f"is {status} as job {job['job']}, skipped")
-    elif job and (alive or Board(run.folder).present()):  # a cancelled job may be saving its checkpoint
+    elif job and (alive or Rendezvous(run.folder).present()):  # a cancelled job may be saving its checkpoint
         run.report(console, f"job {job['job']} is still ending, skipped; try again in a minute")
     else:
         return False

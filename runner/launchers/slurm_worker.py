@@ -12,6 +12,7 @@ import time
 from multiprocessing import resource_tracker
 from pathlib import Path
 
+from distsgd.core.elastic.rendezvous import NO_VIEW, Rendezvous
 from distsgd.runner.errors import HaltedError, InterruptedRunError, QueueError, RunFailedError
 from distsgd.runner.launchers import job_record, local, queue
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNNEEDED, UNTIL_KILLED_S, attempt, job_id
@@ -19,7 +20,6 @@ from distsgd.runner.launchers.supervisor import supervise
 from distsgd.runner.machine import locks
 from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.runs import checkpoints, tracking
-from distsgd.runner.runs.board import NO_VIEW, Board
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import ACTIVE
@@ -39,7 +39,7 @@ class Keeper:
 
     def __init__(self, run: RunFolder, rank: int, local_rank: int, *, is_independent: bool) -> None:
         self.run, self.rank, self.local_rank, self.is_independent = run, rank, local_rank, is_independent
-        self.config, self.board = run.config(), Board(run.path)
+        self.config, self.board = run.config(), Rendezvous(run.path)
         self.first_checkpoint = checkpoints.newest(run.path)
         self.looked_s = self.calm_s = time.monotonic()  # `calm_s` is the last moment without a signal
         self.is_dismissed, self.view = False, NO_VIEW  # the last view before the end

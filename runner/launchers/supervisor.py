@@ -10,11 +10,11 @@ from multiprocessing.connection import wait
 from multiprocessing.process import BaseProcess
 from pathlib import Path
 
+from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner.emulation.switch import Hosts
 from distsgd.runner.errors import InterruptedRunError
 from distsgd.runner.launchers import fork_server
 from distsgd.runner.launchers.failures import error_of, first_failure
-from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.folder import RunFolder
 
 POLL_S = 0.1
@@ -58,15 +58,15 @@ def supervise(
                     os.kill(process.pid or 0, number)
                 if (code := process.exitcode) is None or run.summary_file.exists():
                     continue
-                step = Board(run.path).card(rank).get("step", 0)
-                Board(run.path).withdraw(rank)
+                step = Rendezvous(run.path).record(rank).get("step", 0)
+                Rendezvous(run.path).withdraw(rank)
                 deaths[rank] = (step, 0) if step > deaths[rank][0] else (deaths[rank][0], deaths[rank][1] + 1)
                 if code < 0 and deaths[rank][1] >= MOST_DEATHS:
                     raise error_of(first_failure(run.log_folder, rank, code), f"\nit died {MOST_DEATHS} times in a row")
                 if code == -signal.SIGINT:
                     raise InterruptedRunError(signal.SIGINT)
                 errors[rank] += code > 0 and code != HALTED
-                if errors[rank] >= MOST_ERRORS or (errors[rank] and code > 0 and not Board(run.path).present()):
+                if errors[rank] >= MOST_ERRORS or (errors[rank] and code > 0 and not Rendezvous(run.path).present()):
                     raise error_of(first_failure(run.log_folder, rank, code))
                 if code == HALTED or must_stop():
                     del workers[rank]
@@ -79,7 +79,7 @@ def supervise(
         for rank, process in workers.items():
             process.kill()
             process.join()
-            Board(run.path).withdraw(rank)
+            Rendezvous(run.path).withdraw(rank)
     return run.summary_file.exists()
 
 

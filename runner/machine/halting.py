@@ -11,7 +11,8 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from distsgd.runner.machine.suspension import BEAT_S, SUSPENSIONS
+from distsgd.core.real.store import default_store as default_store
+from distsgd.core.suspension import BEAT_S, SUSPENSIONS
 
 POLL_S = 0.2
 NOWHERE = 1 << 62  # a step that no run reaches
@@ -111,9 +112,3 @@ class Halt:
             self.number = int(self.store.get("halt asked"))
         finally:  # even if the store is gone
             self._known.set()
-
-
-def default_store() -> Any:
-    import torch.distributed as dist  # late, because a SLURM task watches for signals before it imports torch
-
-    return dist.distributed_c10d._get_default_store()

@@ -124,7 +124,7 @@ def _pace(config: Config, bandwidth: float | None = None) -> Point:
         simulation.learn_from(Lesson([], []))
         simulation.run(lambda worker, x: None)
     workers = simulation.cluster.workers
-    sent, steps = sum(worker.split.bytes_sent for worker in workers) / config.workers, workers[0].draws
+    sent, steps = sum(worker.breakdown.bytes_sent for worker in workers) / config.workers, workers[0].draws
     return Point(1, simulation.cluster.engine.now / steps, sent / steps, math.nan)
 
 

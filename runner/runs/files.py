@@ -8,12 +8,16 @@ import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import IO, Any
+from typing import IO
 
+from distsgd.core.files import Row, json_or_problem, read_json, replacing, write_json, write_text, writing
 from distsgd.runner.errors import UnwritableError
 from distsgd.runner.text import read_text
 
-Row = dict[str, Any]
+__all__ = [
+    "Row", "RowWriter", "finite", "json_or_problem", "read_json", "read_rows", "replacing", "unwritable",
+    "write_json", "write_text", "writing",
+]  # fmt: skip
 BLOCK = 4096  # file systems allocate this many bytes at a time
 
 
@@ -31,59 +35,9 @@ def unwritable(folder: Path) -> UnwritableError | None:
     return None
 
 
-@contextlib.contextmanager
-def writing(path: Path) -> Iterator[None]:
-    """Turn an OSError in the block into an UnwritableError that names the path."""
-    try:
-        yield
-    except OSError as error:
-        raise UnwritableError(error.errno, error.strerror, str(path)) from error
-
-
-@contextlib.contextmanager
-def replacing(path: Path) -> Iterator[Path]:
-    """Yield a temporary file, then rename it to `path`. Readers see either the old content or the new."""
-    temporary = path.with_name(f".{path.name}.{os.getpid()}")
-    with writing(path):
-        try:
-            yield temporary
-            temporary.replace(path)
-        except BaseException:
-            with contextlib.suppress(OSError):
-                temporary.unlink(missing_ok=True)  # free the space, in case the disk is full
-            raise
-
-
-def write_text(path: Path, text: str) -> None:
-    """Replace the file atomically. File names that are not valid UTF-8 keep their bytes."""
-    with replacing(path) as temporary:
-        temporary.write_text(text, encoding="utf-8", errors="surrogateescape")
-
-
-def write_json(path: Path, content: Row) -> None:
-    write_text(path, json.dumps(content, indent=2) + "\n")
-
-
 def finite(value: float) -> float | None:
     """Return None for NaN and infinity, which JSON cannot store."""
     return value if math.isfinite(value) else None
-
-
-def json_or_problem(path: Path) -> tuple[Row, str | None]:
-    """Return the object in a JSON file and None, or {} and the reason why it cannot be read."""
-    try:
-        content = json.loads(path.read_bytes())  # detects UTF-8, UTF-16 and UTF-32
-    except OSError as error:
-        return {}, f"{path}: {error.strerror}"
-    except (ValueError, RecursionError) as error:
-        return {}, f"{path}: no valid JSON ({error})"
-    return (content, None) if isinstance(content, dict) else ({}, f"{path}: not a JSON object")
-
-
-def read_json(path: Path) -> Row | None:
-    """Return the object in a JSON file, or None if the file is missing or unreadable."""
-    content, problem = json_or_problem(path)
-    return None if problem else content
 
 
 def read_rows(path: Path) -> Iterator[Row]:

@@ -9,10 +9,10 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner.identity import PROVENANCE, method, named_today
 from distsgd.runner.machine.locks import deserted, lock_file
 from distsgd.runner.runs import configured
-from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.divergence import diverged_since, has_diverged, without_scores
 from distsgd.runner.runs.files import Row, json_or_problem
 from distsgd.runner.runs.folder import RunFolder
@@ -158,7 +158,7 @@ def read(folder: Path, group: str, inside: Container[str]) -> Run:
     status = state.get("status", "unknown")
     if not isinstance(status, str) or status == "finished":
         problem = f"{folder}: state.json says {status!r}, but there is no summary.json"
-    is_carried_on = "team" in inside and status in (*ACTIVE, "interrupted") and Board(folder).present()
+    is_carried_on = "team" in inside and status in (*ACTIVE, "interrupted") and Rendezvous(folder).present()
     if is_carried_on and status == "interrupted" and not submitted:  # only the first machine was stopped
         status = "running"
     if status in ACTIVE and not (submitted or is_carried_on) and deserted(folder):  # a SLURM job needs no launcher

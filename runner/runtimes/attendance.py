@@ -15,12 +15,12 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.worker import Algorithm, Group, Handle, Vector, Worker
+from distsgd.core.handles import Composed
+from distsgd.core.member import Member
+from distsgd.core.serialization import instances_in
+from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.runtimes.base import Member
-from distsgd.runner.runtimes.encoding import instances_in
 from distsgd.runner.runtimes.gradients import StandIn
-from distsgd.runner.runtimes.handles import Composed
-from distsgd.runner.runtimes.vectors import as_it_is
 
 
 class Attendance:
@@ -39,7 +39,7 @@ class Attendance:
             yield x
             if self._returning is not None:
                 (source, back), self._returning = self._returning, None
-                if back and self._member.draw < self._member.draws:
+                if back and self._member.step < self._member.draws:
                     await self._hand_over(source, back, shares_optimizer(algorithm))
 
     def gradient(self, x: Vector, mean_over: Group | None = None) -> Composed[Vector]:
@@ -89,7 +89,7 @@ class Attendance:
                     f"{self._member.clock.now():.6g} s after the start, so none is up to date; see failures.plan"
                 )
             self._returning = ranks[0], back
-            self._member.missed.count(self._member.draw + ahead, [rank for rank in group.ranks if rank not in ranks])
+            self._member.missed.count(self._member.step + ahead, [rank for rank in group.ranks if rank not in ranks])
             self._member.meet(Group(tuple(ranks)))
         return Group(tuple(ranks))
 

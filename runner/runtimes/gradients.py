@@ -18,13 +18,15 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.worker import Layer, Vector
+from distsgd.core.member import Buffers as Buffers
+from distsgd.core.stand_in import STAND_IN as STAND_IN
+from distsgd.core.stand_in import StandIn as StandIn
+from distsgd.core.torch_shortcuts import get_buffer, set_buffer
+from distsgd.core.vectors import as_it_is
 from distsgd.runner.data.dataset import Batches, together
 from distsgd.runner.problem import Problem
-from distsgd.runner.runtimes.vectors import as_it_is
-from distsgd.runner.torch_shortcuts import get_buffer, set_buffer
 
 Gradients = tuple[Sequence[Tensor], Sequence[Vector]]  # a loss () and a gradient (d,) for each GPU of a worker
-Buffers = dict[str, Tensor]
 Item = TypeVar("Item")
 Result = TypeVar("Result")
 
@@ -57,46 +59,6 @@ class Source:
         """Stop any threads."""
 
 
-class StandIn:
-    """Replaces a vector in a timing-only run. It only knows its size, as a `share` of a whole iterate."""
-
-    __slots__ = ("share",)
-    LENGTH = 10_000  # the length that slices refer to, whatever the real size
-
-    def __init__(self, share: float = 1.0) -> None:
-        self.share = share
-
-    def _itself(self, _: object) -> StandIn:
-        return self
-
-    def numel(self) -> int:
-        return self.LENGTH
-
-    def __getitem__(self, place: slice) -> StandIn:
-        return StandIn(self.share * len(range(self.LENGTH)[place]) / self.LENGTH)
-
-    def __setitem__(self, place: slice, part: object) -> None:
-        pass
-
-    __add__ = __radd__ = __sub__ = __rsub__ = __mul__ = __rmul__ = __truediv__ = __rtruediv__ = _itself
-
-    def __neg__(self) -> StandIn:
-        return self
-
-    def __getattr__(self, name: str) -> Callable[..., StandIn]:
-        """Accept any tensor method, such as clone or add_, and let it return this object."""
-        if name.startswith("__") or not callable(getattr(Tensor, name, None)):
-            raise AttributeError(f"{name} of a vector is not known in a timing-only run (problem=none)")
-        return lambda *_, **__: self
-
-    @classmethod
-    def __torch_function__(cls, function: object, types: object, arguments: Sequence[object], *_: object) -> StandIn:
-        if function is torch.cat:
-            return StandIn(sum(part.share for part in arguments[0]))  # type: ignore[attr-defined]
-        return next((each for each in arguments if isinstance(each, StandIn)), STAND_IN)
-
-
-STAND_IN = StandIn()
 UNKNOWN_LAYERS = [Layer(f"layer {place}", (100,), slice(100 * place, 100 * place + 100)) for place in range(100)]
 
 

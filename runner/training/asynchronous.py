@@ -11,14 +11,14 @@ from typing import TypedDict
 import torch.distributed as dist
 from torch import Tensor
 
+from distsgd.core.real.messages import Post
+from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import HaltedError
 from distsgd.runner.machine.halting import POLL_S, SIGNALS
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runtimes.gradients import copied
 from distsgd.runner.runtimes.real.consistent_cut import Cut, wait_until_quiet
-from distsgd.runner.runtimes.real.messages import Post
-from distsgd.runner.runtimes.vectors import as_it_is
 from distsgd.runner.training.checkpointing import Checkpointer
 from distsgd.runner.training.evaluation import Evaluator, gather
 
@@ -97,14 +97,14 @@ class AsynchronousTraining:
     def _record_step(self) -> None:
         if self.recorder is not None:
             self.recorder.step()
-        if self.next_step <= min(self.parts.worker.draw, self.steps.last - 1):
-            self._take_snapshot(self.parts.worker.draw)
+        if self.next_step <= min(self.parts.worker.step, self.steps.last - 1):
+            self._take_snapshot(self.parts.worker.step)
 
     def _take_snapshot(self, step: int) -> Snapshot:
         """Store the current state for all evaluations that are due by `step`, except the final one."""
         x, buffers = as_it_is(self.x.cpu()), copied(self.parts.problem.buffers())
         now = Snapshot(
-            x=x, time_s=self.parts.clock.now(), buffers=buffers, bytes_sent=self.parts.worker.split.bytes_sent
+            x=x, time_s=self.parts.clock.now(), buffers=buffers, bytes_sent=self.parts.worker.breakdown.bytes_sent
         )
         while self.next_step <= min(step, self.steps.last - 1):
             self.snapshots[self.next_step] = now

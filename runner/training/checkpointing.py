@@ -9,9 +9,9 @@ from typing import Any
 import torch.distributed as dist
 from torch import Tensor
 
+from distsgd.core.suspension import SUSPENSIONS
 from distsgd.runner.emulation.timetable import announce
 from distsgd.runner.machine.halting import default_store
-from distsgd.runner.machine.suspension import SUSPENSIONS
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.files import read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
@@ -33,7 +33,7 @@ class Checkpointer:
             parts.worker.load(saved.pop("worker"))
             if parts.batch_queue is not None:
                 parts.batch_queue.before = saved["claimed"]
-        self.every, self.last_due = config.checkpoint_every, parts.worker.draw
+        self.every, self.last_due = config.checkpoint_every, parts.worker.step
         self.recorder: Recorder | None = None  # servers record nothing
         if not parts.mesh.is_server:
             journal = Journal(folder, parts.mesh.rank, saved=saved.get("journal"))
@@ -59,7 +59,7 @@ class Checkpointer:
 
     def is_due(self) -> bool:
         """Return True once each time the step passes a multiple of `checkpoint_every`, except at the end."""
-        step = self.parts.worker.draw
+        step = self.parts.worker.step
         if self.every is None or step // self.every <= self.last_due // self.every:
             return False
         self.last_due = step
@@ -68,7 +68,7 @@ class Checkpointer:
     def save(self, x: Tensor, snapshots: dict[str, Any] | None = None) -> int:
         """Save a checkpoint and return its step. All processes must call this together."""
         parts, recorder = self.parts, self.recorder
-        step = int(gather([parts.worker.draw]).max())  # asynchronous workers and servers are at different steps
+        step = int(gather([parts.worker.step]).max())  # asynchronous workers and servers are at different steps
         if parts.mesh.rank == 0:
             checkpoints.begin(self.folder, step)  # the same step can recur once the fastest worker is done
         dist.barrier()
@@ -76,7 +76,7 @@ class Checkpointer:
             "worker": parts.worker.save(),
             "x": x,
             "recorder": recorder and recorder.state(),
-            "journal": recorder and recorder.journal.state(parts.worker.draw),
+            "journal": recorder and recorder.journal.state(parts.worker.step),
             "epochs": snapshots,
             "clock_s": parts.clock.stopped_s,
             "claimed": None if parts.batch_queue is None else parts.batch_queue.taken,

@@ -9,6 +9,9 @@ import torch
 import torch.distributed as dist
 
 from distsgd.algorithms.worker import Algorithm, Vector
+from distsgd.core.clock import TrainingClock, clock_for
+from distsgd.core.real.driver import iterates
+from distsgd.core.real.mesh import Mesh, SharedBatchQueue
 from distsgd.runner.cluster import make
 from distsgd.runner.config import iterations
 from distsgd.runner.configuration.compressing import make_compression
@@ -24,13 +27,10 @@ from distsgd.runner.configuration.provenance import load_checked
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.data.loading import Stream
 from distsgd.runner.data.sampling import QueuedBatches, Sampler
-from distsgd.runner.machine.clock import TrainingClock, clock_for
 from distsgd.runner.precision import dataset_on, speedups_on
 from distsgd.runner.problem import Problem, make_problem
 from distsgd.runner.runtimes.attendance import Attendance
-from distsgd.runner.runtimes.real.driver import iterates
 from distsgd.runner.runtimes.real.in_place import InPlaceSteps
-from distsgd.runner.runtimes.real.mesh import Mesh, SharedBatchQueue
 from distsgd.runner.runtimes.real.modelled import Modelled
 from distsgd.runner.runtimes.real.processes import ProcessWorker
 from distsgd.runner.schema import Config

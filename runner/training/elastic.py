@@ -12,23 +12,23 @@ import torch.distributed as dist
 from torch import Tensor
 from torch.utils._pytree import tree_map_only
 
+from distsgd.core.elastic.joining import State, admit, join
+from distsgd.core.elastic.membership import ExcludedError, Membership, PeerSettings
+from distsgd.core.elastic.rendezvous import Rendezvous
+from distsgd.core.elastic.sums import Sum, name_of
+from distsgd.core.missed import Missed
+from distsgd.core.real import interfaces
+from distsgd.core.serialization import decode, encode
+from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import HaltedError
 from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.runs import checkpoints
-from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.divergence import ends_runs, has_diverged
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row, RowWriter, read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runtimes.attendance import shares_optimizer
-from distsgd.runner.runtimes.elastic.joining import State, admit, join
-from distsgd.runner.runtimes.elastic.sums import Sum, name_of
-from distsgd.runner.runtimes.elastic.team import ExcludedError, Seat, Team
 from distsgd.runner.runtimes.elastic.worker import Alone, ElasticWorker
-from distsgd.runner.runtimes.encoding import decode, encode
-from distsgd.runner.runtimes.missed import Missed
-from distsgd.runner.runtimes.real import interfaces
-from distsgd.runner.runtimes.vectors import as_it_is
 from distsgd.runner.runtimes.virtual.failure_injection import copied
 from distsgd.runner.schema import Config
 from distsgd.runner.training.checkpointing import count_attempt
@@ -41,7 +41,9 @@ from distsgd.runner.training.summary import gpu_of, summarise
 def train_elastically(config: Config, folder: Path, device: torch.device, rank: int) -> None:
     """Take part in the run until it has finished. A worker that the others have excluded joins again."""
     run = RunFolder(folder)
-    seat = Seat(Board(folder), rank, config.workers, _address(config), config.detection_s, config.launcher.timeout_s)
+    seat = PeerSettings(
+        Rendezvous(folder), rank, config.workers, _address(config), config.detection_s, config.launcher.timeout_s
+    )
 
     def is_over() -> bool:
         if SIGNALS.number is not None:
@@ -50,7 +52,7 @@ def train_elastically(config: Config, folder: Path, device: torch.device, rank: 
 
     with _own_group():
         while not is_over():
-            life = Life(config, run, device, rank)  # built first, so that the others never wait for it
+            life = Incarnation(config, run, device, rank)  # built first, so that the others never wait for it
             with contextlib.closing(life), contextlib.suppress(ExcludedError):
                 if joined := join(seat, lambda: (checkpoints.newest(folder) or {}).get("step"), is_over):
                     with contextlib.closing(joined[0]):
@@ -75,7 +77,7 @@ def _address(config: Config) -> str | None:
     return None if several_machines else "127.0.0.1"
 
 
-class Life:
+class Incarnation:
     """A worker from the moment it joins until it is excluded or the run ends."""
 
     def __init__(self, config: Config, run: RunFolder, device: torch.device, rank: int) -> None:
@@ -97,7 +99,7 @@ class Life:
         """Whether this is the first worker that is present. It writes what the run has only once."""
         return min(self.worker.team.current().members) == self.worker.rank
 
-    def live(self, team: Team, start: State | int) -> None:
+    def live(self, team: Membership, start: State | int) -> None:
         worker = self.worker
         worker.enter(team)
         if isinstance(start, int):
@@ -110,15 +112,15 @@ class Life:
             worker.sums.of(torch.zeros(1), worker.everyone.ranks, 0)  # all clocks start together
             self.parts.clock.restart()
         whence = f", with the state of {'a checkpoint' if isinstance(start, int) else 'a living worker'}" * bool(start)
-        print(f"worker {worker.rank} begins at step {worker.draw}{whence}", flush=True)
+        print(f"worker {worker.rank} begins at step {worker.step}{whence}", flush=True)
         if not isinstance(start, int):
             start.clear()  # the caller would keep its vectors until the run ends
         for x in self.parts.iterates():
-            self.x, team.step = x, worker.draw
+            self.x, team.step = x, worker.step
             self.recorder.step()
-            if worker.draw >= self.steps.last:
+            if worker.step >= self.steps.last:
                 self.x = as_it_is(x)
-            elif self.steps.is_due(worker.draw) and not self._evaluate():
+            elif self.steps.is_due(worker.step) and not self._evaluate():
                 break
             else:
                 self._between_steps()
@@ -148,10 +150,10 @@ class Life:
         if SIGNALS.number is not None:
             if self._must_save():
                 self._save()
-            raise HaltedError(worker.draw, SIGNALS.number)
+            raise HaltedError(worker.step, SIGNALS.number)
         has_met, worker.has_met = worker.has_met or self.is_gossip, False
-        if has_met and every is not None and (not self.saved_at or worker.draw // every > self.saved_at // every):
-            self.saved_at = worker.draw  # the first checkpoint comes early, because the run fails without one
+        if has_met and every is not None and (not self.saved_at or worker.step // every > self.saved_at // every):
+            self.saved_at = worker.step  # the first checkpoint comes early, because the run fails without one
             if self.leads:
                 self._save()
         if has_met:
@@ -164,10 +166,10 @@ class Life:
         before = [name for rank, name in team.current().members.items() if rank < team.rank]
         if not self.is_donor and team.hears_anew(before):  # a new leader may not have received its state yet
             return False
-        return bool((checkpoints.newest(self.run.path) or {"step": 0})["step"] < self.worker.draw)
+        return bool((checkpoints.newest(self.run.path) or {"step": 0})["step"] < self.worker.step)
 
     def _save(self) -> None:
-        folder, step, file = self.run.path, self.worker.draw, self.run.evaluations_file
+        folder, step, file = self.run.path, self.worker.step, self.run.evaluations_file
         checkpoints.begin(folder, step)
         checkpoints.save(folder, step, 0, self._state() | {"evaluations": file.stat().st_size if file.exists() else 0})
         checkpoints.complete(folder, step, restarts=self._restarts)
@@ -184,10 +186,10 @@ class Life:
             "x": self.x,
             "optimizer": worker.optimizer.state_dict() if shares_optimizer(self.parts.algorithm) else None,
             "buffers": worker.buffers(),
-            "counters": [worker.draw, worker.exchanges],
+            "counters": [worker.step, worker.exchanges],
             "last_sum": last and tuple(last),  # another member may still ask for it
             "missed": asdict(worker.missed),
-            "split": worker.split.state(),
+            "split": worker.breakdown.state(),
             "recorder": self.recorder.state(),
             "clock_s": self.parts.clock.now(),
         }
@@ -213,17 +215,17 @@ class Life:
         worker.state = decode(state)
         if self.is_gossip:
             cast("Any", self.parts.algorithm).replace(worker.state, as_it_is(self.x))
-        worker.draw, worker.exchanges = saved["counters"]
-        worker.team.exchanges, self.saved_at = worker.exchanges, worker.draw
+        worker.step, worker.exchanges = saved["counters"]
+        worker.team.exchanges, self.saved_at = worker.exchanges, worker.step
         worker.saved, worker.missed = {"state": encode(worker.state)}, Missed(**saved["missed"])
         if saved["last_sum"]:
             worker.sums.remember(name_of(worker.everyone.ranks), Sum(*saved["last_sum"]))
         worker.set_buffers(saved["buffers"])
         if saved["optimizer"] is None:
-            worker.optimizer.begin_again(worker.draw)
+            worker.optimizer.begin_again(worker.step)
         else:
             worker.optimizer.load_state_dict(saved["optimizer"])
-        worker.split.load(saved["split"])
+        worker.breakdown.load(saved["split"])
         self.recorder.load(saved["recorder"])
         self.parts.clock.restart(saved["clock_s"])
 
@@ -245,7 +247,7 @@ class Life:
             self._record(final)
             final["batch_norm"] = self.config.evaluation.batch_norm if parts.problem.buffers() else None
             late = None if worker.modelled is None else float(table[present, -2].mean())
-            more = worker.split.staleness, self._restarts, late, worker.missed.summary(worker.size)
+            more = worker.breakdown.staleness, self._restarts, late, worker.missed.summary(worker.size)
             summary = summarise(self.config, table[present, :-2], final, parts.iterations_per_epoch, *more)
             write_json(self.run.path / "absences.json", {"absences": worker.missed.absences})
             write_json(self.run.summary_file, summary)

@@ -29,7 +29,7 @@ def evaluate(parts: Parts, calibration: Batches, settings: EvaluationSettings, x
         is_same = not problem.buffers() or _share_buffers(parts, calibration, settings, mean.to(x.dtype), present)
         shared = [score(model, *place) for model in (mean.to(x.dtype), parts.centre)]
         worker.set_buffers(buffers)
-        table, still = table_of(worker, partial_scores(x, mean, worker.split.bytes_sent, own, *shared))
+        table, still = table_of(worker, partial_scores(x, mean, worker.breakdown.bytes_sent, own, *shared))
         if is_same and still == present:
             return fold(table[present], 1)
 
@@ -43,7 +43,7 @@ def table_of(worker: ElasticWorker, row: list[float]) -> tuple[Tensor, list[int]
 
 
 def _sum(worker: ElasticWorker, x: Tensor) -> tuple[Tensor, list[int]]:
-    _, total, present = worker.sums.of(x.double(), worker.everyone.ranks, worker.draw, "exact")
+    _, total, present = worker.sums.of(x.double(), worker.everyone.ranks, worker.step, "exact")
     return total, present
 
 

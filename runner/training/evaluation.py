@@ -12,11 +12,11 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from distsgd.core.real.mesh import Mesh
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.problem import Problem, Score
 from distsgd.runner.runs.files import Row, finite
 from distsgd.runner.runtimes.gradients import copied
-from distsgd.runner.runtimes.real.mesh import Mesh
 
 RECALIBRATION_BATCHES = 20
 NOT_SCORED = Score(correct=0, loss=0.0, samples=0)
@@ -50,7 +50,7 @@ class Evaluator:
             away = gather([is_away], mesh.training)[:: mesh.per_worker, 0].tolist()
             present = [worker for worker in present if not away[worker]]
         mean = self.mean_over_workers(x, present)
-        own = self._score(x if last or self.own_always else None, mesh.lane, mesh.per_worker)
+        own = self._score(x if last or self.own_always else None, mesh.local_rank, mesh.per_worker)
         own_buffers = copied(self.problem.buffers())
         self._set_mean_buffers(mean.to(x.dtype), present)
         shared = [self._score(model, mesh.rank, mesh.ranks) for model in (mean.to(x.dtype), centre)]

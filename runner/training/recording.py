@@ -7,12 +7,12 @@ from typing import Any, Protocol
 
 from torch import Tensor
 
-from distsgd.runner.machine.clock import Split
+from distsgd.core.clock import TimeBreakdown
+from distsgd.core.member import Clock as Clock
 from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.files import Row, RowWriter, finite, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.tracking import tracked_by
-from distsgd.runner.runtimes.base import Clock as Clock
 from distsgd.runner.schema import Config
 
 COUNTERS = ("compute_s", "wait_s", "data_s", "bytes_sent")  # a row holds their increase since the previous row
@@ -28,7 +28,7 @@ class Recorded(Protocol):
 
     rank: int
     draw: int
-    split: Split
+    split: TimeBreakdown
     is_away: bool
     clock: Any  # it has `now()` and `suspended_s`
 

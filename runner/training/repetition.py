@@ -12,11 +12,11 @@ from dataclasses import dataclass
 import numpy as np
 import torch
 
+from distsgd.core.clock import TimeBreakdown
 from distsgd.runner.cluster import make
 from distsgd.runner.config import iterations
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.graphs import make_graph
-from distsgd.runner.machine.clock import Split
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
 from distsgd.runner.schema import Config
 from distsgd.runner.training.recording import Recorder
@@ -103,7 +103,7 @@ class Replayed:
 
     def __init__(self, pace: Pace, rank: int) -> None:
         self.pace, self.rank, self.draw = pace, rank, 0
-        self.split, self.clock, self.now_s = Split(), self, 0.0
+        self.split, self.clock, self.now_s = TimeBreakdown(), self, 0.0
 
     def now(self) -> float:
         return self.now_s

@@ -9,6 +9,7 @@ from typing import Any
 import torch
 
 from distsgd.algorithms.worker import Algorithm, Group, Vector
+from distsgd.core.member import Saved
 from distsgd.runner import config as configs
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration.compressing import make_compression
@@ -24,7 +25,6 @@ from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.precision import dataset_on
 from distsgd.runner.problem import make_problem
 from distsgd.runner.runtimes.attendance import Attendance
-from distsgd.runner.runtimes.base import Saved
 from distsgd.runner.runtimes.gradients import STAND_IN, Batched, NoGradients, Pool, Replicas, Source
 from distsgd.runner.runtimes.virtual.failure_injection import Mishaps
 from distsgd.runner.runtimes.virtual.messages import LocalBatchQueue
@@ -151,7 +151,7 @@ class Simulation:
             if plan:
                 mishaps.yielded(worker, x)
             yielded(worker, x)
-            if self.hold_at is not None and worker.draw >= self.hold_at and worker.task is not None:
+            if self.hold_at is not None and worker.step >= self.hold_at and worker.task is not None:
                 self.cluster.engine.hold(worker.task)
 
         for server in self.cluster.servers:
@@ -183,7 +183,7 @@ class Simulation:
 
     @property
     def staleness(self) -> Counter[int]:
-        return sum((member.split.staleness for member in self.members), Counter[int]())
+        return sum((member.breakdown.staleness for member in self.members), Counter[int]())
 
     def close(self) -> None:
         self.cluster.engine.close()

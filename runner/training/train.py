@@ -7,6 +7,7 @@ import torch
 import torch.distributed as dist
 
 from distsgd.algorithms.worker import Vector
+from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import HaltedError
 from distsgd.runner.machine.halting import Halt, default_store
 from distsgd.runner.runs.divergence import ends_runs, has_diverged
@@ -14,7 +15,6 @@ from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.tracking import tracked
-from distsgd.runner.runtimes.vectors import as_it_is
 from distsgd.runner.schema import Config
 from distsgd.runner.training.asynchronous import AsynchronousTraining
 from distsgd.runner.training.checkpointing import Checkpointer
@@ -44,7 +44,7 @@ def train(config: Config, folder: Path, device: torch.device) -> None:
             recorder.close()
             recorder.journal.close()
             totals = gather(recorder.totals(), mesh.training)
-        staleness = everyones(worker.split.staleness if mesh.lane == 0 else {})  # count each worker once
+        staleness = everyones(worker.breakdown.staleness if mesh.local_rank == 0 else {})  # count each worker once
         late_s = None if worker.modelled is None else float(gather([worker.modelled.late_s]).mean())
         dist.barrier()  # all files are closed
         if mesh.rank == 0:
@@ -63,16 +63,16 @@ def _train_synchronously(checkpointer: Checkpointer, steps: EvaluationSteps, eva
     def evaluate(x: Vector, last: bool = False) -> Row:
         recorder.evaluating()
         is_away = None if parts.attendance is None else worker.is_away
-        return evaluator.evaluate(x, parts.centre, last, worker.split.bytes_sent, is_away)
+        return evaluator.evaluate(x, parts.centre, last, worker.breakdown.bytes_sent, is_away)
 
     x = checkpointer.saved.pop("x", parts.problem.x0)
     checkpointer.start_clock()
-    halt = Halt(default_store(), dist.get_rank(), dist.get_world_size(), lambda: worker.draw)
+    halt = Halt(default_store(), dist.get_rank(), dist.get_world_size(), lambda: worker.step)
     for x in parts.iterates():
         recorder.step()
-        if worker.draw >= steps.last:
+        if worker.step >= steps.last:
             x = as_it_is(x)
-        elif steps.is_due(worker.draw):
+        elif steps.is_due(worker.step):
             recorder.catch_up()
             with parts.paused():
                 scores = evaluate(x)
@@ -80,7 +80,7 @@ def _train_synchronously(checkpointer: Checkpointer, steps: EvaluationSteps, eva
                     break  # all processes see the same scores, so all stop here
                 recorder.evaluation(scores, time_s=None if parts.attendance is None else parts.clock.stopped_s)
                 dist.barrier()  # otherwise waiting for the slowest evaluation would count as training time
-        is_due, halts = checkpointer.is_due(), halt.is_at(worker.draw)
+        is_due, halts = checkpointer.is_due(), halt.is_at(worker.step)
         if is_due or halts:
             recorder.catch_up()
             with parts.paused():

@@ -6,12 +6,12 @@ from dataclasses import dataclass, replace
 import torch
 from torch import Tensor
 
+from distsgd.core.vectors import as_it_is
 from distsgd.runner.problem import Score
 from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runtimes.gradients import Buffers, Replicas, copied
-from distsgd.runner.runtimes.vectors import as_it_is
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
 from distsgd.runner.training.evaluation import NOT_SCORED, RECALIBRATION_BATCHES, fold, mean_in_order, partial_scores
 from distsgd.runner.training.recording import Recorder
@@ -113,22 +113,22 @@ class EvaluatedRun:
 
     def _worker_stepped(self, worker: VirtualWorker, x: Tensor) -> None:
         self.recorders[worker.rank].step()
-        self.latest[worker.rank] = as_it_is(x) if self.shared or worker.draw >= self.steps.last else x
+        self.latest[worker.rank] = as_it_is(x) if self.shared or worker.step >= self.steps.last else x
         if self.shared:
-            while self.next_step <= worker.draw and self.next_step < self.steps.last:
+            while self.next_step <= worker.step and self.next_step < self.steps.last:
                 self._evaluate_next(self._current())
-        elif self.next_step <= worker.draw < self.steps.last and self.steps.is_due(worker.draw):
+        elif self.next_step <= worker.step < self.steps.last and self.steps.is_due(worker.step):
             snapshot = None if worker.is_away else self._snapshot(worker)
-            self.reached.setdefault(worker.draw, {}).setdefault(worker.rank, snapshot)
+            self.reached.setdefault(worker.step, {}).setdefault(worker.rank, snapshot)
             self._evaluate_ready()
-        elif worker.draw > self.next_step and worker.rank not in self.reached.get(self.next_step, ()):
+        elif worker.step > self.next_step and worker.rank not in self.reached.get(self.next_step, ()):
             self._evaluate_ready()  # the worker rejoined after that step, so the evaluation need not wait for it
 
     def _snapshot(self, worker: VirtualWorker) -> Snapshot:
         get_centre = getattr(self.simulation.algorithms[worker.rank], "centre", None)
         centre = None if get_centre is None else as_it_is(get_centre(worker.state))
         buffers = self.cluster.source.buffers_of(worker.processes)
-        return Snapshot(as_it_is(self.latest[worker.rank]), buffers, centre, worker.split.bytes_sent)
+        return Snapshot(as_it_is(self.latest[worker.rank]), buffers, centre, worker.breakdown.bytes_sent)
 
     def _current(self) -> Snapshots:
         present = [worker for worker in self.cluster.workers if worker.task is not None and not worker.is_away]
@@ -145,7 +145,7 @@ class EvaluatedRun:
             return
         while living and self.next_step < self.steps.last:
             arrived = self.reached.get(self.next_step, {})
-            if any(worker.draw <= self.next_step and worker.rank not in arrived for worker in living):
+            if any(worker.step <= self.next_step and worker.rank not in arrived for worker in living):
                 return
             self._evaluate_next(self._stored())
 

@@ -9,10 +9,10 @@ from commandline import content, finish, rows, runs, start, the_run, type_in, un
 from harness import configure
 from refusals import refused
 
+from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner.config import conf_dir
 from distsgd.runner.identity import identity
 from distsgd.runner.runs import checkpoints
-from distsgd.runner.runs.board import Board
 
 pytestmark = pytest.mark.multiproc
 
@@ -47,18 +47,18 @@ class Braking:
         self.cwd, self.process = cwd, start(*RUN, *typed, cwd=cwd)
         until(lambda: runs(cwd), "the run has a folder")
         self.folder = the_run(cwd)
-        self.board = Board(self.folder)
-        until(lambda: self.board.card(0).get("step", 0) > 4, "it has trained for a while")
+        self.board = Rendezvous(self.folder)
+        until(lambda: self.board.record(0).get("step", 0) > 4, "it has trained for a while")
 
     def signal(self, rank, number):
-        card = self.board.card(rank)
+        card = self.board.record(rank)
         os.kill(card["pid"], number)
         return card
 
     def wait_for_return(self, card):
         rank = card["rank"]
         until(lambda: self.board.newest().members.get(rank) not in (None, card["name"]), "it has joined again")
-        until(lambda: self.board.card(rank).get("step", 0) > card["step"], "it trains again")
+        until(lambda: self.board.record(rank).get("step", 0) > card["step"], "it trains again")
 
     def finished(self):
         (self.cwd / "brake").unlink()
@@ -117,7 +117,7 @@ def test_a_signal_to_all_saves_a_checkpoint_from_which_all_resume(tmp_path):
 def test_the_last_worker_saves_at_once_and_admits_nobody_after_a_signal(tmp_path):
     run = Braking(tmp_path, "algorithm=diloco", "algorithm.period=590", "nodes=2")
     card = run.signal(0, signal.SIGKILL)
-    until(lambda: run.board.card(0).get("name") not in (None, card["name"]), "it waits to be admitted")
+    until(lambda: run.board.record(0).get("name") not in (None, card["name"]), "it waits to be admitted")
     for rank in (1, 0):
         run.signal(rank, signal.SIGUSR2)
     assert finish(run.process).status == 128 + signal.SIGUSR2
@@ -128,7 +128,7 @@ def test_a_worker_saves_before_it_leaves_if_the_first_is_frozen(tmp_path):
     run = Braking(tmp_path, "algorithm=diloco", "algorithm.period=590", "nodes=2", "failures.detection_s=200")
     run.signal(0, signal.SIGSTOP)
     run.signal(1, signal.SIGUSR2)
-    until(lambda: not run.board.card(1), "the second has left")
+    until(lambda: not run.board.record(1), "the second has left")
     saved = checkpoints.newest(run.folder)
     for number in (signal.SIGUSR2, signal.SIGCONT):
         run.signal(0, number)

@@ -9,12 +9,12 @@ import torch.distributed as dist
 from harness import SMALL, configure, run_processes
 from methods import CPU, GO_ON, exact
 
-from distsgd.runner.runs.board import Board
+from distsgd.core.elastic import membership as team
+from distsgd.core.elastic.joining import join
+from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner.runs.files import read_rows
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.runtimes.elastic import team
-from distsgd.runner.runtimes.elastic.joining import join
-from distsgd.runner.training.elastic import Life
+from distsgd.runner.training.elastic import Incarnation
 from distsgd.runner.training.train import train
 
 RING = ("topology=ring",)
@@ -27,10 +27,10 @@ CASES = {option: (*SMALL, f"algorithm={option}", *typed, "steps=14") for option,
 
 
 def elastically(config, folder, checkpoint=None):
-    seat = team.Seat(Board(folder), dist.get_rank(), config.workers, "127.0.0.1", 60, 60)
+    seat = team.PeerSettings(Rendezvous(folder), dist.get_rank(), config.workers, "127.0.0.1", 60, 60)
     with (
         mock.patch.object(team, "LONGEST_BEAT_S", 0.02),
-        contextlib.closing(Life(config, RunFolder(folder), CPU, seat.rank)) as life,
+        contextlib.closing(Incarnation(config, RunFolder(folder), CPU, seat.rank)) as life,
     ):
         members, start = join(seat, lambda: checkpoint, lambda: False)
         life.live(members, start)

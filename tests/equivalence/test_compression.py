@@ -290,8 +290,8 @@ def test_each_vector_has_its_own_residual(method, shares):
     simulation = Simulation(configure(*typed, *method.split()[1:], "compression=top_k"), CPU)
     simulated(simulation)
     [worker, *_] = simulation.cluster.workers
-    assert len(worker.left_out) == 2
-    for memory in worker.left_out.values():
+    assert len(worker.error_feedback) == 2
+    for memory in worker.error_feedback.values():
         assert {*memory} == {"vectors", "means"}
 
 

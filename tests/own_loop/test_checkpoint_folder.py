@@ -18,9 +18,10 @@ from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import fully_shard
 from torch.nn.parallel import DistributedDataParallel
 
+from distsgd.core.elastic import joining
+from distsgd.core.elastic import membership as team
 from distsgd.errors import LoopError
 from distsgd.own_loop import checkpoints
-from distsgd.runner.runtimes.elastic import joining, team
 
 
 def diloco(model=None, **settings):

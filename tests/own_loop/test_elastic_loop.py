@@ -14,9 +14,10 @@ from refusals import refused
 from torch import nn
 
 from distsgd import DistributedOptimizer
+from distsgd.core.elastic import joining
+from distsgd.core.elastic import membership as team
 from distsgd.errors import LoopError
 from distsgd.own_loop.elastic.place import Place
-from distsgd.runner.runtimes.elastic import joining, team
 
 METHODS = {
     "allreduce": {},

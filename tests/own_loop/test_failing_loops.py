@@ -18,10 +18,10 @@ from loops import loss_of, network, vector, wrapped
 from rank_pool import serve
 from torch import nn
 
+from distsgd.core.elastic import joining
+from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.own_loop.checks import checksum
-from distsgd.runner.runs.board import Board
 from distsgd.runner.runs.files import read_rows, replacing
-from distsgd.runner.runtimes.elastic import joining
 
 pytestmark = pytest.mark.multiproc
 FORKS = multiprocessing.get_context("forkserver")
@@ -199,15 +199,18 @@ def test_the_script_in_the_manual_survives_with_one_torchrun_per_machine(tmp_pat
     [options] = re.findall(r"torchrun (--standalone.*) train.py", page)
     options = re.sub(r"per-node=\d+", "per-node=1", options).split()
     command = [sys.executable, "-m", "torch.distributed.run", "--local-addr=127.0.0.1", *options, "train.py"]
-    env, board = os.environ | {"MACHINES": "2", "GLOO_SOCKET_IFNAME": "lo"}, Board(tmp_path / "elastic-team/training-0")
+    env, board = (
+        os.environ | {"MACHINES": "2", "GLOO_SOCKET_IFNAME": "lo"},
+        Rendezvous(tmp_path / "elastic-team/training-0"),
+    )
     agents = [
         subprocess.Popen(command, cwd=tmp_path, env=env | {"MACHINE": machine}, stdout=subprocess.PIPE, text=True)
         for machine in "01"
     ]
     try:
-        until(lambda: [board.card(rank).get("step") for rank in range(2)] == [300, 300])
-        os.kill(killed := board.card(0)["pid"], signal.SIGKILL)
-        until(lambda: board.card(0).get("pid", killed) != killed)
+        until(lambda: [board.record(rank).get("step") for rank in range(2)] == [300, 300])
+        os.kill(killed := board.record(0)["pid"], signal.SIGKILL)
+        until(lambda: board.record(0).get("pid", killed) != killed)
         (tmp_path / "go").touch()
         outputs = [agent.communicate(timeout=200)[0] for agent in agents]
     finally:

@@ -9,10 +9,10 @@ import torch
 import torch.distributed as dist
 from loops import on_ranks, train, wrapped
 
+from distsgd.core.real import interfaces
 from distsgd.own_loop import gloo_interface, nans
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.steps import plain_arithmetic
-from distsgd.runner.runtimes.real import interfaces
 
 GPU = torch.device("cuda", 2)
 

@@ -116,7 +116,7 @@ def claimed(config: Config) -> list[Any]:
         return batches(number)
 
     worker.batches = noting
-    if parts.mesh.lane == 0:
+    if parts.mesh.local_rank == 0:
         list(parts.iterates())
         worker.release_followers()
         worker.leave().wait()
@@ -124,7 +124,7 @@ def claimed(config: Config) -> list[Any]:
         list(worker.follow())
     worker.close()
     dist.barrier()
-    return [worker.rank, parts.mesh.lane, numbers]
+    return [worker.rank, parts.mesh.local_rank, numbers]
 
 
 @pytest.mark.multiproc

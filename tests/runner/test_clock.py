@@ -7,7 +7,7 @@ import pytest
 import torch
 from harness import SMALL, configure, run_processes
 
-from distsgd.runner.machine.clock import Mark, TrainingClock
+from distsgd.core.clock import Mark, TrainingClock
 from distsgd.runner.schema import Config
 from distsgd.runner.training.components import assemble
 

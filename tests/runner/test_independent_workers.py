@@ -13,13 +13,13 @@ from rich.console import Console
 from test_jobs import BEGINS, KILLED, SCANCEL, TIME_LIMIT
 from typer.testing import CliRunner, Result
 
+from distsgd.core.elastic.rendezvous import Rendezvous, View
 from distsgd.runner.configuration.slurm_settings import RESTARTING, parameters
 from distsgd.runner.experiments import app
 from distsgd.runner.identity import identity
 from distsgd.runner.launchers import jobs, queue
 from distsgd.runner.launchers import slurm as launcher
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNNEEDED
-from distsgd.runner.runs.board import Board, View
 from distsgd.runner.runs.folder import RunFolder, run_folder
 
 ONE_JOB = ("launcher=slurm", "algorithm=local_sgd", "failures.collective=continue", "nodes=3", "gpus_per_node=1")
@@ -98,7 +98,7 @@ def test_each_run_of_a_sweep_has_its_own_array(slurm: FakeSlurm) -> None:
 def test_only_workers_without_a_job_are_submitted_again(slurm: FakeSlurm, again) -> None:
     [run] = submit()
     run.write_state("running")
-    Board(run.path).write_card(0, name="a")
+    Rendezvous(run.path).announce(0, name="a")
 
     def files() -> dict[Path, int]:
         return {path: path.stat().st_mtime_ns for path in run.path.rglob("*") if path != run.job_file}
@@ -176,7 +176,7 @@ def test_cancel_and_logs_find_the_jobs_of_all_arrays(slurm: FakeSlurm) -> None:
 def test_a_failed_run_is_not_submitted_again_until_its_workers_have_left(slurm: FakeSlurm) -> None:
     [run] = submit()
     run.write_state("failed", "a bug")
-    (board := Board(run.path)).write_card(0, name="a")
+    (board := Rendezvous(run.path)).announce(0, name="a")
     board.propose(View(0, {0: "a"}))
     submit()
     assert ids(run) == ["1_0", "1_1", "1_2"]

@@ -10,8 +10,8 @@ from harness import configure
 from refusals import refused
 
 from distsgd.algorithms.stepwise import State
-from distsgd.runner.runtimes.encoding import decode, encode
-from distsgd.runner.runtimes.handles import Ready
+from distsgd.core.handles import Ready
+from distsgd.core.serialization import decode, encode
 
 SGP = ("algorithm.base._target_=distsgd.algorithms.sgp.SGP", "topology=one_peer_exponential")
 

@@ -9,7 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from refusals import refused
 
-from distsgd.runner import optimizer, torch_shortcuts
+from distsgd.core import torch_shortcuts
+from distsgd.runner import optimizer
 from distsgd.runner.optimizer import LocalOptimizer, clipped
 from distsgd.runner.schedules import Span
 

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rich.console import Console
 
+from distsgd.core.elastic import rendezvous as board
 from distsgd.runner.launchers.progress import SILENCE_S, Silence, View, _poll, bars
-from distsgd.runner.runs import board
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import duration
@@ -146,7 +146,7 @@ def test_a_slow_evaluation_is_shown_at_its_own_step(clock: str) -> None:
 
 
 def test_the_line_follows_another_worker_when_the_first_has_left(tmp_path: Path) -> None:
-    run, team, view = RunFolder(tmp_path), board.Board(tmp_path), View(epochs=4)
+    run, team, view = RunFolder(tmp_path), board.Rendezvous(tmp_path), View(epochs=4)
     team.propose(board.View(0, {0: "a", 1: "b"}))
     events = iter(
         [

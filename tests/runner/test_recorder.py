@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 import torch
 
-from distsgd.runner.machine.clock import Split
+from distsgd.core.clock import TimeBreakdown
 from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.training.recording import Journal, Recorder
 
@@ -25,7 +25,9 @@ class Worker(SimpleNamespace):
 
     def __init__(self) -> None:
         clock = SimpleNamespace(time_s=0.0, suspended_s=0.0, now=lambda: self.clock.time_s)
-        super().__init__(rank=0, draw=0, loss=torch.tensor(0.5), split=Split(), clock=clock, lr=0.05, is_away=False)
+        super().__init__(
+            rank=0, draw=0, loss=torch.tensor(0.5), split=TimeBreakdown(), clock=clock, lr=0.05, is_away=False
+        )
 
 
 @pytest.fixture

@@ -9,16 +9,16 @@ import pytest
 from fake_slurm import FakeSlurm
 from test_independent_workers import ONE_JOB, slurm, submit  # noqa: F401
 
+from distsgd.core.elastic.rendezvous import Rendezvous, View
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.launchers import slurm_worker
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNNEEDED
 from distsgd.runner.launchers.slurm_task import WorkerTask
 from distsgd.runner.launchers.slurm_worker import Keeper
 from distsgd.runner.runs import checkpoints
-from distsgd.runner.runs.board import Board, View
 from distsgd.runner.runs.folder import RunFolder
 
-Life = Callable[[Callable[[], int | None]], object]  # stands for a worker, and gets the supervisor's `must_stop`
+Incarnation = Callable[[Callable[[], int | None]], object]  # stands for a worker, and gets the supervisor's `must_stop`
 
 
 class Task:
@@ -33,7 +33,7 @@ class Task:
             monkeypatch.setattr(slurm_worker, name, value)
         monkeypatch.setattr(Keeper, "_start_fork_server", lambda _: None)
 
-    def serve(self, run: RunFolder, life: Life, job: str = "1_0") -> object:
+    def serve(self, run: RunFolder, life: Incarnation, job: str = "1_0") -> object:
         """Return the task's exit status."""
         self.signals.number = None
         self.patch.setenv("SLURM_JOB_ID", job)
@@ -44,7 +44,7 @@ class Task:
             return stop.code
         return 0
 
-    def signalled(self, number: int) -> Life:
+    def signalled(self, number: int) -> Incarnation:
         return lambda _: setattr(self.signals, "number", number)
 
 
@@ -57,8 +57,8 @@ def never(_: object) -> None:
     pytest.fail("the worker was started")
 
 
-def another_worker(run: RunFolder) -> Board:
-    (board := Board(run.path)).write_card(1, name="b")
+def another_worker(run: RunFolder) -> Rendezvous:
+    (board := Rendezvous(run.path)).announce(1, name="b")
     board.propose(View(0, {1: "b"}))
     return board
 
@@ -100,7 +100,7 @@ def test_a_task_ends_its_job_if_the_node_of_the_batch_script_is_away(task: Task,
     task.patch.setattr(slurm_worker.queue, command, called.append)
 
     def life(must_stop: Callable[[], int | None]) -> None:
-        Board(run.path).propose(View(0, {member: "a"}))
+        Rendezvous(run.path).propose(View(0, {member: "a"}))
         must_stop()
         task.signalled(signal.SIGUSR2)(must_stop) if command == "requeue" else run.summary_file.write_text("{}")
 

@@ -13,8 +13,8 @@ import pytest
 import torch
 from harness import SMALL, configure, run_processes
 
+from distsgd.core.suspension import BEAT_S, LEAST_S, Suspensions, covered_s
 from distsgd.runner.machine.halting import SIGNALS
-from distsgd.runner.machine.suspension import BEAT_S, LEAST_S, Suspensions, covered_s
 from distsgd.runner.problem import Problem
 from distsgd.runner.schema import Config
 from distsgd.runner.training.train import train

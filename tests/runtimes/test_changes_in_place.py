@@ -12,9 +12,9 @@ import torch
 from harness import SMALL, configure, run_processes, trajectories
 from torch import Tensor
 
-from distsgd.runner import torch_shortcuts
+from distsgd.core import torch_shortcuts
+from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.runtimes.vectors import as_it_is
 from distsgd.runner.schema import Config
 from distsgd.runner.training.simulated_run import simulate
 from distsgd.runner.training.simulation import Simulation

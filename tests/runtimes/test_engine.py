@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from distsgd.core.handles import Ready
 from distsgd.runner.errors import DeadlockError
-from distsgd.runner.runtimes.handles import Ready
 from distsgd.runner.runtimes.virtual.engine import Engine, Pending, Task, VirtualClock
 
 

@@ -14,9 +14,9 @@ from harness import DOUBLE, SMALL, configure, relative, run_processes, trajector
 from second_device import There, on_second_device
 from torch.utils._python_dispatch import TorchDispatchMode
 
+from distsgd.core.clock import GpuClock, TimeBreakdown
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.factories import make_algorithm, steps_in_place
-from distsgd.runner.machine.clock import GpuClock, Split
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runtimes.real.in_place import InPlaceSteps
 from distsgd.runner.training import components
@@ -156,7 +156,7 @@ class FakeGpu:
 
 
 def test_only_the_time_in_which_the_gpu_stands_still_counts_as_waiting():
-    gpu, split = FakeGpu(), Split()
+    gpu, split = FakeGpu(), TimeBreakdown()
     with gpu.installed():
         clock = GpuClock(CPU)
         gpu.queue(100)
@@ -172,7 +172,7 @@ def test_only_the_time_in_which_the_gpu_stands_still_counts_as_waiting():
 
 
 def test_a_checkpoint_during_a_wait_does_not_count():
-    gpu, split = FakeGpu(), Split()
+    gpu, split = FakeGpu(), TimeBreakdown()
     with gpu.installed():
         clock = GpuClock(CPU)
         start = clock.mark()

@@ -10,8 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import torch.distributed as dist
 
+from distsgd.core.real import interfaces
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.runtimes.real import interfaces
 from distsgd.runner.runtimes.real.group import interface
 
 

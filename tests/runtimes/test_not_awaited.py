@@ -3,7 +3,8 @@
 import pytest
 import torch
 
-from distsgd.runner.runtimes.real import exchange, messages, processes
+from distsgd.core.real import exchange, messages
+from distsgd.runner.runtimes.real import processes
 from distsgd.runner.runtimes.virtual import messages as virtual_messages
 from distsgd.runner.runtimes.virtual import reductions, simulator
 from distsgd.runner.training import process

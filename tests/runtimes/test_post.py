@@ -14,7 +14,7 @@ import torch
 import torch.distributed as dist
 from harness import DOUBLE, SMALL, configure, run_processes
 
-from distsgd.runner.runtimes.real import interfaces
+from distsgd.core.real import interfaces
 from distsgd.runner.schema import Config
 from distsgd.runner.training.components import assemble
 

@@ -16,11 +16,11 @@ from torch import Tensor
 
 from distsgd.algorithms.decoupled_momentum import DeMo
 from distsgd.algorithms.worker import Group
-from distsgd.runner.machine.clock import TrainingClock
+from distsgd.core.clock import TrainingClock
+from distsgd.core.real.mesh import NO_TIMEOUT, Mesh, new_group
+from distsgd.core.real.messages import Post
 from distsgd.runner.machine.halting import default_store
 from distsgd.runner.runtimes.real import consistent_cut, group
-from distsgd.runner.runtimes.real.mesh import NO_TIMEOUT, Mesh, new_group
-from distsgd.runner.runtimes.real.messages import Post
 from distsgd.runner.schema import Config
 from distsgd.runner.training.process import describe_error
 

@@ -10,15 +10,15 @@ import torch
 import torch.distributed as dist
 from harness import run_processes
 
+from distsgd.core.elastic import joining
+from distsgd.core.elastic.membership import ExcludedError, PeerSettings
+from distsgd.core.elastic.rendezvous import Rendezvous, View
+from distsgd.core.elastic.sums import Sums
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.runs.board import Board, View
-from distsgd.runner.runtimes.elastic import joining
-from distsgd.runner.runtimes.elastic.sums import Sums
-from distsgd.runner.runtimes.elastic.team import ExcludedError, Seat
 
 
 def seat(folder, rank, size, detection_s=60.0):
-    return Seat(Board(folder), rank, size, "127.0.0.1", detection_s, 60.0)
+    return PeerSettings(Rendezvous(folder), rank, size, "127.0.0.1", detection_s, 60.0)
 
 
 def joined(where, checkpoint=None):
@@ -35,7 +35,7 @@ def teams(folder, size, detection_s=60.0):
 
 @pytest.fixture(autouse=True)
 def _quick_beats(monkeypatch):
-    monkeypatch.setattr("distsgd.runner.runtimes.elastic.team.LONGEST_BEAT_S", 0.02)
+    monkeypatch.setattr("distsgd.core.elastic.membership.LONGEST_BEAT_S", 0.02)
     monkeypatch.setattr(joining, "SHORTEST_DEATH_S", 0.1)
 
 
@@ -165,7 +165,7 @@ def test_a_member_that_can_be_heard_is_alive_without_its_card(tmp_path):
 
 
 def test_only_one_proposal_for_a_view_is_accepted(tmp_path):
-    board = Board(tmp_path)  # without a card, so its folder does not exist yet
+    board = Rendezvous(tmp_path)  # without a card, so its folder does not exist yet
     with ThreadPoolExecutor(8) as pool:
         accepted = [*pool.map(board.propose, (View(0, {rank: "a name"}) for rank in range(8)))]
     assert accepted.count(True) == 1

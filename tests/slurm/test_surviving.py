@@ -10,9 +10,9 @@ from pathlib import Path
 from commands.commandline import content, the_run, type_in
 from slurm.waiting import until
 
+from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner.launchers import queue
 from distsgd.runner.runs import checkpoints
-from distsgd.runner.runs.board import Board
 
 BOX = Path(__file__).parents[2] / "scripts/slurm_box"
 RUN = ("algorithm=local_sgd", "failures.collective=continue", "nodes=3", "gpus_per_node=1", "device=cpu")
@@ -42,17 +42,17 @@ def submit(folder: Path, *more: str) -> str:
 
 
 def until_present(run: Path, *ranks: int) -> None:
-    until(lambda: tuple(Board(run).newest().members) == tuple(Board(run).present()) == ranks, run)
+    until(lambda: tuple(Rendezvous(run).newest().members) == tuple(Rendezvous(run).present()) == ranks, run)
 
 
 def until_trained_without_the_first(run: Path) -> None:
     until_present(run, 1)
-    step = Board(run).card(1)["step"]
-    until(lambda: Board(run).card(1)["step"] > step + 20, run)
+    step = Rendezvous(run).record(1)["step"]
+    until(lambda: Rendezvous(run).record(1)["step"] > step + 20, run)
 
 
 def until_back(run: Path, rank: int, old_name: str) -> None:
-    until(lambda: Board(run).newest().members.get(rank, old_name) != old_name, run)
+    until(lambda: Rendezvous(run).newest().members.get(rank, old_name) != old_name, run)
 
 
 def listed(job: str) -> queue.Job:
@@ -78,10 +78,10 @@ def finish(run: Path, folder: Path, *jobs: str) -> None:
 def test_one_job_survives_kills_and_a_dead_node_and_resumes_after_its_time_limit(slurm: Path) -> None:
     submit(slurm, "launcher.nodelist=[n1,n2,n3]")
     run = the_run(slurm)
-    job, board = content(run / "job.json")["job"], Board(run)
+    job, board = content(run / "job.json")["job"], Rendezvous(run)
     until_present(run, 0, 1, 2)
 
-    worker, other = board.card(0), board.card(1)
+    worker, other = board.record(0), board.record(1)
     server = int(Path(f"/proc/{other['pid']}/stat").read_text().split()[3])
     task = int(Path(f"/proc/{server}/stat").read_text().split()[3])
     for process in (worker["pid"], task):
@@ -124,7 +124,7 @@ def test_independent_workers_survive_a_dead_node_and_preemption(slurm: Path) -> 
     own_jobs = ("launcher.independent=true", "launcher.partition=preemptible", "launcher.exclusive=true")
     submit(slurm, *own_jobs, "launcher.exclude=n4")
     run = the_run(slurm)
-    jobs, board = [worker["job"] for worker in content(run / "job.json")["workers"]], Board(run)
+    jobs, board = [worker["job"] for worker in content(run / "job.json")["workers"]], Rendezvous(run)
     until_present(run, 0, 1, 2)
 
     urgent = ["sbatch", f"--nodelist={listed(jobs[1]).nodes}", "--exclusive", "--output=/dev/null", "--wrap=true"]
@@ -134,12 +134,12 @@ def test_independent_workers_survive_a_dead_node_and_preemption(slurm: Path) -> 
         assert content(run / "state.json")["status"] == "running"
     until_present(run, 0, 1, 2)
 
-    survivor = board.card(0)["name"]
+    survivor = board.record(0)["name"]
     subprocess.run(["scancel", jobs[2]], check=True)
     until(lambda: not listed(jobs[2]).alive, run)
     assert "worker 2 submitted again" in submit(slurm, *own_jobs, "+launcher.additional_parameters={begin: now+1hour}")
     *kept, late = [worker["job"] for worker in content(run / "job.json")["workers"]]
-    assert (kept, board.card(0)["name"]) == (jobs[:2], survivor)
+    assert (kept, board.record(0)["name"]) == (jobs[:2], survivor)
 
     finish(run, slurm, *kept, late)
     assert [listed(job).state for job in (*kept, late)] == ["COMPLETED", "COMPLETED", "CANCELLED"]

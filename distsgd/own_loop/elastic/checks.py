@@ -10,7 +10,7 @@ from torch import Tensor
 from torch.optim import Optimizer
 
 from distsgd.errors import LoopError, require
-from distsgd.own_loop.elastic.membership import Membership
+from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.fingerprints import checksum
 from distsgd.own_loop.flat_model import FlatModel, is_sharded
 from distsgd.own_loop.layout import Processes
@@ -53,7 +53,7 @@ def check_shared(shared: Sequence[Any], optimizers: Sequence[Optimizer]) -> None
         warnings.warn("a returning worker would restart its schedule; write steps(total, scheduler)", stacklevel=3)
 
 
-def check_step(membership: Membership, has_scaler: bool) -> None:
+def check_step(membership: ElasticLoop, has_scaler: bool) -> None:
     if not membership.worker.takes_part:
         raise LoopError("with elastic, workers join in steps(); write: for step in optimizer.steps(total)")
     request = membership.stepper.request

@@ -17,6 +17,11 @@ from typing import Any
 
 import torch
 
+from distsgd.core.elastic.joining import State, admit, join
+from distsgd.core.elastic.membership import BEATS_PER_RECORD, LONGEST_BEAT_S
+from distsgd.core.elastic.rendezvous import is_fresh
+from distsgd.core.files import replacing
+from distsgd.core.missed import Missed
 from distsgd.errors import ConfigError
 from distsgd.own_loop.averaging import Weights, average
 from distsgd.own_loop.checks import check_same
@@ -27,16 +32,11 @@ from distsgd.own_loop.elastic.stepper import TeamStepper
 from distsgd.own_loop.stepper import Boundary
 from distsgd.own_loop.watch import log
 from distsgd.runner.configuration.losses import gossips
-from distsgd.runner.runs.board import is_fresh
-from distsgd.runner.runs.files import replacing
-from distsgd.runner.runtimes.elastic.joining import State, admit, join
-from distsgd.runner.runtimes.elastic.team import BEATS_PER_CARD, LONGEST_BEAT_S
-from distsgd.runner.runtimes.missed import Missed
 
 FINAL = "final.pt"
 
 
-class Membership:
+class ElasticLoop:
     """`settings` must be the same on all workers. `shared` holds the script's objects that are handed over too."""
 
     def __init__(self, stepper: TeamStepper, place: Place, settings: dict[str, object]) -> None:
@@ -67,10 +67,10 @@ class Membership:
         if self._received is not None:  # the script has skipped an epoch, and may have stepped its scheduler
             handover.load_states(stepper, self.shared, self._received)
         self._take_seat()
-        if not worker.is_over and worker.draw < until:
-            worker.takes_part, worker.team.step, self._received = True, worker.draw, None
+        if not worker.is_over and worker.step < until:
+            worker.takes_part, worker.team.step, self._received = True, worker.step, None
             # A newcomer could not repeat a mean that the method has already taken for the next step.
-            if worker.draw and (self._is_gossip or (stepper.has_met and not worker.has_met)):
+            if worker.step and (self._is_gossip or (stepper.has_met and not worker.has_met)):
                 admit(worker.team, self._state, from_neighbour=self._is_gossip)
 
     def finish(self) -> None:
@@ -85,7 +85,7 @@ class Membership:
             mean = average(stepper)
             x, statistics, others = loaded or mean
             weights = (x, statistics, others) if others else (x, statistics)
-            final = {"weights": weights, "steps": worker.draw, "missed": asdict(worker.missed)}
+            final = {"weights": weights, "steps": worker.step, "missed": asdict(worker.missed)}
 
             def leads() -> bool:
                 return min(team.refresh().members) == team.rank and team.is_member
@@ -115,25 +115,25 @@ class Membership:
         """Refuse at once to join living workers who count differently. They would never let this worker in."""
         board, size = self.seat.board, self.seat.size
         for rank in board.present():
-            if (theirs := board.card(rank).get("size", size)) != size:
+            if (theirs := board.record(rank).get("size", size)) != size:
                 problem = f"the training in {self.place.folder} has {theirs} workers"
                 raise ConfigError("workers", size, problem, f"pass rank= and workers={theirs}, or use another folder")
 
     def _check_seat_is_free(self) -> None:
-        """Refuse a rank whose card another process still rewrites."""
+        """Refuse a rank whose record another process still rewrites."""
         board, rank = self.seat.board, self.seat.rank
-        if is_fresh(card := board.card(rank)):
-            deadline_s = time.monotonic() + 2 * BEATS_PER_CARD * LONGEST_BEAT_S
-            while board.card(rank) == card and time.monotonic() < deadline_s:
+        if is_fresh(record := board.record(rank)):
+            deadline_s = time.monotonic() + 2 * BEATS_PER_RECORD * LONGEST_BEAT_S
+            while board.record(rank) == record and time.monotonic() < deadline_s:
                 time.sleep(LONGEST_BEAT_S / 10)
-            if board.card(rank) not in (card, {}):
-                problem = f"process {card['pid']} on {card['machine']} already has this rank in {self.place.folder}"
+            if board.record(rank) not in (record, {}):
+                problem = f"process {record['pid']} on {record['machine']} already has this rank in {self.place.folder}"
                 raise ConfigError("rank", rank, problem, "give each worker its own rank, and each training its folder")
 
     def _join(self) -> None:
         """Get the state of the living workers, the newest checkpoint of those who begin, or the final model."""
         stepper, worker, final = self.stepper, self.worker, self.training / FINAL
-        quorum = Quorum(self.seat, has_state=worker.draw > 0, follows_another=self._earlier is not None)
+        quorum = Quorum(self.seat, has_state=worker.step > 0, follows_another=self._earlier is not None)
         if (joined := join(self.seat, lambda: 0, lambda: final.exists() or quorum.is_late(), quorum.holds)) is None:
             self._end_with(final := final if final.exists() or self._earlier is None else self._earlier / FINAL)
             if not self.has_begun:
@@ -152,9 +152,9 @@ class Membership:
                     return
                 self._warn(f"all workers in {self.training} were gone, and none has a checkpoint, so they begin again")
         self._check(state["settings"])
-        if state["steps"] < worker.draw - 1:  # an excluded worker may end one step alone
+        if state["steps"] < worker.step - 1:  # an excluded worker may end one step alone
             text = "distsgd: rank %d goes back from step %d to step %d, because the others train on from there"
-            log.warning(text, worker.rank, worker.draw, state["steps"])
+            log.warning(text, worker.rank, worker.step, state["steps"])
         handover.adopt(stepper, self.shared, state)
         self._received = state["states"]
         stepper.start(stepper.boundary("steps()"))
@@ -169,7 +169,7 @@ class Membership:
         self._check(final["settings"])
         worker.leave_team()
         Weights(*final["weights"]).put_into(stepper.flat)
-        if not worker.is_over or worker.draw != final["steps"]:  # the method's memory is out of date
+        if not worker.is_over or worker.step != final["steps"]:  # the method's memory is out of date
             stepper.prepare(Boundary(steps=final["steps"]))
         worker.is_over, worker.missed, stepper.iterate = True, Missed(**final["missed"]), None
 

@@ -8,12 +8,11 @@ from typing import Any, TypeVar
 import torch.distributed as dist
 
 from distsgd.algorithms.worker import Group
+from distsgd.core.elastic.membership import PeerSettings
+from distsgd.core.elastic.rendezvous import DETECTION_S, Rendezvous
+from distsgd.core.real import interfaces
 from distsgd.errors import ConfigError, require
 from distsgd.own_loop.layout import Layout
-from distsgd.runner.runs.board import Board
-from distsgd.runner.runtimes.elastic.team import Seat
-from distsgd.runner.runtimes.real import interfaces
-from distsgd.runner.schema import DETECTION_S
 
 T = TypeVar("T")
 DEFAULT_FOLDER = "elastic-team"
@@ -36,14 +35,16 @@ class Place(Layout):
         self.rank = self.worker = rank
         self.ranks = self.workers = workers
         self.rows, self.row = [(each,) for each in range(workers)], (rank,)
-        self.per_worker, self.lane, self.servers, self.is_server, self.host_staged = 1, 0, 0, False, True
+        self.per_worker, self.local_rank, self.servers, self.is_server, self.host_staged = 1, 0, 0, False, True
         self.inside, self.timeout = None, timedelta(seconds=timeout_s)
         per_node = int(os.environ.get("LOCAL_WORLD_SIZE", 1))  # torchrun sets it
         self.node = Group(tuple(each for each in range(workers) if each // per_node == rank // per_node))
         self.host = _address(on_one_machine=per_node >= workers)
 
-    def seat(self, training: Path) -> Seat:
-        return Seat(Board(training), self.rank, self.workers, self.host, self.detection_s, self.timeout.total_seconds())
+    def seat(self, training: Path) -> PeerSettings:
+        return PeerSettings(
+            Rendezvous(training), self.rank, self.workers, self.host, self.detection_s, self.timeout.total_seconds()
+        )
 
     def gather(self, value: T) -> list[T]:
         """Assume that all workers have this value. They compare their settings when they join."""

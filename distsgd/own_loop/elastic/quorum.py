@@ -2,11 +2,11 @@
 
 import time
 
+from distsgd.core.elastic.joining import START_S
+from distsgd.core.elastic.membership import PeerSettings
+from distsgd.core.elastic.rendezvous import NO_VIEW
 from distsgd.errors import LoopError
 from distsgd.own_loop.watch import log
-from distsgd.runner.runs.board import NO_VIEW
-from distsgd.runner.runtimes.elastic.joining import START_S
-from distsgd.runner.runtimes.elastic.team import Seat
 
 
 class Quorum:
@@ -15,7 +15,7 @@ class Quorum:
     `has_state` says that this worker has a checkpoint. `follows_another` says that an earlier training finished.
     """
 
-    def __init__(self, seat: Seat, has_state: bool, follows_another: bool) -> None:
+    def __init__(self, seat: PeerSettings, has_state: bool, follows_another: bool) -> None:
         self.seat, self.has_state, self.follows_another = seat, has_state, follows_another
         self._begun_s, self._patience_s = time.monotonic(), min(START_S, seat.timeout_s)
         self._gone_s: float | None = None  # when this worker saw that all members are gone

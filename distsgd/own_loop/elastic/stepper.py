@@ -10,14 +10,13 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.worker import Group, Vector
-from distsgd.errors import LoopError
+from distsgd.core.elastic.membership import Membership
+from distsgd.errors import LoopError, RunFailedError
 from distsgd.own_loop.reduction import Reducer, Reduction
 from distsgd.own_loop.stepper import Boundary, Stepper
 from distsgd.own_loop.watch import NoWatch, Watch
 from distsgd.own_loop.worker import Checksums, LoopWorker
 from distsgd.own_loop.wrappers import Wrappers
-from distsgd.runner.errors import RunFailedError
-from distsgd.runner.runtimes.elastic.team import Team
 from distsgd.runner.runtimes.elastic.worker import Communicating
 
 
@@ -25,7 +24,7 @@ class TeamWorker(LoopWorker, Communicating):  # type: ignore[misc]
     has_team = False
     takes_part = False  # it is at the same place in the loop as the others
 
-    def enter(self, team: Team) -> None:
+    def enter(self, team: Membership) -> None:
         super().enter(team)
         self.has_team = team.may_be_alone = True
 
@@ -42,7 +41,7 @@ class TeamWorker(LoopWorker, Communicating):  # type: ignore[misc]
         x = x.to(torch.promote_types(x.dtype, torch.float32), copy=True)
         if not self.takes_part:
             return x
-        _, total, present = self.sums.of(x, self.everyone.ranks, self.draw)
+        _, total, present = self.sums.of(x, self.everyone.ranks, self.step)
         return total.to(x.device) / len(present)
 
     def table_of(self, row: Sequence[int], step: int) -> dict[int, list[int]]:
@@ -53,15 +52,15 @@ class TeamWorker(LoopWorker, Communicating):  # type: ignore[misc]
         return {rank: total.view_as(table)[rank].tolist() for rank in present}
 
     def of_first(self, x: Tensor, of_processes: bool) -> Tensor:
-        first = min(self.table_of([0], self.draw))
+        first = min(self.table_of([0], self.step))
         own = x.view(torch.uint8) * (self.rank == first)
-        _, total, present = self.sums.of(own, self.everyone.ranks, self.draw)
+        _, total, present = self.sums.of(own, self.everyone.ranks, self.step)
         return total.to(x.device).view(x.dtype) if first in present else x
 
     def tables(self, own: Checksums) -> dict[int, Checksums]:
         if not self.takes_part or not own:
             return {self.rank: own}
-        rows = self.table_of([number for pair in own.values() for number in pair], self.draw)
+        rows = self.table_of([number for pair in own.values() for number in pair], self.step)
         return {rank: dict(zip(own, zip(row[::2], row[1::2], strict=True), strict=True)) for rank, row in rows.items()}
 
 
@@ -111,7 +110,7 @@ class TeamStepper(Stepper):
         return watch, reduction
 
     def prepare(self, boundary: Boundary) -> None:
-        self._boundary, self.worker.draw, self.before_loading = boundary, boundary.steps, None
+        self._boundary, self.worker.step, self.before_loading = boundary, boundary.steps, None
 
     def _mark_boundary(self) -> None:
         super()._mark_boundary()

@@ -11,10 +11,10 @@ from torch.futures import Future
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.algorithms.worker import Group, Payload, Vector
-from distsgd.runner.runtimes.elastic.sums import Kind, Sum, Sums
-from distsgd.runner.runtimes.elastic.team import Team
-from distsgd.runner.runtimes.real.driver import Request
-from distsgd.runner.runtimes.real.mesh import Mesh
+from distsgd.core.elastic.membership import Membership
+from distsgd.core.elastic.sums import Kind, Sum, Sums
+from distsgd.core.real.driver import Request
+from distsgd.core.real.mesh import Mesh
 from distsgd.runner.runtimes.real.processes import ProcessWorker
 
 
@@ -24,7 +24,7 @@ class Alone(Mesh):
     def __init__(self, rank: int, workers: int) -> None:
         self.rank = self.worker = rank
         self.ranks = self.workers = workers
-        self.per_worker, self.lane, self.servers, self.is_server, self.host_staged = 1, 0, 0, False, True
+        self.per_worker, self.local_rank, self.servers, self.is_server, self.host_staged = 1, 0, 0, False, True
         self.inside = self.training = None
 
     def across(self, group: Group) -> dist.ProcessGroup:
@@ -67,13 +67,13 @@ class Exchange(Request[dict[int, Payload]]):
 
 
 class Communicating(ProcessWorker):
-    """The means and exchanges of a worker in a `Team`. `DistributedOptimizer` uses them too."""
+    """The means and exchanges of a worker in a `Membership`. `DistributedOptimizer` uses them too."""
 
-    team: Team
+    team: Membership
     sums: Sums
     has_met = False  # all workers have taken a mean in this step
 
-    def enter(self, team: Team) -> None:
+    def enter(self, team: Membership) -> None:
         self.team, self.sums, self._view = team, Sums(team, self.wire.padding), team.view.number
         self.awaited: set[int] = set()  # the numbers of the exchanges in flight
 
@@ -94,11 +94,11 @@ class Communicating(ProcessWorker):
     def sum_of(self, x: Tensor, group: Group, kind: Kind = "vector", ahead: int = 0) -> Sum:
         """Take a sum that is a part of training. It belongs to the step that is `ahead` of the worker's count."""
         sent = self.sums.bytes_sent
-        result: Sum = self.noting_delay(self.sums.of, x, group.ranks, self.draw + ahead, kind)
-        self.split.count_sent(self.sums.bytes_sent - sent)
+        result: Sum = self.noting_delay(self.sums.of, x, group.ranks, self.step + ahead, kind)
+        self.breakdown.count_sent(self.sums.bytes_sent - sent)
         if len(group.ranks) == self.size:
             self.has_met = True
-            self.missed.count(self.draw + ahead, [rank for rank in group.ranks if rank not in result.present])
+            self.missed.count(self.step + ahead, [rank for rank in group.ranks if rank not in result.present])
         return result
 
     def mean_of(self, x: Vector, group: Group) -> Request[Vector]:  # type: ignore[override]
@@ -119,9 +119,9 @@ class Communicating(ProcessWorker):
                 copies[id(payload)] = [len(own), *own, *self.wire.padding(x for x in own if isinstance(x, Tensor))]
             if rank in members:
                 self.team.links.send(members[rank], ("exchange", self.exchanges), parts := copies[id(payload)])
-                self.split.bytes_sent += sum(getattr(part, "nbytes", 8) for part in parts[1:])
+                self.breakdown.bytes_sent += sum(getattr(part, "nbytes", 8) for part in parts[1:])
         self.team.exchanges = self.exchanges  # only now, because a heartbeat must not overtake the messages
-        self.missed.count(self.draw, self.absent)
+        self.missed.count(self.step, self.absent)
         return Exchange(self, incoming, self.problem.device)
 
 
@@ -133,10 +133,10 @@ class ElasticWorker(Communicating):
     _is_rehearsing = False
 
     def _gradient_of(self, x: Vector, number: int, mean_over: Group | None) -> Vector:
-        sent = self.split.bytes_sent
+        sent = self.breakdown.bytes_sent
         self._bucket_bytes = 0
         g = super()._gradient_of(x, number, mean_over)
-        self.split.bytes_sent = sent + self._bucket_bytes
+        self.breakdown.bytes_sent = sent + self._bucket_bytes
         if (error := self._error) is not None:
             self._error = None
             raise error
@@ -145,9 +145,9 @@ class ElasticWorker(Communicating):
     def _make_reducer(self, group: Group | None) -> DistributedDataParallel:
         reducer = super()._make_reducer(None)
         reducer.register_comm_hook(group, self._reduce)
-        if self.draw > 1:  # DDP rearranges its buckets after the first pass, and the other workers have done so
+        if self.step > 1:  # DDP rearranges its buckets after the first pass, and the other workers have done so
             buffers, self._is_rehearsing = self.buffers(), True
-            self.problem.backward(self.problem.x0, self.batches(self.draw - 1), (), reducer)
+            self.problem.backward(self.problem.x0, self.batches(self.step - 1), (), reducer)
             self._is_rehearsing = False
             self.set_buffers(buffers)
         return reducer
@@ -159,9 +159,9 @@ class ElasticWorker(Communicating):
         def average() -> None:
             try:
                 if self._error is None and not self._is_rehearsing:
-                    sent = self.split.bytes_sent
+                    sent = self.breakdown.bytes_sent
                     buffer.copy_(self.sum_of(buffer, group, "gradient").total)
-                    self._bucket_bytes += self.split.bytes_sent - sent
+                    self._bucket_bytes += self.breakdown.bytes_sent - sent
             except BaseException as error:  # DDP would hide its type
                 self._error = error
             future.set_result(buffer)

@@ -13,9 +13,9 @@ from dataclasses import dataclass
 import torch
 import torch.distributed as dist
 
+from distsgd.core.clock import TrainingClock
+from distsgd.core.real.messages import Post
 from distsgd.runner.errors import HaltedError
-from distsgd.runner.machine.clock import TrainingClock
-from distsgd.runner.runtimes.real.messages import Post
 
 POLL_S = 0.002
 

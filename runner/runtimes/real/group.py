@@ -4,13 +4,13 @@ import contextlib
 import os
 from collections.abc import Iterator
 from datetime import timedelta
-from typing import Any
 
 import torch
 import torch.distributed as dist
 from torch.distributed.rendezvous import rendezvous
 
-from distsgd.runner.runtimes.real import interfaces
+from distsgd.core.real import interfaces
+from distsgd.core.real.interfaces import interface as interface
 from distsgd.runner.schema import Config
 
 
@@ -45,16 +45,3 @@ def prepare_nccl(device: torch.device) -> None:
     # communicator, which hangs unless every rank joins. Unbinding also keeps barriers on gloo.
     assert dist.group.WORLD is not None
     dist.group.WORLD.bound_device_id = None
-
-
-def interface(store: Any, rank: int, processes: int, host: str | None = None) -> str:
-    """Return the network interface that connects this machine to the first machine: `host`, or else MASTER_ADDR.
-
-    The first machine may resolve its own name to 127.0.1.1, as Debian does. It then learns its address from the others.
-    """
-    mine, first = interfaces.route(host or os.environ["MASTER_ADDR"])
-    store.set(f"the first machine, seen by {rank}", first)
-    if interfaces.is_loopback(mine):
-        seen = store.multi_get([f"the first machine, seen by {other}" for other in range(processes)])
-        mine = next((each for each in map(bytes.decode, seen) if not interfaces.is_loopback(each)), mine)
-    return interfaces.addresses().get(mine, interfaces.LOOPBACK)

@@ -10,10 +10,10 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.worker import Vector
+from distsgd.core.torch_shortcuts import bare_step, without_compiler
 from distsgd.runner.layered import AdamW
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.problem import Problem
-from distsgd.runner.torch_shortcuts import bare_step, without_compiler
 
 IN_THE_MODEL = cast("Vector", object())
 """Stands for the gradient in the parameters' `grad`. A method with `steps_in_place` only passes it to `descend`."""

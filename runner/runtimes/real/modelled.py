@@ -14,8 +14,8 @@ import torch.distributed as dist
 from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel
 
+from distsgd.core.clock import TrainingClock
 from distsgd.runner.cluster.cost import Cost
-from distsgd.runner.machine.clock import TrainingClock
 from distsgd.runner.problem import Problem
 
 SLACK_S = 1e-3  # a sleeping process may wake up this much too late

@@ -18,22 +18,22 @@ from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Layer, Payload, Vector
+from distsgd.core.accounting import all_reduce_bytes
+from distsgd.core.clock import TrainingClock
+from distsgd.core.member import BatchQueue, Member, Saved
+from distsgd.core.real.driver import Request, drive
+from distsgd.core.real.exchange import Exchange, wait_for
+from distsgd.core.real.mesh import Mesh, new_group
+from distsgd.core.real.messages import Letters, Post, Receipt
+from distsgd.core.real.wire import Wire
+from distsgd.core.suspension import SUSPENSIONS
+from distsgd.core.torch_shortcuts import version
+from distsgd.core.vectors import refuse_changed
 from distsgd.runner.layered import placed
-from distsgd.runner.machine.clock import TrainingClock
-from distsgd.runner.machine.suspension import SUSPENSIONS
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.problem import Problem
-from distsgd.runner.runtimes.accounting import all_reduce_bytes
-from distsgd.runner.runtimes.base import BatchQueue, Member, Saved
-from distsgd.runner.runtimes.real.driver import Request, drive
-from distsgd.runner.runtimes.real.exchange import Exchange, wait_for
 from distsgd.runner.runtimes.real.in_place import IN_THE_MODEL, InPlaceSteps
-from distsgd.runner.runtimes.real.mesh import Mesh, new_group
-from distsgd.runner.runtimes.real.messages import Letters, Post, Receipt
 from distsgd.runner.runtimes.real.modelled import Modelled
-from distsgd.runner.runtimes.real.wire import Wire
-from distsgd.runner.runtimes.vectors import refuse_changed
-from distsgd.runner.torch_shortcuts import version
 
 Batches = Callable[[int], tuple[Tensor, Tensor]]
 
@@ -70,7 +70,7 @@ class MeanRequest(Request[Vector]):
         parts = [share, *wire.padding([share])]
         under_way = [dist.all_reduce(part, group=worker.mesh.across(group), async_op=True) for part in parts]
         works = [work for work in under_way if work is not None]
-        worker.split.bytes_sent += sum(all_reduce_bytes(part.nbytes, workers) for part in parts)
+        worker.breakdown.bytes_sent += sum(all_reduce_bytes(part.nbytes, workers) for part in parts)
 
         def mean() -> Vector:  # must not refer to `self`, so that __del__ runs as soon as the handle is dropped
             wait_for(works)
@@ -126,8 +126,8 @@ class ProcessWorker(Member):
             mesh.worker, everyone, per_node, mesh.servers, per_epoch, draws, seed, graph, optimizer, claims, clock
         )
         self.mesh, self.problem, self.batches = mesh, problem, batches
-        self.wire, self.modelled = Wire(mesh, clock, self.split, modelled), modelled
-        has_post = asynchronous and mesh.lane == 0
+        self.wire, self.modelled = Wire(mesh, clock, self.breakdown, modelled), modelled
+        has_post = asynchronous and mesh.local_rank == 0
         self.post = Post(self, self.wire, problem.dtype, problem.device, timeout_s) if has_post else None
         self.leads = has_post and mesh.per_worker > 1 and not mesh.is_server
         self.is_over = False  # set to end training early
@@ -157,10 +157,10 @@ class ProcessWorker(Member):
     def save(self) -> Saved:
         # DDP sums its first gradient in a different order. A resumed run has a new DDP, so this run needs one too.
         self._reducer = None
-        waited_s = self.split.wait_s
+        waited_s = self.breakdown.wait_s
         saved = super().save()  # waits for pending handles, which must not count as waiting time
         self.clock.now()
-        saved["split"]["wait_s"] = self.split.wait_s = waited_s
+        saved["split"]["wait_s"] = self.breakdown.wait_s = waited_s
         return saved
 
     def buffers(self) -> list[dict[str, Tensor]]:
@@ -172,7 +172,7 @@ class ProcessWorker(Member):
 
     def has_work(self) -> Request[bool]:
         return Request(
-            lambda: not self.is_over and (self.draw < self.draws if self.batch_queue is None else self.reserve_batch())
+            lambda: not self.is_over and (self.step < self.draws if self.batch_queue is None else self.reserve_batch())
         )
 
     def meet(self, there: Group) -> None:
@@ -198,23 +198,23 @@ class ProcessWorker(Member):
     def _gradient_of(self, x: Vector, number: int, mean_over: Group | None) -> Vector:
         started_s, start = 0.0 if self.modelled is None else self.clock.now(), self.clock.mark()
         batch = self.batches(number)
-        self.clock.count_data(self.split, start)
+        self.clock.count_data(self.breakdown, start)
         reducer = self._reducer_for(mean_over)
         draw, slot = (number, self.rank) if self.batch_queue is None else divmod(number, self.size)
         if self.modelled is not None:
             beside = None if mean_over is None or reducer is None else self.mesh.across(mean_over)
             self.modelled.begin(self.gradients if self.batch_queue is not None else draw, started_s, reducer, beside)
-        key = slot, self.mesh.lane, draw
+        key = slot, self.mesh.local_rank, draw
         if self.in_place is None:
             self.loss, g = self.problem.gradient(x, batch, key, reducer, self._note_reduced)
         else:
             self.loss, g = self.problem.backward(x, batch, key, reducer, self._note_reduced), IN_THE_MODEL
         if self.modelled is not None:
-            self.split.wait_s += self.modelled.end()
+            self.breakdown.wait_s += self.modelled.end()
         if reducer is not None:
             ranks = self.mesh.per_worker * (1 if mean_over is None else len(mean_over.ranks))
             sent = [x, *(self.wire.padding([x]) if mean_over is not None else ())]
-            self.split.count_sent(sum(all_reduce_bytes(part.nbytes, ranks) for part in sent))
+            self.breakdown.count_sent(sum(all_reduce_bytes(part.nbytes, ranks) for part in sent))
         return g
 
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:
@@ -230,7 +230,7 @@ class ProcessWorker(Member):
         if self.modelled is not None:
             self.modelled.reduced()
         if self._backward_done is not None:
-            self.clock.count_wait(self.split, self._backward_done)
+            self.clock.count_wait(self.breakdown, self._backward_done)
             self._backward_done = None
 
     def _reducer_for(self, group: Group | None) -> DistributedDataParallel | None:
@@ -325,8 +325,8 @@ class ProcessWorker(Member):
                 return
             if order != HOLD:
                 x = self.mesh.broadcast(x, source, inside)
-                self.draw = order // (self.size if self.batch_queue is not None else 1) + 1
-                self.optimizer.go_to(self.draw - 1)  # so that the recorded learning rate is right
+                self.step = order // (self.size if self.batch_queue is not None else 1) + 1
+                self.optimizer.go_to(self.step - 1)  # so that the recorded learning rate is right
                 self._gradient_of(x.to(self.problem.device), order, None)
             yield order == HOLD
 

@@ -4,8 +4,8 @@ from collections.abc import Collection, Generator
 from typing import Any
 
 from distsgd.algorithms.worker import Payload
-from distsgd.runner.runtimes.accounting import all_gather_bytes
-from distsgd.runner.runtimes.base import Member
+from distsgd.core.accounting import all_gather_bytes
+from distsgd.core.member import Member
 from distsgd.runner.runtimes.virtual.engine import Pending
 from distsgd.runner.runtimes.virtual.hardware import Hardware
 
@@ -17,7 +17,7 @@ class Exchange(Pending[dict[int, Any]]):
 
     def __init__(self, worker: Member, cluster: Hardware, incoming: Collection[int], nbytes: int) -> None:
         super().__init__()
-        self.split, self.number, self.cluster, self.nbytes = worker.split, worker.exchanges, cluster, nbytes
+        self.split, self.number, self.cluster, self.nbytes = worker.breakdown, worker.exchanges, cluster, nbytes
         self.value = dict.fromkeys(incoming)  # fixes the order of the senders
         self.missing, self.ready_s = len(incoming), 0.0
 

@@ -15,13 +15,13 @@ from typing import Any
 from torch import Tensor
 
 from distsgd.algorithms.worker import Vector
+from distsgd.core.handles import Ready
+from distsgd.core.missed import Missed
+from distsgd.core.serialization import from_attributes, instances_in, state_of
+from distsgd.core.vectors import as_it_is
 from distsgd.runner.cluster.failures import Failures, Happening
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.runtimes.encoding import from_attributes, instances_in, state_of
 from distsgd.runner.runtimes.gradients import Buffers
-from distsgd.runner.runtimes.handles import Ready
-from distsgd.runner.runtimes.missed import Missed
-from distsgd.runner.runtimes.vectors import as_it_is
 from distsgd.runner.runtimes.virtual.reductions import Collective, Reduction
 from distsgd.runner.runtimes.virtual.simulator import Cluster, VirtualWorker
 
@@ -70,8 +70,8 @@ class Mishaps:
     def yielded(self, worker: VirtualWorker, x: Vector) -> None:
         """Remember a worker's state, because a returning worker may start from it."""
         state = copied(worker.state)
-        self.missed.count(worker.draw, self.dead)
-        self.latest[worker.rank] = Standing(as_it_is(x), worker.buffers(), state, worker.draw, worker.exchanges)
+        self.missed.count(worker.step, self.dead)
+        self.latest[worker.rank] = Standing(as_it_is(x), worker.buffers(), state, worker.step, worker.exchanges)
 
     def _collectives(self) -> list[Collective]:
         return [collective for pending in self.cluster.collectives.values() for collective in pending]
@@ -151,10 +151,10 @@ class Mishaps:
         self.absent.discard(worker.rank)
         self.cluster.farewells.note_return(worker.rank)
         worker.set_buffers(source.buffers)
-        worker.split.wait_s += self.engine.now - self.dead.pop(worker.rank)
+        worker.breakdown.wait_s += self.engine.now - self.dead.pop(worker.rank)
         missed = range(worker.exchanges + 1, peer.exchanges + 1)
         self.skipped.setdefault(worker.rank, []).append(missed)
-        worker.draw, worker.exchanges = peer.draw, peer.exchanges
+        worker.step, worker.exchanges = peer.draw, peer.exchanges
         worker.mailbox = {key: (None, at) for key, (_, at) in worker.mailbox.items() if key[1] > peer.exchanges}
         if worker.optimizer is not None:
             worker.optimizer.begin_again(peer.draw)

@@ -8,12 +8,12 @@ from typing import Any
 from torch import Tensor
 
 from distsgd.algorithms.worker import Payload
+from distsgd.core.accounting import all_reduce_bytes
+from distsgd.core.member import share_of
 from distsgd.runner.cluster.cost import Cost, reduced_at
 from distsgd.runner.cluster.doubling import vectors_sent
 from distsgd.runner.cluster.links import Link, Network
 from distsgd.runner.randomness import stream_seed
-from distsgd.runner.runtimes.accounting import all_reduce_bytes
-from distsgd.runner.runtimes.base import share_of
 from distsgd.runner.runtimes.gradients import STAND_IN, Source, StandIn
 from distsgd.runner.runtimes.virtual.engine import Engine
 from distsgd.runner.runtimes.virtual.sharing import Sharing

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from distsgd.algorithms.worker import Payload
-from distsgd.runner.runtimes.base import Member
+from distsgd.core.member import Member
 from distsgd.runner.runtimes.virtual.engine import Pending
 
 
@@ -69,7 +69,7 @@ class Mail:
         number = self.sent[target, lives[1], channel]
         self.sent[target, lives[1], channel] = number + 1
         self.farewells.under_way += 1
-        return Letter(self.worker.rank, target, channel, self.worker.draw, payload, nbytes, iterates, lives, number)
+        return Letter(self.worker.rank, target, channel, self.worker.step, payload, nbytes, iterates, lives, number)
 
     def receive(self, source: int, channel: str) -> Receive:
         receive, waiting = Receive(self.worker, source, channel), self.receiving[source, channel]
@@ -144,7 +144,7 @@ class Receive(Pending[Payload | None]):
             try:
                 yield self
             finally:  # the wait also counts if the worker dies
-                self.worker.split.wait_s += self.worker.clock.now() - begun_s
+                self.worker.breakdown.wait_s += self.worker.clock.now() - begun_s
         return self.value
 
     def describe(self) -> str:
@@ -189,7 +189,7 @@ class Leave(Pending[None]):
             self.farewells.leaving[self.worker.rank] = self
             self.farewells.end_if_quiet()
             yield from super().__await__()
-            self.worker.split.wait_s += self.worker.clock.now() - begun_s
+            self.worker.breakdown.wait_s += self.worker.clock.now() - begun_s
 
     def describe(self) -> str:
         return "the others to leave: " + (", ".join(map(str, self.farewells.missing()[:8])) or "messages are in flight")

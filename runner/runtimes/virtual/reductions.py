@@ -10,14 +10,14 @@ from typing import Any, Protocol
 from torch import Tensor
 
 from distsgd.algorithms.worker import Group, Vector
+from distsgd.core.accounting import all_gather_bytes
+from distsgd.core.member import share_of
+from distsgd.core.torch_shortcuts import version
+from distsgd.core.vectors import as_it_is, refuse_changed
 from distsgd.runner.cluster.cost import reduced_at
-from distsgd.runner.runtimes.accounting import all_gather_bytes
-from distsgd.runner.runtimes.base import share_of
 from distsgd.runner.runtimes.gradients import Work
-from distsgd.runner.runtimes.vectors import as_it_is, refuse_changed
 from distsgd.runner.runtimes.virtual.engine import Engine, Pending
 from distsgd.runner.runtimes.virtual.hardware import Hardware
-from distsgd.runner.torch_shortcuts import version
 
 Collectives = dict[tuple[str, Group], list["Collective"]]  # (kind, group) -> those in progress, oldest first
 
@@ -26,8 +26,8 @@ class Owner(Protocol):
     """What the handles in this module use of the `VirtualWorker` that made them."""
 
     rank: int
-    draw: int
-    split: Any
+    step: int
+    breakdown: Any
     engine: Engine
     losses: Sequence[Tensor]
     mean: tuple[Vector, Vector] | None
@@ -74,7 +74,7 @@ class Gradient(Pending[Vector]):
     def stood_still(self, since_s: float) -> None:
         now = self.worker.engine.now
         self.paused_s += now - since_s
-        self.worker.split.wait_s += now - since_s  # or the pause would count as computing
+        self.worker.breakdown.wait_s += now - since_s  # or the pause would count as computing
         self._finish_at(max(now, self.due_s + now - since_s))
 
     def finish(self) -> None:
@@ -85,7 +85,7 @@ class Gradient(Pending[Vector]):
         self.complete(parts[0] if len(parts) == 1 else mean_gradient(parts))
 
     def describe(self) -> str:
-        return f"its gradient number {self.worker.draw}"
+        return f"its gradient number {self.worker.step}"
 
 
 class AveragedGradient(Gradient):
@@ -101,9 +101,9 @@ class AveragedGradient(Gradient):
                 yield self
             finally:  # the wait also counts if the worker dies
                 if (waited_s := worker.engine.now - self.begun_s - self.seconds - self.paused_s) > 0:
-                    worker.split.wait_s += waited_s
+                    worker.breakdown.wait_s += waited_s
             cluster = worker.cluster
-            worker.split.bytes_sent += cluster.reduction_bytes(
+            worker.breakdown.bytes_sent += cluster.reduction_bytes(
                 cluster.vector_bytes, self.workers, cluster.gpus_per_worker
             )
         return self.value
@@ -129,7 +129,7 @@ class ReducedGradient(AveragedGradient):
     def stood_still(self, since_s: float) -> None:
         if since_s < self.begun_s + self.seconds + self.paused_s:  # it was computing, not waiting for others
             self.paused_s += self.worker.engine.now - since_s
-            self.worker.split.wait_s += self.worker.engine.now - since_s
+            self.worker.breakdown.wait_s += self.worker.engine.now - since_s
         self.collective.stood_still(self.worker.rank, since_s)
 
     def parts(self) -> Sequence[Vector]:
@@ -152,7 +152,7 @@ class Reduction(Pending[Vector]):
         self.begun_s, self.is_awaited = worker.engine.now, False
         self.collective: Collective | None = None
         worker.cluster.has_means = True
-        worker.split.bytes_sent += worker.cluster.reduction_bytes(worker.cluster.bytes_of(x), group.ranks)
+        worker.breakdown.bytes_sent += worker.cluster.reduction_bytes(worker.cluster.bytes_of(x), group.ranks)
         worker.engine.at(worker.engine.now, Reduction._overlap, weakref.ref(self))  # weak, so that __del__ runs at once
 
     def __del__(self) -> None:
@@ -177,9 +177,9 @@ class Reduction(Pending[Vector]):
             try:
                 yield self
             finally:  # the wait also counts if the worker dies
-                worker.split.wait_s += worker.engine.now - begun_s
+                worker.breakdown.wait_s += worker.engine.now - begun_s
         if is_first and cluster.gpus_per_worker > 1:
-            worker.split.bytes_sent += all_gather_bytes(cluster.bytes_of(self.x), cluster.gpus_per_worker)
+            worker.breakdown.bytes_sent += all_gather_bytes(cluster.bytes_of(self.x), cluster.gpus_per_worker)
         return self.value
 
     @property

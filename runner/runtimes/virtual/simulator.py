@@ -14,12 +14,13 @@ from torch import Tensor
 
 from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Layer, Payload, Vector
+from distsgd.core.handles import Ready
+from distsgd.core.member import BatchQueue, Member, S, share_of
+from distsgd.core.torch_shortcuts import is_untouched
+from distsgd.core.vectors import as_it_is, snapshot
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.optimizer import LocalOptimizer
-from distsgd.runner.runtimes.base import BatchQueue, Member, S, share_of
 from distsgd.runner.runtimes.gradients import UNKNOWN_LAYERS, Buffers, Work
-from distsgd.runner.runtimes.handles import Ready
-from distsgd.runner.runtimes.vectors import as_it_is, snapshot
 from distsgd.runner.runtimes.virtual.engine import Task, VirtualClock
 from distsgd.runner.runtimes.virtual.exchange import Exchange
 from distsgd.runner.runtimes.virtual.hardware import SCALAR_BYTES, VECTORS, Hardware
@@ -32,7 +33,6 @@ from distsgd.runner.runtimes.virtual.reductions import (
     ReducedGradient,
     Reduction,
 )
-from distsgd.runner.torch_shortcuts import is_untouched
 
 MOST_LOSSES = 1000  # the run fails if one asynchronous message is lost more often
 TRUE, FALSE = Ready(True), Ready(False)
@@ -153,7 +153,7 @@ class VirtualWorker(Member):
     # -- gradients and means ---------------------------------------------------------------------------------------
 
     def has_work(self) -> Ready[bool]:
-        has_batch = self.draw < self.draws if self.batch_queue is None else self.reserve_batch()
+        has_batch = self.step < self.draws if self.batch_queue is None else self.reserve_batch()
         return TRUE if has_batch else FALSE
 
     def gradient_at(self, x: Vector, mean_over: Group | None) -> Gradient:
@@ -172,7 +172,7 @@ class VirtualWorker(Member):
             return x
         if self.optimizer.is_fused and self.mean is not None and g is self.mean[0] and is_untouched(g):
             g = self.mean[1]  # a fused step opens g for writing, which would turn every lazy copy into a real one
-        return self.optimizer.descend(x, g, prepared)
+        return super().descend(x, g, prepared)
 
     def mean_of(self, x: Vector, group: Group) -> Reduction:
         return Reduction(self, as_it_is(x), group)
@@ -194,7 +194,7 @@ class VirtualWorker(Member):
         iterates, vector_bytes, scalar_bytes = cluster.measure(layout)
         nbytes = vector_bytes + scalar_bytes  # per GPU
         for target, payload in outgoing.items():
-            self.split.bytes_sent += nbytes
+            self.breakdown.bytes_sent += nbytes
             receiver = cluster.members[target]
             content = self.rank, number, snapshot(payload) if cluster.has_numbers else payload, iterates
             message = self.rank, target, number, nbytes * cluster.gpus_per_worker, receiver._take_message, content
@@ -234,7 +234,7 @@ class VirtualWorker(Member):
     def send(self, to: int, channel: str, payload: Payload) -> None:
         shares = [share_of(part, self.cluster.own_bytes) for part in payload if isinstance(part, VECTORS)]
         nbytes = round(sum(shares) * self.cluster.vector_bytes) + (len(payload) - len(shares)) * SCALAR_BYTES
-        self.split.bytes_sent += -(-nbytes // self.cluster.gpus_per_worker)
+        self.breakdown.bytes_sent += -(-nbytes // self.cluster.gpus_per_worker)
         self._post(self.letters.write(to, channel, snapshot(payload), nbytes, sum(shares)))
 
     def _post(self, letter: Letter) -> None:

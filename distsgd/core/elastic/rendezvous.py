@@ -1,6 +1,6 @@
 """The files through which the workers of a run with `failures.collective=continue` find each other.
 
-team/worker-00003.json   a card: the worker's name, address and step. The worker rewrites it as long as it lives
+team/worker-00003.json   a record: the worker's name, address and step. The worker rewrites it as long as it lives
 team/view-00000012.json  who takes part. The view with the highest number counts
 
 A worker gets a new name whenever it starts or rejoins. Anyone may propose the next view, and the file system lets only
@@ -16,10 +16,11 @@ import uuid
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from distsgd.runner.runs.files import Row, read_json, write_json, writing
+from distsgd.core.files import Row, read_json, write_json, writing
 
-FRESH_S = 30.0  # for readers outside the run, a worker is there if its card is younger than this
-REWRITTEN_S = 3.0  # a living worker rewrites its card within this time
+DETECTION_S = 10.0
+FRESH_S = 30.0  # for readers outside the run, a worker is there if its record is younger than this
+REWRITTEN_S = 3.0  # a living worker rewrites its record within this time
 
 
 class View(NamedTuple):
@@ -33,20 +34,20 @@ class View(NamedTuple):
 NO_VIEW = View(-1, {})
 
 
-class Board:
+class Rendezvous:
     def __init__(self, folder: Path) -> None:
         self.path = folder / "team"
 
-    def write_card(self, rank: int, **card: Any) -> None:
+    def announce(self, rank: int, **record: Any) -> None:
         self._create()
         process = {"machine": platform.node(), "pid": os.getpid(), "time": time.time()}
-        write_json(self._card_file(rank), {"rank": rank, **process, **card})
+        write_json(self._record_file(rank), {"rank": rank, **process, **record})
 
-    def card(self, rank: int) -> Row:
-        return read_json(self._card_file(rank)) or {}
+    def record(self, rank: int) -> Row:
+        return read_json(self._record_file(rank)) or {}
 
     def withdraw(self, rank: int) -> None:
-        self._card_file(rank).unlink(missing_ok=True)
+        self._record_file(rank).unlink(missing_ok=True)
 
     def newest(self, known: View = NO_VIEW) -> View:
         """Return the current view. Passing an earlier one saves reading it again."""
@@ -65,7 +66,7 @@ class Board:
 
     def propose(self, view: View) -> bool:
         """Create a view, unless another worker has just used its number. Return whether it was created."""
-        self._create()  # a lone worker may be faster than its first card
+        self._create()  # a lone worker may be faster than its first record
         draft = self.path / f".draft-{uuid.uuid4().hex}"
         write_json(draft, view._replace(members=dict(sorted(view.members.items())))._asdict() | {"time": time.time()})
         try:
@@ -76,32 +77,34 @@ class Board:
             draft.unlink()
 
     def present(self) -> list[int]:
-        """Return the ranks that take part and whose cards are fresh."""
-        cards = {rank: (name, self.card(rank)) for rank, name in self.newest().members.items()}
-        return [rank for rank, (name, card) in cards.items() if card.get("name") == name and is_fresh(card)]
+        """Return the ranks that take part and whose records are fresh."""
+        records = {rank: (name, self.record(rank)) for rank, name in self.newest().members.items()}
+        return [rank for rank, (name, record) in records.items() if record.get("name") == name and is_fresh(record)]
 
     def is_alive(self) -> bool:
         """Return whether any worker takes part. This may take seconds, because it trusts no other machine's clock."""
         if self.present():
             return True
-        before = {rank: self.card(rank) for rank in self.newest().members}
-        if all(card.get("machine") in (None, platform.node()) for card in before.values()):
+        before = {rank: self.record(rank) for rank in self.newest().members}
+        if all(record.get("machine") in (None, platform.node()) for record in before.values()):
             return False
         time.sleep(REWRITTEN_S)
-        return any(self.card(rank) not in (card, {}) for rank, card in before.items())
+        return any(self.record(rank) not in (record, {}) for rank, record in before.items())
+
+    write_card, card = announce, record  # the released names
 
     def _create(self) -> None:
         with writing(self.path):
             self.path.mkdir(parents=True, exist_ok=True)
 
-    def _card_file(self, rank: int) -> Path:
+    def _record_file(self, rank: int) -> Path:
         return self.path / f"worker-{rank:05d}.json"
 
     def _view_file(self, number: int) -> Path:
         return self.path / f"view-{number:08d}.json"
 
 
-def is_fresh(card: Row) -> bool:
-    if card.get("machine") == platform.node() and not Path(f"/proc/{card['pid']}").exists():
+def is_fresh(record: Row) -> bool:
+    if record.get("machine") == platform.node() and not Path(f"/proc/{record['pid']}").exists():
         return False
-    return bool(time.time() - card.get("time", 0) < FRESH_S)
+    return bool(time.time() - record.get("time", 0) < FRESH_S)

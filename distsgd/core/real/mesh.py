@@ -8,7 +8,8 @@ import torch.distributed as dist
 from torch import Tensor
 
 from distsgd.algorithms.worker import Group
-from distsgd.runner.machine.halting import default_store
+from distsgd.core.aliases import alias
+from distsgd.core.real.store import default_store
 
 NO_TIMEOUT = timedelta(days=365)
 
@@ -16,25 +17,26 @@ NO_TIMEOUT = timedelta(days=365)
 class Mesh:
     """The layout of a run's processes. All processes must create it together.
 
-    Each worker is a row of `per_worker` ranks, and `lane` is the position in the row. Each server is one more rank.
+    Each worker is a row of `per_worker` ranks, and `local_rank` is the place in it. Each server is one more rank.
     """
 
     neighbours: dist.ProcessGroup | None = None  # carries the exchanges; None is the default group
+    lane = alias("local_rank")
 
     def __init__(self, per_worker: int, backend: str, servers: int = 0, asynchronous: bool = False) -> None:
         self.rank, self.ranks, self.per_worker = dist.get_rank(), dist.get_world_size() - servers, per_worker
         self.workers, self.servers = self.ranks // per_worker, servers
         self.is_server = self.rank >= self.ranks
-        self.worker, self.lane = divmod(self.rank, per_worker)
+        self.worker, self.local_rank = divmod(self.rank, per_worker)
         if self.is_server:
-            self.worker, self.lane = self.member_of(self.rank), 0
+            self.worker, self.local_rank = self.member_of(self.rank), 0
         self.host_staged = backend == "gloo"  # gloo's point-to-point moves host memory only
         everybody = list(range(dist.get_world_size()))
         # Asynchronous messages have no timeout, because a long silence is normal.
         self.quiet = new_group(everybody, NO_TIMEOUT) if asynchronous else None
         # Torch names a group by its members and by how many groups a process has made. To keep the counts equal, a
         # process that is not a member makes a group that holds only itself.
-        row = everybody[self.rank - self.lane :][:per_worker] if not self.is_server else [self.rank]
+        row = everybody[self.rank - self.local_rank :][:per_worker] if not self.is_server else [self.rank]
         self.inside = new_group(row) if per_worker > 1 else None
         # The first process of an asynchronous worker sends the others their orders. The last order comes only when
         # the slowest worker has finished.
@@ -64,8 +66,8 @@ class Mesh:
         return travelling.to(x.device)
 
     def peer(self, worker: int) -> int:
-        """Return the process of another worker that is in the same lane as this one."""
-        return worker * self.per_worker + self.lane
+        """Return the process of another worker that has the same local rank as this one."""
+        return worker * self.per_worker + self.local_rank
 
     def across(self, group: Group) -> dist.ProcessGroup:
         """Return the process group that joins this process with its counterparts in other workers."""

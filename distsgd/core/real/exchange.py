@@ -8,10 +8,10 @@ import torch.distributed as dist
 from torch import Tensor
 
 from distsgd.algorithms.worker import Payload
-from distsgd.runner.runtimes.real.driver import Request
-from distsgd.runner.runtimes.real.mesh import Mesh
-from distsgd.runner.runtimes.real.wire import Wire
-from distsgd.runner.runtimes.vectors import as_it_is
+from distsgd.core.real.driver import Request
+from distsgd.core.real.mesh import Mesh
+from distsgd.core.real.wire import Wire
+from distsgd.core.vectors import as_it_is
 
 Works = list[dist.Work]
 MOST_PARTS = 8  # tags per exchange: one for each vector, one for all scalars, and one for the padding
@@ -70,7 +70,7 @@ class Exchange(Request[dict[int, Payload]]):
         ]
         assert all(len(parts) < MOST_PARTS for parts in self.received.values()), "tags of two exchanges would collide"
         self.receives, self.sends, self.batch = _post(operations, wire.mesh)
-        wire.split.bytes_sent += sum(part.nbytes for parts in self.sent.values() for part in [*parts, *padding])
+        wire.breakdown.bytes_sent += sum(part.nbytes for parts in self.sent.values() for part in [*parts, *padding])
 
     def _pack(self, payload: Payload) -> list[Tensor]:
         """Return the tensors to send: a copy of this process's share of each vector, then all scalars as float64.

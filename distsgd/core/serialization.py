@@ -9,8 +9,7 @@ from typing import Any
 
 from torch import Tensor
 
-from distsgd.runner.names import PACKAGE
-from distsgd.runner.runtimes.handles import Ready
+from distsgd.core.handles import Ready
 
 KIND = "kind"  # the key that says what an encoded dict stands for
 
@@ -63,7 +62,7 @@ def decode(value: Any) -> Any:
 def _state_class(kind: str) -> Any:
     """Find a dataclass by name. Only loaded modules are searched, so a checkpoint cannot make other code run."""
     module, _, name = kind.partition(":")
-    for place in (module, f"{PACKAGE}.{module}"):  # the first release stored names without the package
+    for place in (module, f"distsgd.{module}"):  # the first release stored names without the package
         found: Any = sys.modules.get(place)
         for part in name.split("."):
             found = getattr(found, part, None)

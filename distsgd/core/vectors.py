@@ -6,10 +6,10 @@ from pathlib import Path
 from torch import Tensor
 
 from distsgd.algorithms.worker import Payload, Vector
-from distsgd.runner.errors import RunFailedError
-from distsgd.runner.torch_shortcuts import is_untouched, lazy_copy, version
+from distsgd.core.torch_shortcuts import is_untouched, lazy_copy, version
+from distsgd.errors import RunFailedError
 
-RUNNER = str(Path(__file__).parents[1])
+RUNTIMES = tuple(str(Path(__file__).parents[1] / name) for name in ("core", "runner"))
 
 
 def as_it_is(x: Vector) -> Vector:
@@ -26,7 +26,7 @@ def refuse_changed(x: Vector, since: int) -> None:
     if version(x) == since:
         return
     frame = sys._getframe(1)
-    while frame.f_back is not None and frame.f_code.co_filename.startswith(RUNNER):
+    while frame.f_back is not None and frame.f_code.co_filename.startswith(RUNTIMES):
         frame = frame.f_back
     raise RunFailedError(
         f"{frame.f_code.co_filename}, line {frame.f_lineno}: x was changed in place between worker.gradient(x) and "

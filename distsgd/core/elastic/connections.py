@@ -37,7 +37,7 @@ class Peer:
     sockets: list[socket.socket] = field(default_factory=list)
 
 
-class Links:
+class Connections:
     """Connects one life of this worker to the others. `received` is called for each message, holding `changed`."""
 
     def __init__(

@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 
 import torch
 
-from distsgd.runner.machine.suspension import LEAST_S, SUSPENSIONS
+from distsgd.core.suspension import LEAST_S, SUSPENSIONS
 
 
 @dataclass
-class Split:
+class TimeBreakdown:
     """Counts waiting time, payload bytes sent and the staleness of merged messages. All other time is computing."""
 
     wait_s: float = 0.0
@@ -69,11 +69,11 @@ class TrainingClock:
         """Return the start of a wait, for `count_wait` or `count_data`."""
         return self.now()
 
-    def count_wait(self, split: Split, since: Any) -> None:
+    def count_wait(self, split: TimeBreakdown, since: Any) -> None:
         """Count the time since a `mark` as waiting for messages. It is in the split after the next `now`."""
         split.wait_s += self.waited_s(self.now() - since)
 
-    def count_data(self, split: Split, since: Any) -> None:
+    def count_data(self, split: TimeBreakdown, since: Any) -> None:
         """Count the time since a `mark` as waiting for data."""
         split.data_s += self.now() - since
 
@@ -121,7 +121,7 @@ class GpuClock(TrainingClock):
     def __init__(self, device: torch.device, slower: float = 1.0) -> None:
         super().__init__(self._catch_up, slower)
         self.device, self._lock = device, threading.Lock()
-        self._waits: deque[tuple[Split, bool, Moment, Moment]] = deque()  # the flag says whether it was for data
+        self._waits: deque[tuple[TimeBreakdown, bool, Moment, Moment]] = deque()  # True: a wait for data
 
     def mark(self) -> Moment:
         uncounted_s = -self.host_s() * self.slower + time.perf_counter()
@@ -129,11 +129,11 @@ class GpuClock(TrainingClock):
         event.record(torch.cuda.current_stream(self.device))
         return Moment(event, uncounted_s)
 
-    def count_wait(self, split: Split, since: Moment) -> None:
+    def count_wait(self, split: TimeBreakdown, since: Moment) -> None:
         self._waits.append((split, False, since, self.mark()))
         self._count_finished()
 
-    def count_data(self, split: Split, since: Moment) -> None:
+    def count_data(self, split: TimeBreakdown, since: Moment) -> None:
         self._waits.append((split, True, since, self.mark()))
         self._count_finished()
 

@@ -10,9 +10,9 @@ from typing import Any, Literal, NamedTuple
 import torch
 from torch import Tensor
 
-from distsgd.runner.runs.board import View
-from distsgd.runner.runtimes.elastic.links import Key, Padding, Peer
-from distsgd.runner.runtimes.elastic.team import Team
+from distsgd.core.elastic.connections import Key, Padding, Peer
+from distsgd.core.elastic.membership import Membership
+from distsgd.core.elastic.rendezvous import View
 
 Kind = Literal["vector", "gradient", "exact"]
 """How a sum rounds: like gloo; like DDP, which scales each part first; or like the simulator, in rank order."""
@@ -36,7 +36,7 @@ class _AnsweredError(Exception):
 class Sums:
     """All members of a group must ask for their sums in the same order, one at a time."""
 
-    def __init__(self, team: Team, padding: Padding = lambda _: []) -> None:
+    def __init__(self, team: Membership, padding: Padding = lambda _: []) -> None:
         self.team, self.padding = team, padding
         self.last: dict[str, Sum] = {}  # by group
         self.bytes_sent = 0

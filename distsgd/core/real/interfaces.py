@@ -10,8 +10,9 @@ import socket
 import struct
 import zlib
 from pathlib import Path
+from typing import Any
 
-from distsgd.runner.errors import RunFailedError
+from distsgd.errors import RunFailedError
 
 LOOPBACK = "lo"
 SIOCGIFCONF = 0x8912  # the Linux ioctl that lists all IPv4 addresses
@@ -50,6 +51,19 @@ def route(host: str, port: int = 1) -> tuple[str, str]:
 
 def is_loopback(address: str) -> bool:
     return ipaddress.ip_address(address).is_loopback
+
+
+def interface(store: Any, rank: int, processes: int, host: str | None = None) -> str:
+    """Return the network interface that connects this machine to the first machine: `host`, or else MASTER_ADDR.
+
+    The first machine may resolve its own name to 127.0.1.1, as Debian does. It then learns its address from the others.
+    """
+    mine, first = route(host or os.environ["MASTER_ADDR"])
+    store.set(f"the first machine, seen by {rank}", first)
+    if is_loopback(mine):
+        seen = store.multi_get([f"the first machine, seen by {other}" for other in range(processes)])
+        mine = next((each for each in map(bytes.decode, seen) if not is_loopback(each)), mine)
+    return addresses().get(mine, LOOPBACK)
 
 
 def settle_variables(*, several_machines: bool) -> None:

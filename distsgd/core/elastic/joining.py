@@ -7,23 +7,23 @@ from typing import Any
 
 import torch
 
-from distsgd.runner.errors import RunFailedError
-from distsgd.runner.runs.board import NO_VIEW
-from distsgd.runner.runtimes.elastic.links import Padding
-from distsgd.runner.runtimes.elastic.team import ExcludedError, Seat, Team, named
+from distsgd.core.elastic.connections import Padding
+from distsgd.core.elastic.membership import ExcludedError, Membership, PeerSettings, named
+from distsgd.core.elastic.rendezvous import NO_VIEW
+from distsgd.errors import RunFailedError
 
 State = dict[str, Any]  # tensors and plain containers
 START_S = 60.0  # a run starts without the workers that have not appeared by then; they join later
-DEAD_AFTER = 3  # the whole team counts as dead if no card has changed for this many times detection_s
-SHORTEST_DEATH_S = 4.0  # even if their cards are gone, because reading a card may fail once
+DEAD_AFTER = 3  # the whole team counts as dead if no record has changed for this many times detection_s
+SHORTEST_DEATH_S = 4.0  # even if their records are gone, because reading a record may fail once
 
 
 def join(
-    seat: Seat,
+    seat: PeerSettings,
     checkpoint: Callable[[], int | None],
     is_over: Callable[[], bool],
     are_enough: Callable[[int], bool] = lambda _: True,
-) -> tuple[Team, State | int] | None:
+) -> tuple[Membership, State | int] | None:
     """Return this worker's team and a living worker's state, or the step of the checkpoint at which all begin.
 
     `checkpoint` returns the step of the newest checkpoint. If `is_over` becomes true first, this returns None.
@@ -31,7 +31,7 @@ def join(
     """
     signs = _SignsOfLife(seat)
     while not is_over():
-        team = Team(seat)
+        team = Membership(seat)
         try:
             start = _admitted(team, signs, checkpoint, is_over, are_enough)
             team.has_state = True
@@ -45,7 +45,7 @@ def join(
 
 
 def admit(
-    team: Team, state: Callable[[], State], *, from_neighbour: bool, padding: Padding = lambda _: []
+    team: Membership, state: Callable[[], State], *, from_neighbour: bool, padding: Padding = lambda _: []
 ) -> list[int]:
     """Send this worker's state to the waiting workers that it is responsible for, and return their ranks.
 
@@ -70,15 +70,15 @@ def admit(
 
 
 class _SignsOfLife:
-    """Watches the members' cards. They tell a worker that is cut off from one whose whole team is dead."""
+    """Watches the members' records. They tell a worker that is cut off from one whose whole team is dead."""
 
-    def __init__(self, seat: Seat) -> None:
+    def __init__(self, seat: PeerSettings) -> None:
         self.seat, self.times, self.changed_s = seat, list[object](), time.monotonic()
 
     def dead_for_s(self, members: dict[int, str], reachable: dict[int, str]) -> float:
         """Return for how long all members have counted as dead. It is negative while one may be alive."""
-        cards = ((name, self.seat.board.card(rank)) for rank, name in members.items())
-        times: list[object] = [card["time"] for name, card in cards if card.get("name") == name]
+        records = ((name, self.seat.board.record(rank)) for rank, name in members.items())
+        times: list[object] = [record["time"] for name, record in records if record.get("name") == name]
         if times != self.times or not {*members.values()}.isdisjoint(reachable.values()):
             self.times, self.changed_s = times, time.monotonic()
         patience_s = max(2 * SHORTEST_DEATH_S, DEAD_AFTER * self.seat.detection_s) if times else SHORTEST_DEATH_S
@@ -86,7 +86,7 @@ class _SignsOfLife:
 
 
 def _admitted(
-    team: Team,
+    team: Membership,
     signs: _SignsOfLife,
     checkpoint: Callable[[], int | None],
     is_over: Callable[[], bool],
@@ -123,7 +123,7 @@ def _admitted(
     return _first_state(team)
 
 
-def _first_state(team: Team) -> State | int:
+def _first_state(team: Membership) -> State | int:
     board, entered = team.seat.board, team.current()
     while entered.number and (before := board.view(entered.number - 1)).members.get(team.rank) == team.name:
         entered = before

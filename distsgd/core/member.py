@@ -12,19 +12,19 @@ import torch
 from distsgd.algorithms.compression.encoding import Compression, Encoding, Memory, Nothing
 from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Handle, Payload, Vector, Worker
-from distsgd.runner.errors import RunFailedError
-from distsgd.runner.machine.clock import Split
-from distsgd.runner.names import PACKAGE
-from distsgd.runner.optimizer import LocalOptimizer
-from distsgd.runner.randomness import stream_seed
-from distsgd.runner.runtimes.encoding import decode, encode
-from distsgd.runner.runtimes.gradients import STAND_IN, Buffers, StandIn
-from distsgd.runner.runtimes.handles import Composed
-from distsgd.runner.runtimes.missed import Missed
-from distsgd.runner.runtimes.vectors import as_it_is
+from distsgd.core.aliases import alias
+from distsgd.core.clock import TimeBreakdown
+from distsgd.core.handles import Composed
+from distsgd.core.missed import Missed
+from distsgd.core.seeds import stream_seed
+from distsgd.core.serialization import decode, encode
+from distsgd.core.stand_in import STAND_IN, StandIn
+from distsgd.core.vectors import as_it_is
+from distsgd.errors import RunFailedError
 
 S = TypeVar("S")
 Saved = dict[str, Any]
+Buffers = dict[str, torch.Tensor]
 FEW = 2  # a vector with at most this many numbers per worker holds statistics, such as speeds, and is not compressed
 
 
@@ -52,19 +52,20 @@ class Member(ABC):
     draws: int  # mini-batches per worker in the run
     seed: int
     _graph: Graph | None
-    optimizer: LocalOptimizer | None  # None in a timing-only run
+    optimizer: Any  # takes the local steps; None in a timing-only run
     batch_queue: BatchQueue | None  # None if all workers get equal shares
     clock: Clock
 
     counters: ClassVar[tuple[str, ...]]  # the attributes that a checkpoint stores
     absent: ClassVar[Collection[int]] = ()
+    claims, draw, split, left_out = map(alias, ("batch_queue", "step", "breakdown", "error_feedback"))
 
     def __post_init__(self) -> None:
         self.size = len(self.everyone.ranks)
         self.is_server = self.rank >= self.size
         self.servers = tuple(range(self.size, self.size + self.server_count))
-        self.split = Split()
-        self.draw = 0  # progress in mini-batches per worker; a server follows the furthest worker it has heard from
+        self.breakdown = TimeBreakdown()
+        self.step = 0  # progress in mini-batches per worker; a server follows the furthest worker it has heard from
         self.last_lr = 0.0
         self.exchanges = 0
         self.gradients = 0  # mini-batches used from the queue
@@ -78,12 +79,7 @@ class Member(ABC):
         self.compression: Compression | None = None
         self._overlaps_means = False  # the algorithm awaits compressed means some steps later
         self._uses_compression = True  # False until a user's algorithm has shown that it does
-        self.left_out: dict[str, Memory] = {}  # the compression's error feedback for each kind of vector
-
-    @property
-    def claims(self) -> BatchQueue | None:
-        """The released name of `batch_queue`."""
-        return self.batch_queue
+        self.error_feedback: dict[str, Memory] = {}  # the compression's error feedback for each kind of vector
 
     def restore(self, state: S) -> S:
         if self.saved is not None:
@@ -94,14 +90,16 @@ class Member(ABC):
 
     def save(self) -> Saved:
         """Return this worker's complete state between two steps, as tensors and plain containers."""
+        state = encode(self.state)  # first, because finishing a pending gradient advances the counters
+        feedback = {of: dict(memory) for of, memory in self.error_feedback.items()}
         return {
-            "state": encode(self.state),  # first, because finishing a pending gradient advances the counters
+            "state": state,
             "counters": {name: getattr(self, name) for name in self.counters},
             "optimizer": None if self.optimizer is None else self.optimizer.state_dict(),
             "buffers": self.buffers(),
-            "split": self.split.state(),
+            "split": self.breakdown.state(),
             "is_away": self.is_away,
-        } | ({"left_out": {of: dict(memory) for of, memory in self.left_out.items()}} if self.left_out else {})
+        } | ({"left_out": feedback} if feedback else {})
 
     def load(self, saved: Saved) -> None:
         """Resume from a saved state. Call this before the algorithm starts."""
@@ -111,8 +109,8 @@ class Member(ABC):
         if self.optimizer is not None:
             self.optimizer.load_state_dict(saved["optimizer"])
         self.set_buffers(saved["buffers"])
-        self.split.load(saved["split"])
-        self.left_out = saved.get("left_out", {})
+        self.breakdown.load(saved["split"])
+        self.error_feedback = saved.get("left_out", {})
         self.is_away = saved.get("is_away", False)
 
     @abstractmethod
@@ -134,11 +132,11 @@ class Member(ABC):
 
     @property
     def progress(self) -> int:
-        return self.draw
+        return self.step
 
     @property
     def epoch(self) -> float:
-        return self.draw / self.per_epoch
+        return self.step / self.per_epoch
 
     def random(self, purpose: str, *keys: int) -> random.Random:
         return random.Random(stream_seed(self.seed, purpose, *keys))
@@ -159,12 +157,12 @@ class Member(ABC):
         """Take the next mini-batch. Return (slot, draw): its owner under an equal split, and its index."""
         if self.batch_queue is None:
             if self.optimizer is not None and not self.optimizer.has_stepped:
-                self.move_schedule(self.draw)  # the algorithm may read `lr` and never call `descend`
-            self.draw, self.last_lr = self.draw + 1, self.lr
-            return self.rank, self.draw - 1
+                self.move_schedule(self.step)  # the algorithm may read `lr` and never call `descend`
+            self.step, self.last_lr = self.step + 1, self.lr
+            return self.rank, self.step - 1
         assert self._reserved_batch is not None, "there is no work left, or has_work() was not called"
         draw, slot = divmod(self._reserved_batch, self.size)
-        self._reserved_batch, self.draw = None, draw + 1
+        self._reserved_batch, self.step = None, draw + 1
         self.gradients += 1
         self.move_schedule(draw)
         self.last_lr = self.lr
@@ -172,16 +170,16 @@ class Member(ABC):
 
     def skip(self) -> None:
         self.next_batch()
-        self.move_schedule(self.draw)
+        self.move_schedule(self.step)
 
     @property
     def compute_s(self) -> float:
-        return self.clock.now() - self.split.wait_s - self.split.data_s
+        return self.clock.now() - self.breakdown.wait_s - self.breakdown.data_s
 
     def hear(self, draw: int) -> None:
         """Note the progress of a message's sender. This advances a server's schedule."""
-        if self.is_server and draw > self.draw:
-            self.draw = draw
+        if self.is_server and draw > self.step:
+            self.step = draw
             self.move_schedule(draw - 1)
 
     def move_schedule(self, step: int) -> None:
@@ -209,7 +207,7 @@ class Member(ABC):
         self.is_away = False
 
     def merged(self, age: int) -> None:
-        self.split.staleness[age] += 1
+        self.breakdown.staleness[age] += 1
 
     def gradient(self, x: Vector, mean_over: Group | None = None) -> Handle[Vector]:
         compresses = self.compression is not None and not self.compression.skips_gradients
@@ -250,7 +248,7 @@ class Member(ABC):
         """Set the compression of what the algorithm sends. Call this before it starts."""
         self.compression = compression
         self._overlaps_means = "early changes" in getattr(algorithm, "sends", ())
-        self._uses_compression = type(algorithm).__module__.startswith(f"{PACKAGE}.")
+        self._uses_compression = type(algorithm).__module__.startswith("distsgd.")
 
     async def _compressed_gradient(self, gradient: Handle[Vector], group: Group) -> Vector:
         return await self._compressed_mean("gradients", await gradient, group)
@@ -261,7 +259,7 @@ class Member(ABC):
     async def _compressed_mean(self, kind: str, x: Vector, group: Group) -> Vector:
         assert self.compression is not None
         self._uses_compression = True
-        return await self.compression.mean(cast("Worker", self), x, group, self.left_out.setdefault(kind, {}))
+        return await self.compression.mean(cast("Worker", self), x, group, self.error_feedback.setdefault(kind, {}))
 
     def _overlapped_mean(self, since: Vector | float, x: Vector, group: Group) -> Handle[Vector]:
         """Send the compressed change to all other members now, and average when the handle is awaited."""
@@ -276,7 +274,7 @@ class Member(ABC):
         return Composed(mean(), exchange)
 
     def with_unsent(self, x: Vector, of: str = "") -> Vector:
-        unsent = self.left_out.get(f"changes {of}".strip(), {}).get("vectors")  # padded at its end
+        unsent = self.error_feedback.get(f"changes {of}".strip(), {}).get("vectors")  # padded at its end
         return x if unsent is None else x - unsent.flatten()[: len(x)]
 
     def compressed(self, x: Vector) -> Payload:

@@ -21,13 +21,13 @@ import torch.distributed as dist
 from torch import Tensor
 
 from distsgd.algorithms.worker import Payload
-from distsgd.runner.machine.suspension import SUSPENSIONS
-from distsgd.runner.runtimes.base import Member
-from distsgd.runner.runtimes.real import interfaces
-from distsgd.runner.runtimes.real.driver import Request, Turn
-from distsgd.runner.runtimes.real.exchange import wait_for
-from distsgd.runner.runtimes.real.wire import Wire
-from distsgd.runner.runtimes.vectors import as_it_is
+from distsgd.core.member import Member
+from distsgd.core.real import interfaces
+from distsgd.core.real.driver import Request, Turn
+from distsgd.core.real.exchange import wait_for
+from distsgd.core.real.wire import Wire
+from distsgd.core.suspension import SUSPENSIONS
+from distsgd.core.vectors import as_it_is
 
 HEADER = 17
 """The channel, the sender's host and progress, the number of parts, their lengths (-1: a scalar), and the scalars."""
@@ -87,14 +87,14 @@ class Post:
     def send(self, to: int, channel: str, payload: Payload) -> None:
         SUSPENSIONS.make_known()
         self.wire.sit_out_pause()
-        self.worker.split.count_sent(self._send(to, number_of(channel), payload))
+        self.worker.breakdown.count_sent(self._send(to, number_of(channel), payload))
 
     def _send(self, to: int, channel: int, payload: Payload = ()) -> int:
         """Send a message and return the bytes of its payload."""
         vectors = [as_it_is(part.to("cpu")) for part in payload if isinstance(part, Tensor)]  # gloo reads it later
         scalars = [float(part) for part in payload if not isinstance(part, Tensor)]
         lengths = [part.numel() if isinstance(part, Tensor) else -1 for part in payload]
-        numbers = [channel, self.host, self.worker.draw, len(lengths), *lengths, *scalars]
+        numbers = [channel, self.host, self.worker.step, len(lengths), *lengths, *scalars]
         if len(numbers) > HEADER:
             raise ValueError(f"a message of {len(vectors)} vectors and {len(scalars)} numbers has too many parts")
         header = torch.tensor(numbers + [0] * (HEADER - len(numbers)), dtype=torch.float64)

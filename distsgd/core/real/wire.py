@@ -2,24 +2,35 @@
 
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
 
 from distsgd.algorithms.worker import Vector
-from distsgd.runner.machine.clock import Split, TrainingClock
-from distsgd.runner.runtimes.accounting import all_gather_bytes
-from distsgd.runner.runtimes.real.mesh import Mesh
-from distsgd.runner.runtimes.real.modelled import Modelled
+from distsgd.core.accounting import all_gather_bytes
+from distsgd.core.aliases import alias
+from distsgd.core.clock import TimeBreakdown, TrainingClock
+from distsgd.core.real.mesh import Mesh
 
 S = TypeVar("S")
 
 
+class Emulation(Protocol):
+    """Makes a real process follow a modelled cluster."""
+
+    def padding(self, nbytes: int) -> list[Tensor]: ...
+    def sit_out_pause(self) -> float: ...
+
+
 class Wire:
-    def __init__(self, mesh: Mesh, clock: TrainingClock, split: Split, modelled: Modelled | None = None) -> None:
-        self.mesh, self.clock, self.split, self.modelled = mesh, clock, split, modelled
+    split = alias("breakdown")
+
+    def __init__(
+        self, mesh: Mesh, clock: TrainingClock, split: TimeBreakdown, modelled: Emulation | None = None
+    ) -> None:
+        self.mesh, self.clock, self.breakdown, self.modelled = mesh, clock, split, modelled
         # gloo reports a message only to someone who waits for it. This thread does so; it starts on first use.
         self.watcher = ThreadPoolExecutor(1, "arrivals")
 
@@ -28,7 +39,7 @@ class Wire:
         if self.mesh.per_worker == 1:
             return x
         length = -(-x.numel() // self.mesh.per_worker)
-        own = x[self.mesh.lane * length :][:length]
+        own = x[self.mesh.local_rank * length :][:length]
         return own if len(own) == length else torch.nn.functional.pad(own, (0, length - len(own)))
 
     def copied_share(self, x: Vector) -> Tensor:
@@ -42,7 +53,7 @@ class Wire:
     def sit_out_pause(self) -> None:
         """Wait for the end of a planned pause. Call this before sending."""
         if self.modelled is not None:
-            self.split.wait_s += self.modelled.sit_out_pause()
+            self.breakdown.wait_s += self.modelled.sit_out_pause()
 
     def gathered(self, share: Tensor, length: int) -> Vector:
         """Assemble a vector from the shares of this worker's processes."""
@@ -50,7 +61,7 @@ class Wire:
             return share
         whole = torch.empty(share.numel() * self.mesh.per_worker, dtype=share.dtype, device=share.device)
         dist.all_gather_into_tensor(whole, share, group=self.mesh.inside)
-        self.split.bytes_sent += all_gather_bytes(share.nbytes, self.mesh.per_worker)
+        self.breakdown.bytes_sent += all_gather_bytes(share.nbytes, self.mesh.per_worker)
         return whole[:length]
 
     def agreed(self, here: bool) -> bool:
@@ -65,7 +76,7 @@ class Wire:
         """Call `wait` and count its duration as waiting time."""
         start = self.clock.mark()
         value = wait()
-        self.clock.count_wait(self.split, start)
+        self.clock.count_wait(self.breakdown, start)
         return value
 
     filling, stand = padding, sit_out_pause  # the released names

@@ -7,13 +7,13 @@ import uuid
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from distsgd.runner.errors import RunFailedError
-from distsgd.runner.runs.board import NO_VIEW, Board, View
-from distsgd.runner.runtimes.elastic.links import Key, Links, Peer
+from distsgd.core.elastic.connections import Connections, Key, Peer
+from distsgd.core.elastic.rendezvous import NO_VIEW, Rendezvous, View
+from distsgd.errors import RunFailedError
 
 T = TypeVar("T")
 LONGEST_BEAT_S = 0.5
-BEATS_PER_CARD = 4
+BEATS_PER_RECORD = 4
 MAJORITY_FIRST = 0.6  # those who hear most members act after this share of detection_s, so the cut-off side loses
 
 
@@ -21,10 +21,10 @@ class ExcludedError(Exception):
     """The others have gone on without this worker, so it has to join again."""
 
 
-class Seat(NamedTuple):
+class PeerSettings(NamedTuple):
     """Where and how one worker takes part."""
 
-    board: Board
+    board: Rendezvous
     rank: int
     size: int  # the number of seats
     host: str | None  # the address to listen on; None: all, and the others use this machine's name
@@ -32,10 +32,10 @@ class Seat(NamedTuple):
     timeout_s: float
 
 
-class Team:
+class Membership:
     """One life of a worker: its name, its connections and the current view."""
 
-    def __init__(self, seat: Seat) -> None:
+    def __init__(self, seat: PeerSettings) -> None:
         self.seat, self.rank, self.name = seat, seat.rank, uuid.uuid4().hex
         self.view = NO_VIEW
         self.step = self.exchanges = 0  # the worker sets these
@@ -44,9 +44,9 @@ class Team:
         self.on_message: Callable[[Peer, Key], None] = lambda *_: None
         self.failure: BaseException | None = None
         self.beat_s = min(LONGEST_BEAT_S, seat.detection_s / 10)
-        self._names: dict[int, str] = {}  # from the cards
+        self._names: dict[int, str] = {}  # from the records
         self._wake, self._is_closed = threading.Event(), False
-        self.links = Links(self.name, seat.host or "", self._received, self._wake.set)
+        self.links = Connections(self.name, seat.host or "", self._received, self._wake.set)
         self.changed = self.links.changed
         self._thread = threading.Thread(target=self._watch, name="team", daemon=True)
         self._thread.start()
@@ -128,7 +128,7 @@ class Team:
         self._wake.set()
         self._thread.join()
         self.links.close()
-        if self.seat.board.card(self.rank).get("name") == self.name:
+        if self.seat.board.record(self.rank).get("name") == self.name:
             self.seat.board.withdraw(self.rank)
 
     def _received(self, peer: Peer, key: Key, parts: list[Any]) -> None:
@@ -145,11 +145,9 @@ class Team:
         beats, last_s = 0, time.monotonic()
         try:
             while not self._is_closed:
-                if beats % BEATS_PER_CARD == 0:
+                if beats % BEATS_PER_RECORD == 0:
                     address = {"host": self.seat.host or platform.node(), "port": self.links.port}
-                    self.seat.board.write_card(
-                        self.rank, name=self.name, step=self.step, size=self.seat.size, **address
-                    )
+                    self.seat.board.announce(self.rank, name=self.name, step=self.step, size=self.seat.size, **address)
                 self._connect(self.refresh())
                 self._send_beats()
                 if (overslept_s := time.monotonic() - last_s - 2 * self.beat_s) > 0:  # the others are not to blame
@@ -166,11 +164,11 @@ class Team:
         for rank in range(self.seat.size):
             name = self._names.get(rank)
             is_known = name is not None and name == view.members.get(rank) and not self.links.peer(name).is_lost
-            if rank != self.rank and not is_known and (card := self.seat.board.card(rank)):
-                if name not in (None, card["name"], view.members.get(rank)):
+            if rank != self.rank and not is_known and (record := self.seat.board.record(rank)):
+                if name not in (None, record["name"], view.members.get(rank)):
                     self.links.drop(self.links.peer(str(name)))
-                self._names[rank] = card["name"]
-                self.links.dial(card["name"], card["host"], card["port"])
+                self._names[rank] = record["name"]
+                self.links.dial(record["name"], record["host"], record["port"])
 
     def _send_beats(self) -> None:
         status = {"view": self.view.number, "exchanges": self.exchanges, "hears": [*self.reachable().values()]}

@@ -1,0 +1,1 @@
+"""A worker on real processes, and its messages over torch's process groups."""
