@@ -71,7 +71,9 @@ class DiLoCo(Blocks):
             raise ConfigError("algorithm.dropped", self.dropped, "must be a probability, from 0 to less than 1")
         if self.outer_beta2 is not None and not 0 <= self.outer_beta2 < 1:
             raise ConfigError("algorithm.outer_beta2", self.outer_beta2, "must be at least 0 and below 1, or null")
-        self.goes_on &= self.dropped == 0 and self.present is None  # type: ignore[misc]
+        if self.dropped or self.present is not None:
+            self.goes_on = False  # type: ignore[misc]
+            self.needs_everyone = "`dropped` and `present` already decide which workers count in a mean"
         for one, later in itertools.pairwise([*(self.present or ()), [math.inf, 1]]):
             if len(one) != 2 or one[1] < 1 or not one[0] < later[0]:
                 problem = "must list [first step, workers] pairs with ascending steps, such as [[0,4],[240,8]]"

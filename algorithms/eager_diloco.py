@@ -48,7 +48,6 @@ class EagerDiLoCo(Blocks):
     eager: bool = True
 
     sends = frozenset({"early changes"})
-    goes_on = False
     paper_symbols: ClassVar[Symbols] = {"H": "period", "mu": "outer_momentum"}
     short_run_momentum = "outer_momentum", 0.5
     steps_in_place = True

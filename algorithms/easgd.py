@@ -133,6 +133,8 @@ class SyncEASGD(Stepwise):
     tau: int = 4
     beta: float = 0.9
 
+    needs_everyone = "its centre is pulled by a sum over all workers"
+
     def __post_init__(self) -> None:
         check(self.tau, self.beta)
         self.cycle = self.tau  # type: ignore[misc]

@@ -23,7 +23,7 @@ class ErrorReset(Stepwise):
     """The module's docstring gives the update rule. The compression's feedback keeps e."""
 
     sends = frozenset({"changes"})
-    begins_alike = True
+    begins_alike = goes_on = True
     cycle = 1
 
     async def step(self, worker: Worker, s: State) -> None:

@@ -65,6 +65,7 @@ class LSGD(Leaders, Stepwise):
     """The synchronous form."""
 
     paper_symbols: ClassVar[Symbols] = {"tau_G": "global_tau", "lambda": "local_pull", "lambda_G": "global_pull"}
+    needs_everyone = "the workers compare all losses to choose a leader, and then wait for its model"
 
     async def step(self, worker: Worker, s: State) -> None:
         x = s.x

@@ -68,7 +68,9 @@ class SASGD(Stepwise):
 
     def __post_init__(self) -> None:
         self.cycle = self.T  # type: ignore[misc]
-        self.goes_on = self.global_rate is None and self.local_rate is None  # type: ignore[misc]  # sums need everyone
+        if self.global_rate is not None or self.local_rate is not None:
+            self.goes_on = False  # type: ignore[misc]
+            self.needs_everyone = "a fixed global_rate or local_rate multiplies a sum over all workers"
         for name in ("T", "T_local"):
             interval = getattr(self, name)
             if interval is not None and interval < 1:

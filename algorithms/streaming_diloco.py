@@ -64,7 +64,7 @@ class StreamingDiLoCo(Stepwise):
     outer_momentum: float = 0.9
     nesterov: bool = True
     base: Stepwise = field(default_factory=LocalSteps)
-    begins_alike = True
+    begins_alike = goes_on = True
     paper_symbols: ClassVar[Symbols] = {
         "H": "period",
         "mu": "outer_momentum",
@@ -87,6 +87,7 @@ class StreamingDiLoCo(Stepwise):
         self.topology = self.base.topology  # type: ignore[misc]
         self.cycle = None if self.base.cycle is None else math.lcm(self.period, self.base.cycle)  # type: ignore[misc]
         self.sends = self.base.sends | {"early changes" if self.overlap else "changes"}  # type: ignore[misc]
+        self.goes_on = self.base.goes_on and type(self).goes_on  # type: ignore[misc]
         refuse_blocks(self.base)
 
     @property

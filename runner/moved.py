@@ -7,8 +7,9 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
 
-MODULES = {  # below distsgd.runner -> below distsgd.core
+MODULES = {  # below distsgd.runner -> below distsgd.core, or a full name
     "torch_shortcuts": "torch_shortcuts",
+    "configuration.losses": "distsgd.runner.configuration.failures",
     "runs.board": "elastic.rendezvous",
     "runtimes.base": "member",
     "runtimes.encoding": "serialization",
@@ -34,7 +35,7 @@ class _Forwarder(MetaPathFinder, Loader):
 
     def exec_module(self, module: ModuleType) -> None:
         place = MODULES[module.__name__.removeprefix("distsgd.runner.")]
-        sys.modules[module.__name__] = new = import_module(f"distsgd.core.{place}")
+        sys.modules[module.__name__] = new = import_module(place if "distsgd." in place else f"distsgd.core.{place}")
         vars(new).update({old: getattr(new, name) for old, name in NAMES.get(place, {}).items()})
 
 

@@ -12,12 +12,12 @@ from typing import Any
 from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.topology import Graph, Topology
 from distsgd.algorithms.worker import Algorithm
+from distsgd.core.survival import methods_in, steps_in_place
 from distsgd.errors import ConfigError, require
 from distsgd.runner.build import build, locate, misplaced, nearest
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration import letters
 from distsgd.runner.configuration.compressing import check_compression
-from distsgd.runner.configuration.factories import methods_in, steps_in_place
 from distsgd.runner.configuration.graphs import checked_graph
 from distsgd.runner.schema import Node
 from distsgd.runner.yaml_files import read_yaml

@@ -91,7 +91,7 @@ class DistributedOptimizer(Optimizer):
         self.rank, self.workers = layout.worker, layout.workers
         built = make_method(method, settings, topology, compression, layout.workers, steps_per_epoch)
         if place:
-            elastic_checks.check_fit(built, worker, parameters)
+            elastic_checks.check_fit(built)
         checks.check_fit(built, self.optimizers, named, layout)
         same: dict[str, object] = {"method": built.description, "model": checks.describe(parameters), "seed": seed}
         same["steps_per_epoch"] = steps_per_epoch if built.synchronous else None

@@ -3,8 +3,9 @@
 from collections.abc import Iterator
 from typing import Any
 
+from distsgd.core.survival import methods_in
 from distsgd.runner.configuration.compressing import make_compression
-from distsgd.runner.configuration.factories import make_algorithm, methods_in
+from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.resolve import steps_of
 from distsgd.runner.identity import chosen
 from distsgd.runner.schema import Config

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, cast
 
+from distsgd.core.survival import methods_in, steps_in_place  # noqa: F401 - released here
 from distsgd.runner.build import build
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.schedules import Span
@@ -43,19 +43,6 @@ def make_algorithm(config: Config) -> Algorithm:
         problem = "an algorithm needs a `topology` and an async generator `run(worker)`, see algorithms/worker.py"
         raise ConfigError("algorithm._target_", node["_target_"], problem)
     return cast("Algorithm", algorithm)
-
-
-def methods_in(algorithm: Algorithm) -> Iterator[Algorithm]:
-    """Yield a method and all methods inside it."""
-    yield algorithm
-    for name in ("base", "first", "then"):
-        if hasattr(algorithm, name):
-            yield from methods_in(getattr(algorithm, name))
-
-
-def steps_in_place(algorithm: Algorithm) -> bool:
-    """Return whether a method and all methods inside it declare `steps_in_place` in their own class."""
-    return all(vars(type(part)).get("steps_in_place") for part in methods_in(algorithm))
 
 
 def make_optimizer(config: Config, iterations_per_epoch: int, problem: Problem, *, serves: bool) -> LocalOptimizer:

@@ -3,10 +3,11 @@
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 
+from distsgd.core.survival import methods_in
 from distsgd.runner.build import as_config_error
-from distsgd.runner.configuration import losses
+from distsgd.runner.configuration import failures
 from distsgd.runner.configuration.compressing import make_compression
-from distsgd.runner.configuration.factories import make_algorithm, methods_in
+from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.inherited import drop_unused_method_settings
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.identity import chosen
@@ -22,7 +23,7 @@ def resolve_method(config: Config) -> None:
     algorithm, name = make_algorithm(config), chosen(config, "algorithm")
     is_compressed = make_compression(config, algorithm) is not None
     _check_optimizer(config, algorithm, name)
-    losses.check(config, algorithm, is_compressed)
+    failures.check(config, algorithm, is_compressed)
     config["asynchronous"] = not getattr(algorithm, "synchronous", True)
     _resolve_centre(config, algorithm, name)
     if config.asynchronous and config.backend == "nccl":

@@ -10,9 +10,9 @@ from torch import Tensor
 from distsgd.algorithms.worker import Vector
 from distsgd.core.member import Member
 from distsgd.core.serialization import instances_in
+from distsgd.core.survival import check_survives
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.caveats import FASTEST_TCP
-from distsgd.runner.configuration import losses
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.planning.clock import Asked
@@ -40,9 +40,9 @@ def job_of(asked: Asked, step_s_at: Callable[[float | None], float] | None = Non
 
 
 def _can_survive(asked: Asked) -> bool:
-    config = asked.config | {"failures": asked.config.failures | {"collective": "continue"}}
+    is_compressed = make_compression(asked.config, asked.algorithm) is not None
     try:
-        losses.check(config, asked.algorithm, make_compression(config, asked.algorithm) is not None)
+        check_survives(asked.algorithm, is_compressed, "it", "failures.collective", "continue")
     except ConfigError:
         return False
     return True

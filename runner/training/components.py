@@ -12,6 +12,7 @@ from distsgd.algorithms.worker import Algorithm, Vector
 from distsgd.core.clock import TrainingClock, clock_for
 from distsgd.core.real.driver import iterates
 from distsgd.core.real.mesh import Mesh, SharedBatchQueue
+from distsgd.core.survival import steps_in_place
 from distsgd.runner.cluster import make
 from distsgd.runner.config import iterations
 from distsgd.runner.configuration.compressing import make_compression
@@ -20,7 +21,6 @@ from distsgd.runner.configuration.factories import (
     make_model,
     make_optimizer,
     make_sampler,
-    steps_in_place,
 )
 from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.configuration.provenance import load_checked

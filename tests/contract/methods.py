@@ -82,7 +82,8 @@ SHORT = {
 
 SWITCHED_SOON = ("algorithm.after_steps=8", "algorithm.then.period=4")
 GO_ON = {
-    **dict.fromkeys(("allreduce", "sync_sgd", "sparta"), ()),
+    **dict.fromkeys(("allreduce", "sync_sgd", "sparta", "error_reset"), ()),
+    **dict.fromkeys(("streaming_diloco", "eager_diloco"), ("algorithm.period=4",)),
     **dict.fromkeys(("local_sgd", "k_avg", "diloco", "muloco", "slowmo", "bmuf", "qsr"), ("algorithm.period=4",)),
     "hier_avg": ("algorithm.K1=2", "algorithm.K2=4"),
     "sasgd": ("algorithm.T=4",),

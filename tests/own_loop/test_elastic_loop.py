@@ -235,7 +235,7 @@ def test_a_rank_cannot_be_taken_twice(tmp_path):
 @pytest.mark.parametrize(
     ("key", "settings"),
     [
-        ("method", {"method": "adpsgd", "workers": 2}),
+        ("elastic", {"method": "adpsgd", "workers": 2}),
         ("method", {"method": "streaming_diloco"}),
         ("compression", {"compression": "int8"}),
         ("worker", {"worker": "node"}),

@@ -6,29 +6,19 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 import torch
-from torch import Tensor
 from torch.optim import Optimizer
 
+from distsgd.core.survival import check_survives
 from distsgd.errors import LoopError, require
 from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.fingerprints import checksum
-from distsgd.own_loop.flat_model import FlatModel, is_sharded
-from distsgd.own_loop.layout import Processes
+from distsgd.own_loop.flat_model import FlatModel
 from distsgd.own_loop.method import Method
-from distsgd.runner.configuration.losses import goes_on, gossips
 
 
-def check_fit(method: Method, worker: Processes, parameters: Sequence[Tensor]) -> None:
-    problem = "is sharded, but with elastic each process needs the whole model"
-    require(not any(map(is_sharded, parameters)), "model", ..., problem, "leave out fully_shard")
-    is_one = worker in (None, "gpu") or (not isinstance(worker, str) and worker is not None and worker.size() == 1)
-    value = worker if isinstance(worker, str) else ...
-    require(is_one, "worker", value, "with elastic, each process is a worker", "leave it out")
-    name, problem = type(method.compression).__name__, "needs every message, so it does not work with elastic"
-    require(method.compression is None, "compression", name, problem, 'use compression="none"')
-    remedy = "use one that only averages (allreduce, local_sgd, diloco) or only gossips (sgp, dpsgd, noloco)"
-    can_lose = goes_on(method.algorithm) or gossips(method.algorithm)
-    require(can_lose, "method", method.name, "cannot do without a worker, so it does not work with elastic", remedy)
+def check_fit(method: Method) -> None:
+    name = f"method={method.name}(...)" if method.name == type(method.algorithm).__name__ else f'method="{method.name}"'
+    check_survives(method.algorithm, method.compression is not None, name, "elastic", "True")
 
 
 def not_handed_over(flat: FlatModel, optimizers: Sequence[Optimizer]) -> dict[str, object]:

@@ -15,10 +15,10 @@ from distsgd.core.elastic.joining import State
 from distsgd.core.elastic.sums import Sum, name_of
 from distsgd.core.missed import Missed
 from distsgd.core.serialization import decode, encode
+from distsgd.core.survival import gossips
 from distsgd.own_loop.averaging import Weights, own_weights
 from distsgd.own_loop.elastic.stepper import TeamStepper, TeamWorker
 from distsgd.own_loop.stepper import Boundary
-from distsgd.runner.configuration.losses import gossips
 from distsgd.runner.runtimes.virtual.failure_injection import copied
 
 BEFORE_ALL_STEPS = -1

@@ -22,6 +22,7 @@ from distsgd.core.elastic.membership import BEATS_PER_RECORD, LONGEST_BEAT_S
 from distsgd.core.elastic.rendezvous import is_fresh
 from distsgd.core.files import replacing
 from distsgd.core.missed import Missed
+from distsgd.core.survival import gossips
 from distsgd.errors import ConfigError
 from distsgd.own_loop.averaging import Weights, average
 from distsgd.own_loop.checks import check_same
@@ -31,7 +32,6 @@ from distsgd.own_loop.elastic.quorum import Quorum
 from distsgd.own_loop.elastic.stepper import TeamStepper
 from distsgd.own_loop.stepper import Boundary
 from distsgd.own_loop.watch import log
-from distsgd.runner.configuration.losses import gossips
 
 FINAL = "final.pt"
 

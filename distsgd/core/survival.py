@@ -1,0 +1,66 @@
+"""Decides whether a method can lose a worker. `algorithms.worker.Algorithm` explains the attributes read here.
+
+A method survives if it only takes means, which then leave out the absent, or if it only gossips.
+"""
+
+from collections.abc import Iterator
+from typing import Any
+
+from distsgd.errors import ConfigError
+
+
+def methods_in(algorithm: Any) -> Iterator[Any]:
+    """Yield a method and all methods inside it."""
+    yield algorithm
+    for name in ("base", "first", "then"):
+        if hasattr(algorithm, name):
+            yield from methods_in(getattr(algorithm, name))
+
+
+def steps_in_place(algorithm: Any) -> bool:
+    """Return whether a method and all methods inside it declare `steps_in_place` in their own class."""
+    return all(vars(type(part)).get("steps_in_place") for part in methods_in(algorithm))
+
+
+def gossips(algorithm: Any) -> bool:
+    """Return whether a method only talks to neighbours, and can lose one."""
+    return _declares(algorithm, "gossips") and all(
+        _declares(each, "gossips") or not getattr(each, "sends", True) for each in methods_in(algorithm)
+    )
+
+
+def goes_on(algorithm: Any) -> bool:
+    """Return whether a method only takes means, and can leave out a worker."""
+    return all(_declares(part, "goes_on") for part in methods_in(algorithm))
+
+
+def check_survives(algorithm: Any, is_compressed: bool, method: str, key: str, value: str) -> None:
+    """Refuse a method that cannot lose a worker. The user typed `method` to choose it, and `key=value` to survive."""
+    remedy = "use a method that only averages (allreduce, local_sgd, diloco) or only gossips (sgp, dpsgd, noloco)"
+    parts = [*methods_in(algorithm)]
+    if is_compressed and "differences" in getattr(algorithm, "sends", ()):
+        reason = "its copies of the neighbours' models are only right if every message arrives"
+    elif goes_on(algorithm) or gossips(algorithm):
+        return
+    elif not getattr(algorithm, "synchronous", True):
+        reason = "it is asynchronous, so its workers have no common step at which one could leave or return"
+    elif any(getattr(part, "needs_every_message", False) for part in parts):
+        reason = "its state is only right if every message arrives"
+    elif reasons := [part.needs_everyone for part in parts if _declares(part, "needs_everyone")]:
+        reason = reasons[0]
+    elif all(map(_is_built_in, parts)) and (algorithm.topology != "none" or any(map(gossips, parts))):
+        reason = "it both gossips and averages over all workers, and the two recover in different ways"
+    else:
+        unsure = next((part for part in parts[::-1] if not _declares(part, "goes_on")), algorithm)
+        reason = f"with these settings it uses the class {type(unsure).__name__}, which does not say that it can"
+        remedy = f"set goes_on = True or gossips = True in your own class, or {remedy}"
+    raise ConfigError(key, value, f"{method} cannot do without a worker, because {reason}", remedy)
+
+
+def _declares(method: object, attribute: str) -> bool:
+    """A user's subclass must set the attribute again, because it may send more than its base class."""
+    return (_is_built_in(method) or attribute in vars(type(method))) and bool(getattr(method, attribute, False))
+
+
+def _is_built_in(method: object) -> bool:
+    return type(method).__module__.startswith("distsgd.")

@@ -1,0 +1,30 @@
+"""Check that the method can recover from the planned failures."""
+
+from typing import Any
+
+from distsgd.core.survival import check_survives, goes_on, gossips, methods_in
+from distsgd.runner.errors import ConfigError
+from distsgd.runner.identity import chosen
+from distsgd.runner.schema import Config
+
+__all__ = ["check", "goes_on", "gossips"]
+
+
+def check(config: Config, algorithm: Any, is_compressed: bool) -> None:
+    """Refuse lost messages and absent workers if the method or the compression cannot recover from them."""
+    config = Config.of(config)
+    name, continues = chosen(config, "algorithm"), config.failures["collective"] == "continue"
+    if continues:
+        check_survives(algorithm, is_compressed, f"algorithm={name}", "failures.collective", "continue")
+        if gossips(algorithm):
+            config["gossips"] = True
+    needs_every_message = any(getattr(part, "needs_every_message", False) for part in methods_in(algorithm))
+    if not config.launcher.simulated or not (is_compressed or needs_every_message):
+        return
+    name = f"compression={config.choices.get('compression')}" if is_compressed else name
+    lossy = [f"cluster.{link}.loss" for link in ("inter", "intra") if (config.cluster.get(link) or {}).get("loss")]
+    if lossy := lossy + ["failures.plan" for event in config.failures["plan"] if "loss" in event]:
+        raise ConfigError(lossy[0], ..., f"{name} needs every message", "leave it out, or pause workers instead")
+    if not continues and any("dies_at_s" in event for event in config.failures["plan"]):
+        remedy = "add failures.collective=continue" if goes_on(algorithm) else "leave it out"
+        raise ConfigError("failures.plan", ..., f"{name} needs every message", f"{remedy}, or pause workers instead")
