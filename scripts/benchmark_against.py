@@ -29,9 +29,9 @@ from pathlib import Path
 
 import torch
 import torch.distributed as dist
-from configuring import configure
+from configuring import configure, options_of
+from simulating import run_and_close
 
-from distsgd.runner.config import conf_dir
 from distsgd.runner.machine.memory import keep_freed_memory
 from distsgd.runner.schema import Config
 from distsgd.runner.training.components import assemble
@@ -69,10 +69,7 @@ def turns(case: str, method: str) -> Iterator[float]:
                     next(steps)
                 yield time.perf_counter() - start_s
     while True:
-        with contextlib.closing(Simulation(config, CPU)) as simulation:
-            start_s = time.perf_counter()
-            simulation.run(lambda worker, x: None)
-            yield time.perf_counter() - start_s
+        yield run_and_close(Simulation(config, CPU))
 
 
 def serve(store: str, rank: int) -> None:
@@ -138,7 +135,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("checkout", type=Path)
     parser.add_argument("--pairs", type=int, default=21)
-    known = sorted(path.stem for path in conf_dir().glob("algorithm/*.yaml"))
+    known = options_of("algorithm")
     parser.add_argument("--method", nargs="+", choices=known, default=known, metavar="METHOD")
     arguments = parser.parse_args()
     if not (arguments.checkout / "distsgd" / "__init__.py").is_file():

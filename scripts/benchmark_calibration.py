@@ -13,22 +13,20 @@ from __future__ import annotations
 
 import argparse
 import itertools
-import os
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
-import torch
+from benchmarking import machine
 from configuring import configure
 from real_runs import FLOAT_BYTES, REAL, Round, messages, probe_lengths, take_turns, vector_length
+from simulating import summary_of
 
 from distsgd.runner.cluster.calibration import Spread, cluster_file, fit_compute, fit_link
 from distsgd.runner.cluster.links import Link
-from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config
-from distsgd.runner.training.simulated_run import simulate
 
 METHODS = {
     "allreduce": ["algorithm=allreduce"],
@@ -102,10 +100,7 @@ def predict(
             *(f"problem.train_samples={workers * VIRTUAL_ITERATIONS}", f"cost.message_bytes={nbytes}", "device=cpu"),
             *("--config-dir", str(folder)),
         )
-        simulate(config, folder, torch.device("cpu"))
-        summary = RunFolder(folder).summary()
-        assert summary is not None
-        return float(summary["iteration_time_s"])
+        return float(summary_of(config)["iteration_time_s"])
 
 
 def local(workers: int, rounds: int) -> Iterator[Case]:
@@ -158,8 +153,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--output", type=Path, help="write the table there too")
     arguments = parser.parse_args()
-    about = f"{os.cpu_count()} cores, torch {torch.__version__}, load average at the start {os.getloadavg()[0]:.1f}"
-    lines = [TITLE.format(about=about), HEAD]
+    lines = [TITLE.format(about=machine()), HEAD]
     for case in itertools.chain.from_iterable(local(workers, arguments.rounds) for workers in LOCAL_WORKERS):
         lines.append(case.row())
         print(lines[-1], flush=True)

@@ -8,20 +8,17 @@ the link's rate and the 95.6 % that TCP's headers leave.
 """
 
 import argparse
-import os
-import signal
 import statistics
-import sys
 import time
 from collections.abc import Callable
 
 import torch
 import torch.distributed as dist
+from benchmarking import machine, require_emulated_hosts
 from gloo_processes import run_in_group
 from torch import Tensor
 
 from distsgd.runner.cluster.links import Link, Network
-from distsgd.runner.emulation.limits import able
 from distsgd.runner.emulation.switch import connected
 
 HOSTS = [2, 3, 4, 6, 8, 12, 16]
@@ -89,11 +86,9 @@ def main() -> None:
     parser.add_argument("--hosts", type=int, nargs="+", default=HOSTS)
     parser.add_argument("--turns", type=int, default=5)
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # exit cleanly, so that the hosts are removed
-    if (reason := able()[0]) is not None:
-        raise SystemExit(f"hosts cannot be emulated here: {reason}")
+    require_emulated_hosts()
     print(f"Recursive doubling of {4 * NUMBERS / 1e6:g} MB on links of {MBIT_S} Mbit/s; medians of {arguments.turns}.")
-    print(f"{os.cpu_count()} cores, torch {torch.__version__}, load average at the start {os.getloadavg()[0]:.1f}.\n")
+    print(f"{machine()}.\n")
     print("| hosts | predicted (ms) | measured (ms) | measured / predicted | / gloo's ring | / one exchange |")
     print("|--:|--:|--:|--:|--:|--:|")
     for hosts in arguments.hosts:

@@ -14,7 +14,6 @@ from __future__ import annotations
 import argparse
 import csv
 import json
-import os
 import subprocess
 import sys
 import tempfile
@@ -22,7 +21,7 @@ from collections.abc import Iterator
 from dataclasses import astuple, dataclass
 from pathlib import Path
 
-import torch
+from benchmarking import machine
 
 GRADIENT_S, TCP = 0.1, 0.956
 PATIENCE_S = 600
@@ -176,11 +175,10 @@ def main() -> None:
     parser.add_argument("--part", nargs="+", choices=[*PARTS], default=[*PARTS])
     parser.add_argument("--output", type=Path, help="update OUTPUT.md and OUTPUT.png; other parts keep their rows")
     arguments = parser.parse_args()
-    about = f"{os.cpu_count()} cores, torch {torch.__version__}, load average at the start {os.getloadavg()[0]:.1f}"
     lines = [
         "# Simulated and measured time per iteration\n",
         "The docstring of `scripts/benchmark_fidelity.py` has the method. "
-        f"The latest run measured `--part {' '.join(arguments.part)}`, with {about}.\n",
+        f"The latest run measured `--part {' '.join(arguments.part)}`, with {machine()}.\n",
         HEAD,
     ]
     print("\n".join(lines), flush=True)

@@ -10,17 +10,12 @@ is predicted with and without overlapping the backward pass.
 from __future__ import annotations
 
 import csv
-import tempfile
 from pathlib import Path
 
-import torch
 from configuring import configure
 from rich.console import Console
 from rich.table import Table
-
-from distsgd.runner.config import conf_dir
-from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.training.simulated_run import simulate
+from simulating import summary_of
 
 PUBLISHED = Path(__file__).resolve().parent.parent / "results" / "published" / "slowmo.csv"
 ITERATIONS = 60
@@ -61,11 +56,7 @@ def published_ms() -> dict[str, float]:
 
 def predicted_ms(algorithm: str, *overrides: str) -> float:
     """Time per iteration on the virtual cluster, in ms, after the warm-up."""
-    with tempfile.TemporaryDirectory() as folder:
-        simulate(configure(f"algorithm={algorithm}", *RUN, *overrides), Path(folder), torch.device("cpu"))
-        summary = RunFolder(Path(folder)).summary()
-        assert summary is not None
-        return 1000 * float(summary["iteration_time_s"])
+    return 1000 * float(summary_of(configure(f"algorithm={algorithm}", *RUN, *overrides))["iteration_time_s"])
 
 
 def main() -> None:
@@ -76,9 +67,6 @@ def main() -> None:
     for name, measured in published_ms().items():
         label, overrides = METHODS[name]
         algorithm = label.split()[0]
-        if not (conf_dir() / "algorithm" / f"{algorithm}.yaml").exists():
-            table.add_row(label, f"{measured:.0f}", *["no such method yet", ""] * 2)
-            continue
         cells = []
         for overlap in ("true", "false"):
             ms = predicted_ms(algorithm, *overrides, f"cost.overlap_backward={overlap}")

@@ -17,11 +17,10 @@ from collections.abc import Callable
 from typing import Any
 
 import torch
-from configuring import configure
+from configuring import configure, options_of
 from gloo_processes import run_in_group
 
 from distsgd.core.real.driver import Request, drive
-from distsgd.runner.config import conf_dir
 from distsgd.runner.schema import Config
 from distsgd.runner.training.components import assemble
 
@@ -74,7 +73,7 @@ def own_share(config: Config, cycles: int) -> list[tuple[float, float]]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--cycles", type=int, default=3)
-    known = sorted(path.stem for path in conf_dir().glob("algorithm/*.yaml"))
+    known = options_of("algorithm")
     parser.add_argument("--method", nargs="+", choices=known, default=known)
     arguments = parser.parse_args()
     for method in arguments.method:

@@ -14,8 +14,9 @@ from dataclasses import replace
 from itertools import product
 from statistics import fmean
 
+from configuring import options_of
+
 from distsgd.runner.commands.plan import cluster_overrides, cost_overrides
-from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.launchers import local
 from distsgd.runner.racing.answer import Answer
@@ -28,21 +29,19 @@ from distsgd.runner.schema import Config
 A_WEEK_S = 7 * 86400
 
 
-def options(group: str) -> list[str]:
-    return sorted(path.stem for path in (conf_dir() / group).glob("*.yaml"))
-
-
 class WideRace(Race):
     seeds, semifinalists, finalists = range(4, 9), 12, 5
     recommended: Candidate
 
     def _starters(self) -> list[Candidate]:
         starters = []
-        for name in options("algorithm"):
+        for name in options_of("algorithm"):
             config = Config(composed([*self.task.raced, f"algorithm={name}"]))
             if getattr(make_algorithm(config), "is_composite", False):
                 continue
-            grid: dict[str, Sequence[object]] = {"compression": options("compression")} if name == "allreduce" else {}
+            grid: dict[str, Sequence[object]] = (
+                {"compression": options_of("compression")} if name == "allreduce" else {}
+            )
             if key := next((key for key in ("period", "tau", "T") if key in config.algorithm), None):
                 grid = {f"algorithm.{key}": (4, 16, 64), "compression": ("none", "int4")}
             if config.algorithm.get("outer_momentum", 0) > 0.5:

@@ -13,10 +13,8 @@ includes writing the records. It is compared with `import torch`, and with a run
 from __future__ import annotations
 
 import argparse
-import multiprocessing
 import resource
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
@@ -24,9 +22,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import benchmarking
 import torch
 from configuring import configure
+from gloo_processes import run_in_group
 from plain_training import optimizer_of, step
+from simulating import run_and_close
 
 from distsgd.runner.cluster.make import iterations_per_epoch
 from distsgd.runner.config import iterations
@@ -64,12 +65,7 @@ LARGE = {
 
 def simulated_s(config: Config) -> float:
     """Seconds of a simulated run."""
-    simulation = Simulation(config, torch.device("cpu"))
-    start = time.perf_counter()
-    simulation.run(lambda worker, x: None)
-    seconds = time.perf_counter() - start
-    simulation.close()
-    return seconds
+    return run_and_close(Simulation(config, torch.device("cpu")))
 
 
 def timed_s(config: Config) -> float:
@@ -94,22 +90,9 @@ def bare_s(config: Config, gradients: int) -> float:
     return time.perf_counter() - start
 
 
-def _bare_in_child(config: Config, gradients: int, seconds: Any) -> None:
-    torch.set_num_threads(1)
-    keep_freed_memory()
-    seconds.put(bare_s(config, gradients))
-
-
 def two_bare_s(config: Config, gradients: int) -> float:
     """Seconds of two bare loops side by side, each with half of the work."""
-    context = multiprocessing.get_context("spawn")
-    seconds = context.Queue()
-    loops = [context.Process(target=_bare_in_child, args=(config, gradients // 2, seconds)) for _ in range(2)]
-    for loop in loops:
-        loop.start()
-    for loop in loops:
-        loop.join()
-    return max(float(seconds.get()) for _ in loops)
+    return max(run_in_group(bare_s, 2, config, gradients // 2))
 
 
 def compare(case: str, algorithm: str, pairs: int) -> None:
@@ -144,9 +127,7 @@ def timing(pairs: int) -> None:
             for _ in range(pairs):
                 seconds.append(timed_s(config))
                 each_step.append(simulated_s(config))
-                start = time.perf_counter()
-                subprocess.run([sys.executable, "-c", "import torch"], check=True)
-                imports.append(time.perf_counter() - start)
+                imports.append(benchmarking.seconds(sys.executable, "-c", "import torch"))
             print(
                 f"timing {algorithm:9} {name}: median {statistics.median(seconds):.1f} s (range {min(seconds):.1f} to "
                 f"{max(seconds):.1f}), {1e6 * statistics.median(seconds) / steps:.2f} us per worker-step; each step "

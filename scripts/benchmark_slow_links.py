@@ -9,16 +9,14 @@ predicts them as in `benchmark_calibration.py`. Times are medians over the round
 from __future__ import annotations
 
 import argparse
-import signal
-import sys
 from pathlib import Path
 
 import numpy as np
 from benchmark_calibration import SLEEPER_LENGTH, compared, sleeping
+from benchmarking import require_emulated_hosts
 from real_runs import EXCHANGE, FLOAT_BYTES, Round, messages, take_turns
 
 from distsgd.runner.cluster.links import Link
-from distsgd.runner.emulation.limits import able
 from distsgd.runner.emulation.switch import connected
 
 HOSTS, BITS_PER_S, SLEEP_S = 4, 1e8, 0.05
@@ -71,9 +69,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--output", type=Path, help="write the lines there too")
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # exit cleanly, so that the hosts are removed
-    if (reason := able()[0]) is not None:
-        sys.exit(f"hosts cannot be emulated here: {reason}")
+    require_emulated_hosts()
     rounds, lines = measured(EACH_STEP, arguments.rounds, 5)
     lines += [f"{name} / allreduce: {ratio(rounds, name, 'allreduce', 'seconds')}" for name in list(EACH_STEP)[1:]]
     rounds, more = measured(IN_BLOCKS, arguments.rounds, PERIOD)

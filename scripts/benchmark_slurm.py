@@ -19,16 +19,12 @@ import tempfile
 import time
 from pathlib import Path
 
+from benchmarking import seconds
+
 HELD = ("launcher=slurm", "nodes=2", "gpus_per_node=1", "device=cpu", "launcher.additional_parameters={hold: true}")
 TORCH = (sys.executable, "-c", "import torch, torchvision")
 SBATCH = ("sbatch", "--parsable", "--hold", "--output=/dev/null", "--wrap=true")
 RUNS = 1000
-
-
-def seconds(*command: str) -> float:
-    start = time.perf_counter()
-    subprocess.run(command, check=True, capture_output=True)
-    return time.perf_counter() - start
 
 
 def submit(*arguments: str) -> float:

@@ -17,18 +17,14 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from benchmarking import seconds
+
 BARE = """
 import hydra
 @hydra.main(config_path=None, version_base="1.3")
 def main(config): pass
 main()
 """
-
-
-def seconds(*command: str) -> float:
-    start = time.perf_counter()
-    subprocess.run(command, check=True, capture_output=True)
-    return time.perf_counter() - start
 
 
 def until_first_step() -> float:

@@ -18,6 +18,7 @@ from pathlib import Path
 import numpy as np
 import torch
 from configuring import configure
+from simulating import run_and_close
 
 from distsgd.runner.training.simulation import Simulation
 
@@ -41,8 +42,7 @@ def train(path: Path) -> None:
     start = time.perf_counter()
     simulation = Simulation(configure(*RUN, f"dataset.root={path}"), torch.device("cpu"))
     ready_s = time.perf_counter() - start
-    simulation.run(lambda worker, x: None)
-    simulation.close()
+    run_and_close(simulation)
     status = dict(line.split(":", 1) for line in Path("/proc/self/status").read_text().splitlines())
     own, mapped = (int(status[key].split()[0]) / 2**10 for key in ("RssAnon", "RssFile"))
     print(

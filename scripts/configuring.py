@@ -2,6 +2,7 @@
 
 import tempfile
 
+from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.schema import Config
@@ -12,3 +13,8 @@ def configure(*arguments: str) -> Config:
     with tempfile.TemporaryDirectory() as folder:
         [(config, _)] = compose([*arguments, f"results_dir={folder}"])
         return resolve(config)
+
+
+def options_of(group: str) -> list[str]:
+    """Return the built-in options of a group, such as all methods for "algorithm"."""
+    return sorted(path.stem for path in (conf_dir() / group).glob("*.yaml"))

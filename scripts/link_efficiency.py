@@ -10,19 +10,15 @@ conf/cluster/10gbe_gloo.yaml uses the lowest medians.
 from __future__ import annotations
 
 import argparse
-import os
-import signal
-import sys
 from pathlib import Path
 
 import numpy as np
-import torch
 from benchmark_calibration import sleeping
+from benchmarking import machine, require_emulated_hosts
 from real_runs import messages, take_turns
 
 from distsgd.runner.cluster.calibration import equation
 from distsgd.runner.cluster.links import Link
-from distsgd.runner.emulation.limits import able
 from distsgd.runner.emulation.switch import connected
 
 HOSTS, RATES = (2, 4), (5e8, 1e9)
@@ -57,13 +53,10 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--output", type=Path, help="write the lines there too")
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # exit cleanly, so that the hosts are removed
-    if (reason := able()[0]) is not None:
-        raise SystemExit(f"hosts cannot be emulated here: {reason}")
-    about = f"{os.cpu_count()} cores, torch {torch.__version__}, load average at the start {os.getloadavg()[0]:.1f}"
+    require_emulated_hosts()
     lines = [
         "What gloo makes of a shaped link: `python scripts/link_efficiency.py`, whose head says how.",
-        f"{about}, {arguments.rounds} rounds",
+        f"{machine()}, {arguments.rounds} rounds",
         "",
         HEAD,
     ]

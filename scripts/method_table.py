@@ -23,6 +23,7 @@ from typing import Any
 
 import torch
 import yaml
+from configuring import options_of
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from distsgd import algorithms
@@ -272,7 +273,7 @@ def plain(value: Any) -> str:
 
 def table(options: Sequence[str] = ()) -> str:
     """Return the Markdown table of these methods, or of all."""
-    options = options or sorted(path.stem for path in (conf_dir() / "algorithm").glob("*.yaml"))
+    options = options or options_of("algorithm")
     rows: list[Sequence[str]] = [HEADERS, ["---"] * len(HEADERS), *map(row, options)]
     return "".join(f"| {' | '.join(cells)} |\n" for cells in rows)
 

@@ -8,7 +8,6 @@ Only the model and the batches come from distsgd. Rank 0 writes the seconds of e
 from __future__ import annotations
 
 import json
-import multiprocessing
 import os
 import sys
 import time
@@ -18,6 +17,7 @@ import torch
 import torch.distributed as dist
 from plain_training import optimizer_of, step
 from torch.distributed.algorithms.ddp_comm_hooks import default_hooks, powerSGD_hook
+from torch.multiprocessing.spawn import spawn
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.runner.configuration.factories import make_model, make_sampler
@@ -67,16 +67,8 @@ def compress(model: DistributedDataParallel, config: Config) -> None:
 def main() -> None:
     run, iterations, out = sys.argv[1:]
     os.environ.setdefault("GLOO_SOCKET_IFNAME", "lo")
-    context = multiprocessing.get_context("spawn")
-    processes = [
-        context.Process(target=process, args=(rank, Path(run), int(iterations), out))
-        for rank in range(RunFolder(Path(run)).config()["nodes"])
-    ]
-    for each in processes:
-        each.start()
-    for each in processes:
-        each.join()
-    sys.exit(any(each.exitcode for each in processes))
+    nodes = RunFolder(Path(run)).config()["nodes"]
+    spawn(process, (Path(run), int(iterations), out), nodes)
 
 
 if __name__ == "__main__":

@@ -20,6 +20,7 @@ from configuring import configure
 from matplotlib import colormaps
 from matplotlib.figure import Figure
 from measured_rows import CLUSTERS, METHODS, Row, read_rows
+from simulating import run_and_close
 
 from distsgd.errors import ConfigError
 from distsgd.runner.cluster.caveats import FASTEST_TCP
@@ -60,8 +61,7 @@ def predicted_ms(row: Row, textbook: bool = False) -> float:
     if row["operation"] == "local steps":
         config["algorithm"]["period"] = row["steps"]
     simulation = Simulation(config, torch.device("cpu"), row["steps"])
-    simulation.run(lambda worker, x: None)
-    simulation.close()
+    run_and_close(simulation)
     broadcast_s: float = row["steps"] * (row["broadcast_bytes"] or 0) / simulation.cluster.network.inter.rate()
     return 1e3 * (simulation.cluster.engine.now + broadcast_s)
 

@@ -19,11 +19,11 @@ from pathlib import Path
 from typing import Any
 
 import torch
+from configuring import options_of
 from rich.box import SIMPLE_HEAD
 from rich.console import Console
 from rich.table import Table
 
-from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.errors import DeadlockError, RunFailedError
@@ -231,14 +231,10 @@ def consensus() -> None:
     )
 
 
-def methods() -> list[str]:
-    return sorted(path.stem for path in (conf_dir() / "algorithm").glob("*.yaml"))
-
-
 def death() -> None:
     """(e) One worker dies for good in the middle: who survives."""
     setting = ("nodes=8", "gpus_per_node=1", "epochs=10", "evaluation.every=10", "failures.timeout_s=1")
-    every = f"algorithm={','.join(methods())}"
+    every = f"algorithm={','.join(options_of('algorithm'))}"
     whole = {name_of(result): result for result in sweep(every, *setting)}
     plan = "failures.plan=[{worker: 3, dies_at_s: 0.2}]"
     bereft = {name_of(result): result for result in sweep(every, *setting, plan)}
@@ -259,7 +255,7 @@ def straggler() -> None:
     """(f) One worker 4 times slower: time per epoch."""
     setting = (*TIMING, "nodes=8", f"problem.train_samples={96 * 8 * 32}")
     # Methods that switch at a later epoch would never reach it.
-    names = [name for name in methods() if "_then_" not in name and not name.startswith("post_")]
+    names = [name for name in options_of("algorithm") if "_then_" not in name and not name.startswith("post_")]
     every = f"algorithm={','.join(names)}"
     plain = {name_of(result): float(result.summary["epoch_time_s"]) for result in sweep(every, *setting)}
     slow = "cluster.compute.slow={3: 4.0}"

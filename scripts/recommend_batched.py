@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import statistics
 import sys
-import time
 
 import torch
 from configuring import configure
+from simulating import run_and_close
 
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.training.simulation import Simulation
@@ -27,11 +27,7 @@ def seconds_per_step(overrides: list[str], batched: bool) -> float:
     simulation = Simulation(config, torch.device("cpu"))
     for worker in simulation.cluster.workers:
         worker.draws = min(worker.draws, STEPS)
-    start = time.perf_counter()
-    simulation.run(lambda worker, x: None)
-    seconds = (time.perf_counter() - start) / simulation.cluster.workers[0].draws
-    simulation.close()
-    return seconds
+    return run_and_close(simulation) / simulation.cluster.workers[0].draws
 
 
 def main() -> None:

@@ -10,16 +10,12 @@ conf/algorithm keeps a paper's values if they do about as well as the best.
 from __future__ import annotations
 
 import itertools
-import json
 import statistics
 import sys
-import tempfile
-from pathlib import Path
 
 import torch
 from configuring import configure
-
-from distsgd.runner.training.simulated_run import simulate
+from simulating import summary_of
 
 SEEDS = (0, 1, 2)
 COMMON = (
@@ -60,9 +56,7 @@ GRIDS: dict[str, dict[str, list[object]]] = {
 
 def top1(*overrides: str) -> float:
     """Return the final accuracy of the evaluated model."""
-    with tempfile.TemporaryDirectory() as folder:
-        simulate(configure(*COMMON, *overrides), Path(folder), torch.device("cpu"))
-        summary = json.loads(Path(folder, "summary.json").read_text())
+    summary = summary_of(configure(*COMMON, *overrides))
     return float(summary["top1_centre" if summary["evaluated_model"] == "centre" else "top1_mean_model"])
 
 
