@@ -168,7 +168,7 @@ def bookkeeping() -> None:
         recorder = Recorder(journal, settings, worker, 100, "wall")
         start = time.perf_counter()
         for _ in range(count):
-            worker.step += 1
+            worker.draw += 1
             recorder.step()
         recorder_s = (time.perf_counter() - start) / count
         recorder.close()
