@@ -20,20 +20,22 @@ POLL_S = 0.3
 
 def path_of(run: Run, rank: int | None, *, submission: bool) -> Path:
     """Return the log to show. The default is that of the rank that failed first, or else of the first one present."""
+    size = status.gpus_per_worker(run)
     if submission:
         if (path := status.job_log(run)) is None:
             raise ConfigError("--submission", ..., f"{run.folder} is not a SLURM job", "leave the flag out")
         if rank is None:
             return path
-        if (job := job_record.of_worker(jobs.of(run.folder) or {}, rank)) is None:
+        if (job := job_record.of_worker(jobs.of(run.folder) or {}, rank // size)) is None:
             raise ConfigError("--rank", rank, f"has no job in {run.folder}", "see `experiments status`")
         return jobs.errors(run.folder, job)
     if rank is None:
         present = Rendezvous(run.folder).present() if run.status == "running" else []
-        rank = (status.first_rank(run) if run.status == "failed" else min(present, default=None)) or 0
+        rank = (status.first_rank(run) if run.status == "failed" else min(present, default=0) * size) or 0
     path = RunFolder(run.folder).log_file(rank)
     ranks = sorted(int(log.stem[5:]) for log in path.parent.glob("rank-*.log"))
-    may_start = run.status in ACTIVE and rank < max(len((jobs.of(run.folder) or {}).get("workers", ())), *ranks, 0)
+    submitted = len((jobs.of(run.folder) or {}).get("workers", ())) * size
+    may_start = run.status in ACTIVE and rank < max(submitted, *ranks, 0)
     if ranks and rank not in ranks and not may_start:
         raise ConfigError("--rank", rank, f"has no log in {path.parent}; there are ranks {ranks[0]} to {ranks[-1]}")
     return path

@@ -116,7 +116,7 @@ def _add_progress(row: Row, run: Run, judged_by: str) -> None:
     if evaluations := tail(files.evaluations_file):
         score = evaluations[-1].get(score_key(judged_by, run.values.get("evaluated_model")))
         row[judged_by] = math.nan if has_diverged(evaluations[-1]) else score
-    rows = tail(files.rows_file(first))
+    rows = tail(files.rows_file(first * gpus_per_worker(run)))
     if records := [record for record in (*rows, *evaluations) if "step" in record]:
         last = max(records, key=lambda record: record["step"])
         row |= {key: last.get(key) for key in ("epoch", "time_s", "clock")}
@@ -130,6 +130,12 @@ def _add_progress(row: Row, run: Run, judged_by: str) -> None:
             if row["clock"] == "virtual":
                 wall_s = max(0.0, time.time() - datetime.fromisoformat(str(run.state.get("updated"))).timestamp())
             row["left_s"] = None if wall_s is None else wall_s * max(0.0, row["epochs"] - row["epoch"]) / row["epoch"]
+
+
+def gpus_per_worker(run: Run) -> int:
+    """Return the number of processes of each worker. The rendezvous counts workers, but rows and logs count ranks."""
+    nodes, gpus, workers = (run.values.get(key) or 1 for key in ("nodes", "gpus_per_node", "workers"))
+    return int(gpus) if workers == nodes else 1
 
 
 def tail(path: Path) -> list[Row]:

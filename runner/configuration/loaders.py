@@ -2,6 +2,7 @@
 
 import os
 
+from distsgd.runner.configuration.slurm_settings import processes_per_task
 from distsgd.runner.data import GPU_LOADERS, LOADERS
 from distsgd.runner.machine.resources import cores
 from distsgd.runner.schema import Config
@@ -17,6 +18,7 @@ def _share(config: Config) -> int:
     if config.launcher.simulated:
         return config.launcher.threads or cores()
     if config.launcher.on_slurm and (per_task := os.environ.get("SLURM_CPUS_PER_TASK", "")).isdigit():
-        return min(int(per_task), cores())  # `cores` is the task's share on some clusters, and the job's on others
+        # `cores` is the task's share on some clusters, and the job's on others.
+        return min(int(per_task), cores()) // processes_per_task(config)
     is_alone = not (config.launcher.on_slurm or config.launcher.rendezvous)
     return cores() // (config.ranks if is_alone else config.gpus_per_node)

@@ -256,8 +256,6 @@ def _refuse_cluster(config: Config) -> None:
 
 def _check_elastic(config: Config) -> None:
     make.failures(config)
-    problem = f"workers of {config.gpus_per_worker} processes cannot leave"
-    require(config.gpus_per_worker == 1, "failures.collective", "continue", problem, "add algorithm.worker=gpu")
     detection = f"a worker that is silent for {config.detection_s:g} s (failures.detection_s) is left out"
     staged = "; messages are staged through the host" if config.device == "cuda" else ""
     notes[f"failures.collective=continue: {detection}{staged}"] = None

@@ -131,7 +131,9 @@ def resolve(config: Config) -> None:
     gres = re.fullmatch(r"gpu(?::[^:,]+)??(?::(\d+))?", launcher.gres or "")
     if gres and given.device != "cpu" and launcher.independent:
         problem = "is for one worker's job, because launcher.independent=true"
-        require(int(gres[1] or 1) == 1, "launcher.gres", launcher.gres, problem, "ask for 1 GPU")
+        size = Config.of(config).gpus_per_worker
+        remedy = f"ask for {size} GPU{'s' * (size > 1)}"
+        require(int(gres[1] or 1) == size, "launcher.gres", launcher.gres, problem, remedy)
     elif gres and given.device != "cpu" and int(gres[1] or 1) < gpus:
         problem = f"has {gres[1] or 1} GPUs per node for gpus_per_node={gpus} processes"
         raise ConfigError("launcher.gres", launcher.gres, problem, f"ask for {gpus}, or set gpus_per_node")
@@ -159,6 +161,11 @@ def minutes(time: Text) -> int | None:
     return math.ceil(seconds / 60)
 
 
+def processes_per_task(config: Config) -> int:
+    """Return how many processes a task starts. If a worker may fail, one task looks after all its processes."""
+    return config.gpus_per_worker if config.is_elastic else 1
+
+
 def shape(config: Config) -> tuple[int, int]:
     """Return a job's nodes and tasks per node. Every node gets as many tasks as the fullest; idle ones exit at once."""
     config = Config.of(config)
@@ -166,7 +173,7 @@ def shape(config: Config) -> tuple[int, int]:
         return 1, 1
     if config.servers and config.server.placement == "own":
         return config.nodes + 1, max(config.gpus_per_node, config.servers)
-    return config.nodes, config.gpus_per_node + config.servers
+    return config.nodes, config.gpus_per_node // processes_per_task(config) + config.servers
 
 
 def parameters(config: Config) -> dict[str, Any]:
@@ -175,7 +182,8 @@ def parameters(config: Config) -> dict[str, Any]:
     nodes, tasks = shape(config)
     launcher, loaders = config.launcher, config.dataset.get("loader_processes", 0)
     cpus = launcher["cpus_per_task"] or config.threads_per_worker + (LOADERS if loaders is None else loaders)
-    per_node = 1 if launcher.independent else config.gpus_per_node
+    cpus *= processes_per_task(config)
+    per_node = config.gpus_per_worker if launcher.independent else config.gpus_per_node
     gpus = {"gres": launcher["gres"]} if launcher["gres"] else {"gpus_per_node": per_node}
     more = {key.replace("-", "_"): value for key, value in launcher["additional_parameters"].items()}
     # srun inherits SBATCH_EXPORT=NONE, but not --cpus-per-task (since SLURM 22.05). --wait=0 lets idle tasks end early.
@@ -189,7 +197,7 @@ def parameters(config: Config) -> dict[str, Any]:
         "ntasks_per_node": tasks,
         "cpus_per_task": cpus,
         "exclusive": launcher["exclusive"] or None,
-        **({"array_parallelism": config.ranks} if launcher.independent else {}),
+        **({"array_parallelism": config.workers} if launcher.independent else {}),
         "srun_args": [*srun_args, *(RESTARTING if config.is_elastic else ())],
         "additional_parameters": {
             "signal": f"{launcher['signal']}@{launcher['signal_delay_s']}",  # replaces submitit's own choice

@@ -47,8 +47,8 @@ def check(config: Config) -> None:
         remedy = f"{first}, pause the worker instead (pauses_at_s, resumes_at_s), {SIMULATE}"
         for entry in config.failures["plan"]:
             require_entry("dies_at_s" not in entry, "failures.plan", entry, "the others would wait forever", remedy)
-    elif config.gpus_per_worker > 1:
-        problem = f"emulated workers of {config.gpus_per_worker} processes cannot leave"
+    elif config.gpus_per_worker > 1 and config.failures["plan"]:
+        problem = f"emulated workers of {config.gpus_per_worker} processes cannot follow a failure plan"
         raise ConfigError("failures.collective", "continue", problem, f"use algorithm.worker=gpu, {SIMULATE}")
     reason, has_netem = able()
     if reason is not None:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
-from distsgd.runner.configuration.slurm_settings import shape
+from distsgd.runner.configuration.slurm_settings import processes_per_task, shape
 from distsgd.runner.launchers import failures
 from distsgd.runner.launchers.failures import Failure
 from distsgd.runner.launchers.queue import expand_ranges
@@ -114,7 +114,7 @@ def rank_of(task: int, config: Config | None) -> int | None:
     """Return the rank of one of srun's tasks, or None if the task is idle or its rank is unknown."""
     if config is None or config.get("launcher", {}).get("independent"):  # then every job has only task 0
         return None
-    return place(config, *divmod(task, shape(config)[1])).rank
+    return place(config, *divmod(task, shape(config)[1])).rank if processes_per_task(Config.of(config)) == 1 else None
 
 
 def _failed_before_clean_up(outputs: dict[int, str]) -> list[tuple[str, str, str]]:

@@ -200,6 +200,7 @@ class Sweep:
             judged_by, in_steps = config.judged_by or "top1", bool(config.steps or config.tokens)
             view = View(config.epochs, config.evaluation.every, config.evaluated_model, judged_by, in_steps)
             view.speed = partial(speed_so_far, files, config)
+            view.gpus_per_worker = config.gpus_per_worker
             with shown(run.folder, run.heading, view, self.progress):
                 launch(run.folder, config)
             summary, state = files.summary(), files.state()

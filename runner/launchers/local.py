@@ -104,12 +104,12 @@ def launch(folder: Path, config: Config) -> None:
 
 
 def _launch_elastic(folder: Path, config: Config) -> None:
-    first = (config.launcher.node_rank or 0) * config.gpus_per_node
-    ranks = range(first, first + config.gpus_per_node) if config.launcher.rendezvous else range(config.ranks)
+    count = config.workers // config.nodes if config.launcher.rendezvous else config.workers
+    first = (config.launcher.node_rank or 0) * count
     with hosts_of(config) if config.launcher.emulated else contextlib.nullcontext() as hosts:
         if config.launcher.node_rank:
             wait_for_node_0(folder, config)
-        if not supervise(folder, ranks, hosts):
+        if not supervise(folder, range(first, first + count), hosts):
             raise InterruptedRunError(signal.SIGUSR2)
     tracking.catch_up(config, folder)  # no worker is sure to live long enough to feed a tracker
 

@@ -51,6 +51,7 @@ class View:
         self.rate = 0.0  # samples per second
         self.evaluating: Row | None = None  # the step and epoch of a slow evaluation in progress
         self.speed: Callable[[float], str] = "{:,.0f} samples/s".format
+        self.gpus_per_worker = 1
         self._noted: Row | None = None
 
     @property
@@ -178,7 +179,8 @@ def _poll(progress: Progress, run: RunFolder, view: View, task: TaskID, done: th
         members = before if run.summary_file.exists() else newest  # all workers leave a finished run
         for number in range(max(1, before.number + 1), members.number + 1):
             say(progress.console, f"{title}  {board.view(number).why}")
-        if (first := run.rows_file(min(members.members, default=0))) != rows.path:  # follow a worker that is there
+        first = run.rows_file(min(members.members, default=0) * view.gpus_per_worker)  # follow a worker that is there
+        if first != rows.path:
             rows = Tail(first, new_only=True, last_bytes=LAST_ROWS_BYTES)
         evaluated, trained = evaluations.new(), rows.new()  # in this order, because a rank writes its rows first
         for evaluation in evaluated:

@@ -64,7 +64,7 @@ class Placed(PlannedRun):
     def jobs(self) -> list["Placed"]:
         """One entry for each job that the run needs."""
         is_split = self.config.launcher.independent
-        return [replace(self, worker=rank) for rank in range(self.config.ranks)] if is_split else [self]
+        return [replace(self, worker=rank) for rank in range(self.config.workers)] if is_split else [self]
 
     @property
     def task(self) -> SlurmTask:
@@ -230,7 +230,7 @@ def _submit_array(array: list[Placed], console: Console) -> bool:
         ids, error = _submit_in_parts(_jobs(runs), submission)
         submitted = [(run, job) for run in runs if (job := jobs.of(run.folder))]
         for (run, job), note in zip(submitted, notes, strict=False):
-            count = f", {len(job_record.parts(job))} of {run.config.ranks} workers" if "workers" in job else ""
+            count = f", {len(job_record.parts(job))} of {run.config.workers} workers" if "workers" in job else ""
             run.report(console, f"submitted as job {job['job']}{count}" + (f", {note}" if note else ""))
         if error is None:
             return True
@@ -302,6 +302,6 @@ def _record(run: Placed, submission: Path, job: Row | None) -> None:
     record: Row = {**(job or {}), "log": str(submission.relative_to(run.results_dir))}
     if run.worker is not None:
         record = job_record.with_worker(
-            run.files.job() or record | {"workers": [None] * run.config.ranks}, run.worker, job
+            run.files.job() or record | {"workers": [None] * run.config.workers}, run.worker, job
         )
     write_json(run.files.job_file, record)

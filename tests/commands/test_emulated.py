@@ -134,7 +134,7 @@ def test_ctrl_c_ends_it(tmp_path: Path) -> None:
         ("cluster=none", "launcher=emulated"),
         ("cost.message_bytes=1000", "model=mlp"),
         ("failures.plan=[{worker:1,dies_at_s:1}]", "failures.collective=continue"),
-        ("failures.collective=continue gpus_per_node=2", "2 processes"),
+        ("failures.collective=continue gpus_per_node=2 failures.plan=[{worker:1,dies_at_s:1}]", "2 processes"),
         ("problem=none", "launcher=simulated"),
         ("backend=nccl", "emulated"),
     ],

@@ -179,8 +179,7 @@ def test_ctrl_c_stops_all_workers(tmp_path):
 def test_a_run_that_may_lose_workers_is_another_run():
     assert identity(configure(CONTINUE)) != identity(configure())
     assert identity(configure(CONTINUE)) == identity(configure(CONTINUE, "failures.detection_s=3"))
-    with refused("failures.collective", "continue", mentions="algorithm.worker=gpu"):
-        configure(CONTINUE, "gpus_per_node=2")
+    assert configure(CONTINUE, "gpus_per_node=2").gpus_per_worker == 2
     with refused("failures.collective", "contine", mentions="continue"):
         configure("failures.collective=contine", "launcher=local")
     with refused("failures.detection_s", -1):

@@ -14,10 +14,11 @@ from test_jobs import BEGINS, KILLED, SCANCEL, TIME_LIMIT
 from typer.testing import CliRunner, Result
 
 from distsgd.core.elastic.rendezvous import Rendezvous, View
+from distsgd.runner.configuration import loaders
 from distsgd.runner.configuration.slurm_settings import RESTARTING, parameters
 from distsgd.runner.experiments import app
 from distsgd.runner.identity import identity
-from distsgd.runner.launchers import jobs, queue
+from distsgd.runner.launchers import diagnosis, jobs, queue
 from distsgd.runner.launchers import slurm as launcher
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNNEEDED
 from distsgd.runner.runs.folder import RunFolder, run_folder
@@ -25,6 +26,7 @@ from distsgd.runner.runs.folder import RunFolder, run_folder
 ONE_JOB = ("launcher=slurm", "algorithm=local_sgd", "failures.collective=continue", "nodes=3", "gpus_per_node=1")
 ONE_JOB = (*ONE_JOB, "device=cpu", "model.hidden=[8]")
 OWN_JOBS = (*ONE_JOB, "launcher.independent=true")
+TWO_GPUS = (*(word.replace("gpus_per_node=1", "gpus_per_node=2") for word in ONE_JOB), "algorithm.worker=node")
 GOES_ON = BEGINS + "distsgd: job 4 goes on after failures\n"
 
 
@@ -88,6 +90,43 @@ def test_a_dry_run_shows_one_job_of_one_gpu_per_worker(slurm: FakeSlurm, capsys:
     options = {line.removeprefix("#SBATCH --") for line in capsys.readouterr().out.splitlines()}
     assert {"array=0-5%6", "nodes=1", "ntasks-per-node=1", "gpus-per-node=1", "requeue"} <= options
     assert not [*Path().glob("results/runs/*/*")]
+
+
+@pytest.mark.parametrize(("independent", "nodes"), [(False, 3), (True, 1)])
+def test_one_task_has_the_gpus_and_cores_of_all_processes_of_its_worker(slurm, monkeypatch, independent, nodes) -> None:
+    config = configure(*TWO_GPUS, "device=cuda", f"launcher.independent={independent}", "launcher.cpus_per_task=3")
+    asked = parameters(config)
+    assert [asked[key] for key in ("nodes", "ntasks_per_node", "gpus_per_node", "cpus_per_task")] == [nodes, 1, 2, 6]
+    assert "--cpus-per-task=6" in asked["srun_args"]
+    assert diagnosis.rank_of(1, config) is None
+    monkeypatch.setenv("SLURM_CPUS_PER_TASK", "6")
+    monkeypatch.setattr(loaders, "cores", lambda: 64)
+    assert loaders.default_loaders(config) == 3
+
+
+def test_an_independent_worker_asks_for_one_gpu_per_process(slurm: FakeSlurm) -> None:
+    typed = (*TWO_GPUS, "device=cuda", "launcher.independent=true")
+    assert parameters(configure(*typed, "launcher.gres=gpu:a100:2"))["gres"] == "gpu:a100:2"
+    with refused("launcher.gres", "gpu:a100:1", mentions="2 GPUs"):
+        configure(*typed, "launcher.gres=gpu:a100:1")
+
+
+def test_status_and_logs_follow_the_first_process_of_a_worker_that_is_present(slurm: FakeSlurm) -> None:
+    [run] = submit((*TWO_GPUS, "launcher.independent=true"))
+    assert ids(run) == ["1_0", "1_1", "1_2"]
+    queued(slurm, dict.fromkeys(["1_0", "1_1", "1_2"], "RUNNING"))
+    run.write_state("running")
+    (board := Rendezvous(run.path)).announce(1, name="b")
+    board.propose(View(0, {1: "b"}))
+    for rank in range(4):
+        run.rows_file(rank).write_text(json.dumps({"clock": "wall", "time_s": 1, "step": rank, "epoch": rank}) + "\n")
+        run.log_file(rank).write_text(f"I am {rank}\n")
+    output(run, "1_1", "the second job\n")
+    [row] = json.loads(experiments("status", "--json").stdout)["rows"]
+    assert (row["present"], row["epoch"]) == ("1 of 3 (away: 0, 2)", 2)
+    assert "I am 2" in experiments("logs", run.path.name).stdout
+    assert "the second job" in experiments("logs", run.path.name, "--submission", "--rank", "3").stdout
+    assert [experiments("logs", run.path.name, "--rank", rank).exit_code for rank in "56"] == [0, 2]
 
 
 def test_each_run_of_a_sweep_has_its_own_array(slurm: FakeSlurm) -> None:

@@ -145,13 +145,15 @@ def test_a_slow_evaluation_is_shown_at_its_own_step(clock: str) -> None:
     assert shown == [training, "step 10/40  evaluating", training]
 
 
-def test_the_line_follows_another_worker_when_the_first_has_left(tmp_path: Path) -> None:
+@pytest.mark.parametrize("size", [1, 2])
+def test_the_line_follows_another_worker_when_the_first_has_left(tmp_path: Path, size: int) -> None:
     run, team, view = RunFolder(tmp_path), board.Rendezvous(tmp_path), View(epochs=4)
+    view.gpus_per_worker = size
     team.propose(board.View(0, {0: "a", 1: "b"}))
     events = iter(
         [
             lambda: not team.propose(board.View(1, {1: "b"}, "worker 0 left")),
-            lambda: run.rows_file(1).write_text(json.dumps(row(25, worker=1, clock="wall")) + "\n"),
+            lambda: run.rows_file(size).write_text(json.dumps(row(25, worker=1, clock="wall")) + "\n"),
         ]
     )
     progress = bars(Console(record=True), runs=1)
