@@ -2,14 +2,15 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter
-from pathlib import Path
 from typing import Any
 
 from omegaconf import DictConfig, OmegaConf
 
+from distsgd.core.conf import names
+from distsgd.core.conf.build import renamed, targets
+from distsgd.core.conf.options import conf_dir as conf_dir
 from distsgd.errors import ConfigError, as_typed, require
-from distsgd.runner import corrections, names
-from distsgd.runner.build import renamed, targets
+from distsgd.runner import corrections
 from distsgd.runner.schema import Composed, Config, Settings
 
 CHOICES = {
@@ -52,11 +53,6 @@ AT_LEAST = {
     "problem.accumulate": 1,
     "cluster.gpus_per_node": 1,
 }
-
-
-def conf_dir() -> Path:
-    """Return the folder of the built-in YAML files."""
-    return Path(__file__).resolve().parents[1] / "conf"
 
 
 def select(config: Mapping[str, object], key: str) -> Any:

@@ -10,7 +10,7 @@ the content of data files goes into OF_DATA, and a dataset lists those that appl
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from distsgd.runner.build import targets
+from distsgd.core.conf.build import targets
 from distsgd.runner.schema import Settings
 
 

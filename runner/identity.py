@@ -12,14 +12,14 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from distsgd.core.conf import names
+from distsgd.core.conf.build import renamed, targets
+from distsgd.core.conf.declarations import declared
+from distsgd.core.conf.yaml_files import read_yaml
 from distsgd.errors import as_typed as as_typed
-from distsgd.runner import names
-from distsgd.runner.build import renamed, targets
 from distsgd.runner.config import follows_rule
 from distsgd.runner.corrections import OF_READING
-from distsgd.runner.declarations import declared
 from distsgd.runner.schema import Settings
-from distsgd.runner.yaml_files import read_yaml
 
 GROUPS = ("algorithm", "topology", "dataset", "sampling", "model", "problem", "optimizer", "schedule", "compression")
 NAMED = ("algorithm", "topology", "dataset", "model", "optimizer", "schedule", "sampling")

@@ -10,6 +10,9 @@ from typing import Any
 MODULES = {  # below distsgd.runner -> below distsgd.core, or a full name
     "torch_shortcuts": "torch_shortcuts",
     "configuration.losses": "distsgd.runner.configuration.failures",
+    "configuration.letters": "conf.letters",
+    "text": "text",
+    **{name: f"conf.{name}" for name in ("build", "declarations", "names", "yaml_files")},
     "runs.board": "elastic.rendezvous",
     "runtimes.base": "member",
     "runtimes.encoding": "serialization",

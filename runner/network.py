@@ -15,8 +15,8 @@ from torch import Tensor, nn
 from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.nn.parameter import is_lazy
 
+from distsgd.core.conf.build import build, locate
 from distsgd.models.layers import dropout_layers, key_dropout, set_dropout_generator
-from distsgd.runner.build import build, locate
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.randomness import kept_generators, seed_generators
 

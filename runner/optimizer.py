@@ -9,10 +9,10 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from distsgd.core.conf.build import build, locate
 from distsgd.core.torch_shortcuts import bare_step, fused_sgd_step, without_compiler
 from distsgd.core.torch_shortcuts import spare_the_compiler as spare_the_compiler
 from distsgd.errors import require
-from distsgd.runner.build import build, locate
 from distsgd.runner.layered import AdamW, Layer, Muon
 from distsgd.runner.schedules import Factors, Span, scheduler
 

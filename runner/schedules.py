@@ -11,8 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from distsgd.core.conf.build import build
 from distsgd.errors import require
-from distsgd.runner.build import build
 
 
 @dataclass

@@ -10,10 +10,9 @@ from typing import Any, Self, cast
 
 from omegaconf import MISSING
 
+from distsgd.core.conf.build import Node as Node
 from distsgd.core.elastic.rendezvous import DETECTION_S as DETECTION_S
 
-Node = dict[str, Any]
-"""The settings of a group. The keys depend on the class or function that `_target_` names."""
 Count = int | float | str | None
 """A whole number that may be written as 10k."""
 

@@ -10,13 +10,10 @@ from typing import Any
 
 from omegaconf import DictConfig, OmegaConf
 
-from distsgd.runner import names, quantities
+from distsgd.core.conf import names
+from distsgd.core.conf.yaml_files import DECIMAL, WHOLE
+from distsgd.runner import quantities
 
-WHOLE = re.compile(r"[-+]?(?:0|[1-9][0-9]*|[1-9][0-9]{0,2}(?:_[0-9]{3})+|0x[0-9a-fA-F]+)$")
-DECIMAL = re.compile(
-    r"[-+]?(?:(?:[0-9][0-9_]*)?\.[0-9]+|[0-9][0-9_]*\.)(?:[eE][-+]?[0-9]+)?$"
-    r"|[-+]?[0-9][0-9_]*[eE][-+]?[0-9]+$|[-+]?\.(?:inf|Inf|INF)$|\.(?:nan|NaN|NAN)$"
-)
 TYPED = re.compile(r"\+{0,2}([\w.]+)=([0-9]+(?:_[0-9]+)+)")
 NAMES = ("root", "trace", "trace_sha256", "of")
 """Keys whose values are names, even if they look like numbers."""

@@ -7,8 +7,8 @@ import re
 from pathlib import Path
 from typing import Any
 
+from distsgd.core.text import read_text
 from distsgd.errors import require
-from distsgd.runner.text import read_text
 
 METHODS = {"training": "allreduce", "all-reduce": "allreduce", "local steps": "local_sgd", "send": "sgp"}
 CLUSTERS = {"tcp": "cloud_10g", "rdma": "cloud_100g"}

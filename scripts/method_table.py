@@ -28,8 +28,8 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from distsgd import algorithms
 from distsgd.algorithms.worker import Layer
+from distsgd.core.conf.build import locate
 from distsgd.errors import as_typed
-from distsgd.runner.build import locate
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import resolve

@@ -11,6 +11,7 @@ import torch
 from torch import Tensor, nn
 from torch.optim import Optimizer
 
+from distsgd.core.conf.checks import momentum_problem
 from distsgd.errors import ConfigError, require
 from distsgd.own_loop.fingerprints import checksum as checksum  # its released place
 from distsgd.own_loop.fingerprints import fingerprint
@@ -20,7 +21,6 @@ from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.method import Method
 from distsgd.own_loop.parameters import overlapping
 from distsgd.own_loop.probe import Behaviour, behaviour_of
-from distsgd.runner.configuration.method import momentum_problem
 
 
 def check_arguments(optimizers: Sequence[Any], model: Any, steps_per_epoch: Any, seed: Any, timeout_s: Any) -> None:

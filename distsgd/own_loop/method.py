@@ -12,19 +12,16 @@ from typing import Any
 from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.topology import Graph, Topology
 from distsgd.algorithms.worker import Algorithm
+from distsgd.core.conf import letters
+from distsgd.core.conf.build import Node, build, locate, misplaced, nearest
+from distsgd.core.conf.checks import check_compression
+from distsgd.core.conf.graphs import checked_graph
+from distsgd.core.conf.options import RUNNER_KEYS, options_of, read_option
 from distsgd.core.survival import methods_in, steps_in_place
 from distsgd.errors import ConfigError, require
-from distsgd.runner.build import build, locate, misplaced, nearest
-from distsgd.runner.config import conf_dir
-from distsgd.runner.configuration import letters
-from distsgd.runner.configuration.compressing import check_compression
-from distsgd.runner.configuration.graphs import checked_graph
-from distsgd.runner.schema import Node
-from distsgd.runner.yaml_files import read_yaml
 
 Option = str | Mapping[str, Any]  # "top_k", or {"name": "top_k", "kept": 0.01}
 MISTAKEN = {"algorithm": "write method=", "timeout": "write timeout_s=", "lr": "set it on your own optimizer"}
-RUNNER_KEYS = ("defaults", "worker", "budget", "lr_per")
 
 
 @dataclass
@@ -76,14 +73,14 @@ def make_method(
     steps_per_epoch: int | None,
 ) -> Method:
     """Build and check a method. A topology or compression of None means the method's default."""
-    name, algorithm, file = _algorithm(method, settings)
+    name, algorithm, defaults = _algorithm(method, settings)
     if hasattr(algorithm, "serve"):
         problem = "is asynchronous and needs a parameter server, which a training loop does not have"
         raise ConfigError("method", name, problem, "use run-experiment, or a method without a server, such as adpsgd")
     if check := getattr(algorithm, "check", None):
         check(workers)
 
-    topology = _default(file, "topology") if topology is None else topology
+    topology = defaults.get("topology", "none") if topology is None else topology
     node: Node | Topology
     if isinstance(topology, Topology):
         label, node = topology.name, topology
@@ -94,7 +91,7 @@ def make_method(
             raise ConfigError("topology", label, "changes at a given epoch", "pass steps_per_epoch=len(loader)")
     graph = checked_graph(node, algorithm.topology, workers, steps_per_epoch or 1, label, name)
 
-    compression = _default(file, "compression") if compression is None else compression
+    compression = defaults.get("compression", "none") if compression is None else compression
     built: Compression | None
     if isinstance(compression, Compression):
         kind, built = type(compression).__name__, compression
@@ -111,14 +108,14 @@ def make_method(
     return made
 
 
-def _algorithm(method: str | Algorithm, settings: Mapping[str, Any]) -> tuple[str, Algorithm, Node]:
-    """Return the method's name, the method, and the content of the file that holds its defaults."""
+def _algorithm(method: str | Algorithm, settings: Mapping[str, Any]) -> tuple[str, Algorithm, dict[str, str]]:
+    """Return the method's name, the method, and the options that it selects in other groups."""
     if isinstance(method, str):
-        for key in sorted(settings.keys() & MISTAKEN.keys() - _file("algorithm", method).keys()):
+        file, defaults = _read("algorithm", method)
+        for key in sorted(settings.keys() & MISTAKEN.keys() - file.keys()):
             raise ConfigError(key, settings[key], "there is no such setting", MISTAKEN[key])
-        file = _file("algorithm", method)
         node = {key: value for key, value in file.items() if key not in RUNNER_KEYS}
-        return method, build(_changed(node, settings, "algorithm"), "algorithm"), file
+        return method, build(_changed(node, settings, "algorithm"), "algorithm"), defaults
     if isinstance(method, type):
         raise ConfigError("method", method.__name__, "is a class", f"pass an instance: {method.__name__}(...)")
     name = type(method).__name__
@@ -127,36 +124,27 @@ def _algorithm(method: str | Algorithm, settings: Mapping[str, Any]) -> tuple[st
     for key, value in settings.items():
         raise ConfigError(key, value, "cannot change a method that is already built", f"pass it to {name}(...)")
     package, _, module = type(method).__module__.rpartition(".")
-    has_file = package == "distsgd.algorithms" and module in _options("algorithm")
-    return name, method, _file("algorithm", module) if has_file else {}
+    has_file = package == "distsgd.algorithms" and module in options_of("algorithm")
+    return name, method, read_option("algorithm", module)[1] if has_file else {}
 
 
-def _options(group: str) -> list[str]:
-    return [path.stem for path in (conf_dir() / group).glob("*.yaml")]
-
-
-def _file(group: str, name: str) -> Node:
-    if name not in (known := _options(group)):
+def _read(group: str, name: str) -> tuple[Node, dict[str, str]]:
+    if name not in (known := options_of(group)):
         key = "method" if group == "algorithm" else group
         known = [each for each in known if group != "algorithm" or not _has_server(each)]
         raise ConfigError(key, name, f"there is no such {key}", nearest(name, known))
-    return dict(read_yaml(conf_dir() / group / f"{name}.yaml")[0])
+    return read_option(group, name)
 
 
 def _has_server(method: str) -> bool:
-    return hasattr(locate(_file("algorithm", method)["_target_"], "algorithm"), "serve")
-
-
-def _default(file: Node, group: str) -> str:
-    key = f"override /{group}@_global_.{group}"
-    return next((entry[key] for entry in file.get("defaults", ()) if key in entry), "none")
+    return hasattr(locate(read_option("algorithm", method)[0]["_target_"], "algorithm"), "serve")
 
 
 def _option(group: str, option: Option) -> tuple[str, Node]:
     settings = dict(option) if isinstance(option, Mapping) else {"name": option}
     name: Any = settings.pop("name", None)
     require(isinstance(name, str), group, option, 'must be a name, or a dict with a "name" and settings')
-    return name, _changed(_file(group, name), settings, group)
+    return name, _changed(_read(group, name)[0], settings, group)
 
 
 def _changed(node: Node, settings: Mapping[str, Any], path: str) -> Node:

@@ -13,7 +13,7 @@ from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import Any
 
-from distsgd.runner.build import dotted
+from distsgd.core.conf.build import dotted
 from distsgd.runner.errors import MissingRunsError
 from distsgd.runner.identity import as_typed, content, is_outside
 from distsgd.runner.report.curves import Heights, mean_height, not_before, time_to, top1_curve

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Literal
 
+from distsgd.core.conf.build import nearest
 from distsgd.errors import ConfigError, as_typed, require
-from distsgd.runner.build import nearest
 from distsgd.runner.cluster import checks
 from distsgd.runner.cluster.checks import FRACTION, NON_NEGATIVE, POSITIVE, SECONDS, is_number, require_entry
 from distsgd.runner.cluster.links import Link, LinkChange

@@ -5,7 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
 
-from distsgd.runner.build import build, misplaced
+from distsgd.core.conf.build import build, misplaced
 from distsgd.runner.cluster.checks import CORE_BANDWIDTH, check_numbers, node_pairs, require_entry
 from distsgd.runner.cluster.compute import Compute, digest, make_clock, read_trace
 from distsgd.runner.cluster.cost import Cost

@@ -7,7 +7,7 @@ from functools import cache
 from importlib.resources import files
 from typing import Any
 
-from distsgd.runner.build import nearest
+from distsgd.core.conf.build import nearest
 from distsgd.runner.cluster.links import Link
 from distsgd.runner.errors import require
 

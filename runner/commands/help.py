@@ -3,10 +3,10 @@
 import shutil
 import textwrap
 
+from distsgd.core.conf.yaml_files import IN_A_FOLDER
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.typed import own_folders
 from distsgd.runner.studies import catalogue
-from distsgd.runner.yaml_files import IN_A_FOLDER
 
 OPENING = """\
 run-experiment trains one model on many workers with the method that you choose, and records the results.

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from distsgd.runner.build import nearest
+from distsgd.core.conf.build import nearest
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.report.formats import FORMATS, Table, markdown_prose, terminal
 from distsgd.runner.runs.finding import filter_runs, find_runs, in_place_of, read_run

@@ -12,8 +12,8 @@ from importlib import metadata
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 
-from distsgd.runner import names
-from distsgd.runner.build import targets
+from distsgd.core.conf import names
+from distsgd.core.conf.build import targets
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.identity import UNKNOWN, active_groups
 from distsgd.runner.schema import Config
@@ -24,6 +24,7 @@ OURS = {
     "local_sgd lsgd noloco pace qsr quasi_global sasgd sgp slowmo sparta stepwise streaming_diloco switch "
     "topologies topology worker hashing",
     "models": "cifar layers resnet small transformer",
+    "core": "*",
     "runner": "*",
 }
 """The built-in modules, which are never fingerprinted. An unlisted new method counts as the user's code."""

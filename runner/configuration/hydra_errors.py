@@ -11,9 +11,9 @@ from typing import Any
 from hydra.errors import HydraException, MissingConfigException, OverrideParseException
 from omegaconf import DictConfig, OmegaConf, errors
 
-from distsgd.runner.build import misplaced, nearest
+from distsgd.core.conf import letters
+from distsgd.core.conf.build import misplaced, nearest
 from distsgd.runner.config import conf_dir
-from distsgd.runner.configuration import letters
 from distsgd.runner.configuration.typed import TOP, built_in_options, key_of, refusal
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import VIRTUAL_GROUPS

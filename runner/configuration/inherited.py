@@ -6,8 +6,8 @@ For example, `model._target_=mynet.MyNet` starts from model=mlp, but MyNet takes
 import inspect
 from collections.abc import Mapping
 
-from distsgd.runner import names
-from distsgd.runner.build import locate
+from distsgd.core.conf import names
+from distsgd.core.conf.build import locate
 from distsgd.runner.data import LOADERS
 from distsgd.runner.identity import added_later, chosen, has_own_dataset, ledger_entry
 from distsgd.runner.schema import Config, Node

@@ -1,10 +1,9 @@
 """Check that the method fits the other settings. `algorithms.worker.Algorithm` explains the attributes read here."""
 
-from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 
-from distsgd.core.survival import methods_in
-from distsgd.runner.build import as_config_error
+from distsgd.core.conf.build import as_config_error
+from distsgd.core.conf.checks import momentum_problem, optimizer_steps
 from distsgd.runner.configuration import failures
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm
@@ -56,20 +55,9 @@ def _resolve_centre(config: Config, algorithm: object, name: str) -> None:
     config["evaluated_model"] = model if model != "auto" else "centre" if has_centre else "mean"
 
 
-def momentum_problem(algorithm: "Algorithm", name: str, groups: Iterable[Mapping[str, object]]) -> str | None:
-    """Return the problem if both the method and the optimizer have momentum. `groups` are the optimizer's settings."""
-    if _optimizer_steps(algorithm) and any(group.get("momentum") or "betas" in group for group in groups):
-        return f"{name} has its own momentum, so the optimizer must have none"
-    return None
-
-
-def _optimizer_steps(algorithm: "Algorithm") -> set[str]:
-    return {getattr(part, "optimizer_steps", "any") for part in methods_in(algorithm)} - {"any"}
-
-
 def _check_optimizer(config: Config, algorithm: "Algorithm", name: str) -> None:
     optimizer, option = config.optimizer, config.choices["optimizer"]
-    steps = _optimizer_steps(algorithm)
+    steps = optimizer_steps(algorithm)
     if problem := momentum_problem(algorithm, name, [optimizer]):
         plain = "signed_sgd" if "signs" in steps else "plain_sgd"
         require(option == plain, "optimizer", option, problem, f"use optimizer={plain}")

@@ -3,8 +3,8 @@
 import re
 from collections.abc import Callable
 
+from distsgd.core.conf.build import as_config_error
 from distsgd.runner import quantities
-from distsgd.runner.build import as_config_error
 from distsgd.runner.config import AT_LEAST
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.yaml_numbers import COUNTS

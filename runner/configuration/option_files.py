@@ -13,13 +13,13 @@ from hydra.plugins.config_source import ConfigResult, ConfigSource
 from hydra.plugins.search_path_plugin import SearchPathPlugin
 from omegaconf import OmegaConf
 
+from distsgd.core.conf import names
+from distsgd.core.conf.yaml_files import find_yaml, read_yaml
 from distsgd.errors import ConfigError, as_typed
-from distsgd.runner import names
 from distsgd.runner.config import conf_dir, has
 from distsgd.runner.configuration.typed import built_in_options
 from distsgd.runner.data.files import notes
 from distsgd.runner.schema import Node, Schema
-from distsgd.runner.yaml_files import find_yaml, read_yaml
 
 USER = "user"  # the provider of a user's folder in Hydra's search path
 ConfigStore.instance().store(name="schema", node=Schema)

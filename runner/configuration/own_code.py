@@ -3,8 +3,8 @@
 import re
 from collections.abc import Collection, Sequence
 
+from distsgd.core.conf import letters
 from distsgd.runner.config import has, select
-from distsgd.runner.configuration import letters
 from distsgd.runner.data.files import notes
 from distsgd.runner.schema import Composed
 

@@ -14,8 +14,9 @@ from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from distsgd.runner import corrections, names
-from distsgd.runner.build import locate, targets
+from distsgd.core.conf import names
+from distsgd.core.conf.build import locate, targets
+from distsgd.runner import corrections
 from distsgd.runner.config import select
 from distsgd.runner.configuration.code_fingerprint import OURS as OURS
 from distsgd.runner.configuration.code_fingerprint import check as check
@@ -149,6 +150,7 @@ def check_data(config: Config, dataset: Dataset) -> None:
 
 def load_checked(config: Config, rank: int = 0) -> Dataset:
     """Load the data in a process of a run, which may have waited in a queue or a sweep. Rank 0 calls `check_data`."""
+    names.install()  # a user's code may import short names at any time
     dataset = load_dataset(config.dataset, default_loaders(config))
     if rank == 0 and hasattr(dataset, "fingerprint"):
         check_data(config, dataset)

@@ -10,8 +10,9 @@ from functools import lru_cache
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, cast
 
-from distsgd.runner import data, names
-from distsgd.runner.build import renamed
+from distsgd.core.conf import names
+from distsgd.core.conf.build import renamed
+from distsgd.runner import data
 from distsgd.runner.cluster import make
 from distsgd.runner.config import iterations, scaled_lr, select
 from distsgd.runner.configuration import inherited, provenance, run_length, slurm_settings, speedups

@@ -6,9 +6,9 @@ The letters of a method's paper are short names too: H=100 and algorithm.H=100 m
 from collections.abc import Callable, Sequence
 from difflib import get_close_matches
 
-from distsgd.runner.build import dotted
+from distsgd.core.conf import letters
+from distsgd.core.conf.build import dotted
 from distsgd.runner.config import conf_dir, select
-from distsgd.runner.configuration import letters
 from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.configuration.typed import TOP, built_in_options, key_of, refusal, without_folders
 from distsgd.runner.errors import ConfigError

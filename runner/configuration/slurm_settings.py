@@ -10,7 +10,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
-from distsgd.runner.build import build
+from distsgd.core.conf.build import build
 from distsgd.runner.data import LOADERS
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, require

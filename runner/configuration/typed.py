@@ -7,11 +7,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import fields
 from pathlib import Path
 
+from distsgd.core.conf.yaml_files import IN_A_FOLDER, read_yaml
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.own_code import with_targets
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.schema import Node, Schema
-from distsgd.runner.yaml_files import IN_A_FOLDER, read_yaml
 
 VALUES_OF_FLAGS = {
     **dict.fromkeys(("--cfg", "-c"), ("job", "hydra", "all")),

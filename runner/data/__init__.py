@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from distsgd.runner.build import build
+from distsgd.core.conf.build import build
 from distsgd.runner.data.files import default_loaders, downloads, found_whole
 from distsgd.runner.errors import require
 from distsgd.runner.randomness import kept_generators, seed_generators

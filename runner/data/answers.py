@@ -5,9 +5,9 @@ import itertools
 import re
 from pathlib import Path
 
+from distsgd.core.text import read_text
 from distsgd.runner.data.records import MOST_TITLE_LINES, SEPARATORS
 from distsgd.runner.errors import DataError
-from distsgd.runner.text import read_text
 
 TINY = "val_annotations.txt"
 KAGGLE, KAGGLE_COLUMNS = "LOC_val_solution.csv", ("imageid", "predictionstring")

@@ -11,13 +11,13 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from distsgd.core.text import decoded
 from distsgd.runner.data import records
 from distsgd.runner.data.files import bad_file
 from distsgd.runner.data.records import Reading
 from distsgd.runner.data.text_files import files as files
 from distsgd.runner.data.text_files import unpacked_name
 from distsgd.runner.errors import ConfigError, DataError
-from distsgd.runner.text import decoded
 
 JSON = (".json", ".jsonl", ".ndjson")
 TABLES = (".csv", ".tsv")

@@ -11,9 +11,9 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from distsgd import models
+from distsgd.core.conf.build import targets
+from distsgd.core.conf.declarations import declared
 from distsgd.runner import data
-from distsgd.runner.build import targets
-from distsgd.runner.declarations import declared
 from distsgd.runner.emulation.switch import Hosts, hosts_of
 from distsgd.runner.errors import InterruptedRunError, RunFailedError
 from distsgd.runner.launchers import fork_server

@@ -13,9 +13,10 @@ from typing import Self
 
 from rich.console import Console
 
+from distsgd.core.conf import names
+from distsgd.core.conf.build import targets
 from distsgd.core.elastic.rendezvous import Rendezvous
-from distsgd.runner import names, version
-from distsgd.runner.build import targets
+from distsgd.runner import version
 from distsgd.runner.config import freeze
 from distsgd.runner.configuration import provenance
 from distsgd.runner.errors import UnwritableError

@@ -2,7 +2,7 @@
 
 import sys
 
-from distsgd.runner.names import FINDER
+from distsgd.core.conf.names import FINDER
 
 
 class QueuedBefore:

@@ -6,22 +6,19 @@ are merged into copies of it. Only methods with overrides, and users' classes, a
 
 import copy
 import inspect
-import re
 from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
 
+from distsgd.core.conf.build import locate, nearest
+from distsgd.core.conf.options import options_of, read_option
 from distsgd.runner import identity
-from distsgd.runner.build import locate, nearest
-from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.configuration.typed import own_folders
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.schema import Composed, Config, Node
-from distsgd.runner.yaml_files import read_yaml
+from distsgd.runner.schema import Composed, Config
 
 TIMES_ALONE = ("launcher=simulated", "problem=none", "batch_size=1", "steps=120000", "dry_run=true")
-SELECTS_GROUP = re.compile(r"override /(\w+)@")
 
 
 def on_cluster(
@@ -43,8 +40,8 @@ def on_cluster(
     nodes = next((word.partition("=")[2] for word in reversed(words) if word.startswith("nodes=")), "4")
     words.append(f"problem.train_samples={1000 * 8 * int(nodes)}")
     [(base, _)] = compose(words)
-    folders = [*own_folders([*typed]), conf_dir()]
-    known = sorted({path.stem for folder in folders for path in (folder / "algorithm").glob("*.yaml")})
+    folders = own_folders([*typed])
+    known = options_of("algorithm", folders)
     accepted = {name: _setting_names(name, known, words, folders) for name in chosen or ()}
     if any(_key(word) == "algorithm._target_" for word in own):
         [(config, _)] = compose([*words, *own])
@@ -80,7 +77,7 @@ def _setting_names(name: str, known: Sequence[str], words: Sequence[str], folder
         [(config, _)] = compose([*words, f"algorithm={name}"])
         return {*config.algorithm, *inspect.signature(locate(config.algorithm["_target_"], "algorithm")).parameters}
     require(name in known, "--methods", name, "there is no such method", nearest(name, known))
-    return set(_read("algorithm", name, folders)[0])
+    return set(read_option("algorithm", name, folders)[0])
 
 
 def _mend_period(config: Composed, period: int) -> None:
@@ -100,27 +97,8 @@ def _key(word: str) -> str:
 
 def _choose(config: Composed, group: str, option: str, folders: Sequence[Path], typed: Collection[str]) -> None:
     """Select an option, and its defaults for groups that the user has not set. A default of `none` always wins."""
-    config[group], selected = _read(group, option, folders)
+    config[group], selected = read_option(group, option, folders)
     config["choices"][group] = option
     for other, choice in selected.items():
         if other not in typed or choice == "none":
             _choose(config, other, choice, folders, typed)
-
-
-def _read(group: str, option: str, folders: Sequence[Path]) -> tuple[Node, dict[str, str]]:
-    """Return an option's settings, including inherited ones, and the options that it selects in other groups."""
-    path = next((found for folder in folders if (found := folder / group / f"{option}.yaml").is_file()), None)
-    if path is None:
-        raise ConfigError(group, option, "there is no such option", "`run-experiment --help` lists them")
-    content = dict(read_yaml(path)[0] or {})
-    settings: Node = {}
-    selected: dict[str, str] = {}
-    for base in content.pop("defaults", []):
-        if isinstance(base, dict):
-            [(key, choice)] = base.items()
-            if (other := SELECTS_GROUP.match(key)) is not None:
-                selected[other[1]] = choice
-        elif base != "_self_":
-            inherited, more = _read(group, base, folders)
-            settings, selected = settings | inherited, selected | more
-    return settings | content, selected

@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from distsgd.core.conf.build import targets
 from distsgd.errors import ConfigError, as_typed
-from distsgd.runner.build import targets
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.caveats import caveats
 from distsgd.runner.cluster.doubling import vectors_sent

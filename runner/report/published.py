@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import distsgd
+from distsgd.core.text import read_text
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.report.figures import Mark
-from distsgd.runner.text import read_text
 
 FOLDER = Path(distsgd.__file__).parent / "published"
 SHOWN = {"text": "", "code": " (authors' code)", "second": " †"}  # the suffix of a value, by its column `mark`

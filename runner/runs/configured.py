@@ -10,9 +10,9 @@ from typing import Any
 
 import yaml
 
+from distsgd.core.text import read_text
 from distsgd.runner.identity import NAMED, chosen, provenance, settings, variant
 from distsgd.runner.schema import Config
-from distsgd.runner.text import read_text
 
 _ENTRY = rb"(?m)^%b:.*\n(?:[ -].*\n|\n)*"
 """A top-level key with its value. Entries are parsed and cached one by one, because runs share most of them."""

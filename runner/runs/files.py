@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import IO
 
 from distsgd.core.files import Row, json_or_problem, read_json, replacing, write_json, write_text, writing
+from distsgd.core.text import read_text
 from distsgd.runner.errors import UnwritableError
-from distsgd.runner.text import read_text
 
 __all__ = [
     "Row", "RowWriter", "finite", "json_or_problem", "read_json", "read_rows", "replacing", "unwritable",

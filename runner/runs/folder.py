@@ -15,8 +15,8 @@ from typing import Any
 
 from omegaconf import OmegaConf
 
-from distsgd.runner import names
-from distsgd.runner.build import renamed
+from distsgd.core.conf import names
+from distsgd.core.conf.build import renamed
 from distsgd.runner.errors import ConfigError, UnwritableError, require
 from distsgd.runner.identity import chosen, identity
 from distsgd.runner.runs.files import BLOCK, Row, read_json, unwritable, write_json, writing

@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from distsgd.runner.build import nearest
+from distsgd.core.conf.build import nearest
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.runs.files import Row
 

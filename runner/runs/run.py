@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.core.elastic.rendezvous import Rendezvous
+from distsgd.core.text import read_text
 from distsgd.runner.identity import PROVENANCE, method, named_today
 from distsgd.runner.machine.locks import deserted, lock_file
 from distsgd.runner.runs import configured
@@ -19,7 +20,6 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import METRICS, score_key
 from distsgd.runner.runs.order import is_number, shorten
 from distsgd.runner.runs.throughput import rates_of
-from distsgd.runner.text import read_text
 
 STATUSES = ("queued", "running", "finished", "failed", "interrupted")
 ACTIVE = ("queued", "running")

@@ -15,14 +15,14 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
 
-from distsgd.runner.build import nearest
+from distsgd.core.conf.build import nearest
+from distsgd.core.conf.yaml_files import IN_A_FOLDER, read_yaml
+from distsgd.core.text import read_text
 from distsgd.runner.config import conf_dir
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.identity import is_outside
 from distsgd.runner.studies.file_format import SCALES as SCALES
 from distsgd.runner.studies.file_format import check_format, file_error
-from distsgd.runner.text import read_text
-from distsgd.runner.yaml_files import IN_A_FOLDER, read_yaml
 
 RATES = ("optimizer.reference_lr", "optimizer.lr")  # the keys that a study may tune
 MAX_SUFFIX = 150  # characters; a file name can have 255

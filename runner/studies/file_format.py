@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from distsgd.runner.build import nearest
+from distsgd.core.conf.build import nearest
 from distsgd.runner.errors import ConfigError
 
 SCALES = ("paper", "virtual", "laptop")

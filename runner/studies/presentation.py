@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from distsgd.runner.build import nearest
+from distsgd.core.conf.build import nearest
 from distsgd.runner.report import figures, frames, tables
 from distsgd.runner.report.formats import Table
 from distsgd.runner.report.published import times_by_nodes

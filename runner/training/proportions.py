@@ -7,7 +7,7 @@ import torch
 from distsgd.algorithms import worker
 from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.worker import Algorithm
-from distsgd.runner.build import build
+from distsgd.core.conf.build import build
 from distsgd.runner.layered import Layer, placed
 from distsgd.runner.problem import Problem
 from distsgd.runner.schema import Config

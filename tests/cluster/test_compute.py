@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from refusals import refused
 
-from distsgd.runner.build import build
+from distsgd.core.conf.build import build
 from distsgd.runner.cluster.compute import BLOCK, Compute, make_clock, read_trace
 
 MANY = 40 * BLOCK

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from refusals import refused
 
-from distsgd.runner.build import build
+from distsgd.core.conf.build import build
 from distsgd.runner.cluster.cost import Cost, reduced_at
 
 sizes = st.integers(1, 10**8)

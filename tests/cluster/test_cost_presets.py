@@ -7,7 +7,7 @@ import pytest
 import torch
 from harness import configure
 
-from distsgd.runner.build import build
+from distsgd.core.conf.build import build
 from distsgd.runner.config import conf_dir
 from distsgd.runner.runtimes.gradients import StandIn
 from distsgd.runner.training.simulation import Simulation

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from refusals import refused
 
-from distsgd.runner.build import build
+from distsgd.core.conf.build import build
 from distsgd.runner.cluster.failures import Failures, Happening
 
 

@@ -9,7 +9,7 @@ from harness import SMALL, configure, run_processes
 from methods import CPU, OPTIONS, exact
 from torch import Tensor
 
-from distsgd.runner.build import locate
+from distsgd.core.conf.build import locate
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.schema import Config
 from distsgd.runner.training.components import assemble

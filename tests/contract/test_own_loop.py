@@ -13,11 +13,11 @@ from torch.nn.functional import cross_entropy
 from torch.nn.utils import parameters_to_vector
 
 from distsgd import DistributedOptimizer
-from distsgd.runner.build import build, locate
+from distsgd.core.conf.build import build, locate
+from distsgd.core.conf.yaml_files import read_yaml
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.factories import make_model
 from distsgd.runner.training.components import assemble
-from distsgd.runner.yaml_files import read_yaml
 
 pytestmark = pytest.mark.multiproc
 FILES = {option: read_yaml(conf_dir() / f"algorithm/{option}.yaml")[0] for option in OPTIONS}

@@ -4,7 +4,7 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.topology import matrix
-from distsgd.runner.build import locate
+from distsgd.core.conf.build import locate
 from distsgd.runner.config import ranks
 from distsgd.runner.configuration.factories import make_algorithm, make_model, make_sampler
 from distsgd.runner.configuration.graphs import make_graph

@@ -16,7 +16,7 @@ import torch
 from harness import DOUBLE, SMALL, configure, relative, run, run_processes, simulated, simulated_run, trajectories
 from omegaconf import OmegaConf
 
-from distsgd.runner.build import locate
+from distsgd.core.conf.build import locate
 from distsgd.runner.config import conf_dir, ranks
 from distsgd.runner.data.fashion_mnist import DEBIAN
 from distsgd.runner.schema import Config

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from refusals import refused
 
-from distsgd.runner.build import build, locate, nearest
+from distsgd.core.conf.build import build, locate, nearest
 from distsgd.runner.errors import ConfigError
 
 HERE = __name__

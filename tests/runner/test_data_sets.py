@@ -8,7 +8,7 @@ import torch
 from omegaconf import OmegaConf
 from refusals import refused
 
-from distsgd.runner.build import locate
+from distsgd.core.conf.build import locate
 from distsgd.runner.data import load, prepare
 from distsgd.runner.data.augmentation import crop_and_flip
 from distsgd.runner.data.dataset import InMemory, part_bounds, together

@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 from omegaconf import OmegaConf
 
-from distsgd.runner.build import build, locate
+from distsgd.core.conf.build import build, locate
+from distsgd.core.conf.declarations import declared
 from distsgd.runner.configuration.code_fingerprint import is_own
-from distsgd.runner.declarations import declared
 from distsgd.runner.identity import GROUPS, VIRTUAL_GROUPS
 from distsgd.runner.optimizer import OURS
 
@@ -29,6 +29,10 @@ MAY_IMPORT = {
     "runner": {"algorithms", "models"},
     "scripts": {"runner", "algorithms", "models"},
 }
+LIBRARY = {  # the packages of distsgd/ that work without the runner, and what else each may import
+    "core": (),
+    "integrations": ("core", "own_loop", "transformers", "accelerate", "lightning"),
+}
 FLOORS = {*MAY_IMPORT, "tests", "harness"}
 ROOMS = {  # the packages of runner/ and those that each may import; all may import runner/*.py
     "machine": "",
@@ -38,9 +42,9 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "emulation": "machine cluster",
     "report": "runs",
     "configuration": "machine data runs cluster emulation",
-    "runtimes": "machine data",
-    "runtimes.real": "machine cluster runtimes",
-    "runtimes.elastic": "runs runtimes.real",
+    "runtimes": "data",
+    "runtimes.real": "cluster",
+    "runtimes.elastic": "runtimes.real",
     "runtimes.virtual": "cluster runtimes",
     "training": "machine data runs cluster emulation configuration runtimes runtimes.real runtimes.elastic "
     "runtimes.virtual",
@@ -49,8 +53,7 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "claims": "runs report studies",
     "planning": "data cluster configuration report runtimes training",
     "racing": "machine data runs cluster configuration report training launchers planning",
-    "commands": "machine data runs cluster emulation configuration runtimes.real launchers report studies claims "
-    "planning racing",
+    "commands": "machine data runs cluster emulation configuration launchers report studies claims planning racing",
 }
 COMMANDS = {"main", "experiments"}
 """These top-level modules may import every package."""
@@ -60,8 +63,6 @@ LOAD_TORCH = {
     "optimizer",
     "problem",
     "randomness",
-    "torch_shortcuts",
-    "machine.clock",
     "machine.devices",
     "machine.halting",
 }
@@ -110,6 +111,13 @@ def test_nothing_below_the_python_interfaces_imports_them():
         assert not imported(path) & {"api", "own_loop", "integrations"}, path
 
 
+@pytest.mark.parametrize("folder", LIBRARY)
+def test_the_library_needs_only_torch_numpy_and_yaml(folder):
+    allowed = {"torch", "numpy", "yaml", "algorithms", "errors", folder, *LIBRARY[folder]}
+    for path in (ROOT / "distsgd" / folder).rglob("*.py"):
+        assert not imported(path) - allowed, path
+
+
 def test_each_framework_is_imported_only_by_its_own_integration():
     frameworks = {"transformers", "accelerate", "lightning"}
     for path in (ROOT / "distsgd/integrations").glob("*.py"):
@@ -151,7 +159,9 @@ def test_a_room_imports_those_below_it_only(room):
 
 def test_no_module_needs_itself():
     """Indirect imports and imports for type hints count too."""
-    files = {".".join(path.relative_to(ROOT).with_suffix("").parts): path for path in (ROOT / "runner").rglob("*.py")}
+    package = ROOT / "distsgd"
+    paths = [path for folder in ("runner", "core") for path in (package / folder).rglob("*.py")]
+    files = {".".join(path.relative_to(package).with_suffix("").parts): path for path in paths}
     needs = {}
     for name, path in files.items():
         ours = {each.removeprefix("distsgd.") for each in named(path)}

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from harness import configure
 
+from distsgd.core.conf.yaml_files import read_yaml
 from distsgd.runner import identity as identities
 from distsgd.runner.config import conf_dir, freeze, timing_only
 from distsgd.runner.identity import (
@@ -24,7 +25,6 @@ from distsgd.runner.identity import (
 from distsgd.runner.runs.configured import as_summarised
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config
-from distsgd.runner.yaml_files import read_yaml
 
 SGP = ("algorithm=sgp", "nodes=2")
 NO_MATTER = {

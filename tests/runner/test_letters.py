@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 from refusals import refused
 
+from distsgd.core.conf.declarations import declared
+from distsgd.core.conf.yaml_files import read_yaml
 from distsgd.runner.config import conf_dir, select
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.short_names import in_full
 from distsgd.runner.configuration.typed import settings
-from distsgd.runner.declarations import declared
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.schema import Node
-from distsgd.runner.yaml_files import read_yaml
 
 
 def methods(typed: str) -> list[Node]:

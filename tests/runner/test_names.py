@@ -11,7 +11,7 @@ import pytest
 
 from distsgd import models
 from distsgd.algorithms import sgp
-from distsgd.runner import names
+from distsgd.core.conf import names
 from distsgd.runner.launchers.queued_before import QueuedBefore
 
 

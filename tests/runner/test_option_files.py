@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from refusals import refused
 
-from distsgd.runner import yaml_files
+from distsgd.core.conf import yaml_files
 from distsgd.runner.configuration import option_files
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.studies import catalogue

@@ -9,9 +9,10 @@ from harness import configure
 from refusals import refused
 
 from distsgd.algorithms.choco import Choco
+from distsgd.core.conf.options import options_of
 from distsgd.errors import ConfigError
 from distsgd.own_loop.elastic.checks import check_fit
-from distsgd.own_loop.method import _options, make_method
+from distsgd.own_loop.method import make_method
 
 CONTINUE = "failures.collective=continue"
 VIRTUAL = ("launcher=simulated", "problem=none", "cost=resnet50_v100_fp32", "nodes=2")
@@ -27,7 +28,7 @@ REFUSED = {  # a word of the reason -> the methods
 
 def pairs():
     """Yield each method that needs no parameter server, with each compression that suits it at 4 workers."""
-    for method, compression in product(_options("algorithm"), _options("compression")):
+    for method, compression in product(options_of("algorithm"), options_of("compression")):
         with suppress(ConfigError):
             yield method, make_method(method, {}, None, compression, 4, 10), compression
 

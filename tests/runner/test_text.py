@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from refusals import refused
 
-from distsgd.runner.text import decoded, read_text
+from distsgd.core.text import decoded, read_text
 
 WORDS = 'title: "Größe – l’été, señor, São, Ångström: 50 %"\nnodes: 4\n'
 
@@ -76,7 +76,7 @@ def test_a_guess_is_reported_once(saved, capsys):
 
 
 def test_a_corpus_gets_one_note_about_guesses(monkeypatch, capsys):
-    monkeypatch.setattr("distsgd.runner.text._warned", set())
+    monkeypatch.setattr("distsgd.core.text._warned", set())
     decoded("Größ".encode()[:-1], Path("cut.txt"), nearly=True)
     for name in ("a.txt", "b.txt"):
         decoded(WORDS.encode("cp1252"), Path(name), nearly=True)

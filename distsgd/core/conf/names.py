@@ -40,16 +40,26 @@ def standard(target: str) -> str:
 
 def _has(target: str) -> bool:
     """Return whether a user's package, such as their own `models`, defines the target."""
-    install()
     try:
-        pkgutil.resolve_name(target)
+        load(target)
     except Exception as error:  # other errors are reported when the target is built
         return not isinstance(error, AttributeError)
     return True
 
 
+def load(target: str) -> Any:
+    """Import a user's object. Its module may import short names, but the process keeps its own import hooks."""
+    was_installed = FINDER in sys.meta_path
+    install()
+    try:
+        return pkgutil.resolve_name(target)
+    finally:
+        if not was_installed:
+            sys.meta_path[:] = [each for each in sys.meta_path if each is not FINDER]
+
+
 def install() -> None:
-    """Make the short names importable in this process."""
+    """Make the short names importable in this process. Only the runner's processes keep them so."""
     if sys.meta_path[0] is not FINDER:  # in a job it starts out last: see runner.launchers.queued_before
         sys.meta_path[:] = [FINDER, *(each for each in sys.meta_path if each is not FINDER)]
 

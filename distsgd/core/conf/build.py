@@ -14,9 +14,11 @@ from functools import lru_cache
 from pkgutil import resolve_name
 from typing import Any
 
-from distsgd.runner import names
-from distsgd.runner.errors import ConfigError, require
+from distsgd.core.conf import names
+from distsgd.errors import ConfigError, require
 
+Node = dict[str, Any]
+"""The settings of a group. The keys depend on the class or function that `_target_` names."""
 _SCALARS = {int: "a whole number", float: "a number", bool: "true or false", str: "a name", type(None): "null"}
 _LISTS = (list, tuple, Sequence)
 _import_once = lru_cache(maxsize=1024)(resolve_name)  # not for a user's modules, which may be unloaded
@@ -44,10 +46,9 @@ def locate(target: object, key: str) -> Callable[..., Any]:
     key = f"{key}._target_"
     if not isinstance(target, str):
         raise ConfigError(key, target, "must name what to call, as package.module.name")
-    names.install()
     try:
         name = names.full(target)
-        found: Callable[..., Any] = (_import_once if name.startswith(f"{names.PACKAGE}.") else resolve_name)(name)
+        found: Callable[..., Any] = (_import_once if name.startswith(f"{names.PACKAGE}.") else names.load)(name)
     except (ImportError, AttributeError, ValueError) as error:
         remedy = "put its module on PYTHONPATH or start from its folder"
         if isinstance(error, AttributeError) and isinstance(error.obj, types.ModuleType) and error.name:

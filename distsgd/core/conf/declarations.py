@@ -16,7 +16,7 @@ def declared(attribute: str) -> dict[str, Any]:
     {'gradients'}
     """
     assignment = re.compile(rf"\n    {attribute}(?:: [^=\n]+)? = (?:frozenset\()?(\{{[^}}]*\}}|.*)")
-    root, values = Path(__file__).resolve().parents[1], {}
+    root, values = Path(__file__).parents[2], {}
     for path in root.glob("algorithms/**/[a-zA-Z]*.py"):
         module = ".".join(path.relative_to(root).with_suffix("").parts)
         for body in path.read_text("utf-8", "replace").split("\nclass ")[1:]:

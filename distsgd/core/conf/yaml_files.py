@@ -7,17 +7,21 @@ from typing import Any
 
 import yaml
 
-from distsgd.runner.errors import ConfigError
-from distsgd.runner.text import read_text
-from distsgd.runner.yaml_numbers import DECIMAL, WHOLE
+from distsgd.core.text import read_text
+from distsgd.errors import ConfigError
 
+WHOLE = re.compile(r"[-+]?(?:0|[1-9][0-9]*|[1-9][0-9]{0,2}(?:_[0-9]{3})+|0x[0-9a-fA-F]+)$")
+DECIMAL = re.compile(
+    r"[-+]?(?:(?:[0-9][0-9_]*)?\.[0-9]+|[0-9][0-9_]*\.)(?:[eE][-+]?[0-9]+)?$"
+    r"|[-+]?[0-9][0-9_]*[eE][-+]?[0-9]+$|[-+]?\.(?:inf|Inf|INF)$|\.(?:nan|NaN|NAN)$"
+)
 IN_A_FOLDER = "*.[yY]*[mM][lL]"  # a glob for .yaml and .yml, also in capitals
 PACKAGE = re.compile(r"(?:[ \t]*(?:(?:#|---|%).*)?\n)*?[ \t]*#[ \t]*@package[ \t]+(\S+)")
 """Matches `# @package NAME` before the first line of content."""
 
 
 class Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
-    """Reads numbers as `runner.yaml_numbers` defines them, leaves dates as text, and refuses duplicate keys."""
+    """Reads numbers as YAML 1.2 does, leaves dates as text, and refuses duplicate keys."""
 
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> Any:
         seen = set()

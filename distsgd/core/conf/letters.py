@@ -1,8 +1,8 @@
 """Translate the symbols of a paper into settings: DiLoCo's H is `algorithm.period`."""
 
-from distsgd.runner import names
-from distsgd.runner.declarations import declared
-from distsgd.runner.schema import Node
+from distsgd.core.conf import names
+from distsgd.core.conf.build import Node
+from distsgd.core.conf.declarations import declared
 
 ALL = {letter for letters in declared("paper_symbols").values() for letter in letters}
 SYNONYMS = {

@@ -6,7 +6,7 @@ import re
 import sys
 from pathlib import Path
 
-from distsgd.runner.errors import ConfigError, require
+from distsgd.errors import ConfigError, require
 
 INVALID_BYTE = re.compile("[\udc80-\udcff]")
 SYMBOL_IN_A_WORD = re.compile(r"[^\W\d_][^\w\s’–—·…\x00-\x7f][^\W\d_]")

@@ -1,0 +1,60 @@
+"""Check that a compression and an optimizer suit a method."""
+
+import math
+from collections.abc import Iterable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING
+
+from distsgd.core.survival import methods_in
+from distsgd.errors import ConfigError, require
+
+if TYPE_CHECKING:
+    from distsgd.algorithms.compression.encoding import Compression
+
+KINDS = {
+    "gradients": "gradients",
+    "changes": "parameter changes",
+    "early changes": "parameter changes that are averaged in the background",
+    "differences": "differences between neighbours",
+}
+
+
+def check_compression(compression: "Compression", algorithm: object, workers: int, name: str, method: str) -> None:
+    """Refuse a compression that does not suit the method. Errors use the names of both."""
+    refusal = partial(ConfigError, "compression", name)
+    if not getattr(algorithm, "synchronous", True):
+        raise refusal(f"{method} is asynchronous, and only synchronous methods can compress", "leave it out")
+    sends = getattr(algorithm, "sends", {"parameters"})
+    if not isinstance(sends, set | frozenset) or not sends <= {*KINDS, "parameters"}:
+        raise refusal(f"{method}.sends={sends}: must be a set of some of {', '.join(KINDS)}")
+    if not sends:
+        raise refusal(f"{method} sends nothing", "leave it out")
+    if compression.skips_gradients and sends == {"gradients"}:
+        raise refusal(f"does not compress gradients, and {method} sends nothing else", "leave it out")
+    if "parameters" in sends:
+        raise refusal(
+            f"{method} sends parameters, so the compression error would never be corrected",
+            "use a method that sends gradients (allreduce, sasgd), parameter changes (diloco, local_sgd, slowmo) or "
+            "differences between neighbours (choco), or set `sends` in your own class",
+        )
+    if not sends <= compression.suits:
+        sent = " and ".join(KINDS[kind] for kind in sorted(sends))
+        others = "" if "early changes" in sends else ", top_k, random_k or sign"
+        raise refusal(f"cannot compress {sent}, which {method} sends", f"use bfloat16, int8, int4{others}")
+    if "early changes" in sends:
+        require(not compression.feedback, "compression.feedback", True, f"{method} has no error feedback", "use false")
+        if (share := getattr(compression, "share", 0.0)) * workers >= 2:
+            problem = f"saves no bytes with {workers} workers, because in {method} each sends to all others"
+            or_wait = ", or algorithm.overlap=0" if hasattr(algorithm, "overlap") else ""
+            raise refusal(problem, f"use fewer than {math.ceil(2 / share)} workers{or_wait}")
+
+
+def momentum_problem(algorithm: object, name: str, groups: Iterable[Mapping[str, object]]) -> str | None:
+    """Return the problem if both the method and the optimizer have momentum. `groups` are the optimizer's settings."""
+    if optimizer_steps(algorithm) and any(group.get("momentum") or "betas" in group for group in groups):
+        return f"{name} has its own momentum, so the optimizer must have none"
+    return None
+
+
+def optimizer_steps(algorithm: object) -> set[str]:
+    return {getattr(part, "optimizer_steps", "any") for part in methods_in(algorithm)} - {"any"}
