@@ -3,36 +3,49 @@
 `DistributedOptimizer` adds a method to your own training loop. `run` and `simulate` start what `run-experiment` would,
 and return a `Run`. `runs` returns all results as a DataFrame.
 
-Each name is imported on first use, so `import distsgd` loads neither torch nor pandas.
+These names are stable (docs/api.md). Each is imported on first use, so `import distsgd` loads neither torch nor pandas.
 """
 
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from distsgd.errors import ConfigError
+from distsgd.errors import ConfigError, DistsgdError, LoopError, RunFailedError
 
+__all__ = ["DistributedOptimizer", "Run", "run", "runs", "simulate"]
+__all__ += ["ConfigError", "DistsgdError", "LoopError", "RunFailedError"]
+__all__ += ["Algorithm", "Encoding", "Group", "Handle", "Mixing", "State", "Stepwise", "Topology", "Worker"]
+__all__ += ["Dataset", "InMemory", "Span"]
 _MODULES = {
-    "DistributedOptimizer": "distsgd.own_loop.optimizer",
-    "Run": "distsgd.api.one_run",
-    "RunFailedError": "distsgd.errors",
-    "run": "distsgd.api.starting",
-    "runs": "distsgd.api.all_runs",
-    "simulate": "distsgd.api.starting",
+    "algorithms.compression.encoding": ["Encoding"],
+    "algorithms.stepwise": ["State", "Stepwise"],
+    "algorithms.topology": ["Mixing", "Topology"],
+    "algorithms.worker": ["Algorithm", "Group", "Handle", "Worker"],
+    "api.all_runs": ["runs"],
+    "api.one_run": ["Run"],
+    "api.starting": ["run", "simulate"],
+    "own_loop.optimizer": ["DistributedOptimizer"],
+    "runner.data.dataset": ["Dataset", "InMemory"],
+    "runner.schedules": ["Span"],
 }
-__all__ = ["ConfigError", "DistributedOptimizer", "Run", "RunFailedError", "run", "runs", "simulate"]
 
 if TYPE_CHECKING:
+    from distsgd.algorithms.compression.encoding import Encoding
+    from distsgd.algorithms.stepwise import State, Stepwise
+    from distsgd.algorithms.topology import Mixing, Topology
+    from distsgd.algorithms.worker import Algorithm, Group, Handle, Worker
     from distsgd.api.all_runs import runs
     from distsgd.api.one_run import Run
     from distsgd.api.starting import run, simulate
-    from distsgd.errors import RunFailedError
     from distsgd.own_loop.optimizer import DistributedOptimizer
+    from distsgd.runner.data.dataset import Dataset, InMemory
+    from distsgd.runner.schedules import Span
 else:  # type checkers would accept any name if they saw `__getattr__`
 
     def __getattr__(name: str) -> object:
-        if name not in _MODULES:
-            raise AttributeError(f"module 'distsgd' has no attribute {name!r}")
-        return getattr(import_module(_MODULES[name]), name)
+        for module, names in _MODULES.items():
+            if name in names:
+                return getattr(import_module(f"distsgd.{module}"), name)
+        raise AttributeError(f"module 'distsgd' has no attribute {name!r}")
 
 
 def __dir__() -> list[str]:
