@@ -9,6 +9,7 @@ These names are stable (docs/api.md). Each is imported on first use, so `import 
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from distsgd.entry_points import lacking as _lacking
 from distsgd.errors import ConfigError, DistsgdError, LoopError, RunFailedError
 
 __all__ = ["DistributedOptimizer", "Run", "run", "runs", "simulate"]
@@ -44,6 +45,8 @@ else:  # type checkers would accept any name if they saw `__getattr__`
     def __getattr__(name: str) -> object:
         for module, names in _MODULES.items():
             if name in names:
+                if module.startswith("api.") and (message := _lacking(f"distsgd.{name}")):
+                    raise ImportError(message)
                 return getattr(import_module(f"distsgd.{module}"), name)
         raise AttributeError(f"module 'distsgd' has no attribute {name!r}")
 

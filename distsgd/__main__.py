@@ -1,5 +1,5 @@
 """`python -m distsgd` is `run-experiment`."""
 
-from distsgd.runner.main import main
+from distsgd.entry_points import run_experiment
 
-main()
+run_experiment()

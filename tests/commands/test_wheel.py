@@ -49,8 +49,8 @@ def test_it_holds_what_a_run_needs(wheel: Path) -> None:
     assert any(name.endswith("licenses/LICENSE") for name in names)
     assert any(name.endswith("licenses/runner/data/digits.LICENSE") for name in names)
     assert {name.partition("/")[0] for name in names if ".dist-info" not in name} == {"distsgd"}
-    assert "run-experiment = distsgd.runner.main:main" in entry_points
-    assert "experiments = distsgd.runner.experiments:main" in entry_points
+    assert "run-experiment = distsgd.entry_points:run_experiment" in entry_points
+    assert "experiments = distsgd.entry_points:experiments" in entry_points
 
 
 def test_it_trains_away_from_the_checkout(wheel: Path, tmp_path: Path) -> None:
