@@ -10,7 +10,7 @@ from torch import Tensor
 from distsgd.algorithms.worker import Vector
 from distsgd.core.member import Member
 from distsgd.core.serialization import instances_in
-from distsgd.core.survival import check_survives
+from distsgd.core.survival import check_survives, gossips
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.caveats import FASTEST_TCP
 from distsgd.runner.configuration.compressing import make_compression
@@ -26,23 +26,30 @@ from distsgd.runner.training.simulation import Simulation
 def job_of(asked: Asked, step_s_at: Callable[[float | None], float] | None = None) -> Job:
     """Return the times of a method on its cluster. `step_s_at` replaces `asked.step_s`."""
     config, interval, step_s_at = asked.config, asked.steps_between or 1, step_s_at or asked.step_s
-    step_s, vectors, nbytes = step_s_at(None), _vectors(asked), config.cost["message_bytes"]
-    saved = (vectors + OPTIMIZER_VECTORS) * nbytes * config.gpus_per_node  # each process writes its own copy
+    algorithm, compression = asked.algorithm, make_compression(config, asked.algorithm)
+    step_s, nbytes = step_s_at(None), config.cost["message_bytes"]
+    fragments, overlaps = getattr(algorithm, "fragments", 1), "early changes" in getattr(algorithm, "sends", ())
+    vectors = _vectors(asked) + overlaps / fragments  # with the value of a pending mean
+    private = OPTIMIZER_VECTORS + bool(compression and compression.feedback)
+    saved = (vectors + private) * nbytes * config.gpus_per_node  # each process writes its own copy
     job = Job(config.nodes, interval, step_s, interval * max(0.0, step_s - asked.gradient_s), None, saved)
-    if config.nodes == 1 or config.gpus_per_worker > 1 or not _can_survive(asked):
+    if config.nodes == 1 or not _can_survive(algorithm, compression is not None):
         return job
-    link = make.network(config).link(0, config.workers - 1, 0)
-    last_mean = 0 if getattr(asked.algorithm, "gossips", False) else 1
-    sent = vectors + last_mean + OPTIMIZER_VECTORS * shares_optimizer(asked.algorithm)
-    handover_s = link.latency_s + sent * nbytes * config.gpus_per_node / min(link.rate(), FASTEST_TCP)
+    link, votes_s = make.network(config).link(0, config.workers - 1, 0), 0.0
+    last_mean = 0.0 if gossips(algorithm) else 1 / fragments  # it is sent too, because others may still ask for it
+    if compression and overlaps:  # such a mean gathers every worker's message
+        last_mean *= config.workers * getattr(compression, "share", 0)
+    elif compression:  # any other compressed mean begins and ends with a vote
+        last_mean, votes_s = 0.0, 2 * fragments * link.latency_s
+    sent = (vectors + last_mean + OPTIMIZER_VECTORS * shares_optimizer(algorithm)) * config.workers / config.nodes
+    handover_s = link.latency_s + sent * nbytes / min(link.rate(), FASTEST_TCP)
     slower_s = step_s_at(FASTEST_TCP) - step_s if config.cluster["inter"]["bandwidth"] > FASTEST_TCP else 0.0
-    return replace(job, handover_s=handover_s, slower_s=max(0.0, slower_s))
+    return replace(job, handover_s=handover_s, slower_s=max(0.0, slower_s) + votes_s / interval)
 
 
-def _can_survive(asked: Asked) -> bool:
-    is_compressed = make_compression(asked.config, asked.algorithm) is not None
+def _can_survive(algorithm: object, is_compressed: bool) -> bool:
     try:
-        check_survives(asked.algorithm, is_compressed, "it", "failures.collective", "continue")
+        check_survives(algorithm, is_compressed, "it", "failures.collective", "continue")
     except ConfigError:
         return False
     return True

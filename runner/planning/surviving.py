@@ -41,9 +41,9 @@ class Hazard:
             f"A machine runs for {1 / self.per_hour:.3g} h between failures on average. The others notice within "
             f"{self.detection_s:g} s, and it is ready again after {self.restart_s:g} s. A checkpoint {seconds}.",
             "With checkpoint_every, a failure stops all machines, and they repeat the steps since the last checkpoint.",
-            "With failures.collective=continue, the others train on. Only some methods can, none with compression, and "
-            "several GPUs per machine need algorithm.worker=gpu. Its messages go over TCP through the host. "
-            "It also gets checkpoints if all machines may be away at once.",
+            "With failures.collective=continue, the others train on. Methods that only average can do so with any "
+            "compression, and so can most that only gossip. Messages between machines then go over TCP through the "
+            "host. The run also gets checkpoints if all machines may be away at once.",
         ]
 
 
@@ -57,7 +57,7 @@ class Job:
     meeting_s: float
     handover_s: float | None  # to send the state to a returning machine; None if the method cannot survive
     state_bytes: float  # of one machine's checkpoint
-    slower_s: float = 0.0  # what a step of a surviving run takes longer, because it cannot use RDMA
+    slower_s: float = 0.0  # what a step of a surviving run takes longer: it has no RDMA, and votes on compressed means
 
 
 class Outlook(NamedTuple):

@@ -93,9 +93,7 @@ def field(alone: Candidate, sync_steps: float, longest: int, uneven: bool) -> li
 
 
 def variations(candidate: Candidate, longest: int, has_failures: bool = False) -> Iterator[Candidate]:
-    """Yield the candidate with one setting changed at a time."""
-    if has_failures and candidate.get(PERIOD) and candidate.get("compression"):  # it may survive without compression
-        yield candidate.but({"compression": "none"})
+    """Yield the candidate with one setting changed at a time. `has_failures` is a released argument without effect."""
     yield candidate.times_lr(2)
     if momentum := candidate.get(MOMENTUM):
         yield candidate.but({MOMENTUM: round((1 + momentum) / 2, 2)})

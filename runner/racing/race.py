@@ -64,8 +64,7 @@ class Race:
         self.stage = "round 2 of 3"
         best = self._round(_one_of_each(best)[: self.semifinalists], self.length, ROUNDS_END[1]) or _one_of_each(best)
         for count in (self.finalists, 1):  # the leader gets a second change
-            leaders, has_failures = _one_of_each(best)[:count], self.track.hazard is not None
-            changed = zip_longest(*(variations(each, self.longest_interval, has_failures) for each in leaders))
+            changed = zip_longest(*(variations(each, self.longest_interval) for each in _one_of_each(best)[:count]))
             more = [each for each in chain(*changed) if each is not None and self._admits(each)]
             best = self._round([*best, *more], self.length, ROUNDS_END[2]) or best
         finalists = _one_of_each(best)[: self.finalists]

@@ -6,7 +6,6 @@ import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
-from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -72,8 +71,6 @@ class Track:
             config = self._short_run(candidate)
             asked = Asked(config | {"cost": self.task.config.cost})  # with the size of the user's model
             job = job_of(asked, lambda bandwidth: _pace(config, bandwidth).seconds)
-            if "gpus_per_node=1" not in self.task.typed:  # a worker of several processes cannot leave
-                job = replace(job, handover_s=None)
             self._outlooks[key] = better(job, self.hazard)
         return self._outlooks.get(key)
 

@@ -162,8 +162,10 @@ def test_the_table_names_each_strategy_only_with_failures():
     assert more == [[0.25, "checkpoint_every=100"]] * len(calm.rows)
 
 
-@pytest.mark.parametrize("hazard", [None, Hazard(1, 60)])
-def test_with_failures_a_leader_also_races_without_compression(hazard):
-    track = Formula(lambda each, seed: (2 if each.get("compression") else 3) if each.method == "diloco" else 1)
-    track.hazard, race = hazard, Race(track, 256, Limits())
-    assert (Answer(race, race.run()).winner.get("compression") is None) == bool(hazard)
+def test_failures_change_no_candidate():
+    law, tracks = (lambda each, seed: 2 if each.method == "diloco" else 1), []
+    for each in (None, Hazard(1, 60)):
+        tracks.append(track := Formula(law))
+        track.hazard = each
+        Race(track, 256, Limits()).run()
+    assert tracks[0].results == tracks[1].results

@@ -181,9 +181,20 @@ def test_failures_lengthen_the_times_of_a_race_and_its_command_has_the_strategy(
     track, compressed = Track(task, 600, Hazard(0.5, 300)), diloco.but({"compression": "int8"})
     track.run([heat := Heat(diloco, 8)])
     assert track.results[heat].seconds == pytest.approx(8 * track.pace(diloco).seconds / track.outlook(diloco).share)
-    for each, key in {diloco: "failures.collective", compressed: "checkpoint_every", ONE: "checkpoint_every"}.items():
+    strategies = {diloco: "failures.collective", compressed: "failures.collective", ONE: "checkpoint_every"}
+    for each, key in (strategies | {Candidate("adpsgd", "sgd", 0.1): "checkpoint_every"}).items():
         outlook = track.outlook(each)
         words = shlex.split(usage.command(task, each, 1000, outlook))[1:]
         assert outlook.setting.startswith(key)
         assert {*outlook.setting.split(), f"steps={round(1000 / outlook.present)}"} < {*words}
-        assert ("elastic=True" in (usage.own_loop(task, each, outlook) or "")) == (each == diloco)
+        assert ("elastic=True" in (usage.own_loop(task, each, outlook) or "")) == (key == "failures.collective")
+
+
+@pytest.mark.parametrize("gpus", [1, 2])
+@pytest.mark.parametrize("method", ["allreduce", "error_reset", "streaming_diloco", "eager_diloco"])
+def test_a_compressed_winner_survives_on_machines_of_any_size(method, gpus):
+    task = make_task(f"{CLUSTER} {LARGE} dataset=digits".replace("per_node=1", f"per_node={gpus}").split())
+    winner = Candidate(method, "sgd", 0.1).but({"compression": "int4"})
+    outlook = Track(task, 600, Hazard(0.5, 300)).outlook(winner)
+    config = configure(*shlex.split(usage.command(task, winner, 100, outlook))[1:])
+    assert (config.is_elastic, config.gpus_per_worker, config.choices["compression"]) == (True, gpus, "int4")

@@ -106,8 +106,31 @@ def test_the_time_to_notice_a_failure_can_be_typed():
 def test_the_handover_has_the_state_and_the_last_mean():
     assert job_of(Asked(configured("diloco"), 100)).handover_s == pytest.approx(4)
     assert job_of(Asked(configured("allreduce"))).handover_s == pytest.approx(4)  # with Adam's two vectors
-    assert job_of(Asked(configured("diloco", "compression=int8"), 100)).handover_s is None
-    assert job_of(Asked(configured("diloco", "gpus_per_node=2", "algorithm.worker=node"), 100)).handover_s is None
+    assert job_of(Asked(configured("choco"))).handover_s is None
+
+
+@pytest.mark.parametrize(
+    ("typed", "vectors"),
+    [
+        ("diloco compression=top_k", 3),  # neither error feedback nor a last mean
+        ("error_reset", 1),
+        ("eager_diloco", 4 + 1 + 1),  # its state, the pending mean and the last mean
+        ("streaming_diloco", 3 + 1 / 2 + 1 / 2),
+        ("diloco gpus_per_node=2 algorithm.worker=node", 4),  # the state crosses the network once per worker
+        ("diloco gpus_per_node=2 algorithm.worker=gpu", 8),
+    ],
+)
+def test_what_a_returning_machine_gets(typed, vectors):
+    assert job_of(Asked(configured(*typed.split()))).handover_s == pytest.approx(vectors, rel=0.01)
+
+
+@pytest.mark.parametrize(("method", "votes"), [("diloco", 2), ("streaming_diloco", 0)])
+def test_a_compressed_mean_that_is_awaited_at_once_takes_two_votes(method, votes):
+    plain, compressed = (
+        job_of(Asked(configured(method, "cluster.inter.latency_s=0.05", f"compression={name}"), 10))
+        for name in ("none", "int4")
+    )
+    assert (plain.slower_s, 10 * compressed.slower_s) == pytest.approx((0, votes * 0.05))
 
 
 def test_on_rdma_a_surviving_run_pays_for_tcp_even_without_failures():
@@ -122,12 +145,12 @@ def test_methods_share_a_row_only_if_failures_cost_them_the_same():
 
 
 def test_a_plan_names_each_strategy_and_its_hours_include_failures(tmp_path):
-    typed = "--nodes 4 --parameters 30M --seconds 1 --steps 3600 --intervals 10 --methods diloco,eager_diloco"
+    typed = "--nodes 4 --parameters 30M --seconds 1 --steps 3600 --intervals 10 --methods eager_diloco,gossip_pga"
     more = ["--failures-per-hour", "0.5", "--format", "json", "--figure", str(tmp_path / "plan.svg")]
     done = CliRunner().invoke(app, ["plan", *typed.split(), *more])
     rows = json.loads(done.stdout)["rows"]
     strategies = [(row["methods"], row["strategy"].partition("=")[0]) for row in rows]
-    assert strategies == [("diloco", "failures.collective"), ("eager_diloco", "checkpoint_every")]
+    assert strategies == [("eager_diloco", "failures.collective"), ("gossip_pga", "checkpoint_every")]
     assert [row["hours"] * row["gain_with_failures"] for row in rows] == pytest.approx([4, 4])
     assert all(row["gain_with_failures"] < row["gain"] for row in rows)
     assert rows[0]["strategy"] in done.stderr
