@@ -20,8 +20,8 @@ from distsgd.runner.machine.slurm import why_no_slurm
 from distsgd.runner.schema import ComposedCell
 
 SWEEP = {"-m", "--multirun"}
-_TEMPLATES: dict[str, Any] = {}
-"""The merged built-in options, cached for each meaning of launcher=auto. A user's files may change, so are not kept."""
+_COMPOSERS: dict[str, Any] = {}
+"""A composer of the built-in options for each meaning of launcher=auto. A user's files may change, so are not kept."""
 
 
 def compose(arguments: list[str]) -> list[ComposedCell]:
@@ -77,8 +77,9 @@ def _compose_quickly(lines: list[list[str]]) -> list[list[ComposedCell]]:
 
     composed = []
     with _hydra_set_up(lines[0]) as folders, initialize_config_dir(version_base="1.3", config_dir=str(conf_dir())):
-        templates = {} if folders else _TEMPLATES.setdefault(os.environ["RUN_EXPERIMENT_AUTO"], {})
-        composer = sweeps.Composer(GlobalHydra.instance().config_loader(), templates)
+        loader = GlobalHydra.instance().config_loader()
+        kept, auto = {} if folders else _COMPOSERS, os.environ["RUN_EXPERIMENT_AUTO"]
+        composer = kept[auto] = kept.get(auto) or sweeps.Composer(loader, {}, built_in=not folders)
         for line, _ in map(without_folders, lines):
             with naming(line, len(lines) > 1), hydra_errors.explained(line, folders):
                 composed.append([*composer.line([word for word in line if word not in SWEEP])])

@@ -1,8 +1,9 @@
 """Compose the cells of sweeps and studies quickly: 1 to 4 ms per cell, where plain Hydra takes 220 to 330 ms.
 
-Hydra merges the YAML files once for each combination of options. A cell is a copy of the result with its values set.
+The YAML files are merged once for each combination of options. A cell is a copy of the result with its values set.
 """
 
+import contextlib
 import itertools
 import pickle
 import re
@@ -11,10 +12,11 @@ from dataclasses import replace
 from functools import cache, lru_cache
 from typing import Any
 
+from hydra._internal import config_repository, defaults_list
 from hydra.core.override_parser.overrides_parser import OverridesParser
 from hydra.core.override_parser.types import Glob, Override, QuotedString
 from hydra.types import RunMode
-from omegaconf import DictConfig, OmegaConf, open_dict
+from omegaconf import DictConfig, OmegaConf, errors, open_dict
 
 from distsgd import models
 from distsgd.runner import yaml_numbers
@@ -26,6 +28,8 @@ from distsgd.runner.schema import Composed, ComposedCell
 ESSENTIAL_OPTIMIZERS = ("plain_sgd", "signed_sgd", "inner_muon")
 """A method that chooses one of these depends on it, so a model's default optimizer does not replace it."""
 MAX_TEMPLATES = 300  # about 100 KB each
+_MAKE_MAP: Any = defaults_list._create_interpolation_map  # 40 ms per merge, but only a ${...} in `defaults:` needs it
+vars(defaults_list)[_MAKE_MAP.__name__] = lambda *of: any(each.is_interpolation() for each in of[1]) and _MAKE_MAP(*of)
 
 
 class Alike:
@@ -63,8 +67,10 @@ class Alike:
 class Composer:
     """Composes cells with Hydra's `loader`. `alike` caches the templates by the overrides that choose options."""
 
-    def __init__(self, loader: Any, alike: dict[tuple[str, ...], Alike]) -> None:
-        self.loader, self.alike = loader, alike
+    def __init__(self, loader: Any, alike: dict[tuple[str, ...], Alike], built_in: bool = False) -> None:
+        self.loader, self.alike, self.built_in = loader, alike, built_in
+        self._files = files = config_repository.CachingConfigRepository(loader.repository)
+        self._content = cache(lambda path, at: loader._embed_result_config(files.load_config(path), at).config)
         self._model_optimizer: str | None = None  # the default optimizer of the last template's model
         self._is_group = cache(lambda key: any(source.is_group(key) for source in loader.get_sources()))
 
@@ -113,22 +119,37 @@ class Composer:
 
     def _template(self, options: list[str]) -> Alike:
         """Merge the files. The model's default optimizer is only known afterwards, so a wrong guess merges twice."""
-        guess = self._with_optimizer(options)
-        merged = self.loader.load_configuration("config", guess, RunMode.RUN)
+        merged, choices = self._merge(guess := self._with_optimizer(options))
         target = merged.model.get("_target_") if OmegaConf.is_dict(merged.model) else None
         if (optimizer := models.traits(target).optimizer) != self._model_optimizer:
             self._model_optimizer = optimizer
             if (correct := self._with_optimizer(options)) != guess:
-                merged = self.loader.load_configuration("config", correct, RunMode.RUN)
+                merged, choices = self._merge(correct)
         with open_dict(merged):
-            choices = dict(merged.pop("hydra").runtime.choices)
-        return Alike(merged, choices)
+            del merged["hydra"]
+        return Alike(merged, dict(choices))
+
+    def _merge(self, options: list[str]) -> tuple[Any, Any]:
+        """Return the merged files and the choices. Built-in files take 20 ms instead of 200 without Hydra's own."""
+        if self.built_in and not (plan := self._defaults(options)).config_overrides:
+            ours = [(d.config_path, d.package) for d in plan.defaults if not d.config_path.startswith("hydra/")]
+            with contextlib.suppress(errors.OmegaConfBaseException):  # Hydra's error, below, names the file
+                merged = OmegaConf.merge({"hydra": {}}, *itertools.starmap(self._content, ours))
+                OmegaConf.set_struct(merged, True)
+                return merged, plan.overrides.known_choices
+        merged = self.loader.load_configuration("config", options, RunMode.RUN)
+        return merged, merged.hydra.runtime.choices
+
+    def _defaults(self, options: list[str]) -> Any:
+        if not any(_parse(word).is_hydra_override() for word in options):  # such as hydra.searchpath
+            return defaults_list.create_defaults_list(self._files, "config", [*map(_parse, options)], True, False)
+        return self.loader.compute_defaults_list("config", options, RunMode.RUN)
 
     def _with_optimizer(self, options: list[str]) -> list[str]:
         """Add the model's default optimizer, unless the user or a preset chose one, or the method needs its own."""
         if self._model_optimizer is None:
             return options
-        overrides = self.loader.compute_defaults_list("config", options, RunMode.RUN).overrides
+        overrides = self._defaults(options).overrides
         if choice := overrides.override_metadata.get("optimizer"):
             by_method = str(choice.containing_config_path).startswith("algorithm/")
             if not by_method or overrides.override_choices["optimizer"] in ESSENTIAL_OPTIMIZERS:

@@ -1,9 +1,15 @@
 """Cells of a sweep are what each would be if it had been composed alone."""
 
-import pytest
+from typing import Any
 
+import pytest
+from hydra import initialize_config_dir
+from hydra.core.global_hydra import GlobalHydra
+from hydra.types import RunMode
+
+from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration import sweeps
-from distsgd.runner.configuration.compose import _compose_as_hydra, compose, compose_all
+from distsgd.runner.configuration.compose import _compose_as_hydra, _hydra_set_up, compose, compose_all
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.studies import catalogue
 
@@ -33,6 +39,7 @@ def composed(typed: str) -> list[object] | str:
 def test_a_cell_is_what_it_would_be_alone(typed: str, monkeypatch: pytest.MonkeyPatch) -> None:
     quickly = composed(typed)
     monkeypatch.setattr(sweeps.Composer, "_is_plain", lambda *_: False)
+    monkeypatch.setattr("distsgd.runner.configuration.compose._COMPOSERS", {})
     assert quickly == composed(typed)
     assert isinstance(quickly, list) == (typed in SWEEPS)
 
@@ -55,3 +62,33 @@ def test_the_default_optimizer_of_one_model_does_not_reach_the_next() -> None:
     cells = compose(["-m", "model=gpt,mlp", "algorithm=diloco,muloco,sgp"])
     optimizers = [config.choices["optimizer"] for config, _ in cells]
     assert optimizers == ["adamw_matrices", "inner_muon", "adamw_matrices", "inner_adamw", "inner_muon", "sgd"]
+
+
+def described(node: Any) -> object:
+    """Return a node with everything that decides what a typed value does to it."""
+    content = node._value()
+    if isinstance(content, dict | list):
+        children = content.items() if isinstance(content, dict) else enumerate(content)
+        content = [(key, described(child)) for key, child in children if key != "hydra"]
+    kept = node._metadata
+    return type(node), kept.ref_type, kept.object_type, kept.optional, node._get_flag("struct"), content
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "",
+        "algorithm=muloco model=gpt dataset=text compression=int4 launcher=slurm",
+        "experiment=sgp/virtual algorithm=sgp cluster=10gbe",
+        "experiment=demo launcher=emulated",
+    ],
+)
+def test_built_in_files_are_merged_as_hydra_merges_them(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    with _hydra_set_up([]), initialize_config_dir(version_base="1.3", config_dir=str(conf_dir())):
+        loader = GlobalHydra.instance().config_loader()
+        with monkeypatch.context() as patch:
+            patch.setattr(loader, "load_configuration", None)
+            ours, our_choices = sweeps.Composer(loader, {}, built_in=True)._merge(line.split())
+        hydras = loader.load_configuration("config", line.split(), RunMode.RUN)
+    assert described(ours) == described(hydras)
+    assert [*our_choices.items()] == [*hydras.hydra.runtime.choices.items()]
