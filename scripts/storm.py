@@ -17,7 +17,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -52,17 +52,17 @@ def replay(typed: Sequence[str], absences: Sequence[Sequence[int]]) -> dict[str,
     """Return the summary of a simulated run in which the workers miss the steps that absences.json lists."""
 
     class Replayed(Attendance):
-        step = 0  # of the mean that is being voted on
+        voted_on = 0  # the step of a mean
 
-        async def _vote(self, group: Group, ahead: int = 0) -> Group:
-            self.step = self._member.step + ahead
-            present = await super()._vote(group, ahead)
-            self.step = 0
-            return present
+        def _vote(self, group: Group, ahead: int = 0) -> Awaitable[Group]:
+            self.voted_on = self._member.step + ahead
+            vote = super()._vote(group, ahead)
+            self.voted_on = 0
+            return vote
 
         def _is_gone(self, rank: int) -> bool:  # the others hear at its last missed step that a worker is back
             own = rank == self._member.rank
-            return any(who == rank and before < self.step < last + own for who, before, last in absences)
+            return any(who == rank and before < self.voted_on < last + own for who, before, last in absences)
 
     with tempfile.TemporaryDirectory() as folder, mock.patch.object(simulation, "Attendance", Replayed):
         simulate(configure(*typed, "launcher=simulated"), Path(folder), torch.device("cpu"))

@@ -25,7 +25,10 @@ from distsgd.algorithms.compression.number_types import plus
 from distsgd.algorithms.worker import Group, Payload, Vector, Worker
 
 Memory = dict[str, Vector]
-"""The vectors that a worker keeps from one mean to the next, by name."""
+"""The vectors that a worker keeps from one mean to the next, by name.
+
+Replace them instead of changing them in place: if a worker fails during a mean, the old ones are used again.
+"""
 
 
 class Compression(ABC):
@@ -42,6 +45,13 @@ class Compression(ABC):
     @abstractmethod
     async def mean(self, worker: Worker, x: Vector, group: Group, memory: Memory) -> Vector:
         """Return the mean of x over a group of two or more. All members get the same result."""
+
+    def regroup(self, memory: Memory) -> None:
+        """Drop what no longer holds after a member has left or joined. By default that is everything.
+
+        PowerSGD's errors, for one, are small only in their sum. Without one, the rest would be a false gradient.
+        """
+        memory.clear()
 
 
 class Encoding(Compression):
@@ -63,6 +73,9 @@ class Encoding(Compression):
     def decode(self, sent: Sequence[Tensor], like: Tensor, stream: Random) -> Tensor:
         """Return the decoded rows, as long as those of `like`. `stream` repeats the numbers that `encode` got."""
 
+    def regroup(self, memory: Memory) -> None:
+        memory.pop("means", None)  # the slices move. What this worker has not sent of its own vector stays
+
     async def mean(self, worker: Worker, x: Vector, group: Group, memory: Memory) -> Vector:
         ranks, k = group.ranks, worker.progress
         if not isinstance(x, Tensor):  # problem=none has no real vectors
@@ -80,6 +93,9 @@ class Encoding(Compression):
 
         block = self.block if len(x) > 32 * len(ranks) * self.block else 1  # padding would inflate a short vector
         rows = in_blocks(x, len(ranks) * block).view(len(ranks), -1)
+        if memory.get("vectors", rows).shape != rows.shape:  # the group had another size
+            memory["vectors"] = in_blocks(memory["vectors"].flatten()[: len(x)], rows.numel()).view_as(rows)
+            self.regroup(memory)
         sent = encoded(rows, "vectors")
         received = await swapped(worker, {j: tuple(each[i] for each in sent) for i, j in enumerate(ranks)})
         own = self.decode(received, rows, worker.random("compression", k)).mean(0, keepdim=True)

@@ -1,10 +1,11 @@
 """Awaitable handles that work on both runtimes."""
 
-from collections.abc import Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator
 from typing import Any, Generic, TypeVar
 
 from distsgd.algorithms.worker import Handle
 
+S = TypeVar("S")
 T = TypeVar("T")
 
 
@@ -28,6 +29,15 @@ class Composed(Generic[T]):
             self.value = yield from self.waits.__await__()
             self.waits = None
         return self.value
+
+
+def then(handle: Handle[S], change: Callable[[S], T]) -> Composed[T]:
+    """Return a handle for a function of another handle's value."""
+
+    async def changed() -> T:
+        return change(await handle)
+
+    return Composed(changed(), handle)
 
 
 class Ready(Generic[T]):

@@ -3,7 +3,7 @@
 import math
 import random
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, Protocol, TypeVar, cast
 
@@ -14,7 +14,7 @@ from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Handle, Payload, Vector, Worker
 from distsgd.core.aliases import alias
 from distsgd.core.clock import TimeBreakdown
-from distsgd.core.handles import Composed
+from distsgd.core.handles import Composed, then
 from distsgd.core.missed import Missed
 from distsgd.core.seeds import stream_seed
 from distsgd.core.serialization import decode, encode
@@ -25,6 +25,8 @@ from distsgd.errors import RunFailedError
 S = TypeVar("S")
 Saved = dict[str, Any]
 Buffers = dict[str, torch.Tensor]
+Attempt = Callable[[Group], Awaitable[Vector]]  # takes a compressed mean among those who are present
+MEMBERS = "members"  # in a compression's memory: those of its last mean, if workers may be absent
 FEW = 2  # a vector with at most this many numbers per worker holds statistics, such as speeds, and is not compressed
 
 
@@ -75,9 +77,10 @@ class Member(ABC):
         self.has_side_tasks = False
         self.dropped_a_mean = False  # the algorithm called all_reduce and never awaited it
         self.is_away = False  # see `runner.runtimes.attendance`
+        self.may_lose_workers = False
         self.missed = Missed()
         self.compression: Compression | None = None
-        self._overlaps_means = False  # the algorithm awaits compressed means some steps later
+        self.overlaps_means = False  # the algorithm awaits compressed means some steps later
         self._uses_compression = True  # False until a user's algorithm has shown that it does
         self.error_feedback: dict[str, Memory] = {}  # the compression's error feedback for each kind of vector
 
@@ -113,12 +116,11 @@ class Member(ABC):
         self.error_feedback = saved.get("left_out", {})
         self.is_away = saved.get("is_away", False)
 
-    @abstractmethod
     def buffers(self) -> list[Buffers]:
         """Return copies of the network's buffers, one set for each GPU that this object runs."""
+        return []
 
-    @abstractmethod
-    def set_buffers(self, buffers: list[Buffers]) -> None: ...
+    def set_buffers(self, buffers: list[Buffers]) -> None: ...  # noqa: B027 - a user's loop keeps its own
 
     @property
     def graph(self) -> Graph:
@@ -222,7 +224,7 @@ class Member(ABC):
 
     def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
         if self.compression is not None and len(group.ranks) > 1:
-            if since is not None and self._overlaps_means:
+            if since is not None and self.overlaps_means:
                 return self._overlapped_mean(since, x, group)
             if since is not None:
                 return Composed(self._compressed_change(since, x, group, of))
@@ -244,34 +246,52 @@ class Member(ABC):
     @abstractmethod
     def exchange(self, outgoing: Mapping[int, Payload], incoming: Sequence[int]) -> Handle[dict[int, Payload]]: ...
 
+    def gather(self, payload: Payload, group: Group) -> Handle[dict[int, Payload]]:
+        """Send a payload to all other members now. Await it for everyone's, this worker's included."""
+        others = [rank for rank in group.ranks if rank != self.rank]
+        exchange = self.exchange(dict.fromkeys(others, payload), others)
+        return then(exchange, lambda received: {self.rank: payload} | received)
+
+    async def complete(self, attempt: Attempt, group: Group, memory: Memory) -> Vector:
+        """Take a compressed mean. Only real processes can fail in the middle of one."""
+        return await attempt(group)
+
     def compress(self, compression: Compression | None, algorithm: object) -> None:
         """Set the compression of what the algorithm sends. Call this before it starts."""
         self.compression = compression
-        self._overlaps_means = "early changes" in getattr(algorithm, "sends", ())
+        self.overlaps_means = "early changes" in getattr(algorithm, "sends", ())
         self._uses_compression = type(algorithm).__module__.startswith("distsgd.")
 
     async def _compressed_gradient(self, gradient: Handle[Vector], group: Group) -> Vector:
         return await self._compressed_mean("gradients", await gradient, group)
 
     async def _compressed_change(self, since: Vector | float, x: Vector, group: Group, of: str) -> Vector:
-        return since - await self._compressed_mean(f"changes {of}".strip(), since - x, group)
+        change = since - x
+        mean = await self._compressed_mean(f"changes {of}".strip(), change, group)
+        return x.clone() if mean is change else since - mean  # all others are gone
 
     async def _compressed_mean(self, kind: str, x: Vector, group: Group) -> Vector:
-        assert self.compression is not None
         self._uses_compression = True
-        return await self.compression.mean(cast("Worker", self), x, group, self.error_feedback.setdefault(kind, {}))
+        memory: dict[str, Any] = self.error_feedback.setdefault(kind, {})
+
+        async def attempt(present: Group) -> Vector:
+            assert self.compression is not None
+            if self.may_lose_workers and memory.get(MEMBERS) != [*present.ranks]:
+                self.compression.regroup(memory)
+                memory[MEMBERS] = [*present.ranks]
+            if len(present.ranks) == 1:
+                return x
+            return await self.compression.mean(cast("Worker", self), x, present, memory)
+
+        return await self.complete(attempt, group, memory)
 
     def _overlapped_mean(self, since: Vector | float, x: Vector, group: Group) -> Handle[Vector]:
         """Send the compressed change to all other members now, and average when the handle is awaited."""
-        own = self.compressed(since - x)
-        others = [rank for rank in group.ranks if rank != self.rank]
-        exchange = self.exchange(dict.fromkeys(others, own), others)
 
-        async def mean() -> Any:
-            changes = {self.rank: own} | await exchange
-            return since - sum(self.expanded(changes[rank], x) for rank in group.ranks) / len(group.ranks)
+        def mean(changes: dict[int, Payload]) -> Any:
+            return since - sum(self.expanded(changes[rank], x) for rank in sorted(changes)) / len(changes)
 
-        return Composed(mean(), exchange)
+        return then(self.gather(self.compressed(since - x), group), mean)
 
     def with_unsent(self, x: Vector, of: str = "") -> Vector:
         unsent = self.error_feedback.get(f"changes {of}".strip(), {}).get("vectors")  # padded at its end

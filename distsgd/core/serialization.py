@@ -5,11 +5,13 @@ Saving a handle waits for its value. The restored handle has that value at once.
 
 import dataclasses
 import sys
+from collections.abc import Mapping
 from typing import Any
 
 from torch import Tensor
 
 from distsgd.core.handles import Ready
+from distsgd.core.vectors import as_it_is
 
 KIND = "kind"  # the key that says what an encoded dict stands for
 
@@ -95,3 +97,28 @@ def instances_in(state: Any, kind: Any) -> list[Any]:
         state = [getattr(state, field.name) for field in dataclasses.fields(state)]
     children = state.values() if isinstance(state, dict) else state if isinstance(state, list | tuple) else ()
     return [found for child in children for found in instances_in(child, kind)]
+
+
+def without_messages(state: Any, kept: Any = (), instead: Mapping[int, Any] | None = None) -> Any:
+    """Copy a state without its handles. Those of the type `kept` stay, or are replaced by `instead[id(handle)]`."""
+
+    def is_dropped(value: Any) -> bool:
+        is_handle = hasattr(value, "__await__") and not isinstance(value, kept)
+        return is_handle or (isinstance(value, tuple) and any(map(is_dropped, value)))
+
+    def copy(value: Any) -> Any:
+        if isinstance(value, kept):
+            return value if instead is None else instead[id(value)]
+        if dataclasses.is_dataclass(type(value)):
+            return from_attributes(type(value), {name: copy(each) for name, each in state_of(value).items()})
+        if isinstance(value, list):
+            return [copy(each) for each in value if not is_dropped(each)]
+        if isinstance(value, dict):
+            return {key: copy(each) for key, each in value.items() if not is_dropped(each)}
+        if is_dropped(value):
+            return None
+        if type(value) is tuple:
+            return tuple(map(copy, value))
+        return as_it_is(value) if isinstance(value, Tensor) else value
+
+    return copy(state)

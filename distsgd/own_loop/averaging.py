@@ -48,7 +48,7 @@ def average(stepper: Stepper) -> Weights:
     with stepper.watch:
         stepper.report_nans()
         if (has_drifted(stepper) or not stepper.method.keeps_workers_equal) and worker.size > 1:
-            x = worker.wire.gathered(worker.uncounted_mean(worker.wire.share(x)), len(x))
+            x = worker.wire.gathered(worker.peers.mean(worker.wire.share(x)), len(x))
         merged = dict(_merged(stepper, differing(stepper)))
     names = [name for name, _, _ in flat.buffers()]
     return Weights(x, [merged.pop(name, own) for name, own in zip(names, statistics, strict=True)], merged)
@@ -97,8 +97,8 @@ def _merged(stepper: Stepper, entries: Sequence[Entry]) -> Iterator[tuple[str, T
             joined = torch.cat([value.flatten().to(stepper.flat.device) for _, value in batch])
             if has_mean:
                 exact = joined.to(torch.promote_types(dtype, torch.float64))  # equal numbers stay as they are
-                joined = stepper.worker.uncounted_mean(exact, of_processes=not sharded).to(dtype)
+                joined = stepper.worker.peers.mean(exact, of_processes=not sharded).to(dtype)
             else:
-                joined = stepper.worker.of_first(joined, of_processes=not sharded)
+                joined = stepper.worker.peers.of_first(joined, of_processes=not sharded)
             for (name, value), piece in zip(batch, joined.split([value.numel() for _, value in batch]), strict=True):
                 yield name, piece.view(value.shape)

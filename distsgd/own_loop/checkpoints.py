@@ -10,7 +10,7 @@ Ranks may have different disks, so they tell each other what they see. With `ela
 import os
 import re
 import uuid
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -23,8 +23,8 @@ from torch.nn.parallel import DistributedDataParallel
 from distsgd.errors import ConfigError, LoopError, require
 from distsgd.own_loop import random_states
 from distsgd.own_loop.elastic.handover import Stateful, plain_numbers
-from distsgd.own_loop.elastic.stepper import TeamWorker
 from distsgd.own_loop.flat_model import is_sharded, local, reshard
+from distsgd.own_loop.layout import Layout
 
 if TYPE_CHECKING:
     from distsgd.own_loop.optimizer import DistributedOptimizer
@@ -49,7 +49,7 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
     stepper.watch.meet("save()")
     with together(optimizer, f"save into {folder}"):
         folder.mkdir(parents=True, exist_ok=True)
-        used = 0 if isinstance(worker, TeamWorker) else max((file.number + 1 for file in _files(folder)), default=0)
+        used = 0 if worker.mesh.is_elastic else max((file.number + 1 for file in _files(folder)), default=0)
     offers = _gather(optimizer, (max(used, worker.step), uuid.uuid4().hex))
     number, label = max(offers)
 
@@ -57,8 +57,9 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
         weights = _renamed(model.state_dict(), _wrappers(model))
         state = {"format": FORMAT, "label": label, "optimizer": plain_numbers(optimizer.state_dict())}
         state["model"] = _untrained(weights, model, stepper.flat.parameters)
-        if mesh.worker == 0:
-            _join_shards(weights, keep=mesh.rank == 0)
+        leads = optimizer._membership.leads if optimizer._membership else 0 in mesh.row  # elastic's 0 may be absent
+        if leads:
+            _join_shards(weights, keep=mesh.local_rank == 0)
         with together(optimizer, f"save into {folder}"):
             state |= {"kinds": _kinds(objects), "objects": [*map(_state_of, objects)]}
             state["random"] = random_states.read(stepper.flat.device)
@@ -68,19 +69,18 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
             for file in _files(folder):
                 if file.number < number or (file.number > number and file.rank == mesh.rank):
                     file.path.unlink(missing_ok=True)
-            if _writes_the_model(optimizer):
+            if leads and mesh.local_rank == 0:
                 write(weights, folder / MODEL, mesh.rank)
 
 
 def load(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Saveable]) -> bool:
     """Resume from the folder's last complete checkpoint. Return False if there is none."""
     stepper, folder = optimizer._stepper, _checked(optimizer, folder, objects)
-    mesh, is_elastic = stepper.worker.mesh, isinstance(stepper.worker, TeamWorker)
+    mesh, is_elastic = stepper.worker.mesh, stepper.worker.mesh.is_elastic
     stepper.watch.meet("load()")
     with together(optimizer, f"load from {folder}"):
-        files = _files(folder)
-    # With elastic, one worker's state stands for all, so each file is a complete checkpoint.
-    complete = [file.number for file in files if (file.rank is not None if is_elastic else file.rank is None)]
+        files = _of_whole_workers(_files(folder), mesh) if is_elastic else _files(folder)
+    complete = [file.number for file in files if is_elastic or file.rank is None]
     if (number := max(_gather(optimizer, max(complete, default=-1)))) < 0:
         return False
 
@@ -167,25 +167,26 @@ def _files(folder: Path) -> list[File]:
     return [File(int(m[1]), int(m[2]) if m[2] else None, int(m[3]) if m[3] else None, folder / m[0]) for m in matches]
 
 
+def _of_whole_workers(files: list[File], mesh: Layout) -> list[File]:
+    """With elastic, one worker's state stands for all. It is complete once all its processes have written."""
+    size = len(mesh.row)
+    workers = {file: (file.number, file.ranks, file.rank // size) for file in files if file.rank is not None}
+    written = Counter(workers.values())
+    return [file for file, worker in workers.items() if written[worker] == size or file.ranks != mesh.ranks]
+
+
 def _choose(folder: Path, files: list[File], number: int, optimizer: "DistributedOptimizer") -> File:
     """Return this rank's file. Another one will do with `elastic`, or if the number of ranks has changed."""
     worker = optimizer._stepper.worker
     rank, ranks = worker.mesh.rank, worker.mesh.ranks
     usable = [
-        (file.rank != rank % file.ranks, file.rank, file)  # the remainder picks the same shard of another worker
+        (file.rank != rank % file.ranks, (file.rank - rank) % len(worker.mesh.row), file.rank, file)  # its own shard
         for file in files
-        if file.ranks and (file.rank == rank or file.ranks != ranks or isinstance(worker, TeamWorker))
+        if file.rank is not None and file.ranks and (file.rank == rank or file.ranks != ranks or worker.mesh.is_elastic)
     ]
     problem = f"has no file {number}.rank{rank}-of-*.pt on the machine of rank {rank}"
     require(usable, "folder", folder, problem, "copy the files of all machines into it")
     return min(usable)[-1]
-
-
-def _writes_the_model(optimizer: "DistributedOptimizer") -> bool:
-    worker = optimizer._stepper.worker
-    if isinstance(worker, TeamWorker):  # rank 0 may be absent
-        return not worker.has_team or (worker.team.is_member and min(worker.team.view.members) == worker.rank)
-    return worker.mesh.rank == 0
 
 
 def _kinds(objects: Sequence[Saveable]) -> list[str]:

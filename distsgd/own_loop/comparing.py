@@ -57,12 +57,12 @@ def differing(stepper: Stepper) -> list[Entry]:
 def unequal(stepper: Stepper, entries: Sequence[Entry]) -> list[Entry]:
     """Return those entries that differ between workers. All processes must call this."""
     worker = stepper.worker
-    tables = worker.tables({entry.name: _checksums(entry.value) for entry in entries})
+    tables = worker.peers.checksums({entry.name: _checksums(entry.value) for entry in entries})
     found = []
     for entry in entries:
         rows = {rank: table.get(entry.name) for rank, table in tables.items()}
         groups = [*zip(*worker.mesh.rows, strict=True)] if is_sharded(entry.value) else [[*rows]]
-        if any(len({rows[rank] for rank in group}) > 1 for group in groups):
+        if any(len({rows[rank] for rank in group if rank in rows}) > 1 for group in groups):
             has_equal_shapes = len({row and row[0] for row in rows.values()}) == 1
             found.append(entry if has_equal_shapes else entry._replace(kind=Kind.UNEQUAL))
     only_theirs = {name for table in tables.values() for name in table} - {entry.name for entry in entries}
@@ -124,7 +124,7 @@ def has_drifted(stepper: Stepper) -> bool:
     elif not (groups := [] if sharded or len(rows[0]) == 1 else rows):
         return False
     pieces = zip(flat.layers, flat.cut(flat.read()), strict=True)
-    tables = worker.tables({layer.name: (0, fingerprint(piece)) for layer, piece in pieces})
+    tables = worker.peers.checksums({layer.name: (0, fingerprint(piece)) for layer, piece in pieces})
     names = [
         layer.name
         for layer in flat.layers

@@ -35,6 +35,8 @@ class Layout(Mesh):
     and each sends a share of it.
     """
 
+    is_elastic = False
+
     def __init__(self, worker: Processes, sharded: bool, device: torch.device, timeout_s: float) -> None:
         self.rank, self.ranks, self.timeout = dist.get_rank(), dist.get_world_size(), timedelta(seconds=timeout_s)
         self.servers, self.is_server, self.groups = 0, False, {}
@@ -107,7 +109,7 @@ class Layout(Mesh):
         if backend != "gloo":
             options["device_id"] = self.device  # otherwise torch guesses the GPU from the rank
         idle = IDLE.setdefault(world, {}).setdefault((*ranks, gloo, *options.items()), [])
-        bound, world.bound_device_id = world.bound_device_id, None  # see `runtimes.real.group.prepare_nccl`
+        bound, world.bound_device_id = world.bound_device_id, None  # see the runner's `prepare_nccl`
         try:
             with using_interface(self._interface):
                 group = idle.pop() if idle else cast("dist.ProcessGroup", dist.new_group([*ranks], **options))

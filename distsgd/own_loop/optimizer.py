@@ -23,7 +23,6 @@ from distsgd.own_loop.elastic import checks as elastic_checks
 from distsgd.own_loop.elastic.handover import Stateful
 from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.elastic.place import Place
-from distsgd.own_loop.elastic.stepper import TeamStepper, TeamWorker
 from distsgd.own_loop.flat_model import NEW_OPTIMIZER, FlatModel, is_sharded, reshard
 from distsgd.own_loop.inner import Inner
 from distsgd.own_loop.layout import Layout, Processes, Solo
@@ -84,7 +83,10 @@ class DistributedOptimizer(Optimizer):
         private = wrappers.ignored_by_ddp(model, *ddps)
         named = checks.trained_parameters(self.optimizers, model, private)
         first, *_ = parameters = [*named.values()]
-        place = None if elastic in (False, None) else Place(elastic, rank, workers, detection_s, timeout_s)
+        place = None
+        if elastic not in (False, None):
+            given = None if worker in (None, "gpu") else _layout(worker, first, timeout_s)
+            place = Place(elastic, rank, workers, detection_s, timeout_s, given if given and given.inside else None)
         for key, value in {"rank": rank, "workers": workers, "detection_s": detection_s}.items():
             require(place or value is None, key, value, "only works with elastic=True")
         layout = place or _layout(worker, first, timeout_s)
@@ -113,17 +115,16 @@ class DistributedOptimizer(Optimizer):
             stay_inside = None if built.shares_gradients else layout.row
             inner = Inner(self.optimizers, flat, built.steps_in_place, behaviours, stay_inside)
             self._membership: ElasticLoop | None = None
-            if place:
-                stepper = TeamStepper(built, TeamWorker(place, inner, built, steps_per_epoch, seed), ddps)
-                same |= elastic_checks.not_handed_over(flat, self.optimizers) | {"workers": place.workers}
-                self._stepper: Stepper = stepper
-                self._membership = ElasticLoop(stepper, place, same)
-            else:
+            if not place:
                 is_stale = checks.copy_first_model(flat, layout) and any(layout.gather(has_copy))
                 problem = "differs between ranks, and the optimizer has already copied each rank's weights"
                 require(not is_stale, "model", ..., problem, "build the model with the same seed on all ranks")
-                self._stepper = Stepper(built, LoopWorker(layout, inner, built, steps_per_epoch, seed), ddps)
+            self._stepper = Stepper(built, LoopWorker(layout, inner, built, steps_per_epoch, seed), ddps)
             on_error.callback(self._stepper.close)
+            if place:
+                same |= elastic_checks.not_handed_over(flat, self.optimizers) | {"workers": place.workers}
+                same["worker"] = f"{place.local.size} {'shards' if place.local.is_sharded else 'processes'}"
+                self._membership = ElasticLoop(self._stepper, place, same)
             self._steps = Steps(self._stepper, is_audited=place is None)
             self._stepper.prepare(Boundary())
             on_error.pop_all()

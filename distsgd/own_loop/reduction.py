@@ -13,8 +13,11 @@ from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.algorithms.worker import Group
 from distsgd.core.accounting import all_reduce_bytes
+from distsgd.core.elastic.buckets import SurvivingBuckets
+from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.real.exchange import wait_for
 from distsgd.core.real.wire import Wire
+from distsgd.core.real.worker import OWN_BUFFERS
 from distsgd.core.torch_shortcuts import after_backward, running_node, version
 from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.buffers import SharedBuffers
@@ -23,7 +26,6 @@ from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.uneven import Event
 from distsgd.own_loop.watch import Watch
 from distsgd.own_loop.wrappers import Parameters, Wrappers
-from distsgd.runner.runtimes.real.processes import OWN_BUFFERS
 
 INTERRUPTED = (
     "an exception interrupted a backward pass while its gradients were being averaged; "
@@ -116,13 +118,13 @@ class Reduction:
     Among the same processes, it does the rest of what the script's DDP wrappers did before they were switched off.
     """
 
-    replaces_ddp = True
-
     def __init__(
         self, parameters: Sequence[Tensor], layout: Layout, wire: Wire, watch: Watch, wrappers: Wrappers
     ) -> None:
         self.parameters, self.layout, self.wire, self.watch = parameters, layout, wire, watch
         self.wrappers, self._own = wrappers, parameters
+        self.replaces_ddp = not layout.is_elastic  # that needs a process group of all workers
+        self.transport: ElasticTransport | None = None  # with elastic, it takes the means over workers
         self.sharded = is_sharded(parameters[0])
         self.nbytes = sum(local(parameter).nbytes for parameter in parameters) // layout.per_worker
         self.accumulates = False  # inside `no_sync()`
@@ -131,7 +133,7 @@ class Reduction:
         self.first_order: list[int] = []  # DDP arranges its buckets by the order of the first gradients
         self.ranks: list[int] = []
         self._workers: tuple[int, ...] = ()
-        self._reducer: Reducer | None = None
+        self._reducer: Reducer | SurvivingBuckets | None = None
         self._hooks: list[Any] = []
         self._ready: dict[int, None] | None = None  # the parameters with a gradient, while a reduction is running
         self._mean: tuple[Tensor | None, int] = None, 0  # one averaged gradient, and its version
@@ -167,7 +169,9 @@ class Reduction:
         if self._workers and (not is_same or (self._reducer is None and self._is_needed)):
             self._prepare(self._workers)
 
-    def _new_reducer(self) -> Reducer:
+    def _new_reducer(self) -> Reducer | SurvivingBuckets:
+        if self.transport is not None and self.averages_workers:
+            return SurvivingBuckets(self.parameters, self.transport, Group(self._workers), ahead=1, local=local)
         processes = self.layout.group_of(self.ranks)
         with torch.enable_grad():
             return Shards(processes) if self.sharded else Buckets(self.parameters, processes)
@@ -253,7 +257,8 @@ class Reduction:
             self.wire.timed(lambda: reducer.end(missing))
             if unused and self.replaces_ddp:
                 self._leave_without_gradient(unused)
-        self._count_bytes()
+        if self.transport is None:  # it counts its own bytes
+            self.wire.breakdown.bytes_sent += all_reduce_bytes(self.nbytes, len(self._workers))
         self.first_order = self.first_order or [*ready]
         self._ready, self.is_done, self.means = None, True, self.means + 1
         self._mean = (mean := self.parameters[0].grad), version(mean)
@@ -264,9 +269,6 @@ class Reduction:
         self.wire.timed(lambda: dist.all_reduce(votes, dist.ReduceOp.MIN, self.layout.group_of(self.ranks)))
         for parameter in compress(self.parameters, votes.tolist()):
             parameter.grad = None
-
-    def _count_bytes(self) -> None:
-        self.wire.breakdown.bytes_sent += all_reduce_bytes(self.nbytes, len(self._workers))
 
     def check_backward_ended(self) -> None:
         if self._ready is not None:

@@ -81,7 +81,10 @@ def _notice_saving(module: nn.Module, *_: object) -> None:
 class Stepper:
     def __init__(self, method: Method, worker: LoopWorker, wrappers: Sequence[Any] | None = None) -> None:
         self.method, self.worker, self.inner, self.flat = method, worker, worker.inner, worker.inner.flat
-        self.watch, self.reduction = self._connect(Wrappers(self.flat.parameters, worker.mesh.row, wrappers))
+        layout = worker.mesh
+        self.watch = NoWatch() if isinstance(layout, Solo) or layout.is_elastic else Watch(layout, method.synchronous)
+        around = Wrappers(self.flat.parameters, layout.row, wrappers)
+        self.reduction = Reduction(self.flat.parameters, layout, worker.wire, self.watch, around)
         self.turn: Any = contextlib.nullcontext() if worker.post is None else worker.post.turn.lock
         self.iterate: Vector | None = None  # the model that the method wants evaluated
         self.request: Backward | None = None
@@ -91,6 +94,7 @@ class Stepper:
         self._boundary: Boundary | None = Boundary()
         self._vectors: list[tuple[Tensor, int]] = []
         self._descents = self._sent = self._sent_early = 0
+        self.exchanges = self.means = 0  # the worker's counts at the boundary
         self._has_warned = False
         self.has_told_of_saving = worker.mesh.rank != 0
         self.differing: set[str] = set()  # the entries of the `state_dict` that were reported to differ
@@ -103,10 +107,6 @@ class Stepper:
             self.flat.parameters[0].register_post_accumulate_grad_hook(self._on_last_gradient),
         ]
         STEPPERS.add(self)
-
-    def _connect(self, wrappers: Wrappers) -> tuple[Watch, Reduction]:
-        watch = NoWatch() if isinstance(self.worker.mesh, Solo) else Watch(self.worker.mesh, self.method.synchronous)
-        return watch, Reduction(self.flat.parameters, self.worker.mesh, self.worker.wire, watch, wrappers)
 
     @property
     def was_loaded(self) -> bool:
@@ -146,8 +146,8 @@ class Stepper:
         self.worker.nans.report(self.worker.mesh.gather(self.worker.nans.onset))
 
     def prepare(self, boundary: Boundary) -> None:
-        """Get ready for the next gradient. An asynchronous method can start only once, so it waits for `step`."""
-        if self.method.synchronous:
+        """Get ready for the next gradient. An asynchronous method waits for `step`, an elastic one until it joins."""
+        if self.method.synchronous and not self.worker.mesh.is_elastic:
             self.start(boundary)
         else:
             self._boundary, self.worker.step, self.before_loading = boundary, boundary.steps, None
@@ -226,6 +226,7 @@ class Stepper:
     def _mark_boundary(self) -> None:
         self._vectors, self._descents, worker = [], self.inner.descents, self.worker
         worker.knows_lr, self._sent = False, worker.breakdown.bytes_sent
+        self.exchanges, self.means = worker.exchanges, worker.means
         state = worker.state if self.method.synchronous else None  # other workers change it at any time
         state, left_out = _without_copying_vectors((state, worker.error_feedback), self._vectors)
         self._boundary = Boundary(state, left_out, worker.step)
@@ -272,7 +273,9 @@ class Stepper:
         for hook in self._hooks:
             hook.remove()
         self.reduction.close()
-        if drain and (self.method.synchronous or self.worker.is_over):
+        if self.worker.mesh.is_elastic:
+            self.worker.close()
+        elif drain and (self.method.synchronous or self.worker.is_over):
             with contextlib.suppress(RuntimeError, ValueError):  # the other processes or the groups may be gone
                 self.worker.drain()
                 self.worker.close()

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import torch.distributed as dist
 
 from distsgd.core.real.store import default_store
-from distsgd.errors import DistsgdError, LoopError
+from distsgd.errors import DistsgdError, LoopError, RunFailedError
 from distsgd.own_loop.layout import Layout
 
 BEAT_S = 1.0
@@ -150,7 +150,7 @@ class Watch:
 
 
 class NoWatch(Watch):
-    """Publishes nothing and waits for nobody. It is for processes without a process group."""
+    """Publishes nothing and waits for nobody. It is for one process alone, and for elastic workers."""
 
     def __init__(self) -> None:
         self.done, self.synchronous = 0, False
@@ -159,7 +159,8 @@ class NoWatch(Watch):
         pass
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        pass
+        if isinstance(error, RunFailedError):
+            raise LoopError(str(error)) from error
 
     def close(self, tell_others: bool) -> None:
         pass

@@ -1,8 +1,8 @@
-"""The worker of `run-experiment`, except that its gradients come from the user's loop."""
+"""The worker whose gradients come from the user's loop."""
 
 import sys
 import threading
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, TypeVar, cast
 
 import torch
@@ -11,10 +11,11 @@ from torch import Tensor
 
 from distsgd.algorithms.worker import Group, Handle, Payload, Vector
 from distsgd.core.clock import clock_for
-from distsgd.core.handles import Composed, Ready
+from distsgd.core.handles import Composed, Ready, then
 from distsgd.core.real.driver import Request, drive
 from distsgd.core.real.exchange import Exchange, wait_for
-from distsgd.core.real.wire import Wire
+from distsgd.core.real.transport import MeanRequest
+from distsgd.core.real.worker import GradientRequest, RealWorker
 from distsgd.core.serialization import instances_in
 from distsgd.core.vectors import as_it_is
 from distsgd.errors import ConfigError, LoopError
@@ -22,10 +23,9 @@ from distsgd.own_loop.inner import Inner
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.method import Method
 from distsgd.own_loop.nans import Cause, Nans
-from distsgd.runner.runtimes.real.processes import GradientRequest, MeanRequest, ProcessWorker
+from distsgd.own_loop.peers import AllPeers, Peers
 
 S = TypeVar("S")
-Checksums = dict[str, tuple[int, int]]  # of each tensor's shape and content, by name
 
 
 class Backward(GradientRequest):
@@ -44,21 +44,7 @@ def _not_yet() -> Vector:
     raise LoopError("the method's state holds a gradient that it has not awaited, so the state cannot be saved")
 
 
-async def _then(handle: Handle[Vector], change: Callable[[Vector], Vector]) -> Vector:
-    return change(await handle)
-
-
-class OuterWire(Wire):
-    """Counts only the bytes that go to other workers."""
-
-    def gathered(self, share: Tensor, length: int) -> Vector:
-        sent = self.breakdown.bytes_sent
-        whole = super().gathered(share, length)
-        self.breakdown.bytes_sent = sent
-        return whole
-
-
-class LoopWorker(ProcessWorker):
+class LoopWorker(RealWorker):
     mesh: Layout
 
     def __init__(self, layout: Layout, inner: Inner, method: Method, steps_per_epoch: int | None, seed: int) -> None:
@@ -67,18 +53,20 @@ class LoopWorker(ProcessWorker):
         clock = clock_for(inner.flat.device)
         super().__init__(
             layout,
-            problem=cast("Any", inner.flat),
-            batches=cast("Any", None),
+            problem=inner.flat,
             draws=sys.maxsize,
-            optimizer=cast("Any", inner),
+            optimizer=inner,
             graph=method.graph,
             clock=clock,
+            per_node=1,
             per_epoch=steps_per_epoch or 0,
             seed=seed,
+            batch_queue=None,
             asynchronous=not method.synchronous,
             timeout_s=layout.timeout.total_seconds(),
         )
-        self.wire, self.inner, self.name = OuterWire(layout, clock, self.breakdown), inner, method.name
+        self.inner, self.name, self.wire.counts_inside = inner, method.name, False
+        self.peers: Peers = AllPeers(layout)
         self.compress(method.compression, method.algorithm)
         self.resumed: Any = None  # the state that the method gets when it starts
         self.given_loss: Tensor | float | None = None
@@ -87,7 +75,8 @@ class LoopWorker(ProcessWorker):
         self.guessed_lr: float | None = None  # what the method was told at another time
         self.nans = Nans(inner.flat, layout.rank)
         self.met_at = 0  # the last step with a mean of the whole model over all workers
-        self._exchanges: list[Exchange] = []
+        self.means = 0  # that the method has begun
+        self._exchanges: list[Request[dict[int, Payload]]] = []
         self._means: list[dist.Work] = []
 
     def restore(self, state: S) -> S:
@@ -147,7 +136,7 @@ class LoopWorker(ProcessWorker):
 
     def exchange(
         self, outgoing: Mapping[int, Payload], incoming: Collection[int], like: Payload | None = None
-    ) -> Exchange:
+    ) -> Request[dict[int, Payload]]:
         self._before_sending()
         self._exchanges.append(super().exchange(outgoing, incoming, like))
         return self._exchanges[-1]
@@ -164,7 +153,7 @@ class LoopWorker(ProcessWorker):
 
     def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
         """With 16-bit weights, a sum would round away small changes. So this sends the change, and returns float32."""
-        home = self.inner.flat.home
+        home, self.means = self.inner.flat.home, self.means + 1
         self._before_sending()
         if len(group.ranks) == self.size and x.numel() == home.numel():
             self.met_at = self.step
@@ -172,16 +161,16 @@ class LoopWorker(ProcessWorker):
             return super().all_reduce(x, group, since, of)
         if since is None:  # nothing to subtract, so the sum needs the digits
             mean = super().all_reduce(x.float(), group)
-            return Composed(_then(mean, lambda whole: whole.to(x.dtype)), mean)
+            return then(mean, lambda whole: whole.to(x.dtype))
         start = as_it_is(since) if isinstance(since, Tensor) else x.new_tensor(since, dtype=torch.float32)
         mean = super().all_reduce(x.to(home.dtype) - start.to(home.dtype), group, 0.0, of)
-        return Composed(_then(mean, lambda change: change.float().add_(start)), mean)
+        return then(mean, lambda change: change.float().add_(start))
 
     def mean_of(self, x: Vector, group: Group) -> Any:
         if self.mesh.ranks == 1:
             return Ready(x.clone())
         request = super().mean_of(x, group)
-        self._means += request.works
+        self._means += request.works if isinstance(request, MeanRequest) else []
         return request
 
     def wait_for(self, request: Request[S]) -> S:
@@ -192,27 +181,10 @@ class LoopWorker(ProcessWorker):
             torch.cuda.current_stream(self.inner.flat.device).synchronize()
         return value
 
-    def uncounted_mean(self, x: Tensor, of_processes: bool = False) -> Tensor:
-        """Return the mean over all workers, or over all their processes. It does not count as training."""
-        group = self.mesh.group_of(range(self.mesh.ranks)) if of_processes else self.mesh.across(self.everyone)
-        total = x.to(torch.promote_types(x.dtype, torch.float32), copy=True)
-        dist.all_reduce(total, group=group)
-        return total.div_(group.size())
-
-    def of_first(self, x: Tensor, of_processes: bool) -> Tensor:
-        """Return the x of the first worker, or of the first of all processes."""
-        ranks = range(self.mesh.ranks) if of_processes else [*map(self.mesh.peer, self.everyone.ranks)]
-        return self.mesh.broadcast(x.view(torch.uint8), ranks[0], self.mesh.group_of(ranks)).view(x.dtype)
-
-    def tables(self, own: Checksums) -> dict[int, Checksums]:
-        """Return the checksums of each process, by rank."""
-        return dict(enumerate(self.mesh.gather(own)))
-
     def drain(self) -> None:
         """Complete all messages in flight. Other workers may still need them, even if this one stops."""
         wait_for(self._means)
-        while self.outbox:
-            wait_for(self.outbox.popleft())
+        self.transport.drain()
         for handle in (*self._exchanges, *instances_in(self.state, Composed)):
             drive(handle)
         self._exchanges, self._means = [], []

@@ -5,10 +5,13 @@ mini-batches, and its state is ignored. It still votes, which stands in for a se
 
 A worker leaves between two gradients and rejoins after a step with a mean over all workers. It then receives all
 vectors of another worker in one message. It resets its local optimizer, unless the method `shares_optimizer`.
+
+A mean in the background cannot wait for a vote. So absent workers send zeros, and the result is scaled up afterwards.
 """
 
 import itertools
-from collections.abc import AsyncGenerator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, cast
 
 import torch
@@ -16,11 +19,13 @@ from torch import Tensor
 
 from distsgd.algorithms.worker import Algorithm, Group, Handle, Vector, Worker
 from distsgd.core.handles import Composed
-from distsgd.core.member import Member
+from distsgd.core.member import MEMBERS, Member
 from distsgd.core.serialization import instances_in
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.runtimes.gradients import StandIn
+
+MOST_ROUNDS = 16  # in which a compressed mean sends to every other member
 
 
 class Attendance:
@@ -29,6 +34,8 @@ class Attendance:
     def __init__(self, worker: Member, absences: Sequence[Sequence[tuple[float, float]]]) -> None:
         self._member, self._worker, self._absences = worker, cast("Worker", worker), absences
         self._returning: tuple[int, list[int]] | None = None  # who sends its state, and to which ranks
+        self._back_since: dict[int, int] = {}  # the step at which each worker last got a state
+        worker.may_lose_workers = True
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._member, name)
@@ -46,24 +53,57 @@ class Attendance:
         return Composed(self._gradient(x, mean_over))
 
     def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
-        return Composed(self._mean(as_it_is(x), group))
+        if since is None or not self._member.overlaps_means:
+            return Composed(self._mean(as_it_is(x), group, since, of))
+        vote, finish = self._vote(group), self._start_with_zeros(x, group, since, of)
+
+        async def mean() -> Vector:
+            return await finish(await vote)
+
+        return Composed(mean())
 
     async def _gradient(self, x: Vector, group: Group | None) -> Vector:
         present = None if group is None else await self._vote(group, ahead=1)
-        if self._is_away() if present is None else self._member.rank not in present.ranks:  # its vote is binding
-            self._member.next_batch()
-            return torch.zeros_like(x)
-        return await self._worker.gradient(x, mean_over=present)
+        with self._counting_exchanges():
+            if self._is_away() if present is None else self._member.rank not in present.ranks:  # its vote is binding
+                self._member.next_batch()
+                return torch.zeros_like(x)
+            return await self._worker.gradient(x, mean_over=present)
 
-    async def _mean(self, x: Vector, group: Group) -> Vector:
+    async def _mean(self, x: Vector, group: Group, since: Vector | float | None, of: str) -> Vector:
         present = await self._vote(group)
-        if group != self._member.everyone and present != group:  # only all workers together can form a new group
-            share = torch.zeros_like(x) if self._member.is_away else x
-            total = await self._worker.all_reduce(share, group) * len(group.ranks)
-            return torch.clone(x) if self._member.is_away else total / len(present.ranks)
-        if self._member.is_away or len(present.ranks) == 1:
-            return torch.clone(x)
-        return await self._worker.all_reduce(x, present)
+        with self._counting_exchanges():
+            if group != self._member.everyone and present != group:  # only all workers together can form a new group
+                finish = self._start_with_zeros(x, group, since, of)
+                mean = await finish(present if present.ranks else group)
+                return torch.clone(x) if self._member.is_away else mean
+            if self._member.is_away or len(present.ranks) == 1:
+                return torch.clone(x)
+            return await self._worker.all_reduce(x, present, since, of)
+
+    def _start_with_zeros(
+        self, x: Vector, group: Group, since: Vector | float | None, of: str
+    ) -> Callable[[Group], Awaitable[Vector]]:
+        """Start a mean to which absent workers add nothing. Return a function that completes it for those present."""
+        since = None if self._member.compression is None else since
+        own = x if since is None else x - since
+        own = torch.zeros_like(x) if self._member.is_away else own
+        started = self._worker.all_reduce(own, group, None if since is None else 0.0, of)
+
+        async def finish(present: Group) -> Vector:
+            mean = await started
+            mean = mean if present == group else mean * len(group.ranks) / len(present.ranks)
+            return mean if since is None else since + mean
+
+        return finish
+
+    @contextmanager
+    def _counting_exchanges(self) -> Iterator[None]:
+        """Keep the numbers of exchanges equal on all workers, although only some take part in a compressed mean."""
+        member, before = self._member, self._member.exchanges
+        yield
+        if member.compression is not None and not member.overlaps_means:
+            member.exchanges = before + MOST_ROUNDS * member.size
 
     def _is_away(self) -> bool:
         """Return whether this worker is absent, or is back but has not received the current state yet."""
@@ -74,13 +114,16 @@ class Attendance:
         now = self._member.clock.now()
         return any(since_s <= now < until_s for since_s, until_s in self._absences[rank])
 
-    async def _vote(self, group: Group, ahead: int = 0) -> Group:
-        """Return the members of a group that are present. All must call this, `ahead` steps before the mean."""
+    def _vote(self, group: Group, ahead: int = 0) -> Awaitable[Group]:
+        """Start a vote on which members of a group are present. All must call this, `ahead` steps before the mean."""
         votes = torch.zeros(2, len(group.ranks))
         if not self._is_away():  # an absent worker runs ahead, so it votes too early to know who is back
             votes[0, group.ranks.index(self._member.rank)] = 1
             votes[1] = torch.tensor([not self._is_gone(rank) for rank in group.ranks])
-        present, expected = (await self._worker.all_reduce(votes.flatten(), group)).view(2, -1) > 0
+        return Composed(self._count(self._worker.all_reduce(votes.flatten(), group), group, self._member.step + ahead))
+
+    async def _count(self, votes: Handle[Vector], group: Group, step: int) -> Group:
+        present, expected = (await votes).view(2, -1) > 0
         ranks, back = (list(itertools.compress(group.ranks, which)) for which in (present, expected & ~present))
         if group == self._member.everyone:
             if not ranks:
@@ -88,14 +131,17 @@ class Attendance:
                     f"all {self._member.size} workers have been away since they last met, "
                     f"{self._member.clock.now():.6g} s after the start, so none is up to date; see failures.plan"
                 )
-            self._returning = ranks[0], back
-            self._member.missed.count(self._member.step + ahead, [rank for rank in group.ranks if rank not in ranks])
+            self._returning = ranks[0], [rank for rank in back if self._back_since.get(rank, -1) < step]
+            self._member.missed.count(step, [rank for rank in group.ranks if rank not in ranks])
             self._member.meet(Group(tuple(ranks)))
         return Group(tuple(ranks))
 
     async def _hand_over(self, source: int, back: list[int], with_optimizer: bool) -> None:
         """Send the vectors of the algorithm's state and the network's statistics to the returning workers."""
         rank, buffers = self._member.rank, self._member.buffers()
+        self._back_since |= dict.fromkeys(back, self._member.step)
+        for memory in self._member.error_feedback.values():
+            memory.pop(MEMBERS, None)
         if rank != source and rank not in back:
             await self._worker.exchange({}, [], like=())  # keeps the exchange numbers equal on all workers
             return
@@ -113,6 +159,7 @@ class Attendance:
             self._member.set_buffers(buffers)
         if not with_optimizer:
             self._member.forget()
+        self._member.error_feedback.clear()
         self._member.come_back()
 
 

@@ -109,7 +109,7 @@ def assemble(
     if config.launcher.emulated:
         own_bytes = whole_bytes(config, problem, algorithm, compression)
         modelled, absences = _modelled(config, mesh.worker, problem, own_bytes, clock), make.absences(config)
-        absences = absences if kind is ProcessWorker else None
+        absences = None if config.is_elastic else absences
     batch_queue = SharedBatchQueue(iterations(config, per_epoch) * mesh.workers) if shared else None
     worker = kind(
         mesh,

@@ -3,22 +3,22 @@
 import contextlib
 import os
 from collections.abc import Iterator
-from dataclasses import asdict
+from datetime import timedelta
 from pathlib import Path
-from typing import Any, cast
 
 import torch
 import torch.distributed as dist
-from torch import Tensor
-from torch.utils._pytree import tree_map_only
 
+from distsgd.core.elastic import snapshot
 from distsgd.core.elastic.joining import State, admit, join
+from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.elastic.membership import ExcludedError, Membership, PeerSettings
+from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.rendezvous import Rendezvous
-from distsgd.core.elastic.sums import Sum, name_of
-from distsgd.core.missed import Missed
+from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.real import interfaces
-from distsgd.core.serialization import decode, encode
+from distsgd.core.real.mesh import Mesh
+from distsgd.core.serialization import encode
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import HaltedError
 from distsgd.runner.machine.halting import SIGNALS
@@ -28,43 +28,46 @@ from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row, RowWriter, read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runtimes.attendance import shares_optimizer
-from distsgd.runner.runtimes.elastic.worker import Alone, ElasticWorker
-from distsgd.runner.runtimes.virtual.failure_injection import copied
 from distsgd.runner.schema import Config
 from distsgd.runner.training.checkpointing import count_attempt
 from distsgd.runner.training.components import assemble
-from distsgd.runner.training.elastic_evaluation import evaluate, table_of
+from distsgd.runner.training.evaluation import Evaluator
 from distsgd.runner.training.recording import Journal, Recorder
 from distsgd.runner.training.summary import gpu_of, summarise
 
 
 def train_elastically(config: Config, folder: Path, device: torch.device, rank: int) -> None:
-    """Take part in the run until it has finished. A worker that the others have excluded joins again."""
-    run = RunFolder(folder)
-    seat = PeerSettings(
-        Rendezvous(folder), rank, config.workers, _address(config), config.detection_s, config.launcher.timeout_s
-    )
+    """Take part in the run as the process `rank`, until it has finished. An excluded worker joins again."""
+    run, host = RunFolder(folder), _address(config)
 
     def is_over() -> bool:
-        if SIGNALS.number is not None:
-            raise HaltedError(0, SIGNALS.number)
-        return run.summary_file.exists()
+        return SIGNALS.number is not None or run.summary_file.exists()
 
-    with _own_group():
-        while not is_over():
-            life = Incarnation(config, run, device, rank)  # built first, so that the others never wait for it
-            with contextlib.closing(life), contextlib.suppress(ExcludedError):
-                if joined := join(seat, lambda: (checkpoints.newest(folder) or {}).get("step"), is_over):
+    with _local_group(config, rank) as local:
+        times = config.detection_s, config.launcher.timeout_s
+        settings = PeerSettings(Rendezvous(folder), rank // local.size, config.workers, host, *times, local)
+        while not local.of_first(is_over()):
+            incarnation = Incarnation(config, run, device, rank)  # built first, so that the others never wait for it
+            with contextlib.closing(incarnation), contextlib.suppress(ExcludedError):
+                if joined := join(settings, lambda: (checkpoints.newest(folder) or {}).get("step"), is_over):
                     with contextlib.closing(joined[0]):
-                        life.live(*joined)
+                        incarnation.live(*joined)
+        if (number := local.of_first(SIGNALS.number)) is not None:
+            raise HaltedError(0, number)
 
 
 @contextlib.contextmanager
-def _own_group() -> Iterator[None]:
-    """Give DDP a process group that holds only this process."""
+def _local_group(config: Config, rank: int) -> Iterator[LocalGroup]:
+    """Make the processes of this worker torch's default group. The supervisor names the file in which they meet."""
+    if (size := config.gpus_per_worker) == 1:
+        yield LocalGroup()
+        return
     os.environ["GLOO_SOCKET_IFNAME"] = interfaces.LOOPBACK
-    dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)  # type: ignore[attr-defined]
-    yield
+    backend = "gloo" if config.backend == "gloo" else "cpu:gloo,cuda:nccl"
+    address, timeout = Path(os.environ["DISTSGD_WORKER_STORE"]), timedelta(seconds=config.launcher.timeout_s)
+    store = dist.FileStore(str(address), size)  # type: ignore[attr-defined]
+    dist.init_process_group(backend, store=store, rank=rank % size, world_size=size, timeout=timeout)
+    yield LocalGroup(dist.group.WORLD)
     dist.destroy_process_group()
 
 
@@ -82,10 +85,12 @@ class Incarnation:
 
     def __init__(self, config: Config, run: RunFolder, device: torch.device, rank: int) -> None:
         self.config, self.run = config, run
-        self.parts = parts = assemble(config, device, Alone(rank, config.workers), ElasticWorker)
-        self.worker, self.is_gossip = cast("ElasticWorker", parts.worker), config.gossips
+        mesh = Mesh(config.gpus_per_worker, str(config.backend), place=(rank, config.ranks))
+        self.parts = parts = assemble(config, device, mesh)
+        self.worker = parts.worker
         self.steps = EvaluationSteps.of(config.evaluation.every, parts.iterations_per_epoch, config.epochs)
         self.calibration = parts.dataset.batches(parts.sampler, rank, config.seed)
+        self.evaluator = Evaluator(mesh, parts.problem, parts.dataset, self.calibration, config.evaluation)
         self.journal = Journal(run.path, rank, goes_on=True)
         self.recorder = Recorder(self.journal, config, self.worker, parts.iterations_per_epoch, "wall")
         self.x, self.saved_at, self.is_donor = parts.problem.x0, 0, False
@@ -96,26 +101,30 @@ class Incarnation:
 
     @property
     def leads(self) -> bool:
-        """Whether this is the first worker that is present. It writes what the run has only once."""
-        return min(self.worker.team.current().members) == self.worker.rank
+        """Whether this is the first worker that is present. All its processes must ask together."""
+        return self.local.all(self.membership.leads)
 
     def live(self, team: Membership, start: State | int) -> None:
-        worker = self.worker
-        worker.enter(team)
-        if isinstance(start, int):
-            count_attempt(self.run.path, gpu_of(self.config), team.current().members.values())
+        worker, self.membership, self.local = self.worker, team, team.local
+        self.transport = ElasticTransport(worker, team)
+        self.peers = self.evaluator.peers = PresentPeers(self.transport)
+        if isinstance(start, int) and self.local.rank == 0:
+            count_attempt(self.run.path, gpu_of(self.config), team.view.members.values())
         if not isinstance(start, int):
             self._adopt(start)
         elif start:
             self._resume(start)
         else:
-            worker.sums.of(torch.zeros(1), worker.everyone.ranks, 0)  # all clocks start together
+            self.peers.processes()  # all clocks start together
             self.parts.clock.restart()
         whence = f", with the state of {'a checkpoint' if isinstance(start, int) else 'a living worker'}" * bool(start)
         print(f"worker {worker.rank} begins at step {worker.step}{whence}", flush=True)
         if not isinstance(start, int):
             start.clear()  # the caller would keep its vectors until the run ends
         for x in self.parts.iterates():
+            is_excluded, signal = self.local.largest(not team.is_member, SIGNALS.number or 0)
+            if is_excluded:
+                raise ExcludedError
             self.x, team.step = x, worker.step
             self.recorder.step()
             if worker.step >= self.steps.last:
@@ -123,72 +132,72 @@ class Incarnation:
             elif self.steps.is_due(worker.step) and not self._evaluate():
                 break
             else:
-                self._between_steps()
+                self._between_steps(signal)
         self._finish()
 
     def _evaluate(self) -> bool:
         """Evaluate, and return whether training goes on."""
         self.recorder.catch_up()
         with self.parts.clock.paused():
-            scores = evaluate(self.parts, self.calibration, self.config.evaluation, self.x, last=False)
+            scores = self._scores(last=False)
         if ends_runs(self.config) and has_diverged(scores):
             return False
-        self._record(scores)
+        self._record(scores, self.leads)
         return True
 
-    def _record(self, scores: Row) -> None:
-        if self.leads:
+    def _scores(self, last: bool) -> Row:
+        return self.evaluator.evaluate(self.x, self.parts.centre, last, self.worker.breakdown.bytes_sent)
+
+    def _record(self, scores: Row, leads: bool) -> None:
+        if leads and self.local.rank == 0:
             self.journal.evaluations = RowWriter(self.run.evaluations_file, flush_s=0.0, goes_on=True)
         self.recorder.evaluation(scores)
         if self.journal.evaluations is not None:
             self.journal.evaluations.close()
             self.journal.evaluations = None
 
-    def _between_steps(self) -> None:
-        """After a meeting, this worker's state stands for all. So it can be saved or handed over."""
-        worker, every = self.worker, self.config.checkpoint_every
-        if SIGNALS.number is not None:
-            if self._must_save():
+    def _between_steps(self, signal: int) -> None:
+        """After a mean over all workers, this worker's state stands for all. So it can be saved or handed over."""
+        worker, every, gossips = self.worker, self.config.checkpoint_every, self.config.gossips
+        if signal:
+            if self.local.of_first(self._must_save()):
                 self._save()
-            raise HaltedError(worker.step, SIGNALS.number)
-        has_met, worker.has_met = worker.has_met or self.is_gossip, False
-        if has_met and every is not None and (not self.saved_at or worker.step // every > self.saved_at // every):
+            raise HaltedError(worker.step, signal)
+        stands_for_all, self.transport.has_synchronized = self.transport.has_synchronized or gossips, False
+        if not stands_for_all:
+            return
+        if every is not None and (not self.saved_at or worker.step // every > self.saved_at // every):
             self.saved_at = worker.step  # the first checkpoint comes early, because the run fails without one
             if self.leads:
                 self._save()
-        if has_met:
-            admitted = admit(worker.team, self._state, from_neighbour=self.is_gossip, padding=worker.wire.padding)
-            self.is_donor = bool(admitted)
+        self.is_donor = bool(admit(self.membership, self._state, from_neighbour=gossips, padding=worker.wire.padding))
 
     def _must_save(self) -> bool:
         """Return whether to save before leaving. A living worker of lower rank would save or train on instead."""
-        team = self.worker.team
-        before = [name for rank, name in team.current().members.items() if rank < team.rank]
-        if not self.is_donor and team.hears_anew(before):  # a new leader may not have received its state yet
+        team = self.membership
+        before = [name for rank, name in team.view.members.items() if rank < team.rank]
+        if not team.is_member or (not self.is_donor and team.hears_anew(before)):  # a new leader may lack its state
             return False
         return bool((checkpoints.newest(self.run.path) or {"step": 0})["step"] < self.worker.step)
 
     def _save(self) -> None:
-        folder, step, file = self.run.path, self.worker.step, self.run.evaluations_file
-        checkpoints.begin(folder, step)
-        checkpoints.save(folder, step, 0, self._state() | {"evaluations": file.stat().st_size if file.exists() else 0})
-        checkpoints.complete(folder, step, restarts=self._restarts)
+        folder, step, file, state = self.run.path, self.worker.step, self.run.evaluations_file, self._state()
+        if self.local.all(self.membership.is_member) and self.local.rank == 0:  # or a pending mean has ended alone
+            checkpoints.begin(folder, step)
+            checkpoints.save(folder, step, 0, state | {"evaluations": file.stat().st_size if file.exists() else 0})
+            checkpoints.complete(folder, step, restarts=self._restarts)
 
     @property
     def _restarts(self) -> int:
         return int((read_json(self.run.attempts_file) or {"begun": 1})["begun"]) - 1
 
     def _state(self) -> State:
-        worker, last = self.worker, self.worker.sums.last.get(name_of(self.worker.everyone.ranks))
+        worker = self.worker
         self.recorder.catch_up()
-        return {
-            "state": encode(copied(worker.state)),  # without messages in flight
+        return snapshot.capture(self.transport, self.parts.algorithm, worker.state, worker.step, worker.exchanges) | {
             "x": self.x,
             "optimizer": worker.optimizer.state_dict() if shares_optimizer(self.parts.algorithm) else None,
             "buffers": worker.buffers(),
-            "counters": [worker.step, worker.exchanges],
-            "last_sum": last and tuple(last),  # another member may still ask for it
-            "missed": asdict(worker.missed),
             "split": worker.breakdown.state(),
             "recorder": self.recorder.state(),
             "clock_s": self.parts.clock.now(),
@@ -196,13 +205,13 @@ class Incarnation:
 
     def _resume(self, step: int) -> None:
         saved = checkpoints.load(self.run.path, step, 0, torch.device("cpu"))
-        if self.leads:  # later evaluations belong to steps that are taken again
+        if self.leads and self.local.rank == 0:  # later evaluations belong to steps that are taken again
             kept = saved["journal"]["evaluations"] if "worker" in saved else saved["evaluations"]
             RowWriter(self.run.evaluations_file, kept=kept).close()
         if "worker" not in saved:
             self._adopt(saved)
             return
-        saved = checkpoints.load(self.run.path, step, self.worker.rank, self.parts.problem.device)  # of release 2
+        saved = checkpoints.load(self.run.path, step, self.parts.mesh.rank, self.parts.problem.device)  # of release 2
         self.worker.load(saved["worker"])
         self.recorder.load(saved["recorder"])
         self.parts.clock.restart(saved["clock_s"])
@@ -210,16 +219,9 @@ class Incarnation:
 
     def _adopt(self, saved: State) -> None:
         """Continue from another worker's state, at its place in the schedule."""
-        worker, device = self.worker, self.parts.problem.device
-        state, self.x = tree_map_only(Tensor, lambda x: x.to(device, copy=True), (saved["state"], saved["x"]))
-        worker.state = decode(state)
-        if self.is_gossip:
-            cast("Any", self.parts.algorithm).replace(worker.state, as_it_is(self.x))
-        worker.step, worker.exchanges = saved["counters"]
-        worker.team.exchanges, self.saved_at = worker.exchanges, worker.step
-        worker.saved, worker.missed = {"state": encode(worker.state)}, Missed(**saved["missed"])
-        if saved["last_sum"]:
-            worker.sums.remember(name_of(worker.everyone.ranks), Sum(*saved["last_sum"]))
+        worker, self.x = self.worker, saved["x"].to(self.parts.problem.device, copy=True)
+        worker.state = snapshot.restore(self.transport, self.parts.algorithm, saved, self.x)
+        worker.saved, self.saved_at = {"state": encode(worker.state)}, worker.step
         worker.set_buffers(saved["buffers"])
         if saved["optimizer"] is None:
             worker.optimizer.begin_again(worker.step)
@@ -230,30 +232,33 @@ class Incarnation:
         self.parts.clock.restart(saved["clock_s"])
 
     def _finish(self) -> None:
-        worker, parts, team = self.worker, self.parts, self.worker.team
+        worker, parts, team = self.worker, self.parts, self.membership
         self.recorder.catch_up()
         self.recorder.close()
-        final = evaluate(parts, self.calibration, self.config.evaluation, self.x, last=True)
+        final = self._scores(last=True)
         late_s = 0.0 if worker.modelled is None else worker.modelled.late_s
-        table, present = table_of(worker, [*self.recorder.totals(), late_s, worker.missed.time_s])
-        worker.missed.time_s = float(table[present, -1].max())
+        table = torch.stack([*self.peers.table([*self.recorder.totals(), late_s, worker.missed.time_s]).values()])
+        worker.missed.time_s = float(table[:, -1].max())
         self.journal.rows.flush()
-
-        def is_written() -> bool | None:
-            return self.run.summary_file.exists() or (team.refresh() and self.leads) or None
-
-        team.wait(is_written, "the summary")  # stay until then, in case the first worker fails
-        if not self.run.summary_file.exists():
-            self._record(final)
+        if not self.local.all(team.is_member):
+            raise ExcludedError
+        # Stay until the summary is written, in case the first worker fails.
+        must_write = team.must_write(lambda: self.run.summary_file.exists() or not team.is_member, "the summary")
+        if must_write and self.local.rank == 0:
+            self._record(final, leads=True)
             final["batch_norm"] = self.config.evaluation.batch_norm if parts.problem.buffers() else None
-            late = None if worker.modelled is None else float(table[present, -2].mean())
+            late = None if worker.modelled is None else float(table[:, -2].mean())
             more = worker.breakdown.staleness, self._restarts, late, worker.missed.summary(worker.size)
-            summary = summarise(self.config, table[present, :-2], final, parts.iterations_per_epoch, *more)
+            summary = summarise(self.config, table[:, :-2], final, parts.iterations_per_epoch, *more)
             write_json(self.run.path / "absences.json", {"absences": worker.missed.absences})
             write_json(self.run.summary_file, summary)
+        self.local.all(True)  # until then, no process of this worker may leave
 
     def close(self) -> None:
         self.worker.close()
         self.journal.close()
         self.parts.batches.close()
         self.calibration.close()
+
+
+Life = Incarnation  # the released name

@@ -12,6 +12,7 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.real.mesh import Mesh
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.problem import Problem, Score
@@ -22,8 +23,38 @@ RECALIBRATION_BATCHES = 20
 NOT_SCORED = Score(correct=0, loss=0.0, samples=0)
 
 
+class Everyone:
+    """What `PresentPeers` does, in a run that has all its processes. A worker may pretend that it `is_away`."""
+
+    def __init__(self, mesh: Mesh, is_away: bool | None = None) -> None:
+        self.mesh, self.counted = mesh, [*range(mesh.workers)]
+        if is_away is not None:
+            away = gather([is_away], mesh.training)[:: mesh.per_worker, 0].tolist()
+            self.counted = [worker for worker in self.counted if not away[worker]]
+
+    def processes(self) -> list[int]:
+        return [*range(self.mesh.ranks)]
+
+    def table(self, row: list[float]) -> dict[int, Tensor]:
+        return dict(enumerate(gather(row, self.mesh.training)))
+
+    def exact_mean(self, x: Tensor, of_processes: bool = False) -> Tensor:
+        size = self.mesh.per_worker
+        ranks = [worker * size + place for worker in self.counted for place in range(size if of_processes else 1)]
+        return mean_in_order(self._broadcast(x, rank) for rank in ranks)
+
+    def of_first(self, x: Tensor, of_processes: bool) -> Tensor:
+        return self._broadcast(x, self.counted[0] * self.mesh.per_worker)
+
+    def _broadcast(self, x: Tensor, rank: int) -> Tensor:
+        buffer = x.clone() if rank == self.mesh.rank else torch.empty_like(x)
+        return self.mesh.broadcast(buffer, rank, self.mesh.training)
+
+
 class Evaluator:
     """Scores models on real processes. All training processes call each method together and get the same result."""
+
+    peers: PresentPeers | None = None  # set in a run that may lose workers
 
     def __init__(
         self, mesh: Mesh, problem: Problem, dataset: Dataset, batches: Batches, settings: Mapping[str, Any]
@@ -43,20 +74,21 @@ class Evaluator:
     ) -> Row:
         """Score this worker's parameters `x`, their mean over workers, and the `centre`, all of shape (d,).
 
-        A worker that `is_away` is left out. Pass None in runs where workers never leave.
+        A worker that `is_away` is left out. Pass None in runs where workers never pretend to leave.
         """
-        mesh, present = self.mesh, list(range(self.mesh.workers))
-        if is_away is not None:
-            away = gather([is_away], mesh.training)[:: mesh.per_worker, 0].tolist()
-            present = [worker for worker in present if not away[worker]]
-        mean = self.mean_over_workers(x, present)
+        mesh, peers = self.mesh, self.peers or Everyone(self.mesh, is_away)
         own = self._score(x if last or self.own_always else None, mesh.local_rank, mesh.per_worker)
         own_buffers = copied(self.problem.buffers())
-        self._set_mean_buffers(mean.to(x.dtype), present)
-        shared = [self._score(model, mesh.rank, mesh.ranks) for model in (mean.to(x.dtype), centre)]
-        for name, buffer in self.problem.buffers().items():
-            buffer.copy_(own_buffers[name])
-        return fold(gather(partial_scores(x, mean, bytes_sent, own, *shared), mesh.training), mesh.per_worker, present)
+        while True:  # if a worker fails meanwhile, start again without it
+            processes, mean = peers.processes(), peers.exact_mean(x)
+            self._set_mean_buffers(peers, mean.to(x.dtype))
+            place = processes.index(mesh.rank), len(processes)
+            shared = [self._score(model, *place) for model in (mean.to(x.dtype), centre)]
+            for name, buffer in self.problem.buffers().items():
+                buffer.copy_(own_buffers[name])
+            table = peers.table(partial_scores(x, mean, bytes_sent, own, *shared))
+            if [*table] == processes:
+                return fold(torch.stack([*table.values()]), mesh.per_worker, peers.counted)
 
     def _score(self, x: Tensor | None, part: int, parts: int) -> Score:
         if x is None:
@@ -65,25 +97,16 @@ class Evaluator:
 
     def mean_over_workers(self, x: Tensor, there: Sequence[int] | None = None) -> Tensor:
         """Return the float64 mean of `x` over the workers listed in `there`, or over all."""
-        workers = range(self.mesh.workers) if there is None else there
-        return mean_in_order(self._broadcast(x, worker * self.mesh.per_worker) for worker in workers)
+        return Everyone(self.mesh, None if there is None else self.mesh.worker not in there).exact_mean(x)
 
-    def _broadcast(self, x: Tensor, rank: int) -> Tensor:
-        buffer = x.clone() if rank == self.mesh.rank else torch.empty_like(x)
-        return self.mesh.broadcast(buffer, rank, self.mesh.training)
-
-    def _set_mean_buffers(self, mean: Tensor, present: Sequence[int]) -> None:
+    def _set_mean_buffers(self, peers: Everyone | PresentPeers, mean: Tensor) -> None:
         buffers = self.problem.buffers()
         if not buffers:
             return
         if self.batch_norm == "recalibrate":
             self.problem.recalibrate(mean, (self.batches(draw) for draw in range(RECALIBRATION_BATCHES)))
         flat = torch.cat([buffer.reshape(-1) for buffer in buffers.values()])
-        if self.batch_norm == "own":
-            flat = self._broadcast(flat, present[0] * self.mesh.per_worker)
-        else:
-            ranks = [rank for rank in range(self.mesh.ranks) if rank // self.mesh.per_worker in present]
-            flat = mean_in_order(self._broadcast(flat, rank) for rank in ranks).to(flat.dtype)
+        flat = (peers.of_first if self.batch_norm == "own" else peers.exact_mean)(flat, True).to(flat.dtype)
         for buffer, piece in zip(buffers.values(), flat.split([b.numel() for b in buffers.values()]), strict=True):
             buffer.copy_(piece.view_as(buffer))
 

@@ -85,12 +85,22 @@ GO_ON = {
     **dict.fromkeys(("allreduce", "sync_sgd", "sparta", "error_reset"), ()),
     **dict.fromkeys(("streaming_diloco", "eager_diloco"), ("algorithm.period=4",)),
     **dict.fromkeys(("local_sgd", "k_avg", "diloco", "muloco", "slowmo", "bmuf", "qsr"), ("algorithm.period=4",)),
+    **dict.fromkeys(("streaming_diloco", "eager_diloco"), ("algorithm.period=4",)),
+    "error_reset": (),
     "hier_avg": ("algorithm.K1=2", "algorithm.K2=4"),
     "sasgd": ("algorithm.T=4",),
     "hier_sasgd": ("algorithm.T_local=2", "algorithm.T=4"),
     **dict.fromkeys(("post_local_sgd", "allreduce_then_diloco"), SWITCHED_SOON),
 }
 """The methods that continue while workers are absent, with settings for short blocks."""
+COMPRESSED = {
+    f"{option} with {compression}": (f"algorithm={option}", *GO_ON[option], f"compression={compression}")
+    for option, compression in [
+        *(("allreduce", "power_sgd"), ("sync_sgd", "sign"), ("diloco", "top_k"), ("hier_sasgd", "random_k")),
+        *(("streaming_diloco", "int4"), ("eager_diloco", "int8")),
+    ]
+}
+SURVIVORS = {option: (f"algorithm={option}", *typed) for option, typed in GO_ON.items()} | COMPRESSED
 
 
 @cache

@@ -3,7 +3,7 @@
 import pytest
 import torch
 from harness import SMALL, collect, configure, run_processes, simulated
-from methods import CPU, GO_ON
+from methods import CPU, SURVIVORS
 
 from distsgd.runner.runs.files import read_rows
 from distsgd.runner.runtimes.attendance import Attendance
@@ -26,10 +26,10 @@ class ByStep(Attendance):
 
 
 def typed_for(option):
-    return (f"algorithm={option}", *GO_ON[option], "algorithm.worker=gpu")
+    return (*SURVIVORS[option], "algorithm.worker=gpu")
 
 
-@pytest.mark.parametrize("option", GO_ON)
+@pytest.mark.parametrize("option", SURVIVORS)
 def test_where_nobody_leaves_nothing_changes(option):
     typed = (*VIRTUAL, *typed_for(option), "nodes=3", "epochs=1")
     plain, asked = (simulated(Simulation(configure(*typed, *more), CPU), STEPS) for more in ((), (CONTINUE,)))
@@ -52,11 +52,11 @@ def test_both_runtimes_go_on_alike(monkeypatch):
     """The worker that stays agrees bit for bit throughout. The absent worker agrees after it returns."""
     monkeypatch.setattr(simulation, "Attendance", ByStep)
     size = ("nodes=2", "epochs=1", "dataset.train_samples=480")
-    real = run_processes(attended, 2, [configure(*SMALL, *typed, *size) for typed in map(typed_for, GO_ON)])
-    for place, option in enumerate(GO_ON):
+    real = run_processes(attended, 2, [configure(*SMALL, *typed, *size) for typed in map(typed_for, SURVIVORS)])
+    for place, option in enumerate(SURVIVORS):
         virtual = simulated(Simulation(configure(*VIRTUAL, *typed_for(option), *size, CONTINUE), CPU), STEPS)
         assert torch.equal(real[0][place], virtual[0]), option
-        back = 15 + 4 + 1  # at the latest: with the end of the block in which it returns
+        back = 15 + 4 + 1 + 4 * ("eager" in option)  # at the latest: when the mean after its return has ended
         assert torch.equal(real[1][place][back:], virtual[1][back:]), option
         away = real[1][place][10] - real[0][place][10]
         assert away.abs().max() > 0, option

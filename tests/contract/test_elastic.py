@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 import torch.distributed as dist
 from harness import SMALL, configure, run_processes
-from methods import CPU, GO_ON, exact
+from methods import CPU, SURVIVORS, exact
 
 from distsgd.core.elastic import membership as team
 from distsgd.core.elastic.joining import join
@@ -20,7 +20,8 @@ from distsgd.runner.training.train import train
 RING = ("topology=ring",)
 GOSSIP = {"sgp": (), "osgp": (), "dpsgd": RING, "qg_dsgdm": RING, "noloco": ("algorithm.period=4",)}
 BATCH_NORM = ("dataset=synthetic", "dataset.train_samples=96", "dataset.test_samples=9", "dataset.shape=[3,8,8]")
-CASES = {option: (*SMALL, f"algorithm={option}", *typed, "steps=14") for option, typed in (GO_ON | GOSSIP).items()} | {
+METHODS = SURVIVORS | {option: (f"algorithm={option}", *typed) for option, typed in GOSSIP.items()}
+CASES = {name: (*SMALL, *typed, "steps=14") for name, typed in METHODS.items()} | {
     "several buckets": ("algorithm=allreduce", "model.hidden=[1024,512]", "device=cpu", "steps=14"),
     "BatchNorm": ("algorithm=local_sgd", "model=resnet20", *BATCH_NORM, "evaluation.batch_norm=average", "steps=8"),
 }
@@ -35,7 +36,6 @@ def elastically(config, folder, checkpoint=None):
         members, start = join(seat, lambda: checkpoint, lambda: False)
         life.live(members, start)
         dist.barrier()
-        members.close()
 
 
 def both_ways(configs, folder):

@@ -24,6 +24,8 @@ METHODS = {
     "diloco": {"period": 3},
     "hier_avg": {"K1": 2, "K2": 4, "S": 2},
     "allreduce_then_diloco": {"after_steps": 3, "then": {"period": 3}},
+    "streaming_diloco": {"period": 4, "compression": "int4"},
+    "eager_diloco": {"period": 3},
     "sparta": {},
     "sgp": {},
     "osgp": {"merge": "exact"},
@@ -236,9 +238,8 @@ def test_a_rank_cannot_be_taken_twice(tmp_path):
     ("key", "settings"),
     [
         ("elastic", {"method": "adpsgd", "workers": 2}),
-        ("method", {"method": "streaming_diloco"}),
-        ("compression", {"compression": "int8"}),
-        ("worker", {"worker": "node"}),
+        ("elastic", {"method": "choco", "workers": 2}),
+        ("worker", {"worker": "rack"}),
         ("elastic", {"elastic": 3}),
         ("rank", {"rank": 1}),
         ("rank", {"rank": None, "workers": None}),
@@ -250,16 +251,6 @@ def test_a_rank_cannot_be_taken_twice(tmp_path):
 def test_refusals(key, settings, tmp_path):
     with refused(key):
         alone(tmp_path, **settings)
-
-
-@on_ranks(2)
-def test_a_sharded_model_is_refused(tmp_path):
-    from torch.distributed.device_mesh import init_device_mesh
-    from torch.distributed.fsdp import fully_shard
-
-    fully_shard(model := network(), mesh=(mesh := init_device_mesh("cpu", (2,))))
-    with refused("model"):
-        DistributedOptimizer(sgd(model), model, "diloco", elastic=tmp_path, worker=mesh)
 
 
 def test_a_loop_must_use_steps_and_share_its_scheduler_and_scaler(tmp_path):

@@ -36,7 +36,7 @@ def test_at_least_one_worker_must_be_present():
         play(timing(10, 2, "algorithm=allreduce", CONTINUE, plan))
 
 
-@pytest.mark.parametrize("option", ["slowmo_sgp", "gossip_pga", "gradient_tracking", "streaming_diloco"])
+@pytest.mark.parametrize("option", ["slowmo_sgp", "gossip_pga", "gradient_tracking", "choco"])
 def test_methods_that_need_each_worker_are_refused(option):
     with refused("failures.collective", "continue", mentions=option):
         configure(*VIRTUAL, f"algorithm={option}", "nodes=4", CONTINUE)
@@ -66,8 +66,6 @@ def test_a_custom_method_can_declare_that_it_tolerates_absences():
 def test_incompatible_settings_are_refused():
     with refused("failures.return_state", "initial", mentions=CONTINUE):
         configure(*VIRTUAL, "algorithm=allreduce", CONTINUE, "failures.return_state=initial")
-    with refused("failures.collective", "continue", mentions="compression=int8"):
-        configure(*VIRTUAL, "algorithm=allreduce", CONTINUE, "compression=int8")
 
 
 def test_a_returning_worker_rejoins_after_the_next_synchronization():

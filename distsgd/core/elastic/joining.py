@@ -8,7 +8,7 @@ from typing import Any
 import torch
 
 from distsgd.core.elastic.connections import Padding
-from distsgd.core.elastic.membership import ExcludedError, Membership, PeerSettings, named
+from distsgd.core.elastic.membership import Membership, PeerSettings, named
 from distsgd.core.elastic.rendezvous import NO_VIEW
 from distsgd.errors import RunFailedError
 
@@ -28,19 +28,20 @@ def join(
 
     `checkpoint` returns the step of the newest checkpoint. If `is_over` becomes true first, this returns None.
     If no living worker has a state, `are_enough` says whether so many workers may begin without the others.
+    All processes of the worker must call this. The first one decides.
     """
-    signs = _SignsOfLife(seat)
-    while not is_over():
+    signs, local = _SignsOfLife(seat), seat.local
+    while not local.of_first(is_over()):
         team = Membership(seat)
         try:
-            start = _admitted(team, signs, checkpoint, is_over, are_enough)
-            team.has_state = True
-            return team, start
-        except ExcludedError:  # try again with a new name and new connections
-            team.close()
+            start = _first_state(team) if _is_admitted(team, signs, checkpoint, is_over, are_enough) else None
+            if local.all(start is not None):
+                team.has_state = True
+                return team, local.received(start) if isinstance(start, dict) else start or 0
         except BaseException:
             team.close()
             raise
+        team.close()  # try again with a new name and new connections
     return None
 
 
@@ -52,17 +53,20 @@ def admit(
     The first member is responsible, or in gossip the next one in rank. The others need not agree on anything: they
     cannot finish their next mean without this worker, and it has entered the new view by then.
     """
-    view, waiting = team.view, team.waiting()
+    view, local = team.view, team.local
 
     def donor(rank: int) -> int:
         return min(view.members, key=lambda member: (member - rank) % team.seat.size if from_neighbour else member)
 
-    mine = {rank: name for rank, name in waiting.items() if donor(rank) == team.rank}
-    if not mine or view.members.get(team.rank) != team.name:
+    decides = local.rank == 0 and view.members.get(team.rank) == team.name
+    mine = {rank: name for rank, name in team.waiting().items() if donor(rank) == team.rank} if decides else {}
+    if local.all(not mine):
         return []
-    torch.save(state(), file := io.BytesIO())
-    if not team.change(view, view.members | mine, f"{named([*mine])} joined"):
-        return []
+    torch.save(local.to_send(state()), file := io.BytesIO())
+    local.all(True)  # no process has a pending mean any more, which would wait for the new members
+    is_accepted = decides and team.change(view, view.members | mine, f"{named([*mine])} joined")
+    mine = local.of_first(mine if is_accepted else {})
+    team.refresh()
     content = [torch.frombuffer(file.getbuffer(), dtype=torch.uint8)]
     for name in mine.values():
         team.links.send(name, ("state",), [*content, *padding(content)])
@@ -85,24 +89,29 @@ class _SignsOfLife:
         return time.monotonic() - self.changed_s - patience_s
 
 
-def _admitted(
+def _is_admitted(
     team: Membership,
     signs: _SignsOfLife,
     checkpoint: Callable[[], int | None],
     is_over: Callable[[], bool],
     are_enough: Callable[[int], bool],
-) -> State | int:
-    seat, begun_s = team.seat, time.monotonic()
-    connected_s = begun_s
-    while not team.is_member:
+) -> bool:
+    """Wait until this worker is a member. Return False if it must try again with a new name."""
+    seat, begun_s, local = team.seat, time.monotonic(), team.local
+    connected_s, is_in_vain = begun_s, False
+    while not (decided := local.of_first((team.is_member, is_in_vain)))[0]:  # in rounds, so that no wait times out
+        if decided[1]:
+            return False
+        if local.rank > 0:
+            continue
         view, reachable = team.view, team.reachable()
         if team.failure is not None:
             raise team.failure
         may_begin = reachable and signs.dead_for_s(view.members, reachable) > 0  # others may be counting on this name
         if may_begin or {*view.members.values()} <= {*reachable.values()}:
             connected_s = time.monotonic()
-        if is_over() or time.monotonic() - connected_s > 2 * DEAD_AFTER * seat.detection_s:
-            raise ExcludedError
+        if is_in_vain := is_over() or time.monotonic() - connected_s > 2 * DEAD_AFTER * seat.detection_s:
+            continue
         everyone = reachable | {team.rank: team.name}
         for_the_rest_s = seat.detection_s if len(everyone) < seat.size else 0.0
         if view is NO_VIEW:
@@ -120,11 +129,14 @@ def _admitted(
             team.change(view, everyone, f"{named(sorted(everyone))} resumed{f' from step {step}' * bool(step)}", step)
         with team.changed:
             team.changed.wait(team.beat_s)
-    return _first_state(team)
+    return True
 
 
-def _first_state(team: Membership) -> State | int:
-    board, entered = team.seat.board, team.current()
+def _first_state(team: Membership) -> State | int | None:
+    """Return what a new member begins with, or None if it is excluded again or its donor fails."""
+    board, entered = team.seat.board, team.refresh()
+    if entered.members.get(team.rank) != team.name:
+        return None
     while entered.number and (before := board.view(entered.number - 1)).members.get(team.rank) == team.name:
         entered = before
     if entered.start is not None:
@@ -134,11 +146,10 @@ def _first_state(team: Membership) -> State | int:
 
     def arrived() -> Any:
         if ("state",) in donor.inbox:
-            return donor.inbox.pop(("state",))[0]
-        if donor.name not in team.current().members.values() or team.is_silent(donor):
-            raise ExcludedError
-        return None
+            return donor.inbox.pop(("state",))
+        return [] if not {team.name, donor.name} <= {*team.view.members.values()} or team.is_silent(donor) else None
 
-    content = io.BytesIO(team.wait(arrived, "the state of another worker").numpy())
-    state: State = torch.load(content, map_location="cpu", weights_only=True)
+    if not (parts := team.wait(arrived, "the state of another worker")):
+        return None
+    state: State = torch.load(io.BytesIO(parts[0].numpy()), map_location="cpu", weights_only=True)
     return state

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from distsgd.core.elastic.connections import Connections, Key, Peer
+from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.elastic.rendezvous import NO_VIEW, Rendezvous, View
 from distsgd.errors import RunFailedError
 
@@ -30,13 +31,19 @@ class PeerSettings(NamedTuple):
     host: str | None  # the address to listen on; None: all, and the others use this machine's name
     detection_s: float
     timeout_s: float
+    local: LocalGroup = LocalGroup()
 
 
 class Membership:
-    """One life of a worker: its name, its connections and the current view."""
+    """One life of a worker: its name, its connections and the current view.
+
+    Each process of the worker has one, with the same name. It is connected to its counterparts in the other workers,
+    and excludes a whole worker if its counterpart is silent.
+    """
 
     def __init__(self, seat: PeerSettings) -> None:
-        self.seat, self.rank, self.name = seat, seat.rank, uuid.uuid4().hex
+        self.seat, self.rank, self.local = seat, seat.rank, seat.local
+        self.name = seat.local.of_first(uuid.uuid4().hex)
         self.view = NO_VIEW
         self.step = self.exchanges = 0  # the worker sets these
         self.has_state = False  # only a worker with the current state may exclude others
@@ -54,6 +61,17 @@ class Membership:
     @property
     def is_member(self) -> bool:
         return self.view.members.get(self.rank) == self.name
+
+    @property
+    def leads(self) -> bool:
+        """Whether this is the first worker that is present. It writes what the training has only once."""
+        return next(iter(self.view.members.values()), None) == self.name
+
+    def must_write(self, is_written: Callable[[], bool], what: str) -> bool:
+        """Wait until the result is written, or this worker leads and has to write it. All its processes call this."""
+        if self.local.rank == 0:
+            self.wait(lambda: is_written() or (self.refresh() and self.leads) or None, what)
+        return self.local.of_first(not is_written())
 
     def current(self) -> View:
         """Return the view, which includes this worker."""
@@ -124,11 +142,16 @@ class Membership:
             return self.view
 
     def close(self) -> None:
+        if self._is_closed:
+            return
         self._is_closed = True
         self._wake.set()
         self._thread.join()
         self.links.close()
-        if self.seat.board.record(self.rank).get("name") == self.name:
+        with self.changed:
+            self.view = NO_VIEW
+            self.changed.notify_all()
+        if self.local.rank == 0 and self.seat.board.record(self.rank).get("name") == self.name:
             self.seat.board.withdraw(self.rank)
 
     def _received(self, peer: Peer, key: Key, parts: list[Any]) -> None:
@@ -146,8 +169,8 @@ class Membership:
         try:
             while not self._is_closed:
                 if beats % BEATS_PER_RECORD == 0:
-                    address = {"host": self.seat.host or platform.node(), "port": self.links.port}
-                    self.seat.board.announce(self.rank, name=self.name, step=self.step, size=self.seat.size, **address)
+                    own = {"host": self.seat.host or platform.node(), "port": self.links.port, "size": self.seat.size}
+                    self.seat.board.announce(self.rank, self.local.rank, name=self.name, step=self.step, **own)
                 self._connect(self.refresh())
                 self._send_beats()
                 if (overslept_s := time.monotonic() - last_s - 2 * self.beat_s) > 0:  # the others are not to blame
@@ -164,7 +187,7 @@ class Membership:
         for rank in range(self.seat.size):
             name = self._names.get(rank)
             is_known = name is not None and name == view.members.get(rank) and not self.links.peer(name).is_lost
-            if rank != self.rank and not is_known and (record := self.seat.board.record(rank)):
+            if rank != self.rank and not is_known and (record := self.seat.board.record(rank, self.local.rank)):
                 if name not in (None, record["name"], view.members.get(rank)):
                     self.links.drop(self.links.peer(str(name)))
                 self._names[rank] = record["name"]

@@ -1,7 +1,8 @@
 """The files through which the workers of a run with `failures.collective=continue` find each other.
 
-team/worker-00003.json   a record: the worker's name, address and step. The worker rewrites it as long as it lives
-team/view-00000012.json  who takes part. The view with the highest number counts
+team/worker-00003.json     a record: the worker's name, address and step. The worker rewrites it as long as it lives
+team/worker-00003-1.json   the record of its second process, if it has several
+team/view-00000012.json    who takes part. The view with the highest number counts
 
 A worker gets a new name whenever it starts or rejoins. Anyone may propose the next view, and the file system lets only
 one of them create it. So there is no coordinator whose failure could stop the run.
@@ -38,16 +39,17 @@ class Rendezvous:
     def __init__(self, folder: Path) -> None:
         self.path = folder / "team"
 
-    def announce(self, rank: int, **record: Any) -> None:
+    def announce(self, rank: int, local_rank: int = 0, **record: Any) -> None:
         self._create()
         process = {"machine": platform.node(), "pid": os.getpid(), "time": time.time()}
-        write_json(self._record_file(rank), {"rank": rank, **process, **record})
+        write_json(self._record_file(rank, local_rank), {"rank": rank, **process, **record})
 
-    def record(self, rank: int) -> Row:
-        return read_json(self._record_file(rank)) or {}
+    def record(self, rank: int, local_rank: int = 0) -> Row:
+        return read_json(self._record_file(rank, local_rank)) or {}
 
     def withdraw(self, rank: int) -> None:
-        self._record_file(rank).unlink(missing_ok=True)
+        for file in (*self.path.glob(f"worker-{rank:05d}-*.json"), self._record_file(rank, 0)):
+            file.unlink(missing_ok=True)
 
     def newest(self, known: View = NO_VIEW) -> View:
         """Return the current view. Passing an earlier one saves reading it again."""
@@ -97,8 +99,8 @@ class Rendezvous:
         with writing(self.path):
             self.path.mkdir(parents=True, exist_ok=True)
 
-    def _record_file(self, rank: int) -> Path:
-        return self.path / f"worker-{rank:05d}.json"
+    def _record_file(self, rank: int, local_rank: int) -> Path:
+        return self.path / f"worker-{rank:05d}{f'-{local_rank}' * bool(local_rank)}.json"
 
     def _view_file(self, number: int) -> Path:
         return self.path / f"view-{number:08d}.json"

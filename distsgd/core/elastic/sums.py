@@ -14,8 +14,11 @@ from distsgd.core.elastic.connections import Key, Padding, Peer
 from distsgd.core.elastic.membership import Membership
 from distsgd.core.elastic.rendezvous import View
 
-Kind = Literal["vector", "gradient", "exact"]
-"""How a sum rounds: like gloo; like DDP, which scales each part first; or like the simulator, in rank order."""
+Kind = Literal["vector", "gradient", "exact", "gather"]
+"""How a sum rounds: like gloo; like DDP, which scales each part first; or like the simulator, in rank order.
+
+"gather" adds nothing, and puts the parts one after the other.
+"""
 SEGMENT_BYTES = 1 << 20  # of gloo's ring
 
 
@@ -23,6 +26,10 @@ class Sum(NamedTuple):
     place: tuple[int, int]  # the step, and the number of the sum within that step
     total: Tensor  # on the CPU. For a gradient it is the mean. It must not be changed
     present: list[int]
+
+    def rows(self) -> dict[int, Tensor]:
+        """Return the parts that were gathered, by rank."""
+        return dict(zip(self.present, self.total.view(len(self.present), -1), strict=True))
 
 
 class _ViewChangedError(Exception):
@@ -37,50 +44,54 @@ class Sums:
     """All members of a group must ask for their sums in the same order, one at a time."""
 
     def __init__(self, team: Membership, padding: Padding = lambda _: []) -> None:
-        self.team, self.padding = team, padding
+        self.membership, self.padding = team, padding
         self.last: dict[str, Sum] = {}  # by group
         self.bytes_sent = 0
         team.on_message = self._answer
 
-    def of(self, x: Tensor, ranks: Sequence[int], step: int, kind: Kind = "vector") -> Sum:
-        """Return the sum of x (d,) over those of the ranks that are present."""
-        group = name_of(ranks)
+    def of(self, x: Tensor, ranks: Sequence[int], step: int, kind: Kind = "vector", is_copy: bool = False) -> Sum:
+        """Return the sum of x (d,) over those of the ranks that are present. A copy is on the CPU and never changes."""
+        group, x = name_of(ranks), x.to("cpu", copy=not is_copy)
         before = self.last.get(group)
-        place = step, before.place[1] + 1 if before and before.place[0] == step else 0
+        place = (before.place[0], before.place[1] + 1) if before and before.place[0] >= step else (step, 0)
         while True:
-            view = self.team.current()
+            view = self.membership.current()
             present = [rank for rank in ranks if rank in view.members]
-            own = x.cpu() * (1 / len(present)) if kind == "gradient" else x.to("cpu", copy=True)
+            own = x * (1 / len(present)) if kind == "gradient" else x
             try:
                 result = Sum(place, self._attempt(own, present, view, (group, *place, view.number), kind), present)
             except _ViewChangedError:
                 continue
             except _AnsweredError as answered:  # it is empty if this worker joined after the group had gone on
-                result = Sum(place, *answered.args[0] or (x.to("cpu", copy=True), [self.team.rank]))
+                result = Sum(place, *answered.args[0] or (x, [self.membership.rank]))
             self.remember(group, result)
             return result
 
     def remember(self, group: str, result: Sum) -> None:
         """Keep a group's last sum, and send it to those who wait for it."""
-        with self.team.changed:
+        with self.membership.changed:
             self.last[group] = result
-            for peer in [*self.team.links.peers.values()]:
+            for peer in [*self.membership.links.peers.values()]:
                 for key in [*peer.inbox]:
                     self._answer(peer, key)
 
     def _attempt(self, own: Tensor, present: list[int], view: View, key: Key, kind: Kind) -> Tensor:
-        count, index = len(present), present.index(self.team.rank)
-        peers = {rank: self.team.links.peer(view.members[rank]) for rank in present if rank != self.team.rank}
+        count, index = len(present), present.index(self.membership.rank)
+        peers = {
+            rank: self.membership.links.peer(view.members[rank]) for rank in present if rank != self.membership.rank
+        }
 
         def swap(what: str, outgoing: Sequence[Tensor]) -> list[Tensor]:
             for shift in range(1, count):  # in this order, no two members begin with the same receiver
                 part = outgoing[(index + shift) % count]
                 parts = [part, *self.padding([part])]
-                self.team.links.send(peers[present[(index + shift) % count]].name, (what, *key), parts)
+                self.membership.links.send(peers[present[(index + shift) % count]].name, (what, *key), parts)
                 self.bytes_sent += sum(each.nbytes for each in parts)
-            received = self.team.wait(lambda: self._take([*peers.values()], what, key), "a mean")
+            received = self.membership.wait(lambda: self._take([*peers.values()], what, key), "a mean")
             return [*received[:index], outgoing[index], *received[index:]]
 
+        if kind == "gather":
+            return torch.cat(swap("part", [own] * count))
         if count <= 2:  # one round is enough
             parts = swap("part", [own] * count)
             return parts[0] + parts[1] if count == 2 else own
@@ -98,7 +109,7 @@ class Sums:
         for peer in peers:
             if (answer := peer.inbox.pop(("answer", *key), None)) is not None:
                 raise _AnsweredError(answer)
-        if self.team.view.number != key[-1]:
+        if self.membership.view.number != key[-1]:
             raise _ViewChangedError
         return None
 
@@ -108,7 +119,7 @@ class Sums:
             del peer.inbox[key]
             if key[0] == "part":
                 result: list[Any] = [last.total, last.present] if key[2:4] == last.place else []
-                self.team.links.send(peer.name, ("answer", *key[1:]), result)
+                self.membership.links.send(peer.name, ("answer", *key[1:]), result)
 
 
 def name_of(ranks: Sequence[int]) -> str:

@@ -23,21 +23,30 @@ class Mesh:
     neighbours: dist.ProcessGroup | None = None  # carries the exchanges; None is the default group
     lane = alias("local_rank")
 
-    def __init__(self, per_worker: int, backend: str, servers: int = 0, asynchronous: bool = False) -> None:
-        self.rank, self.ranks, self.per_worker = dist.get_rank(), dist.get_world_size() - servers, per_worker
+    def __init__(
+        self,
+        per_worker: int,
+        backend: str,
+        servers: int = 0,
+        asynchronous: bool = False,
+        place: tuple[int, int] | None = None,
+    ) -> None:
+        """A `place` is (rank, ranks) in a run that may lose workers. The process group then holds one worker."""
+        self.rank, processes = place or (dist.get_rank(), dist.get_world_size())
+        self.ranks, self.per_worker = processes - servers, per_worker
         self.workers, self.servers = self.ranks // per_worker, servers
         self.is_server = self.rank >= self.ranks
         self.worker, self.local_rank = divmod(self.rank, per_worker)
         if self.is_server:
             self.worker, self.local_rank = self.member_of(self.rank), 0
         self.host_staged = backend == "gloo"  # gloo's point-to-point moves host memory only
-        everybody = list(range(dist.get_world_size()))
+        everybody = list(range(processes))
         # Asynchronous messages have no timeout, because a long silence is normal.
         self.quiet = new_group(everybody, NO_TIMEOUT) if asynchronous else None
         # Torch names a group by its members and by how many groups a process has made. To keep the counts equal, a
         # process that is not a member makes a group that holds only itself.
         row = everybody[self.rank - self.local_rank :][:per_worker] if not self.is_server else [self.rank]
-        self.inside = new_group(row) if per_worker > 1 else None
+        self.inside = None if per_worker == 1 else dist.group.WORLD if place else new_group(row)
         # The first process of an asynchronous worker sends the others their orders. The last order comes only when
         # the slowest worker has finished.
         self.orders = new_group(row, NO_TIMEOUT) if asynchronous and per_worker > 1 else None

@@ -26,6 +26,7 @@ class Emulation(Protocol):
 
 class Wire:
     split = alias("breakdown")
+    counts_inside = True  # whether bytes between the processes of this worker count as sent
 
     def __init__(
         self, mesh: Mesh, clock: TrainingClock, split: TimeBreakdown, modelled: Emulation | None = None
@@ -61,7 +62,7 @@ class Wire:
             return share
         whole = torch.empty(share.numel() * self.mesh.per_worker, dtype=share.dtype, device=share.device)
         dist.all_gather_into_tensor(whole, share, group=self.mesh.inside)
-        self.breakdown.bytes_sent += all_gather_bytes(share.nbytes, self.mesh.per_worker)
+        self.breakdown.bytes_sent += self.counts_inside * all_gather_bytes(share.nbytes, self.mesh.per_worker)
         return whole[:length]
 
     def agreed(self, here: bool) -> bool:

@@ -12,7 +12,7 @@ from distsgd.core.survival import check_survives
 from distsgd.errors import LoopError, require
 from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.fingerprints import checksum
-from distsgd.own_loop.flat_model import FlatModel
+from distsgd.own_loop.flat_model import FlatModel, local
 from distsgd.own_loop.method import Method
 
 
@@ -24,7 +24,7 @@ def check_fit(method: Method) -> None:
 def not_handed_over(flat: FlatModel, optimizers: Sequence[Optimizer]) -> dict[str, object]:
     """Describe what each worker must build in the same way. Frozen weights are not sent, because they may be huge."""
     trained, named = {*flat.parameters}, flat.model.named_parameters()
-    sums = [checksum(each.detach()) for name, each in named if each not in trained and name not in flat.private]
+    sums = [checksum(local(each)) for name, each in named if each not in trained and name not in flat.private]
     return {
         "optimizer": ", ".join(type(each).__name__ for each in optimizers),
         "frozen parameters": f"values with the checksum {zlib.crc32(repr(sums).encode()):08x}",
@@ -44,7 +44,7 @@ def check_shared(shared: Sequence[Any], optimizers: Sequence[Optimizer]) -> None
 
 
 def check_step(membership: ElasticLoop, has_scaler: bool) -> None:
-    if not membership.worker.takes_part:
+    if not membership.takes_part:
         raise LoopError("with elastic, workers join in steps(); write: for step in optimizer.steps(total)")
     request = membership.stepper.request
     averages_gradients = request is not None and request.mean_over is not None

@@ -3,8 +3,9 @@
 Workers join and hand over only at the top of the user's loop, in `steps()`. So a returning worker continues at the
 same line as the others, after their scheduler's step, evaluation and checkpoint.
 
-training-0/team/      the board, through which the workers find each other
-training-0/final.pt   the final model. Once it exists, the folder's next training is training-1
+training-0/team/        the rendezvous, through which the workers find each other
+training-0/final.pt     the final model. Once it exists, the folder's next training is training-1
+training-0/final-1.pt   with FSDP2, the shard of each worker's second process. It is written before final.pt
 """
 
 import itertools
@@ -12,6 +13,7 @@ import time
 import warnings
 from collections.abc import Sequence
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +21,9 @@ import torch
 
 from distsgd.core.elastic.joining import State, admit, join
 from distsgd.core.elastic.membership import BEATS_PER_RECORD, LONGEST_BEAT_S
+from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.rendezvous import is_fresh
+from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.files import replacing
 from distsgd.core.missed import Missed
 from distsgd.core.survival import gossips
@@ -29,8 +33,8 @@ from distsgd.own_loop.checks import check_same
 from distsgd.own_loop.elastic import handover
 from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.elastic.quorum import Quorum
-from distsgd.own_loop.elastic.stepper import TeamStepper
-from distsgd.own_loop.stepper import Boundary
+from distsgd.own_loop.peers import NoPeers
+from distsgd.own_loop.stepper import Boundary, Stepper
 from distsgd.own_loop.watch import log
 
 FINAL = "final.pt"
@@ -39,9 +43,10 @@ FINAL = "final.pt"
 class ElasticLoop:
     """`settings` must be the same on all workers. `shared` holds the script's objects that are handed over too."""
 
-    def __init__(self, stepper: TeamStepper, place: Place, settings: dict[str, object]) -> None:
+    def __init__(self, stepper: Stepper, place: Place, settings: dict[str, object]) -> None:
         self.stepper, self.worker, self.place, self.settings = stepper, stepper.worker, place, settings
-        self.has_begun = False
+        self.local, self.has_begun, self.worker.peers = place.local, False, NoPeers()
+        self.transport: ElasticTransport | None = None  # while this worker is in the training
         self.shared: Sequence[handover.Stateful] = ()
         self.share(())
         self._received: Sequence[Any] | None = None  # the states that came with the last join, until the next step
@@ -52,7 +57,18 @@ class ElasticLoop:
             if not (self.training / FINAL).exists():
                 break
             self._earlier = self.training
+        self.training, self._earlier = self.local.of_first((self.training, self._earlier))
         self.seat = place.seat(self.training)
+
+    @property
+    def takes_part(self) -> bool:
+        """Whether this worker is at the same place in the loop as the others."""
+        return isinstance(self.worker.peers, PresentPeers)
+
+    @property
+    def leads(self) -> bool:
+        """Whether no worker of a lower rank is present. All processes of this worker must ask together."""
+        return self.local.all(self.transport is None or self.transport.membership.leads)
 
     def share(self, objects: Sequence[handover.Stateful]) -> None:
         if self.has_begun and [*map(id, objects)] != [*map(id, self.shared)]:
@@ -66,50 +82,60 @@ class ElasticLoop:
         stepper, worker = self.stepper, self.worker
         if self._received is not None:  # the script has skipped an epoch, and may have stepped its scheduler
             handover.load_states(stepper, self.shared, self._received)
-        self._take_seat()
-        if not worker.is_over and worker.step < until:
-            worker.takes_part, worker.team.step, self._received = True, worker.step, None
-            # A newcomer could not repeat a mean that the method has already taken for the next step.
-            if worker.step and (self._is_gossip or (stepper.has_met and not worker.has_met)):
-                admit(worker.team, self._state, from_neighbour=self._is_gossip)
+        if (transport := self._enter()) is None or worker.step >= until:
+            return
+        worker.peers, transport.membership.step, self._received = PresentPeers(transport), worker.step, None
+        # A newcomer could not repeat a mean that the method has already begun for the next step.
+        may_admit = self._is_gossip or (transport.has_synchronized and stepper.means == worker.means)
+        transport.has_synchronized = False
+        if self.local.all(worker.step > 0 and may_admit):
+            admit(transport.membership, partial(self._state, transport), from_neighbour=self._is_gossip)
 
     def finish(self) -> None:
         """Complete the last block among those who are present. All take the model that the first of them writes."""
         stepper, worker, file = self.stepper, self.worker, self.training / FINAL
         loaded = Weights.of(stepper.flat) if stepper.was_loaded else None  # such as those of the best checkpoint
-        if not worker.has_team:
-            self._take_seat()
-        if not worker.is_over:
-            team, worker.takes_part = worker.team, True
-            stepper.finish()
-            mean = average(stepper)
-            x, statistics, others = loaded or mean
-            weights = (x, statistics, others) if others else (x, statistics)
-            final = {"weights": weights, "steps": worker.step, "missed": asdict(worker.missed)}
+        if (transport := self.transport or self._enter()) is None:
+            return
+        worker.peers = PresentPeers(transport)
+        stepper.finish()
+        mean = average(stepper)
+        x, statistics, others = loaded or mean
+        weights = (x, statistics, others) if others else (x, statistics)
+        final = {"weights": weights, "steps": worker.step, "missed": asdict(worker.missed), "settings": self.settings}
+        if transport.membership.must_write(file.exists, "the final model"):
+            for is_my_turn in (self._own(file) != file, self.local.rank == 0):
+                if is_my_turn:
+                    with replacing(self._own(file)) as draft:
+                        torch.save(final, draft)
+                self.local.all(True)
+        self._end_with(file)
 
-            def leads() -> bool:
-                return min(team.refresh().members) == team.rank and team.is_member
+    def _own(self, final: Path) -> Path:
+        """Return the file with this process's part of a final model."""
+        return final.with_stem(f"final-{self.local.rank}") if self.local.is_sharded and self.local.rank else final
 
-            team.wait(lambda: file.exists() or leads() or None, "the final model")
-            if not file.exists():
-                with replacing(file) as draft:
-                    torch.save(final | {"settings": self.settings}, draft)
-            self._end_with(file)
+    def _state(self, transport: ElasticTransport) -> State:
+        return handover.pack(self.stepper, transport, self.shared) | {"settings": self.settings}
 
-    def _state(self) -> State:
-        return handover.pack(self.stepper, self.shared) | {"settings": self.settings}
-
-    def _take_seat(self) -> None:
-        worker = self.worker
-        if not self.has_begun:
+    def _enter(self) -> ElasticTransport | None:
+        """Join, unless this worker is a member. Return None if the training is over."""
+        if not self.has_begun and self.local.rank == 0:
             self._check_size()
             self._check_seat_is_free()
-        while not worker.is_over and not (worker.has_team and worker.team.is_member):
-            worker.leave_team()
+        while not (self.worker.is_over or (self.transport and self.local.all(self.transport.membership.is_member))):
+            self._leave()
             self._join()
         self.has_begun = True
-        if worker.has_team and worker.team.failure is not None:
-            raise worker.team.failure
+        if self.transport is not None and self.transport.membership.failure is not None:
+            raise self.transport.membership.failure
+        return self.transport
+
+    def _leave(self) -> None:
+        if self.transport is not None:
+            self.transport.close()
+            self.worker.drain()
+        self.transport, self.worker.peers = None, NoPeers()
 
     def _check_size(self) -> None:
         """Refuse at once to join living workers who count differently. They would never let this worker in."""
@@ -135,7 +161,8 @@ class ElasticLoop:
         stepper, worker, final = self.stepper, self.worker, self.training / FINAL
         quorum = Quorum(self.seat, has_state=worker.step > 0, follows_another=self._earlier is not None)
         if (joined := join(self.seat, lambda: 0, lambda: final.exists() or quorum.is_late(), quorum.holds)) is None:
-            self._end_with(final := final if final.exists() or self._earlier is None else self._earlier / FINAL)
+            final = self.local.of_first(final if final.exists() or self._earlier is None else self._earlier / FINAL)
+            self._end_with(final)
             if not self.has_begun:
                 self._warn(
                     f"the training in {final.parent} has finished, so rank {worker.rank} only takes its final model. "
@@ -143,31 +170,30 @@ class ElasticLoop:
                 )
             return
         team, state = joined
-        worker.enter(team)
+        self.transport = stepper.reduction.transport = transport = ElasticTransport(worker, team)
         if isinstance(state, int):
-            state = handover.newest_of_all(worker, self._state())
-            if not state["steps"] and self._has_restarted():
-                if len(team.current().members) < worker.size:  # the one with the checkpoint has just failed
-                    worker.leave_team()
+            state = handover.newest_of_all(transport, self._state(transport))
+            if not state["counters"][0] and self.local.of_first(self._has_restarted(team.view.number)):
+                if not self.local.all(not transport.absent):  # the one with the checkpoint has just failed
+                    self._leave()
                     return
                 self._warn(f"all workers in {self.training} were gone, and none has a checkpoint, so they begin again")
         self._check(state["settings"])
-        if state["steps"] < worker.step - 1:  # an excluded worker may end one step alone
+        if state["counters"][0] < worker.step - 1:  # an excluded worker may end one step alone
             text = "distsgd: rank %d goes back from step %d to step %d, because the others train on from there"
-            log.warning(text, worker.rank, worker.step, state["steps"])
-        handover.adopt(stepper, self.shared, state)
+            log.warning(text, worker.rank, worker.step, state["counters"][0])
+        stepper.reduction.reset()
+        handover.adopt(stepper, transport, self.shared, state)
         self._received = state["states"]
-        stepper.start(stepper.boundary("steps()"))
 
-    def _has_restarted(self) -> bool:
-        views = map(self.seat.board.view, range(self.worker.team.view.number, 0, -1))
-        return any(view.start is not None for view in views)
+    def _has_restarted(self, views: int) -> bool:
+        return any(view.start is not None for view in map(self.seat.board.view, range(views, 0, -1)))
 
     def _end_with(self, file: Path) -> None:
         stepper, worker = self.stepper, self.worker
-        final = torch.load(file, map_location=stepper.flat.device, weights_only=True)
+        final = torch.load(self._own(file), map_location=stepper.flat.device, weights_only=True)
         self._check(final["settings"])
-        worker.leave_team()
+        self._leave()
         Weights(*final["weights"]).put_into(stepper.flat)
         if not worker.is_over or worker.step != final["steps"]:  # the method's memory is out of date
             stepper.prepare(Boundary(steps=final["steps"]))

@@ -1,6 +1,7 @@
 """A process's place among workers that share a folder instead of a process group."""
 
 import os
+from collections.abc import Sequence
 from datetime import timedelta
 from pathlib import Path
 from typing import Any, TypeVar
@@ -8,6 +9,7 @@ from typing import Any, TypeVar
 import torch.distributed as dist
 
 from distsgd.algorithms.worker import Group
+from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.elastic.membership import PeerSettings
 from distsgd.core.elastic.rendezvous import DETECTION_S, Rendezvous
 from distsgd.core.real import interfaces
@@ -19,49 +21,69 @@ DEFAULT_FOLDER = "elastic-team"
 
 
 class Place(Layout):
-    """Each process is a worker. Creating it needs no other process."""
+    """Its ranks count the processes of all workers, whatever the script's process group holds. Only `row` is torch's.
 
-    def __init__(self, folder: Any, rank: Any, workers: Any, detection_s: Any, timeout_s: float) -> None:
+    If a worker has several processes, `given` is the layout of the script's process group.
+    """
+
+    is_elastic = True
+
+    def __init__(
+        self, folder: Any, rank: Any, workers: Any, detection_s: Any, timeout_s: float, given: Layout | None = None
+    ) -> None:
         is_path = isinstance(folder, str | os.PathLike) and folder != ""
         require(folder is True or is_path, "elastic", folder, "must be True, or a folder that all workers share")
         self.folder = Path(DEFAULT_FOLDER if folder is True else folder).expanduser().absolute()
         self.detection_s = DETECTION_S if detection_s is None else detection_s
         is_time = isinstance(self.detection_s, int | float) and self.detection_s > 0
         require(is_time, "detection_s", detection_s, "must be a positive number")
-        rank, workers = _given_by_the_launcher() if rank is None and workers is None else (rank, workers)
+        rank, workers = _given_by_the_launcher(given) if rank is None and workers is None else (rank, workers)
         require(isinstance(workers, int) and workers > 0, "workers", workers, "must be the number of all workers")
         require(isinstance(rank, int) and 0 <= rank < workers, "rank", rank, f"must be from 0 to {workers - 1}")
 
-        self.rank = self.worker = rank
-        self.ranks = self.workers = workers
-        self.rows, self.row = [(each,) for each in range(workers)], (rank,)
-        self.per_worker, self.local_rank, self.servers, self.is_server, self.host_staged = 1, 0, 0, False, True
-        self.inside, self.timeout = None, timedelta(seconds=timeout_s)
-        per_node = int(os.environ.get("LOCAL_WORLD_SIZE", 1))  # torchrun sets it
+        self.inside = None if given is None else given.inside
+        self.local = LocalGroup(self.inside, is_sharded=given is not None and given.per_worker == 1)
+        size, self.local_rank = self.local.size, self.local.rank
+        self.worker, self.workers, self.rank, self.ranks = rank, workers, rank * size + self.local_rank, workers * size
+        self.rows = [tuple(range(each * size, (each + 1) * size)) for each in range(workers)]
+        self.row = (rank,) if given is None else given.row
+        self.per_worker, self.host_staged = (1, True) if given is None else (given.per_worker, given.host_staged)
+        self.servers, self.is_server, self.timeout = 0, False, timedelta(seconds=timeout_s)
+        per_node = max(1, int(os.environ.get("LOCAL_WORLD_SIZE", 1)) // size)  # torchrun sets it
         self.node = Group(tuple(each for each in range(workers) if each // per_node == rank // per_node))
         self.host = _address(on_one_machine=per_node >= workers)
 
     def seat(self, training: Path) -> PeerSettings:
-        return PeerSettings(
-            Rendezvous(training), self.rank, self.workers, self.host, self.detection_s, self.timeout.total_seconds()
-        )
+        times = self.detection_s, self.timeout.total_seconds()
+        return PeerSettings(Rendezvous(training), self.worker, self.workers, self.host, *times, self.local)
 
     def gather(self, value: T) -> list[T]:
-        """Assume that all workers have this value. They compare their settings when they join."""
-        return [value] * self.ranks
+        """Assume that the other workers have the same values as this one. They compare settings when they join."""
+        values = [value] * self.local.size
+        if self.inside is not None:
+            dist.all_gather_object(values, value, self.inside)
+        return values * self.workers
+
+    def group_of(self, ranks: Sequence[int]) -> dist.ProcessGroup:
+        assert self.inside is not None, "only the processes of one worker have a process group"
+        return self.inside
 
 
-def _given_by_the_launcher() -> tuple[int, int]:
-    """Return this process's rank and the number of workers."""
+def _given_by_the_launcher(given: Layout | None) -> tuple[int, int]:
+    """Return this worker's rank and the number of workers."""
     env = os.environ
-    if dist.is_initialized():
+    if given is not None:
+        if given.workers > 1:  # otherwise the process group holds only this worker
+            return given.worker, given.workers
+    elif dist.is_initialized():
         return dist.get_rank(), dist.get_world_size()
-    if "RANK" in env and "WORLD_SIZE" in env:
+    elif "RANK" in env and "WORLD_SIZE" in env:
         return int(env["RANK"]), int(env["WORLD_SIZE"])
     if "SLURM_ARRAY_TASK_ID" in env:
         task, first, count = (int(env[f"SLURM_ARRAY_TASK_{name}"]) for name in ("ID", "MIN", "COUNT"))
         return (task - first) // int(env.get("SLURM_ARRAY_TASK_STEP", 1)), count
     remedy = "set RANK and WORLD_SIZE, use torchrun or a SLURM array, or pass rank= and workers="
+    remedy = remedy if given is None else "pass rank= and workers=, which count workers, or use a SLURM array"
     raise ConfigError("rank", None, "this process does not know which worker it is", remedy)
 
 

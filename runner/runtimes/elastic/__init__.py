@@ -1,1 +1,1 @@
-"""The worker on real processes that may fail and return. DESIGN.md explains the protocol."""
+"""What `run-experiment` adds to `distsgd.core.elastic`."""

@@ -8,16 +8,14 @@ Nobody waits for the exchanges that it skips, and it does not wait for those tha
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, is_dataclass, replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
-
-from torch import Tensor
 
 from distsgd.algorithms.worker import Vector
 from distsgd.core.handles import Ready
 from distsgd.core.missed import Missed
-from distsgd.core.serialization import from_attributes, instances_in, state_of
+from distsgd.core.serialization import instances_in, without_messages
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.cluster.failures import Failures, Happening
 from distsgd.runner.errors import RunFailedError
@@ -215,21 +213,4 @@ def also_in(worker: VirtualWorker, state: Any) -> dict[int, Any]:
 
 def copied(state: Any, means: Mapping[int, Any] | None = None) -> Any:
     """Copy a state without its pending messages. If `means` is given, it replaces the pending means."""
-    if isinstance(state, Reduction):
-        return state if means is None else means[id(state)]
-    if is_dataclass(type(state)):
-        return from_attributes(type(state), {name: copied(each, means) for name, each in state_of(state).items()})
-    if isinstance(state, list):
-        return [copied(each, means) for each in state if not _holds_message(each)]
-    if isinstance(state, dict):
-        return {key: copied(each, means) for key, each in state.items() if not _holds_message(each)}
-    if _holds_message(state):
-        return None
-    if type(state) is tuple:
-        return tuple(copied(each, means) for each in state)
-    return as_it_is(state) if isinstance(state, Tensor) else state
-
-
-def _holds_message(value: Any) -> bool:
-    is_handle = hasattr(value, "__await__") and not isinstance(value, Reduction)
-    return is_handle or (isinstance(value, tuple) and any(map(_holds_message, value)))
+    return without_messages(state, Reduction, means)

@@ -1,0 +1,91 @@
+"""Averages gradients during the backward pass, among workers that may fail.
+
+The buckets are those of torch's DDP, so a run without failures gets the same bits. Their order follows the first
+backward pass of the first worker. All workers agree on it once, and a returning worker gets it with its state. Its own
+order would not do: that depends on whether it has compiled the model, for one.
+"""
+
+from collections.abc import Callable, Sequence
+
+import torch
+from torch import Tensor
+
+from distsgd.algorithms.worker import Group
+from distsgd.core.elastic.peers import PresentPeers
+from distsgd.core.elastic.transport import ElasticTransport
+from distsgd.core.real.driver import Request
+
+FIRST_BUCKET_BYTES, BUCKET_BYTES = 1 << 20, 25 << 20
+
+
+class SurvivingBuckets:
+    """`local` returns this process's part of a gradient. The means belong to the step `ahead` of the worker's count."""
+
+    def __init__(
+        self,
+        parameters: Sequence[Tensor],
+        transport: ElasticTransport,
+        group: Group,
+        ahead: int = 0,
+        local: Callable[[Tensor], Tensor] = lambda gradient: gradient,
+    ) -> None:
+        self.parameters, self.transport, self.group, self.ahead, self.local = parameters, transport, group, ahead, local
+        self._order: list[int] | None = None
+        self._buckets = [[*parameters]]
+        self.begin()
+
+    def begin(self) -> None:
+        """Prepare for the first gradient."""
+        if self._order is not self.transport.gradient_order:
+            self._order = self.transport.gradient_order
+            self._buckets = _buckets_of([self.parameters[index] for index in self._order or ()])
+        self._ready: dict[Tensor, None] = {}
+        self._means: list[Request[Tensor]] = []
+        self._missing = {*self._buckets[0]}  # of the next bucket
+
+    def add(self, parameter: Tensor) -> None:
+        """Note that this parameter's gradient is complete. FSDP2 may still change a shard until the pass ends."""
+        self._ready[parameter] = None
+        self._missing.discard(parameter)
+        while not (self._missing or self.transport.local.is_sharded) and len(self._means) < len(self._buckets):
+            self._start_next()
+
+    @torch.no_grad()
+    def end(self, missing: Sequence[Tensor] = ()) -> None:
+        """Leave the means in all parameters."""
+        while len(self._means) < len(self._buckets):
+            self._start_next()
+        for bucket in self._buckets:
+            gradients, mean = [*map(self._gradient, bucket)], self._means.pop(0).wait()
+            for gradient, piece in zip(gradients, mean.split([*map(torch.numel, gradients)]), strict=True):
+                gradient.copy_(piece.view(gradient.shape))
+        if self._order is None and self.group == self.transport.worker.everyone:
+            indices = {parameter: index for index, parameter in enumerate(self.parameters)}
+            orders = PresentPeers(self.transport).table([*map(indices.__getitem__, self._ready | indices)], torch.int64)
+            self.transport.gradient_order = orders[min(orders)].tolist()
+
+    @torch.no_grad()
+    def _start_next(self) -> None:
+        flat = torch.cat([self._gradient(parameter).reshape(-1) for parameter in self._buckets[len(self._means)]])
+        if not self.transport.local.is_sharded:
+            self.transport.local.average(flat)
+        self._means.append(self.transport.mean(flat, self.group, "gradient", self.ahead))
+        if len(self._means) < len(self._buckets):
+            self._missing = {each for each in self._buckets[len(self._means)] if each not in self._ready}
+
+    def _gradient(self, parameter: Tensor) -> Tensor:
+        if parameter.grad is None:
+            parameter.grad = torch.zeros_like(parameter)
+        return self.local(parameter.grad)
+
+
+def _buckets_of(parameters: Sequence[Tensor]) -> list[list[Tensor]]:
+    buckets: list[list[Tensor]] = [[]]
+    room = FIRST_BUCKET_BYTES
+    for parameter in parameters:
+        if room <= 0:
+            buckets.append([])
+            room = BUCKET_BYTES
+        buckets[-1].append(parameter)
+        room -= parameter.numel() * parameter.element_size()
+    return buckets

@@ -1,0 +1,58 @@
+"""Runs jobs in the background, one after the other."""
+
+import queue
+import threading
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+
+class InOrder:
+    """Unlike a thread pool, it never keeps a crashed script alive, and saves the switch to its thread if it can."""
+
+    def __init__(self) -> None:
+        self._jobs: deque[tuple[Callable[[], Any], Future[Any]]] = deque()
+        self._is_running = threading.Lock()
+        self._calls: queue.SimpleQueue[bool] = queue.SimpleQueue()
+        self._thread = threading.Thread(target=self._serve, name="sums", daemon=True)
+        self._thread.start()
+
+    def start(self, job: Callable[[], T]) -> Future[T]:
+        future: Future[T] = Future()
+        self._jobs.append((job, future))
+        self._calls.put(True)
+        return future
+
+    def result(self, future: Future[T]) -> T:
+        """Wait for a job. If the thread has not begun it yet, the caller runs it."""
+        if not future.done() and self._is_running.acquire(blocking=False):
+            try:
+                while not future.done():
+                    self._run_next()
+            finally:
+                self._is_running.release()
+        return future.result()
+
+    def run(self, job: Callable[[], T]) -> T:
+        return self.result(self.start(job))
+
+    def close(self) -> None:
+        self._calls.put(False)
+        if threading.current_thread() is not self._thread:  # the garbage collector may call this in any thread
+            self._thread.join()
+
+    def _serve(self) -> None:
+        while self._calls.get():
+            with self._is_running:
+                if self._jobs:
+                    self._run_next()
+
+    def _run_next(self) -> None:
+        job, future = self._jobs.popleft()
+        try:
+            future.set_result(job())
+        except BaseException as error:  # whoever waits for it raises it
+            future.set_exception(error)

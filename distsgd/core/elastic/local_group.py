@@ -1,0 +1,68 @@
+"""The processes of one worker. They fail and return together, so they talk over gloo or NCCL."""
+
+from collections.abc import Collection
+from typing import Any, NamedTuple, TypeVar
+
+import torch
+import torch.distributed as dist
+from torch import Tensor
+
+T = TypeVar("T")
+
+
+class LocalGroup(NamedTuple):
+    """All its processes must call each method together. Without a `group`, the worker is one process."""
+
+    group: dist.ProcessGroup | None = None
+    is_sharded: bool = False  # each process has its own part of the model; otherwise all have the whole
+
+    @property
+    def rank(self) -> int:
+        return 0 if self.group is None else self.group.rank()
+
+    @property
+    def size(self) -> int:
+        return 1 if self.group is None else self.group.size()
+
+    def of_first(self, value: T) -> T:
+        """Return the first process's value."""
+        values = [value]
+        if self.group is not None:
+            dist.broadcast_object_list(values, group=self.group, group_src=0, device=torch.device("cpu"))
+        return values[0]
+
+    def largest(self, *numbers: int) -> list[int]:
+        """Return the largest of each number."""
+        if self.group is None:
+            return [*numbers]
+        dist.all_reduce(row := torch.tensor(numbers, dtype=torch.int64), dist.ReduceOp.MAX, self.group)
+        return row.tolist()
+
+    def all(self, holds: bool) -> bool:
+        """Return whether something holds in every process."""
+        return not self.largest(not holds)[0]
+
+    def common(self, found: Collection[int], ranks: Collection[int]) -> list[int]:
+        """Return those of the ranks that every process has found."""
+        missing = self.largest(*(rank not in found for rank in ranks))
+        return [rank for rank, is_missing in zip(ranks, missing, strict=True) if not is_missing]
+
+    def rows(self, row: Tensor) -> Tensor:
+        """Return every process's row, one after the other."""
+        if self.group is None:
+            return row
+        dist.all_gather(rows := [torch.empty_like(row) for _ in range(self.size)], row, self.group)
+        return torch.cat(rows)
+
+    def average(self, x: Tensor) -> None:
+        """Replace x with its mean."""
+        if self.group is not None:
+            dist.all_reduce(x.mul_(1 / self.size), group=self.group)
+
+    def to_send(self, state: dict[str, Any]) -> dict[str, Any]:
+        """Return what this process sends of its state. What all of them have crosses the network only once."""
+        return state if self.is_sharded or self.rank == 0 else {"last_sum": state["last_sum"]}
+
+    def received(self, part: dict[str, Any]) -> dict[str, Any]:
+        """Undo `to_send`."""
+        return part if self.is_sharded else self.of_first(part) | part

@@ -1,0 +1,59 @@
+"""Evaluations and comparisons among the workers that are present. They do not count as training."""
+
+from collections.abc import Sequence
+
+import torch
+from torch import Tensor
+
+from distsgd.core.elastic.sums import Kind
+from distsgd.core.elastic.transport import ElasticTransport
+
+
+class PresentPeers:
+    """All processes of these workers must call each method together."""
+
+    counted = None  # in an evaluation, all who are present count
+
+    def __init__(self, transport: ElasticTransport) -> None:
+        self.transport, self.local = transport, transport.local
+
+    def processes(self) -> list[int]:
+        """Return the ranks of the processes that are present."""
+        return [*self.table([0])]
+
+    def table(self, row: Sequence[float], dtype: torch.dtype = torch.float64) -> dict[int, Tensor]:
+        """Return the row of each process, by its rank."""
+        found = self.transport.sum_now(self.local.rows(torch.tensor(row, dtype=dtype)), "gather").rows()
+        size, workers = self.local.size, self.local.common(found, self.transport.worker.everyone.ranks)
+        return {rank * size + i: each for rank in workers for i, each in enumerate(found[rank].view(size, -1))}
+
+    def checksums(self, own: dict[str, tuple[int, int]]) -> dict[int, dict[str, tuple[int, int]]]:
+        """Return the pairs of numbers of each process, by its rank. All must have the same names."""
+        table = self.table([0, 0, *(number for pair in own.values() for number in pair)], torch.int64)
+        pairs = {rank: row.view(-1, 2)[1:].tolist() for rank, row in table.items()}
+        return {rank: {name: (a, b) for name, (a, b) in zip(own, row, strict=True)} for rank, row in pairs.items()}
+
+    def mean(self, x: Tensor, of_processes: bool = False, kind: Kind = "vector") -> Tensor:
+        """Return the mean over this process's counterparts, or over all processes."""
+        x = x.to(torch.promote_types(x.dtype, torch.float32), copy=of_processes)
+        if of_processes:
+            self.local.average(x)
+        _, total, present = self.transport.sum_now(x, kind)
+        return total.to(x.device) / len(present)
+
+    def exact_mean(self, x: Tensor, of_processes: bool = False) -> Tensor:
+        """Return the mean over workers or over all processes, added in float64 in the order of the ranks."""
+        if of_processes:
+            return self.mean(x.double(), True, "exact")
+        wire = self.transport.wire
+        share = self.mean(wire.share(x).double(), kind="exact").to(wire.mesh.home(x.device))
+        return self.local.rows(share)[: len(x)].to(x.device)
+
+    def of_first(self, x: Tensor, of_processes: bool) -> Tensor:
+        """Return the x of the first counterpart, or of the first of all processes."""
+        own = (self.local.of_first(x.cpu()) if of_processes else x).view(torch.uint8)
+        while True:
+            first = self.processes()[0] // self.local.size
+            _, total, present = self.transport.sum_now(own * (self.transport.worker.rank == first))
+            if self.local.all(first in present):
+                return total.to(x.device).view(x.dtype)

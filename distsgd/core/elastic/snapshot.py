@@ -1,0 +1,46 @@
+"""What a returning worker gets from a living one, in `run-experiment` and in a user's loop alike.
+
+That is everything which must be equal on all workers. A worker's error feedback is its own, and starts again.
+"""
+
+from dataclasses import asdict
+from typing import Any
+
+from torch import Tensor
+from torch.utils._pytree import tree_map_only
+
+from distsgd.core.elastic.joining import State
+from distsgd.core.elastic.sums import Sum, name_of
+from distsgd.core.elastic.transport import ElasticTransport
+from distsgd.core.missed import Missed
+from distsgd.core.serialization import decode, encode, without_messages
+from distsgd.core.survival import gossips
+from distsgd.core.vectors import as_it_is
+
+
+def capture(transport: ElasticTransport, algorithm: Any, state: Any, step: int, exchanges: int) -> State:
+    """Return the snapshot of a method's state. It holds the values of pending means, but no pending gossip."""
+    encoded, worker = encode(without_messages(state) if gossips(algorithm) else state), transport.worker
+    transport.drain()
+    last = transport.sums.last.get(name_of(worker.everyone.ranks))
+    return {
+        "state": encoded,
+        "counters": [step, exchanges],
+        "last_sum": last and tuple(last),  # another member may still ask for it
+        "gradient_order": transport.gradient_order,
+        "missed": asdict(worker.missed),
+    }
+
+
+def restore(transport: ElasticTransport, algorithm: Any, saved: State, x: Tensor) -> Any:
+    """Set the worker's counters, and return the method's state. x is the other worker's model, on this device."""
+    worker = transport.worker
+    state = decode(tree_map_only(Tensor, lambda each: each.to(x.device, copy=True), saved["state"]))
+    if state is not None and gossips(algorithm):
+        algorithm.replace(state, as_it_is(x))
+    worker.step, worker.exchanges = saved["counters"]
+    worker.missed, transport.membership.exchanges = Missed(**saved["missed"]), worker.exchanges
+    transport.gradient_order = saved.get("gradient_order")  # checkpoints of commit e11851f4 have none
+    if saved["last_sum"]:
+        transport.sums.remember(name_of(worker.everyone.ranks), Sum(*saved["last_sum"]))
+    return state

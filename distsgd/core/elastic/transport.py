@@ -1,0 +1,194 @@
+"""The `Transport` of runs that may lose workers. Its operations leave out those that are gone.
+
+Each process talks to its counterparts in the other workers. A compressed mean has several rounds, so a vote before it
+fixes the members, and a vote after it decides whether it counts.
+"""
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from concurrent.futures import Future
+from typing import Any, TypeVar
+
+import torch
+from torch import Tensor
+
+from distsgd.algorithms.compression.encoding import Memory
+from distsgd.algorithms.worker import Group, Payload, Vector
+from distsgd.core.elastic.exchange import Exchanges
+from distsgd.core.elastic.in_order import InOrder
+from distsgd.core.elastic.local_group import LocalGroup
+from distsgd.core.elastic.membership import Membership
+from distsgd.core.elastic.sums import Kind, Sum, Sums
+from distsgd.core.member import MEMBERS, Attempt
+from distsgd.core.real.driver import Request
+from distsgd.core.real.worker import RealWorker
+
+T = TypeVar("T")
+STRIDE = 1 << 20  # each compressed mean gets so many numbers of exchanges, because groups use different amounts
+
+
+class Started(Request[T]):
+    """An operation that runs in the background."""
+
+    def __init__(self, wait: Callable[[], T], has_arrived: Callable[[], bool]) -> None:
+        super().__init__(wait)
+        self._has_arrived = has_arrived
+
+    @property
+    def arrived(self) -> bool:
+        return self._wait is None or self._has_arrived()
+
+
+class ElasticTransport:
+    """Becomes the worker's transport, until it is excluded. From then on, each operation ends without the others."""
+
+    def __init__(self, worker: RealWorker, membership: Membership) -> None:
+        self.worker, self.wire, self.membership, self.local = worker, worker.wire, membership, membership.local
+        self.sums, self._exchanges = Sums(membership, self.wire.padding), Exchanges(membership, self.wire)
+        self.has_synchronized = False  # a mean over all workers has ended; whoever reads this resets it
+        self.gradient_order: list[int] | None = None  # see `SurvivingBuckets`
+        self._replicas = LocalGroup() if self.local.is_sharded else self.local  # these must get the same results
+        self._in_order, self._view = InOrder(), membership.view.number
+        self._is_whole: bool | None = None  # during a compressed mean: no message was missing so far
+        worker.transport = self
+        worker.may_lose_workers = membership.may_be_alone = True
+
+    @property
+    def absent(self) -> Collection[int]:
+        members, size = self.membership.view.members, self.worker.size
+        return () if len(members) == size else [rank for rank in range(size) if rank not in members]
+
+    def mean(self, x: Vector, group: Group, kind: Kind = "vector", ahead: int = 0) -> Request[Vector]:
+        """Start a mean. It belongs to the step that is `ahead` of the worker's count."""
+        step, length, device = self.worker.step + ahead, x.numel(), x.device
+        future = self._start(self.wire.share(x).to("cpu", copy=True), group.ranks, kind)
+
+        def finish() -> Vector:
+            _, total, present = self._counted(future)
+            self._note(group, present, step)
+            total = total.to(self.wire.mesh.home(device))
+            return self.wire.gathered(total if kind == "gradient" else total / len(present), length).to(device)
+
+        return Started(finish if kind == "gradient" else lambda: self.wire.timed(finish), self._agreed(future.done))
+
+    def gather(self, payload: Payload, group: Group) -> Request[dict[int, Payload]]:
+        step, shares = self.worker.step, [*map(self.wire.share, payload)]
+        future = self._start(torch.cat([x.view(torch.uint8).cpu() for x in shares]), group.ranks, "gather")
+
+        def unpacked(row: Tensor) -> Payload:
+            pieces = zip(row.split([x.nbytes for x in shares]), shares, strict=True)
+            return self._assembled([piece.clone().view(like.dtype) for piece, like in pieces], payload)
+
+        def finish() -> dict[int, Payload]:
+            rows = self._counted(future).rows()
+            self._note(group, present := self._replicas.common(rows, group.ranks), step)
+            return {rank: unpacked(rows[rank]) for rank in present}
+
+        return Started(lambda: self.wire.timed(finish), self._agreed(future.done))
+
+    def exchange(
+        self, outgoing: Mapping[int, Payload], incoming: Collection[int], like: Payload | None
+    ) -> Request[dict[int, Payload]]:
+        number, layout = self.worker.exchanges, like if like is not None else next(iter(outgoing.values()))
+        self._exchanges.send(number, outgoing)
+        if self._is_whole is None:
+            self.worker.missed.count(self.worker.step, self.absent)
+        empty = [x.new_empty(()).expand_as(x) if isinstance(x, Tensor) else x for x in layout]  # frees the vectors
+
+        def finish() -> dict[int, Payload]:
+            found = self._noting_delay(lambda: self._exchanges.receive(number, incoming))
+            senders = self._replicas.common(found, incoming) if incoming else []
+            received = {rank: self._assembled(found[rank], empty) for rank in senders}
+            if self._is_whole is None or len(senders) == len(incoming):
+                return received
+            self._is_whole = False  # the attempt goes on with zeros, so that nobody waits for this worker
+            zeros = tuple(torch.zeros_like(x) if isinstance(x, Tensor) else x for x in empty)
+            return {rank: received.get(rank, zeros) for rank in incoming}
+
+        def has_arrived() -> bool:
+            with self.membership.changed:
+                return self._exchanges.find(number, incoming) is not None
+
+        return Started(lambda: self.wire.timed(finish), self._agreed(has_arrived))
+
+    async def complete(self, attempt: Attempt, group: Group, memory: Memory) -> Vector:
+        present, are_known = await self._vote(group, MEMBERS in memory)
+        if not are_known:  # a member has just joined, maybe in place of another of the same rank
+            memory.pop(MEMBERS, None)
+        self.worker.exchanges += STRIDE - self.worker.exchanges % STRIDE
+        before = dict(memory)
+        while True:
+            self._is_whole = True
+            mean = await attempt(present)
+            is_whole, self._is_whole = self._is_whole, None
+            still, are_whole = await self._vote(present, is_whole)
+            if are_whole and still == present:
+                self._note(group, present.ranks, self.worker.step)
+                return mean
+            present = still
+            memory.clear()
+            memory.update(before)
+
+    def sum_now(self, x: Tensor, kind: Kind = "vector") -> Sum:
+        """Return a sum over the counterparts in all workers. It does not count as training."""
+        return self._in_order.result(self._start(x.to("cpu", copy=True), self.worker.everyone.ranks, kind))[0]
+
+    def drain(self) -> None:
+        self._in_order.run(lambda: None)
+
+    def close(self) -> None:
+        self.membership.close()  # this ends the sums that still wait
+        self._in_order.close()
+
+    def _start(self, own: Tensor, ranks: Sequence[int], kind: Kind) -> Future[tuple[Sum, int]]:
+        step = self.worker.step
+
+        def job() -> tuple[Sum, int]:
+            sent = self.sums.bytes_sent
+            return self.sums.of(own, ranks, step, kind, is_copy=True), self.sums.bytes_sent - sent
+
+        return self._in_order.start(job)
+
+    def _counted(self, future: Future[tuple[Sum, int]]) -> Sum:
+        result, sent = self._noting_delay(lambda: self._in_order.result(future))
+        self.worker.breakdown.count_sent(sent)
+        return result
+
+    def _vote(self, group: Group, says_yes: bool) -> Request[tuple[Group, bool]]:
+        """Return the members that are present, and whether all of them say yes."""
+        future, own = self._start(torch.tensor([says_yes]), group.ranks, "gather"), self.worker.rank
+
+        def finish() -> tuple[Group, bool]:
+            votes = self._counted(future).rows()
+            present = self._replicas.common(votes, group.ranks)
+            return Group(tuple(present if own in present else [own])), self._replicas.all(all(votes.values()))
+
+        return Request(lambda: self.wire.timed(finish))
+
+    def _note(self, group: Group, present: Collection[int], step: int) -> None:
+        """Note who has taken part in a mean."""
+        if self._is_whole is not None:
+            self._is_whole &= len(present) == len(group.ranks)
+        elif len(group.ranks) == self.worker.size:
+            self.has_synchronized = True
+            self.worker.missed.count(step, [rank for rank in group.ranks if rank not in present])
+
+    def _noting_delay(self, wait: Callable[[], T]) -> T:
+        """Call `wait`. If it is the first to end since a worker left or joined, its time is lost to that failure."""
+        start_s = self.worker.clock.host_s()
+        value = wait()
+        if self._view != self.membership.view.number:
+            self._view = self.membership.view.number
+            self.worker.missed.time_s += self.worker.clock.host_s() - start_s
+        return value
+
+    def _assembled(self, shares: Sequence[Any], like: Sequence[Any]) -> Payload:
+        """Put a message together from the shares of this worker's processes. Any padding follows the last share."""
+        return tuple(
+            self.wire.gathered(share.to(self.wire.mesh.home(x.device)), len(x)).to(x.device)
+            if isinstance(x, Tensor)
+            else share
+            for share, x in zip(shares, like, strict=False)
+        )
+
+    def _agreed(self, has_arrived: Callable[[], bool]) -> Callable[[], bool]:
+        return lambda: self.wire.agreed(has_arrived())

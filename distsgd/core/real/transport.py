@@ -1,0 +1,112 @@
+"""How the workers on real processes reach each other, and the way over torch's process groups."""
+
+from collections import deque
+from collections.abc import Collection, Generator, Mapping
+from typing import Any, Protocol
+
+import torch.distributed as dist
+
+from distsgd.algorithms.compression.encoding import Memory
+from distsgd.algorithms.worker import Group, Handle, Payload, Vector
+from distsgd.core.accounting import all_reduce_bytes
+from distsgd.core.member import Attempt, Member
+from distsgd.core.real.driver import Request
+from distsgd.core.real.exchange import Exchange, wait_for
+from distsgd.core.real.wire import Wire
+from distsgd.core.suspension import SUSPENSIONS
+
+MOST_UNSENT = 4  # a worker that is more exchanges ahead of a receiver waits for it
+
+
+class Transport(Protocol):
+    """Carries one worker's messages. An operation starts at once, and all workers start theirs in the same order."""
+
+    @property
+    def absent(self) -> Collection[int]:
+        """The workers that are known to be gone."""
+
+    def mean(self, x: Vector, group: Group) -> Request[Vector]:
+        """Start a mean. It is the same on all who stay."""
+
+    def gather(self, payload: Payload, group: Group) -> Handle[dict[int, Payload]]:
+        """Send a payload to all members. All who stay get those of the same senders, their own included."""
+
+    def exchange(
+        self, outgoing: Mapping[int, Payload], incoming: Collection[int], like: Payload | None
+    ) -> Request[dict[int, Payload]]:
+        """Start the worker's next exchange. It may omit senders."""
+
+    async def complete(self, attempt: Attempt, group: Group, memory: Memory) -> Vector:
+        """Take a compressed mean. If a member fails, restore the `memory` and make another attempt without it."""
+
+    def drain(self) -> None:
+        """Wait until the others need nothing more from this worker for the operations that it has started."""
+
+    def close(self) -> None: ...
+
+
+class MeanRequest(Request[Vector]):
+    """The mean of a vector over a group. The all-reduce starts at once."""
+
+    def __init__(self, worker: Any, x: Vector, group: Group) -> None:
+        wire: Wire = worker.wire
+        workers, length, device = len(group.ranks), x.numel(), x.device
+        share = wire.copied_share(x)
+        wire.sit_out_pause()
+        parts = [share, *wire.padding([share])]
+        under_way = [dist.all_reduce(part, group=worker.mesh.across(group), async_op=True) for part in parts]
+        works = [work for work in under_way if work is not None]
+        worker.breakdown.bytes_sent += sum(all_reduce_bytes(part.nbytes, workers) for part in parts)
+
+        def mean() -> Vector:  # must not refer to `self`, so that __del__ runs as soon as the handle is dropped
+            wait_for(works)
+            share.div_(workers)
+            return wire.gathered(share, length).to(device)
+
+        super().__init__(lambda: wire.timed(mean))
+        self.worker, self.works, self.is_awaited = worker, works, False
+
+    @property
+    def arrived(self) -> bool:
+        return self._wait is None or self.worker.wire.agreed(all(work.is_completed() for work in self.works))
+
+    def __await__(self) -> Generator[Request[Vector], Vector, Vector]:
+        self.is_awaited = True
+        return (yield self)
+
+    def __del__(self) -> None:
+        self.worker.dropped_a_mean |= not self.is_awaited
+
+
+class GroupTransport:
+    """The `Transport` of runs that cannot lose a worker: gloo or NCCL."""
+
+    absent = ()
+
+    def __init__(self, worker: Member, wire: Wire) -> None:
+        self.worker, self.wire = worker, wire
+        self.outbox: deque[list[dist.Work]] = deque()
+
+    def mean(self, x: Vector, group: Group) -> MeanRequest:
+        return MeanRequest(self.worker, x, group)
+
+    def gather(self, payload: Payload, group: Group) -> Handle[dict[int, Payload]]:
+        return Member.gather(self.worker, payload, group)
+
+    def exchange(self, outgoing: Mapping[int, Payload], incoming: Collection[int], like: Payload | None) -> Exchange:
+        SUSPENSIONS.make_known()
+        self.wire.sit_out_pause()
+        exchange = Exchange(self.wire, outgoing, incoming, like, self.worker.exchanges)
+        self.outbox.append(exchange.sends)
+        if len(self.outbox) > MOST_UNSENT:
+            self.wire.timed(lambda: wait_for(self.outbox.popleft()))
+        return exchange
+
+    async def complete(self, attempt: Attempt, group: Group, memory: Memory) -> Vector:
+        return await attempt(group)
+
+    def drain(self) -> None:
+        while self.outbox:
+            wait_for(self.outbox.popleft())
+
+    close = drain
