@@ -1,13 +1,12 @@
 """A run that a release stored under `_target_=module:Class` is found and resumed."""
 
-import os
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 from continued import numbers
-from test_second_release import RELEASED
+from releases import SECOND, unpack
 from typed import said
 
 from distsgd.runner.main import main
@@ -22,21 +21,15 @@ METHOD = "from distsgd.algorithms.allreduce import AllReduce\nclass Method(AllRe
     "choice", ["algorithm._target_=colon_module:Method", "algorithm=mine", "optimizer._target_=torch.optim:SGD"]
 )
 def test_a_run_with_a_colon_is_found_and_resumed(choice, tmp_path, monkeypatch):
-    archive = subprocess.run(
-        ["git", "archive", "--prefix=release/", RELEASED], cwd=Path(__file__).parents[2], capture_output=True
-    )
-    if archive.returncode != 0:
-        pytest.skip(f"the release's commit {RELEASED} is not in this clone")
+    environment = unpack(SECOND, tmp_path / "release")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", [*sys.path])
-    subprocess.run(["tar", "x"], input=archive.stdout, check=True)
     files = {"colon_module.py": METHOD, "colon_package/__init__.py": "", "colon_package/inner.py": METHOD}
     files["conf/algorithm/mine.yaml"] = "_target_: colon_package.inner:Method\n"
     for name, text in files.items():
         Path(name).parent.mkdir(parents=True, exist_ok=True)
         Path(name).write_text(text)
     line = [choice, "nodes=1", "launcher=local", "device=cpu", "steps=8", "checkpoint_every=5", "--config-dir=conf"]
-    environment = os.environ | {"PYTHONPATH": str(tmp_path / "release")}
     subprocess.run([sys.executable, "-m", "distsgd", *line], env=environment, check=True)
     [run] = Path("results/runs").glob("*/[!.]*/")
 

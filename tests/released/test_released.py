@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import csv
-import io
 import json
-import os
 import shutil
 import subprocess
 import sys
-import tarfile
 from pathlib import Path
 from typing import Any
 
 import pytest
 from continued import numbers
+from releases import FIRST, unpack
 from typed import REPORTS, RUNS, said
 
 from distsgd.runner import experiments
@@ -25,7 +23,6 @@ from distsgd.runner.runs.folder import RunFolder, run_folder
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 
-RELEASED = "1f304987"
 HERE = Path(__file__).parent
 DEFAULTS = {"algorithm=diloco": "algorithm.outer_momentum=0.5"}
 """Of then, where they are others now: typed, they find the earlier runs."""
@@ -35,17 +32,12 @@ DEFAULTS = {"algorithm=diloco": "algorithm.outer_momentum=0.5"}
 def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A user's folder, with what the release has made in it; record.json is what `typed.py` has written."""
     tree, folder = tmp_path_factory.mktemp("release"), tmp_path_factory.mktemp("user") / "folder"
-    parts = ("algorithms", "models", "runner", "conf", "results/published")
-    archive = subprocess.run(["git", "archive", RELEASED, *parts], cwd=HERE.parents[1], capture_output=True)
-    if archive.returncode != 0:
-        pytest.skip(f"the release's commit {RELEASED} is not in this clone: {archive.stderr.decode().strip()}")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(tree, filter="data")
+    environment = unpack(FIRST, tree, "algorithms", "models", "runner", "conf", "results/published")
     shutil.copytree(HERE / "users", folder)
     done = subprocess.run(
         [sys.executable, str(HERE / "typed.py"), "record.json"],
         cwd=folder,
-        env=os.environ | {"PYTHONPATH": str(tree)},
+        env=environment,
         capture_output=True,
         text=True,
     )

@@ -1,15 +1,13 @@
 """Runs of the second release on a user's text: right ones are found and continued, wrong ones are made again."""
 
-import io
-import os
 import re
 import subprocess
 import sys
-import tarfile
 from pathlib import Path
 
 import pytest
 from continued import numbers
+from releases import SECOND, unpack
 from typed import said
 
 from distsgd.runner import experiments
@@ -18,7 +16,6 @@ from distsgd.runner.runs.folder import RunFolder
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 
-RELEASED = "512cb8e8"
 LINE = (
     *("algorithm=diloco", "algorithm.period=2", "compression=sign", "nodes=2", "launcher=local", "device=cpu"),
     *("dataset=text", "dataset.length=16", "model=gpt", "model.layers=1", "model.width=16"),
@@ -36,11 +33,7 @@ def own(column):
 
 
 def test_right_runs_are_found_and_continued_and_wrong_ones_are_made_again(tmp_path, monkeypatch):
-    archive = subprocess.run(["git", "archive", RELEASED], cwd=Path(__file__).parents[2], capture_output=True)
-    if archive.returncode != 0:
-        pytest.skip(f"the release's commit {RELEASED} is not in this clone")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(tmp_path / "release", filter="data")
+    release = {"env": unpack(SECOND, tmp_path / "release"), "text": True}
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", [*sys.path])
     Path("split").mkdir()
@@ -51,7 +44,6 @@ def test_right_runs_are_found_and_continued_and_wrong_ones_are_made_again(tmp_pa
     Path("conf/dataset/based.yaml").write_text("defaults: [text]\n_target_: mine.based\nroot: plain.txt\n")
     Path("conf/dataset/own.yaml").write_text("_target_: mine.own\ncolumn: text\n")
     own = ("-m", "dataset=based,own", "model=gpt", "launcher=local", "dry_run=true", "--config-dir", "conf")
-    release = {"env": os.environ | {"PYTHONPATH": str(tmp_path / "release")}, "text": True}
     subprocess.check_output([sys.executable, "-m", "distsgd", "-m", *LINE, "dataset.root=plain.txt,split"], **release)
     before, now = (
         subprocess.check_output([sys.executable, "-m", "distsgd", *own], **how) for how in (release, {"text": True})

@@ -1,0 +1,26 @@
+"""The files of the releases, from git."""
+
+import io
+import os
+import subprocess
+import tarfile
+from pathlib import Path
+
+import pytest
+
+FIRST, SECOND, THIRD = "1f304987", "512cb8e8", "e11851f4"
+
+
+def archive(commit, *parts):
+    """Open a commit's files, or only these parts. Skip the test in a clone that lacks the commit."""
+    done = subprocess.run(["git", "archive", commit, *parts], cwd=Path(__file__).parents[2], capture_output=True)
+    if done.returncode != 0:
+        pytest.skip(f"the release's commit {commit} is not in this clone: {done.stderr.decode().strip()}")
+    return tarfile.open(fileobj=io.BytesIO(done.stdout))
+
+
+def unpack(commit, tree, *parts):
+    """Write a release into the folder `tree`, and return the environment in which Python imports it."""
+    with archive(commit, *parts) as files:
+        files.extractall(tree, filter="data")
+    return os.environ | {"PYTHONPATH": str(tree)}
