@@ -41,9 +41,9 @@ class Hazard:
             f"A machine runs for {1 / self.per_hour:.3g} h between failures on average. The others notice within "
             f"{self.detection_s:g} s, and it is ready again after {self.restart_s:g} s. A checkpoint {seconds}.",
             "With checkpoint_every, a failure stops all machines, and they repeat the steps since the last checkpoint.",
-            "With failures.collective=continue, the others train on. Methods that only average can do so with any "
-            "compression, and so can most that only gossip. Messages between machines then go over TCP through the "
-            "host. The run also gets checkpoints if all machines may be away at once.",
+            "With failures.collective=continue, the others train on. Methods that only average can do that, with any "
+            "compression. So can sgp, dpsgd, noloco and their variants. Messages between machines then go over TCP "
+            "through the host. The run also gets checkpoints if all machines may be away at once.",
         ]
 
 
