@@ -7,7 +7,14 @@ import inspect
 MODULES = (
     *("distsgd.runner.training.preload", "distsgd.runner.training.process", "distsgd.runner.main"),
     *("distsgd.runner.launchers.launch", "distsgd.runner.experiments", "distsgd.runner.configuration.sweeps"),
-    *("torch._dynamo", "torch.distributed.launcher.api", "torchvision", "pandas", "matplotlib.figure"),
+    *(
+        "torch._dynamo",
+        "torch.distributed.fsdp",
+        "torch.distributed.launcher.api",
+        "torchvision",
+        "pandas",
+        "matplotlib.figure",
+    ),
     *("distsgd.runner.report.tables", "distsgd.runner.configuration.resolve"),
     *("pytest", "hypothesis.strategies", "harness"),
 )

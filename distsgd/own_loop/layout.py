@@ -66,6 +66,11 @@ class Layout(Mesh):
         if not self.host_staged:  # NCCL's first operation needs all ranks of the group, and an exchange may not
             dist.all_reduce(torch.zeros(1, device=device), group=self.neighbours)
 
+    @property
+    def watched(self) -> "Layout | None":
+        """The processes that can watch each other through the store of the script's process group."""
+        return self
+
     def allow_asynchronous_messages(self) -> None:
         self.quiet = self._take_group(range(self.ranks), gloo=True, timeout=NO_TIMEOUT)
 
@@ -123,6 +128,8 @@ class Layout(Mesh):
 
 class Solo(Layout):
     """A script that runs as one plain process. It gets no process group, because it may ask whether there is one."""
+
+    watched = None
 
     def __init__(self, worker: Processes, timeout_s: float) -> None:
         for name in PROCESS_COUNTS:

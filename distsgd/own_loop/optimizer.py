@@ -290,6 +290,7 @@ class DistributedOptimizer(Optimizer):
             self._stepper.close()
             return
         stepper = self._training("finish()")
+        stepper.watch.meet("finish()")
         if self._membership:
             with plain_arithmetic(stepper.flat.device), stepper.watch:
                 average_copies(stepper, copies)
@@ -300,7 +301,6 @@ class DistributedOptimizer(Optimizer):
             warnings.warn(
                 "finish() found no steps; call step() on DistributedOptimizer, not the inner one", stacklevel=2
             )
-        stepper.watch.meet("finish()")
         with plain_arithmetic(stepper.flat.device):
             # Weights that were loaded after the last step, such as those of the best checkpoint, must stay.
             loaded = average(stepper) if all(stepper.worker.mesh.gather(stepper.was_loaded)) else None

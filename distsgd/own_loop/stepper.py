@@ -21,7 +21,6 @@ from distsgd.core.serialization import state_of
 from distsgd.core.torch_shortcuts import version
 from distsgd.errors import LoopError
 from distsgd.own_loop.fingerprints import checksum
-from distsgd.own_loop.layout import Solo
 from distsgd.own_loop.method import Method
 from distsgd.own_loop.nans import Cause
 from distsgd.own_loop.reduction import Reduction
@@ -82,7 +81,8 @@ class Stepper:
     def __init__(self, method: Method, worker: LoopWorker, wrappers: Sequence[Any] | None = None) -> None:
         self.method, self.worker, self.inner, self.flat = method, worker, worker.inner, worker.inner.flat
         layout = worker.mesh
-        self.watch = NoWatch() if isinstance(layout, Solo) or layout.is_elastic else Watch(layout, method.synchronous)
+        self.watch = NoWatch() if layout.watched is None else Watch(layout.watched, method.synchronous)
+        self.watch.is_elastic = layout.is_elastic
         around = Wrappers(self.flat.parameters, layout.row, wrappers)
         self.reduction = Reduction(self.flat.parameters, layout, worker.wire, self.watch, around)
         self.turn: Any = contextlib.nullcontext() if worker.post is None else worker.post.turn.lock

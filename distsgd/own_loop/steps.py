@@ -105,7 +105,7 @@ class Steps:
             raise LoopError(CLIPS)
         if not is_early and len(reduction.together) > 1 and reduction.wrappers.join is None:
             why = ", because the backward pass has averaged their gradients; or call skip() instead of backward()"
-            stepper.watch.meet("skip()", reduction.together, why)
+            stepper.watch.meet("skip()", None if stepper.watch.is_elastic else reduction.together, why)
         self._drop_gradients()
         stepper.watch.begin_step()
         with plain_arithmetic(self.flat.device):

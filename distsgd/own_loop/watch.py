@@ -35,6 +35,8 @@ class Status(NamedTuple):
 class Watch:
     """As a context manager, it turns a broken connection into an error that says which process is behind."""
 
+    is_elastic = False  # then it only watches the processes of one worker
+
     def __init__(self, layout: Layout, synchronous: bool) -> None:
         self.rank, self.everybody, self.synchronous = layout.rank, range(layout.ranks), synchronous
         self.timeout_s = layout.timeout.total_seconds()
@@ -132,6 +134,8 @@ class Watch:
         pass
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if self.is_elastic and isinstance(error, RunFailedError):
+            raise LoopError(str(error)) from error
         if isinstance(error, RuntimeError) and not isinstance(error, DistsgdError) and BROKEN.search(str(error)):
             rule = SAME_STEPS if self.synchronous else "with an asynchronous method, all workers must call finish()"
             reason = f"another process has crashed, exited or timed out in step {self.step}; {rule}"
@@ -150,7 +154,7 @@ class Watch:
 
 
 class NoWatch(Watch):
-    """Publishes nothing and waits for nobody. It is for one process alone, and for elastic workers."""
+    """Publishes nothing and waits for nobody. It is for workers without a process group of their own."""
 
     def __init__(self) -> None:
         self.done, self.synchronous = 0, False
@@ -159,7 +163,7 @@ class NoWatch(Watch):
         pass
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if isinstance(error, RunFailedError):
+        if self.is_elastic and isinstance(error, RunFailedError):
             raise LoopError(str(error)) from error
 
     def close(self, tell_others: bool) -> None:

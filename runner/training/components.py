@@ -58,6 +58,9 @@ class Parts:
     attendance: Attendance | None = None  # only with failures.collective=continue
     batch_queue: SharedBatchQueue | None = None  # only if the workers share their mini-batches
 
+    def __post_init__(self) -> None:
+        self.x = self.problem.x0  # the last iterate
+
     @property
     def iterations_per_epoch(self) -> int:
         return self.sampler.iterations_per_epoch

@@ -19,12 +19,9 @@ from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.real import interfaces
 from distsgd.core.real.mesh import Mesh
 from distsgd.core.serialization import encode
-from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import HaltedError
 from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.runs import checkpoints
-from distsgd.runner.runs.divergence import ends_runs, has_diverged
-from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row, RowWriter, read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runtimes.attendance import shares_optimizer
@@ -34,6 +31,7 @@ from distsgd.runner.training.components import assemble
 from distsgd.runner.training.evaluation import Evaluator
 from distsgd.runner.training.recording import Journal, Recorder
 from distsgd.runner.training.summary import gpu_of, summarise
+from distsgd.runner.training.train import take_steps
 
 
 def train_elastically(config: Config, folder: Path, device: torch.device, rank: int) -> None:
@@ -88,15 +86,14 @@ class Incarnation:
         mesh = Mesh(config.gpus_per_worker, str(config.backend), place=(rank, config.ranks))
         self.parts = parts = assemble(config, device, mesh)
         self.worker = parts.worker
-        self.steps = EvaluationSteps.of(config.evaluation.every, parts.iterations_per_epoch, config.epochs)
         self.calibration = parts.dataset.batches(parts.sampler, rank, config.seed)
         self.evaluator = Evaluator(mesh, parts.problem, parts.dataset, self.calibration, config.evaluation)
         self.journal = Journal(run.path, rank, goes_on=True)
         self.recorder = Recorder(self.journal, config, self.worker, parts.iterations_per_epoch, "wall")
-        self.x, self.saved_at, self.is_donor = parts.problem.x0, 0, False
+        self.saved_at, self.is_donor = 0, False
         if device.type == "cuda":  # compile and choose kernels now, while nobody waits for this worker
             buffers = self.worker.buffers()
-            parts.problem.backward(self.x, parts.batches(0))
+            parts.problem.backward(parts.x, parts.batches(0))
             self.worker.set_buffers(buffers)
 
     @property
@@ -121,35 +118,20 @@ class Incarnation:
         print(f"worker {worker.rank} begins at step {worker.step}{whence}", flush=True)
         if not isinstance(start, int):
             start.clear()  # the caller would keep its vectors until the run ends
-        for x in self.parts.iterates():
+        for _ in take_steps(self.config, self.parts, self.recorder, self._evaluate, self._record):
             is_excluded, signal = self.local.largest(not team.is_member, SIGNALS.number or 0)
             if is_excluded:
                 raise ExcludedError
-            self.x, team.step = x, worker.step
-            self.recorder.step()
-            if worker.step >= self.steps.last:
-                self.x = as_it_is(x)
-            elif self.steps.is_due(worker.step) and not self._evaluate():
-                break
-            else:
+            team.step = worker.step
+            if worker.step < worker.draws:
                 self._between_steps(signal)
         self._finish()
 
-    def _evaluate(self) -> bool:
-        """Evaluate, and return whether training goes on."""
-        self.recorder.catch_up()
-        with self.parts.clock.paused():
-            scores = self._scores(last=False)
-        if ends_runs(self.config) and has_diverged(scores):
-            return False
-        self._record(scores, self.leads)
-        return True
+    def _evaluate(self, last: bool = False) -> Row:
+        return self.evaluator.evaluate(self.parts.x, self.parts.centre, last, self.worker.breakdown.bytes_sent)
 
-    def _scores(self, last: bool) -> Row:
-        return self.evaluator.evaluate(self.x, self.parts.centre, last, self.worker.breakdown.bytes_sent)
-
-    def _record(self, scores: Row, leads: bool) -> None:
-        if leads and self.local.rank == 0:
+    def _record(self, scores: Row) -> None:
+        if self.leads and self.local.rank == 0:
             self.journal.evaluations = RowWriter(self.run.evaluations_file, flush_s=0.0, goes_on=True)
         self.recorder.evaluation(scores)
         if self.journal.evaluations is not None:
@@ -195,7 +177,7 @@ class Incarnation:
         worker = self.worker
         self.recorder.catch_up()
         return snapshot.capture(self.transport, self.parts.algorithm, worker.state, worker.step, worker.exchanges) | {
-            "x": self.x,
+            "x": self.parts.x,
             "optimizer": worker.optimizer.state_dict() if shares_optimizer(self.parts.algorithm) else None,
             "buffers": worker.buffers(),
             "split": worker.breakdown.state(),
@@ -219,8 +201,8 @@ class Incarnation:
 
     def _adopt(self, saved: State) -> None:
         """Continue from another worker's state, at its place in the schedule."""
-        worker, self.x = self.worker, saved["x"].to(self.parts.problem.device, copy=True)
-        worker.state = snapshot.restore(self.transport, self.parts.algorithm, saved, self.x)
+        worker, self.parts.x = self.worker, saved["x"].to(self.parts.problem.device, copy=True)
+        worker.state = snapshot.restore(self.transport, self.parts.algorithm, saved, self.parts.x)
         worker.saved, self.saved_at = {"state": encode(worker.state)}, worker.step
         worker.set_buffers(saved["buffers"])
         if saved["optimizer"] is None:
@@ -235,7 +217,7 @@ class Incarnation:
         worker, parts, team = self.worker, self.parts, self.membership
         self.recorder.catch_up()
         self.recorder.close()
-        final = self._scores(last=True)
+        final = self._evaluate(last=True)
         late_s = 0.0 if worker.modelled is None else worker.modelled.late_s
         table = torch.stack([*self.peers.table([*self.recorder.totals(), late_s, worker.missed.time_s]).values()])
         worker.missed.time_s = float(table[:, -1].max())
@@ -244,8 +226,9 @@ class Incarnation:
             raise ExcludedError
         # Stay until the summary is written, in case the first worker fails.
         must_write = team.must_write(lambda: self.run.summary_file.exists() or not team.is_member, "the summary")
+        if must_write:
+            self._record(final)
         if must_write and self.local.rank == 0:
-            self._record(final, leads=True)
             final["batch_norm"] = self.config.evaluation.batch_norm if parts.problem.buffers() else None
             late = None if worker.modelled is None else float(table[:, -2].mean())
             more = worker.breakdown.staleness, self._restarts, late, worker.missed.summary(worker.size)

@@ -1,12 +1,12 @@
 """Training on real processes: each one builds its parts, runs the algorithm, records and evaluates."""
 
+from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from pathlib import Path
 
 import torch
 import torch.distributed as dist
 
-from distsgd.algorithms.worker import Vector
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import HaltedError
 from distsgd.runner.machine.halting import Halt, default_store
@@ -18,8 +18,9 @@ from distsgd.runner.runs.tracking import tracked
 from distsgd.runner.schema import Config
 from distsgd.runner.training.asynchronous import AsynchronousTraining
 from distsgd.runner.training.checkpointing import Checkpointer
-from distsgd.runner.training.components import assemble
+from distsgd.runner.training.components import Parts, assemble
 from distsgd.runner.training.evaluation import Evaluator, everyones, gather
+from distsgd.runner.training.recording import Recorder
 from distsgd.runner.training.summary import summarise
 
 
@@ -31,13 +32,13 @@ def train(config: Config, folder: Path, device: torch.device) -> None:
     # BatchNorm recalibration has its own batches, so that it does not disturb the prefetching for training.
     calibration = parts.dataset.batches(parts.sampler, min(mesh.rank, mesh.ranks - 1), config.seed)
     evaluator = Evaluator(mesh, parts.problem, parts.dataset, calibration, config.evaluation)
-    steps = EvaluationSteps.of(config.evaluation.every, parts.iterations_per_epoch, config.epochs)
     checkpointer = Checkpointer(parts, config, folder)
     with tracked(config, folder) if mesh.rank == 0 else nullcontext():
         if config.asynchronous:
+            steps = EvaluationSteps.of(config.evaluation.every, parts.iterations_per_epoch, config.epochs)
             final = AsynchronousTraining(checkpointer, steps).run(evaluator)
         else:
-            final = _train_synchronously(checkpointer, steps, evaluator)
+            final = _train_synchronously(checkpointer, evaluator)
         parts.batches.close()
         calibration.close()
         if (recorder := checkpointer.recorder) is not None:
@@ -55,39 +56,50 @@ def train(config: Config, folder: Path, device: torch.device) -> None:
             write_json(RunFolder(folder).summary_file, summary)
 
 
-def _train_synchronously(checkpointer: Checkpointer, steps: EvaluationSteps, evaluator: Evaluator) -> Row:
-    """Train with all processes at the same step. Return the final scores."""
+def take_steps(
+    config: Config, parts: Parts, recorder: Recorder, evaluate: Callable[[], Row], record: Callable[[Row], None]
+) -> Iterator[None]:
+    """Train with all processes at the same step, and yield between two steps. `parts.x` is then the iterate."""
+    worker, steps = parts.worker, EvaluationSteps.of(config.evaluation.every, parts.iterations_per_epoch, config.epochs)
+    for x in parts.iterates():
+        parts.x = as_it_is(x) if worker.step >= steps.last else x
+        recorder.step()
+        if worker.step < steps.last and steps.is_due(worker.step):
+            recorder.catch_up()
+            with parts.paused():
+                scores = evaluate()
+                if ends_runs(config) and has_diverged(scores):
+                    return  # all processes see the same scores, so all stop here
+                record(scores)
+        yield
+
+
+def _train_synchronously(checkpointer: Checkpointer, evaluator: Evaluator) -> Row:
+    """Train until the end or a signal, and write the checkpoints. Return the final scores."""
     parts, worker, recorder = checkpointer.parts, checkpointer.parts.worker, checkpointer.recorder
     assert recorder is not None
 
-    def evaluate(x: Vector, last: bool = False) -> Row:
+    def evaluate(last: bool = False) -> Row:
         recorder.evaluating()
         is_away = None if parts.attendance is None else worker.is_away
-        return evaluator.evaluate(x, parts.centre, last, worker.breakdown.bytes_sent, is_away)
+        return evaluator.evaluate(parts.x, parts.centre, last, worker.breakdown.bytes_sent, is_away)
 
-    x = checkpointer.saved.pop("x", parts.problem.x0)
+    def record(scores: Row) -> None:
+        recorder.evaluation(scores, time_s=None if parts.attendance is None else parts.clock.stopped_s)
+        dist.barrier()  # otherwise waiting for the slowest evaluation would count as training time
+
+    parts.x = checkpointer.saved.pop("x", parts.x)
     checkpointer.start_clock()
     halt = Halt(default_store(), dist.get_rank(), dist.get_world_size(), lambda: worker.step)
-    for x in parts.iterates():
-        recorder.step()
-        if worker.step >= steps.last:
-            x = as_it_is(x)
-        elif steps.is_due(worker.step):
-            recorder.catch_up()
-            with parts.paused():
-                scores = evaluate(x)
-                if ends_runs(checkpointer.config) and has_diverged(scores):
-                    break  # all processes see the same scores, so all stop here
-                recorder.evaluation(scores, time_s=None if parts.attendance is None else parts.clock.stopped_s)
-                dist.barrier()  # otherwise waiting for the slowest evaluation would count as training time
+    for _ in take_steps(checkpointer.config, parts, recorder, evaluate, record):
         is_due, halts = checkpointer.is_due(), halt.is_at(worker.step)
         if is_due or halts:
             recorder.catch_up()
             with parts.paused():
-                step = checkpointer.save(x)
+                step = checkpointer.save(parts.x)
             if halts:
                 raise HaltedError(step, halt.number)
     recorder.catch_up()
     halt.close()
     worker.close()
-    return recorder.evaluation(evaluate(x, last=True))
+    return recorder.evaluation(evaluate(last=True))

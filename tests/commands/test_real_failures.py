@@ -67,7 +67,12 @@ class Braking:
 
 @pytest.mark.parametrize(
     ("typed", "victim", "number"),
-    [(DILOCO, 0, signal.SIGKILL), (("algorithm=allreduce", "nodes=2", "failures.detection_s=4"), 1, signal.SIGSTOP)],
+    [
+        (DILOCO, 0, signal.SIGKILL),
+        (("algorithm=allreduce", "nodes=2", "failures.detection_s=4"), 1, signal.SIGSTOP),
+        (("algorithm=streaming_diloco", "algorithm.period=4", "compression=int4", "nodes=2"), 0, signal.SIGKILL),
+        ((*DILOCO[:2], "compression=top_k", "nodes=3"), 1, signal.SIGKILL),  # compressed means add in one order
+    ],
 )
 def test_the_simulator_gives_the_same_bits_for_the_same_absence(tmp_path, monkeypatch, typed, victim, number):
     run = Braking(tmp_path, *typed)

@@ -1,10 +1,14 @@
 """With failures.collective=continue, workers can leave and return while the others keep training."""
 
+import copy
+
 import pytest
 import torch
 from harness import SMALL, collect, configure, run_processes, simulated
-from methods import CPU, SURVIVORS
+from methods import COMPRESSED, CPU, SURVIVORS
 
+from distsgd.algorithms.compression.quantization import Quantized, Sign
+from distsgd.algorithms.compression.sparsification import RandomK, TopK
 from distsgd.runner.runs.files import read_rows
 from distsgd.runner.runtimes.attendance import Attendance
 from distsgd.runner.training import simulation
@@ -93,3 +97,44 @@ def test_evaluations_leave_out_who_is_away(monkeypatch, tmp_path):
     evaluations = [*read_rows(tmp_path / "evaluations.jsonl")]
     assert len(evaluations) == 2
     assert all(row["consensus_distance_max"] < 1e-6 for row in evaluations)
+
+
+@pytest.mark.parametrize("option", COMPRESSED)
+def test_compressed_workers_end_equal_after_a_return(monkeypatch, option):
+    monkeypatch.setattr(simulation, "Attendance", ByStep)
+    config = configure(*VIRTUAL, *typed_for(option), "nodes=3", f"steps={STEPS}", "optimizer.lr=0.01", CONTINUE)
+    run = Simulation(config, CPU)
+    first, returned, last = simulated(run)[:, -1]
+    assert torch.equal(first, returned)
+    assert torch.equal(first, last)
+    assert [rank for rank, *_ in run.members[0].missed.absences] == [1]
+
+
+@pytest.mark.parametrize("compression", [TopK(), Sign(), Quantized(bits=4, feedback=True), RandomK()], ids=repr)
+def test_what_a_worker_has_not_sent_outlasts_a_change_of_members(monkeypatch, compression):
+    """Worker 0's changes are either sent or held back, also when its vector is cut into other slices."""
+    monkeypatch.setattr(simulation, "Attendance", ByStep)
+    run = Simulation(configure(*VIRTUAL, *typed_for("error_reset"), "nodes=3", f"steps={STEPS}", CONTINUE), CPU)
+    worker, regroup, checked = run.members[0], compression.regroup, []
+
+    def watched(memory):
+        before = worker.with_unsent(torch.zeros_like(worker.x0))
+        regroup(memory)
+        checked.append(before.any() and torch.equal(before, worker.with_unsent(torch.zeros_like(before))))
+
+    for each in run.members:
+        each.compression = copy.copy(compression)
+    worker.compression.regroup = watched
+    assert simulated(run).isfinite().all()
+    assert len(checked) >= 3
+    assert all(checked[1:])
+
+
+def test_power_sgd_takes_no_false_step_when_a_worker_leaves(monkeypatch):
+    """Its workers' errors grow and cancel each other. Kept without worker 1, they would be sent as a gradient."""
+    monkeypatch.setattr(simulation, "Attendance", ByStep)
+    monkeypatch.setitem(ABSENCES, 1, [(200, 1000)])
+    typed = ("algorithm=allreduce", "compression=power_sgd", "optimizer=plain_sgd", "schedule=constant", "steps=205")
+    [x, *_] = simulated(Simulation(configure(*VIRTUAL, *typed, "algorithm.worker=gpu", "nodes=3", CONTINUE), CPU))
+    lengths = x.diff(dim=0).norm(dim=1)
+    assert lengths[199:].max() < 2 * lengths[150:199].max()

@@ -1,14 +1,18 @@
 """Without failures, failures.collective=continue changes no bit on real processes."""
 
 import contextlib
+import os
 from pathlib import Path
 from unittest import mock
 
 import pytest
+import torch
 import torch.distributed as dist
 from harness import SMALL, configure, run_processes
 from methods import CPU, SURVIVORS, exact
+from torch import nn
 
+from distsgd import DistributedOptimizer
 from distsgd.core.elastic import membership as team
 from distsgd.core.elastic.joining import join
 from distsgd.core.elastic.rendezvous import Rendezvous
@@ -75,3 +79,24 @@ def test_a_checkpoint_with_a_part_for_each_worker_resumes_exactly(tmp_path):
     run.summary_file.unlink()
     run_processes(elastically, 3, config, tmp_path, 10)
     assert run.summary()["loss_mean_model"] == whole["loss_mean_model"]
+
+
+def with_reversed_hooks(folder):
+    """Worker 1's gradients become ready in another order, as after compiling."""
+    os.environ["GLOO_SOCKET_IFNAME"] = "lo"
+    torch.manual_seed(0)
+    model = nn.ParameterList(torch.randn(size) for size in (200_000, 300_000, 5, 100_000))
+    optimizer = torch.optim.SGD(model.parameters(), lr=1)
+    optimizer, start = DistributedOptimizer(optimizer, model, elastic=folder), [each.detach().clone() for each in model]
+    for _ in optimizer.steps(3):
+        terms = [*enumerate(model)][:: 1 if optimizer.rank else -1]
+        sum(weight * each.sum() for weight, each in terms).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+    optimizer.finish()
+    return [float((before - each.detach()).mean()) for before, each in zip(start, model, strict=True)]
+
+
+@pytest.mark.multiproc
+def test_gradients_of_different_parameters_are_never_added(tmp_path):
+    assert run_processes(with_reversed_hooks, 2, tmp_path) == [pytest.approx([0, 3, 6, 9], abs=1e-4)] * 2

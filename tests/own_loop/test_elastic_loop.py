@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 import torch
 import torch.distributed as dist
-from loops import loss_of, network, on_ranks, sgd, stored, vector, wrapped
+from loops import loss_of, network, on_ranks, stored, vector, wrapped
 from refusals import refused
 from torch import nn
 

@@ -116,3 +116,12 @@ def test_push_sum_keeps_its_weight_only_if_it_may_skip_the_absent(typed, is_kept
     weight = sum(worker.state.w for worker in played.workers[:3])
     assert weight == pytest.approx(3) if is_kept else weight < 0.01
     assert played.workers[0].missed.absences == ([[3, 2, 60]] if is_kept else [])
+
+
+@pytest.mark.parametrize("compression", ["none", "int4"])
+def test_a_mean_in_the_background_still_takes_no_time(compression):
+    typed = ("algorithm=streaming_diloco", "algorithm.period=4", f"compression={compression}", CONTINUE)
+    played = play(timing(20, 3, *typed, "failures.plan=[{worker: 1, dies_at_s: 2.5, returns_at_s: 9.5}]"))
+    steps = [later - earlier for earlier, later in itertools.pairwise(played.times[0][:20])]
+    assert steps == pytest.approx([1] * 19, abs=1e-3)
+    assert [draw for _, rank, draw, _ in played.asked if rank == 1] == [0, 1, 2, *range(11, 20)]

@@ -58,9 +58,9 @@ class ElasticTransport:
         return () if len(members) == size else [rank for rank in range(size) if rank not in members]
 
     def mean(self, x: Vector, group: Group, kind: Kind = "vector", ahead: int = 0) -> Request[Vector]:
-        """Start a mean. It belongs to the step that is `ahead` of the worker's count."""
+        """Start a mean. It belongs to the step that is `ahead` of the worker's count. A gradient must not change."""
         step, length, device = self.worker.step + ahead, x.numel(), x.device
-        future = self._start(self.wire.share(x).to("cpu", copy=True), group.ranks, kind)
+        future = self._start(self.wire.share(x).to("cpu", copy=kind != "gradient"), group.ranks, kind)
 
         def finish() -> Vector:
             _, total, present = self._counted(future)

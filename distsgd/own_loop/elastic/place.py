@@ -27,6 +27,7 @@ class Place(Layout):
     """
 
     is_elastic = True
+    watched: Layout | None = None
 
     def __init__(
         self, folder: Any, rank: Any, workers: Any, detection_s: Any, timeout_s: float, given: Layout | None = None
@@ -42,6 +43,7 @@ class Place(Layout):
         require(isinstance(rank, int) and 0 <= rank < workers, "rank", rank, f"must be from 0 to {workers - 1}")
 
         self.inside = None if given is None else given.inside
+        self.watched = given if given and given.workers == 1 else None  # a store of all workers might be lost
         self.local = LocalGroup(self.inside, is_sharded=given is not None and given.per_worker == 1)
         size, self.local_rank = self.local.size, self.local.rank
         self.worker, self.workers, self.rank, self.ranks = rank, workers, rank * size + self.local_rank, workers * size
