@@ -104,11 +104,15 @@ def test_one_job_survives_kills_and_a_dead_node_and_resumes_after_its_time_limit
         assert f"step {step}, with the state of a checkpoint" in (run / f"log/rank-{rank:05d}.log").read_text()
 
 
-def test_one_job_is_requeued_and_ends_without_the_node_of_its_batch_script(slurm: Path) -> None:
-    submit(slurm, "nodes=2", "launcher.exclude=[n3,n4]")
+def test_a_job_with_two_processes_per_worker_is_requeued_and_ends_without_the_node_of_its_script(slurm: Path) -> None:
+    submit(slurm, "nodes=2", "gpus_per_node=2", "algorithm.worker=node", "launcher.exclude=[n3,n4]")
     run = the_run(slurm)
-    job = content(run / "job.json")["job"]
-    until_present(run, 0, 1)
+    job, board = content(run / "job.json")["job"], Rendezvous(run)
+    until(lambda: board.record(1).get("step"), run)
+    name = board.record(1)["name"]
+    os.kill(board.record(1, 1)["pid"], signal.SIGKILL)
+    until_back(run, 1, name)
+    until(lambda: all("a living worker" in (run / f"log/rank-{rank:05d}.log").read_text() for rank in (2, 3)), run)
     with dead("n1"):
         until_trained_without_the_first(run)
         subprocess.run(["scancel", "--signal=USR2", job], check=True)
