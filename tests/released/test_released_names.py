@@ -36,10 +36,14 @@ REPLACED[SECOND] = {
 }
 REPLACED[THIRD] = {
     "own_loop.elastic.checks": "check_fit",
+    "own_loop.elastic.handover": "pack adopt newest_of_all",
     "own_loop.elastic.membership": "Membership",
+    "own_loop.elastic.stepper": "TeamWorker Summed TeamReduction TeamWatch TeamStepper",
+    "own_loop.worker": "OuterWire",
     "own_loop.wrappers": "Gate.__init__",
-    "runner.runs.board": "is_fresh",
-    "runner.training.elastic": "Life",
+    "runner.runs.board": "is_fresh",  # only the name of its argument
+    "runner.runtimes.elastic.worker": "Alone Exchange Communicating ElasticWorker",
+    "runner.training.elastic_evaluation": "evaluate table_of",
 }
 
 
