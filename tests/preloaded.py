@@ -3,6 +3,9 @@
 import gc
 import importlib
 import inspect
+import pkgutil
+import sys
+from unittest import mock
 
 MODULES = (
     *("distsgd.runner.training.preload", "distsgd.runner.training.process", "distsgd.runner.main"),
@@ -16,13 +19,22 @@ MODULES = (
         "matplotlib.figure",
     ),
     *("distsgd.runner.report.tables", "distsgd.runner.configuration.resolve"),
+    *("matplotlib.backends.backend_agg", "distsgd.runner.training.simulation", "distsgd.own_loop.optimizer"),
     *("pytest", "hypothesis.strategies", "harness"),
 )
 
 gc.disable()
 for name in MODULES:
     importlib.import_module(name)
-importlib.import_module("hydra.core.plugins").Plugins.instance()
+for method in pkgutil.iter_modules(importlib.import_module("distsgd.algorithms").__path__, "distsgd.algorithms."):
+    importlib.import_module(method.name)
+
+# Nearly every command reads these files, and the results are cached.
+with mock.patch.dict("os.environ", DISTSGD_LAUNCHER="local"), mock.patch.object(sys, "path", [*sys.path]):
+    for line in ("algorithm=sgp nodes=2 device=cpu model.hidden=[16] optimizer.lr=0.1", "launcher=simulated"):
+        sys.modules["distsgd.runner.configuration.compose"].compose(line.split())
+importlib.import_module("distsgd.runner.identity").ledger()
+importlib.import_module("distsgd.runner.data.digits")._table()
 
 # Torch's launcher calls `inspect.stack()`, which searches all modules for each file it does not know: 0.3 s per run.
 inspect.stack()
