@@ -8,7 +8,7 @@ import math
 import statistics
 from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import Any
@@ -101,6 +101,7 @@ class Evidence:
     curves: dict[Path, Heights] = field(default_factory=dict)
     spare: dict[str, Run] = field(default_factory=dict)  # copies from later folders, used if a run is unreadable
     cost: str = ""  # selects runs unless the conditions name a cost
+    matches: dict[str, list[tuple[Run, dict[str, Any]]]] = field(default_factory=dict)  # by the first few conditions
 
     @classmethod
     def of(cls, preset: str, results_dirs: Sequence[Path], own: Callable[[], Sequence[Run]] | None = None) -> Evidence:
@@ -126,7 +127,7 @@ class Evidence:
     def unused(self, own: Callable[[], Sequence[Run]] | None = None) -> Evidence:
         """Return the same runs for another claim, without reading them again."""
         settings = self._settings  # reading them may add problems
-        view = Evidence(self.runs, problems=[*self.problems], own=own, spare=self.spare)
+        view = Evidence(self.runs, problems=[*self.problems], own=own, spare=self.spare, matches=self.matches)
         view._settings = settings
         return view
 
@@ -138,7 +139,7 @@ class Evidence:
 
     def from_seed(self, first: int) -> Evidence:
         """Return a view without the runs of lower seeds."""
-        view = copy.copy(self)
+        view = replace(self, matches={})
         view._settings = [(run, settings) for run, settings in self._settings if settings.get("seed", 0) >= first]
         return view
 
@@ -178,9 +179,11 @@ class Evidence:
         if self.cost:
             wanted.setdefault("cost", self.cost)
         asked = " ".join(f"{key}={as_typed(value)}" for key, value in wanted.items())
-        matching = self._settings
+        matching, so_far = self._settings, ""
         for key, value in wanted.items():
-            matching = [(run, settings) for run, settings in matching if settings.get(key) == value]
+            if (so_far := f"{so_far} {key}={value!r}") not in self.matches:
+                self.matches[so_far] = [(run, settings) for run, settings in matching if settings.get(key) == value]
+            matching = self.matches[so_far]
         found = [run for run, _ in matching]
         if (differing := _differing([settings for _, settings in matching])) and _ambiguous(found):
             found = found if self.own is None else self._of_the_studies(found)
