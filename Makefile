@@ -33,8 +33,8 @@ lint: $(INSTALLED)
 types: $(INSTALLED)
 	@$(BIN)/mypy
 
-check: lint types test
-	@$(MAKE) test MARKS=slow
+check: lint types
+	@$(MAKE) test MARKS=
 
 clean:
 	rm -rf .venv .pytest_cache .mypy_cache .ruff_cache .hypothesis
