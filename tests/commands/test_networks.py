@@ -45,8 +45,8 @@ def why_not() -> str | None:
     ("addresses", "first", "hosts"),
     [
         pytest.param(IPV4, "node-a", ("127.0.1.1 node-a", "10.1.2.1 node-a"), id="own name is 127.0.1.1"),
-        pytest.param(IPV6, "node-a", ("::1 localhost\nfd00::1 node-a",) * 2, id="IPv6 alone"),
-        pytest.param(IPV6, "fd00::1", ("::1 localhost",) * 2, id="IPv6 alone, by address"),
+        pytest.param(IPV6, "node-a", ("::1 localhost\nfd00::1 node-a",) * 2, id="IPv6 alone", marks=pytest.mark.slow),
+        pytest.param(IPV6, "fd00::1", ("::1 localhost",) * 2, id="IPv6 alone, by address", marks=pytest.mark.slow),
     ],
 )
 def test_two_machines_meet(addresses: str, first: str, hosts: tuple[str, str], tmp_path: Path) -> None:

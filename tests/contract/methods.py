@@ -8,6 +8,7 @@ from copy import deepcopy
 from functools import cache
 from typing import Any
 
+import pytest
 import torch
 from harness import configure
 from torch import Tensor
@@ -23,6 +24,7 @@ from distsgd.runner.training.simulation import Simulation
 
 CPU = torch.device("cpu")
 OPTIONS = sorted(path.stem for path in (conf_dir() / "algorithm").glob("*.yaml"))
+REPRESENTATIVES = {"allreduce", "local_sgd", "streaming_diloco", "sgp", "adpsgd", "downpour"}
 RATE = "optimizer.lr=0.02"
 SWITCHES = ("post_local_sgd", "allreduce_then_sgp", "allreduce_then_diloco", "allreduce_then_noloco")
 ADAMW = {
@@ -47,6 +49,12 @@ VIRTUAL = ("launcher=simulated", "launcher.threads=1", "cluster=laptop")
 def is_built_in(option: str) -> bool:
     """Return whether the tables in this file cover a method. A new method needs no entry in them."""
     return f"algorithm/{option}" in ledger()
+
+
+def mostly_slow(options: list[str]) -> list[Any]:
+    """Mark the methods as slow, except one of each family and any new one."""
+    slow = {option for option in options if is_built_in(option)} - REPRESENTATIVES
+    return [pytest.param(option, marks=[pytest.mark.slow] * (option in slow)) for option in options]
 
 
 def optimizers(option: str) -> dict[str, tuple[str, ...]]:

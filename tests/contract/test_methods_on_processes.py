@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 import torch
 from harness import run_processes
-from methods import CPU, OPTIONS, changed, convex, digits, exact, gap, on_processes, optimizers
+from methods import CPU, OPTIONS, changed, convex, digits, exact, gap, mostly_slow, on_processes, optimizers
 from test_methods import GAP, TOP1, check_conduct, top1
 
 from distsgd.runner.config import ranks, servers
@@ -23,7 +23,7 @@ def real(config: Config, **values: Any) -> Config:
 
 
 @pytest.mark.parametrize("nodes", [2, pytest.param(4, marks=pytest.mark.slow)])
-@pytest.mark.parametrize("option", OPTIONS)
+@pytest.mark.parametrize("option", mostly_slow(OPTIONS))
 def test_conduct_optimum_and_bytes(option, nodes):
     # Use equal budgets. With a shared budget, the OS scheduler would decide how many steps each worker takes.
     own = [convex(option, optimizer) for optimizer in optimizers(option)]
@@ -49,7 +49,7 @@ def train_in(config: Config, folder: str) -> None:
     train(config, Path(folder), CPU)
 
 
-@pytest.mark.parametrize("option", OPTIONS)
+@pytest.mark.parametrize("option", mostly_slow(OPTIONS))
 def test_trains_digits_with_its_own_defaults(option, tmp_path):
     config = real(digits(option))
     run_processes(train_in, ranks(config) + servers(config), config, str(tmp_path))

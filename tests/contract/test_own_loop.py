@@ -8,7 +8,7 @@ import pytest
 import torch
 import torch.distributed as dist
 from harness import SMALL, configure, run_processes
-from methods import CPU, OPTIONS, exact
+from methods import CPU, OPTIONS, exact, mostly_slow
 from torch.nn.functional import cross_entropy
 from torch.nn.utils import parameters_to_vector
 
@@ -113,7 +113,7 @@ def check(option, nodes, *overrides, **options):
 
 
 @pytest.mark.parametrize("nodes", [2, 3])
-@pytest.mark.parametrize("option", SYNCHRONOUS)
+@pytest.mark.parametrize("option", mostly_slow(SYNCHRONOUS))
 def test_the_same_bits(option, nodes):
     check(option, nodes)
 

@@ -189,7 +189,7 @@ def virtual() -> Config:
     return {key: config[key] for key in ("launcher", "cluster", "cost", "failures", "backend")}
 
 
-@pytest.mark.parametrize("shape", SHAPES)
+@pytest.mark.parametrize("shape", [pytest.param(each, marks=[pytest.mark.slow] * (each != "2x1")) for each in SHAPES])
 @pytest.mark.parametrize("method", SYNCHRONOUS)
 def test_every_synchronous_method_agrees(method, shape):
     simulation = Simulation(shaped(method, shape) | virtual(), torch.device("cpu"))

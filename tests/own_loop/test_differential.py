@@ -185,7 +185,10 @@ def by_hand(script, method):
     return torch.stack(seen)
 
 
-@pytest.mark.parametrize("method", ["allreduce", "local_sgd", "diloco"])
+@pytest.mark.parametrize(
+    "method",
+    [pytest.param("allreduce", marks=pytest.mark.slow), pytest.param("local_sgd", marks=pytest.mark.slow), "diloco"],
+)
 @on_ranks(2)
 def test_random_scripts_are_right_or_refused(method):
     stream, outcomes = random.Random(method), Counter()

@@ -1,5 +1,7 @@
 """Two workers of two processes each train like two workers of one process with twice the batch."""
 
+from functools import cache
+
 import pytest
 import torch
 import torch.distributed as dist
@@ -54,11 +56,19 @@ def script(method, inside):
     return torch.cat([*seen, vector(model)])
 
 
+@cache
+def with_one_process_per_worker(method):
+    return torch.stack(run_processes(script, 2, method, None))
+
+
+SLOW = [pytest.param(method, marks=pytest.mark.slow) for method in ("diloco", "sgp", "local_sgd", "gradient_tracking")]
+
+
 @pytest.mark.multiproc
 @pytest.mark.parametrize("inside", ["FSDP2", "DDP"])
-@pytest.mark.parametrize("method", ["allreduce", "diloco", "streaming_diloco", "sgp", "local_sgd", "gradient_tracking"])
+@pytest.mark.parametrize("method", ["allreduce", "streaming_diloco", *SLOW])
 def test_two_processes_act_as_one_worker(method, inside):
-    expected = torch.stack(run_processes(script, 2, method, None)).repeat_interleave(2, dim=0)
+    expected = with_one_process_per_worker(method).repeat_interleave(2, dim=0)
     torch.testing.assert_close(torch.stack(run_processes(script, 4, method, inside)), expected, rtol=0, atol=1e-6)
 
 

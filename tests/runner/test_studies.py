@@ -21,8 +21,11 @@ from distsgd.runner.studies.study_runs import cells_of
 
 RESULTS = Path(__file__).parents[2] / "results/showcase"
 FILE = "conf/experiment/mine/one.yaml"
-CASES = [(name, scale) for name in catalogue.names() for scale in catalogue.load(name).lines]
-
+CASES = [  # virtual studies have thousands of runs
+    pytest.param(name, scale, marks=[pytest.mark.slow] * (scale == "virtual" and name != "sgp/accuracy"))
+    for name in catalogue.names()
+    for scale in catalogue.load(name).lines
+]
 
 SIMULATED_TOO = {("gossip/failures", "laptop"), ("sgp/slow_nodes", "laptop")}
 """These need the simulator to slow down or kill a node."""
