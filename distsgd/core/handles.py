@@ -1,6 +1,6 @@
 """Awaitable handles that work on both runtimes."""
 
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Awaitable, Callable, Generator
 from typing import Any, Generic, TypeVar
 
 from distsgd.algorithms.worker import Handle
@@ -12,11 +12,12 @@ T = TypeVar("T")
 class Composed(Generic[T]):
     """A handle for a coroutine, which starts when the handle is awaited.
 
+    Pass its function instead if the handle may be dropped, as a pending mean is when its worker is excluded.
     If the coroutine only waits for one operation that has already started, `last` is that operation's handle.
     """
 
-    def __init__(self, waits: Coroutine[Any, Any, T], last: Handle[Any] | None = None) -> None:
-        self.waits: Coroutine[Any, Any, T] | None = waits
+    def __init__(self, waits: Awaitable[T] | Callable[[], Awaitable[T]], last: Handle[Any] | None = None) -> None:
+        self.waits: Awaitable[T] | Callable[[], Awaitable[T]] | None = waits
         self.last = last
         self.value: T
 
@@ -26,7 +27,7 @@ class Composed(Generic[T]):
 
     def __await__(self) -> Generator[Any, Any, T]:
         if self.waits is not None:
-            self.value = yield from self.waits.__await__()
+            self.value = yield from (self.waits() if callable(self.waits) else self.waits).__await__()
             self.waits = None
         return self.value
 
@@ -37,7 +38,7 @@ def then(handle: Handle[S], change: Callable[[S], T]) -> Composed[T]:
     async def changed() -> T:
         return change(await handle)
 
-    return Composed(changed(), handle)
+    return Composed(changed, handle)
 
 
 class Ready(Generic[T]):

@@ -12,13 +12,14 @@ A mean in the background cannot wait for a vote. So absent workers send zeros, a
 import itertools
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, cast
 
 import torch
 from torch import Tensor
 
 from distsgd.algorithms.worker import Algorithm, Group, Handle, Vector, Worker
-from distsgd.core.handles import Composed
+from distsgd.core.handles import Composed, then
 from distsgd.core.member import MEMBERS, Member
 from distsgd.core.serialization import instances_in
 from distsgd.core.vectors import as_it_is
@@ -60,7 +61,7 @@ class Attendance:
         async def mean() -> Vector:
             return await finish(await vote)
 
-        return Composed(mean())
+        return Composed(mean)
 
     async def _gradient(self, x: Vector, group: Group | None) -> Vector:
         present = None if group is None else await self._vote(group, ahead=1)
@@ -120,10 +121,11 @@ class Attendance:
         if not self._is_away():  # an absent worker runs ahead, so it votes too early to know who is back
             votes[0, group.ranks.index(self._member.rank)] = 1
             votes[1] = torch.tensor([not self._is_gone(rank) for rank in group.ranks])
-        return Composed(self._count(self._worker.all_reduce(votes.flatten(), group), group, self._member.step + ahead))
+        counted = partial(self._count, group, self._member.step + ahead)
+        return then(self._worker.all_reduce(votes.flatten(), group), counted)
 
-    async def _count(self, votes: Handle[Vector], group: Group, step: int) -> Group:
-        present, expected = (await votes).view(2, -1) > 0
+    def _count(self, group: Group, step: int, votes: Tensor) -> Group:
+        present, expected = votes.view(2, -1) > 0
         ranks, back = (list(itertools.compress(group.ranks, which)) for which in (present, expected & ~present))
         if group == self._member.everyone:
             if not ranks:

@@ -36,6 +36,7 @@ class Braked(nn.Linear):
 CONTINUE = "failures.collective=continue"
 RUN = (CONTINUE, "model=braked:Braked", "device=cpu", "gpus_per_node=1", "steps=600", "evaluation.every_steps=200")
 DILOCO = ("algorithm=diloco", "algorithm.period=4", "nodes=2")
+STREAMING = ("algorithm=streaming_diloco", "algorithm.period=4")
 
 
 class Braking:
@@ -70,8 +71,8 @@ class Braking:
     [
         (DILOCO, 0, signal.SIGKILL),
         (("algorithm=allreduce", "nodes=2", "failures.detection_s=4"), 1, signal.SIGSTOP),
-        (("algorithm=streaming_diloco", "algorithm.period=4", "compression=int4", "nodes=2"), 0, signal.SIGKILL),
-        ((*DILOCO[:2], "compression=top_k", "nodes=3"), 1, signal.SIGKILL),  # compressed means add in one order
+        pytest.param((*STREAMING, "compression=int4", "nodes=2"), 0, signal.SIGKILL, marks=pytest.mark.slow),
+        pytest.param((*DILOCO[:2], "compression=top_k", "nodes=3"), 1, signal.SIGKILL, marks=pytest.mark.slow),
     ],
 )
 def test_the_simulator_gives_the_same_bits_for_the_same_absence(tmp_path, monkeypatch, typed, victim, number):

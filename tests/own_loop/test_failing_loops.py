@@ -197,12 +197,10 @@ def test_the_script_in_the_manual_survives_with_one_torchrun_per_machine(tmp_pat
     pause = "    while step == 300 and not os.path.exists('go'):\n        __import__('time').sleep(0.01)\n"
     (tmp_path / "train.py").write_text(re.sub(r"for step in .*\n", lambda found: found[0] + pause, code))
     [options] = re.findall(r"torchrun (--standalone.*) train.py", page)
-    options = re.sub(r"per-node=\d+", "per-node=1", options).split()
+    options = re.sub(r"per-node=\d+", "per-node=2", options).split()
     command = [sys.executable, "-m", "torch.distributed.run", "--local-addr=127.0.0.1", *options, "train.py"]
-    env, board = (
-        os.environ | {"MACHINES": "2", "GLOO_SOCKET_IFNAME": "lo"},
-        Rendezvous(tmp_path / "elastic-team/training-0"),
-    )
+    env = os.environ | {"MACHINES": "2", "GLOO_SOCKET_IFNAME": "lo"}
+    board = Rendezvous(tmp_path / "elastic-team/training-0")
     agents = [
         subprocess.Popen(command, cwd=tmp_path, env=env | {"MACHINE": machine}, stdout=subprocess.PIPE, text=True)
         for machine in "01"

@@ -41,7 +41,6 @@ REPLACED[THIRD] = {
     "own_loop.elastic.stepper": "TeamWorker Summed TeamReduction TeamWatch TeamStepper",
     "own_loop.worker": "OuterWire",
     "own_loop.wrappers": "Gate.__init__",
-    "runner.runs.board": "is_fresh",  # only the name of its argument
     "runner.runtimes.elastic.worker": "Alone Exchange Communicating ElasticWorker",
     "runner.training.elastic_evaluation": "evaluate table_of",
 }

@@ -106,7 +106,8 @@ class Rendezvous:
         return self.path / f"view-{number:08d}.json"
 
 
-def is_fresh(record: Row) -> bool:
-    if record.get("machine") == platform.node() and not Path(f"/proc/{record['pid']}").exists():
+def is_fresh(card: Row) -> bool:
+    """Return whether a worker's record is young, and its process not known to be dead."""
+    if card.get("machine") == platform.node() and not Path(f"/proc/{card['pid']}").exists():
         return False
-    return bool(time.time() - record.get("time", 0) < FRESH_S)
+    return bool(time.time() - card.get("time", 0) < FRESH_S)
