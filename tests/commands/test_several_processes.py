@@ -10,7 +10,7 @@ from test_real_failures import DILOCO, RUN, Braking
 
 from distsgd.runner.runs import checkpoints
 
-pytestmark = pytest.mark.multiproc
+pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 
 TWO_BY_TWO = (*DILOCO, "algorithm.worker=node", "gpus_per_node=2", "compression=int8")
 
