@@ -60,7 +60,8 @@ class Member(ABC):
 
     counters: ClassVar[tuple[str, ...]]  # the attributes that a checkpoint stores
     absent: ClassVar[Collection[int]] = ()
-    claims, draw, split, left_out = map(alias, ("batch_queue", "step", "breakdown", "error_feedback"))
+    claims, draw, split, left_out = map(alias, ("batch_queue", "step", "breakdown", "error_feedback"))  # as released
+    meet = alias("form_group")
 
     def __post_init__(self) -> None:
         self.size = len(self.everyone.ranks)
@@ -201,7 +202,7 @@ class Member(ABC):
         if self.optimizer is not None:
             self.optimizer.forget()
 
-    def meet(self, there: Group) -> None:  # noqa: B027 - virtual workers have nothing to prepare
+    def form_group(self, there: Group) -> None:  # noqa: B027 - virtual workers have nothing to prepare
         """Prepare for means over the workers that are present. Absent workers call this too."""
 
     def come_back(self) -> None:

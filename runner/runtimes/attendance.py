@@ -135,7 +135,7 @@ class Attendance:
                 )
             self._returning = ranks[0], [rank for rank in back if self._back_since.get(rank, -1) < step]
             self._member.missed.count(step, [rank for rank in group.ranks if rank not in ranks])
-            self._member.meet(Group(tuple(ranks)))
+            self._member.form_group(Group(tuple(ranks)))
         return Group(tuple(ranks))
 
     async def _hand_over(self, source: int, back: list[int], with_optimizer: bool) -> None:

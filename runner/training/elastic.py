@@ -106,7 +106,7 @@ class Incarnation:
         self.transport = ElasticTransport(worker, team)
         self.peers = self.evaluator.peers = PresentPeers(self.transport)
         if isinstance(start, int) and self.local.rank == 0:
-            count_attempt(self.run.path, gpu_of(self.config), team.view.members.values())
+            count_attempt(self.run.path, gpu_of(self.config), self.membership.view.members.values())
         if not isinstance(start, int):
             self._adopt(start)
         elif start:
@@ -119,10 +119,10 @@ class Incarnation:
         if not isinstance(start, int):
             start.clear()  # the caller would keep its vectors until the run ends
         for _ in take_steps(self.config, self.parts, self.recorder, self._evaluate, self._record):
-            is_excluded, signal = self.local.largest(not team.is_member, SIGNALS.number or 0)
+            is_excluded, signal = self.local.largest(not self.membership.is_member, SIGNALS.number or 0)
             if is_excluded:
                 raise ExcludedError
-            team.step = worker.step
+            self.membership.step = worker.step
             if worker.step < worker.draws:
                 self._between_steps(signal)
         self._finish()
@@ -156,9 +156,10 @@ class Incarnation:
 
     def _must_save(self) -> bool:
         """Return whether to save before leaving. A living worker of lower rank would save or train on instead."""
-        team = self.membership
-        before = [name for rank, name in team.view.members.items() if rank < team.rank]
-        if not team.is_member or (not self.is_donor and team.hears_anew(before)):  # a new leader may lack its state
+        before = [name for rank, name in self.membership.view.members.items() if rank < self.membership.rank]
+        if not self.membership.is_member or (
+            not self.is_donor and self.membership.hears_anew(before)
+        ):  # a new leader may lack its state
             return False
         return bool((checkpoints.newest(self.run.path) or {"step": 0})["step"] < self.worker.step)
 
@@ -214,7 +215,7 @@ class Incarnation:
         self.parts.clock.restart(saved["clock_s"])
 
     def _finish(self) -> None:
-        worker, parts, team = self.worker, self.parts, self.membership
+        worker, parts, membership = self.worker, self.parts, self.membership
         self.recorder.catch_up()
         self.recorder.close()
         final = self._evaluate(last=True)
@@ -222,10 +223,12 @@ class Incarnation:
         table = torch.stack([*self.peers.table([*self.recorder.totals(), late_s, worker.missed.time_s]).values()])
         worker.missed.time_s = float(table[:, -1].max())
         self.journal.rows.flush()
-        if not self.local.all(team.is_member):
+        if not self.local.all(membership.is_member):
             raise ExcludedError
         # Stay until the summary is written, in case the first worker fails.
-        must_write = team.must_write(lambda: self.run.summary_file.exists() or not team.is_member, "the summary")
+        must_write = membership.must_write(
+            lambda: self.run.summary_file.exists() or not membership.is_member, "the summary"
+        )
         if must_write:
             self._record(final)
         if must_write and self.local.rank == 0:

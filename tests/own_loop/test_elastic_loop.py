@@ -281,3 +281,16 @@ def test_the_launcher_gives_the_rank(variables, monkeypatch):
         monkeypatch.setenv(name, str(value))
     place = Place(True, None, None, None, 60)
     assert (place.rank, place.workers) == (2, 4)
+
+
+@on_ranks(2)
+def test_workers_must_have_equally_many_processes(tmp_path):
+    with mock.patch.dict(os.environ, GLOO_SOCKET_IFNAME="lo"):
+        with refused("rank", mentions="count workers"):  # or each machine would train as rank 0 of 1
+            wrapped("diloco", elastic=tmp_path, worker="node")
+        _, pair = alone(tmp_path, workers=2, worker="node", timeout_s=3)
+        next(pair.steps(1))
+        with refused("worker", mentions="1 processes"):
+            next(alone(tmp_path, rank=1, workers=2)[1].steps(1))
+        dist.barrier()
+        pair.finish()

@@ -1,4 +1,4 @@
-"""How a worker gets into the team: with the others at the start, or later with the state of a living worker."""
+"""How a worker joins: with the others at the start, or later with the state of a living worker."""
 
 import io
 import time
@@ -14,7 +14,7 @@ from distsgd.errors import RunFailedError
 
 State = dict[str, Any]  # tensors and plain containers
 START_S = 60.0  # a run starts without the workers that have not appeared by then; they join later
-DEAD_AFTER = 3  # the whole team counts as dead if no record has changed for this many times detection_s
+DEAD_AFTER = 3  # all workers count as dead if no record has changed for this many times detection_s
 SHORTEST_DEATH_S = 4.0  # even if their records are gone, because reading a record may fail once
 
 
@@ -24,7 +24,7 @@ def join(
     is_over: Callable[[], bool],
     are_enough: Callable[[int], bool] = lambda _: True,
 ) -> tuple[Membership, State | int] | None:
-    """Return this worker's team and a living worker's state, or the step of the checkpoint at which all begin.
+    """Return this worker's membership and a living worker's state, or the step of the checkpoint at which all begin.
 
     `checkpoint` returns the step of the newest checkpoint. If `is_over` becomes true first, this returns None.
     If no living worker has a state, `are_enough` says whether so many workers may begin without the others.
@@ -32,16 +32,18 @@ def join(
     """
     signs, local = _SignsOfLife(seat), seat.local
     while not local.of_first(is_over()):
-        team = Membership(seat)
+        membership = Membership(seat)
         try:
-            start = _first_state(team) if _is_admitted(team, signs, checkpoint, is_over, are_enough) else None
+            start = (
+                _first_state(membership) if _is_admitted(membership, signs, checkpoint, is_over, are_enough) else None
+            )
             if local.all(start is not None):
-                team.has_state = True
-                return team, local.received(start) if isinstance(start, dict) else start or 0
+                membership.has_state = True
+                return membership, local.received(start) if isinstance(start, dict) else start or 0
         except BaseException:
-            team.close()
+            membership.close()
             raise
-        team.close()  # try again with a new name and new connections
+        membership.close()  # try again with a new name and new connections
     return None
 
 
@@ -56,7 +58,7 @@ def admit(
     view, local = team.view, team.local
 
     def donor(rank: int) -> int:
-        return min(view.members, key=lambda member: (member - rank) % team.seat.size if from_neighbour else member)
+        return min(view.members, key=lambda member: (member - rank) % team.settings.size if from_neighbour else member)
 
     decides = local.rank == 0 and view.members.get(team.rank) == team.name
     mine = {rank: name for rank, name in team.waiting().items() if donor(rank) == team.rank} if decides else {}
@@ -74,82 +76,93 @@ def admit(
 
 
 class _SignsOfLife:
-    """Watches the members' records. They tell a worker that is cut off from one whose whole team is dead."""
+    """Watches the members' records. They tell a worker that is cut off from one whose peers are all dead."""
 
-    def __init__(self, seat: PeerSettings) -> None:
-        self.seat, self.times, self.changed_s = seat, list[object](), time.monotonic()
+    def __init__(self, settings: PeerSettings) -> None:
+        self.settings, self.times, self.changed_s = settings, list[object](), time.monotonic()
 
     def dead_for_s(self, members: dict[int, str], reachable: dict[int, str]) -> float:
         """Return for how long all members have counted as dead. It is negative while one may be alive."""
-        records = ((name, self.seat.board.record(rank)) for rank, name in members.items())
+        records = ((name, self.settings.rendezvous.record(rank)) for rank, name in members.items())
         times: list[object] = [record["time"] for name, record in records if record.get("name") == name]
         if times != self.times or not {*members.values()}.isdisjoint(reachable.values()):
             self.times, self.changed_s = times, time.monotonic()
-        patience_s = max(2 * SHORTEST_DEATH_S, DEAD_AFTER * self.seat.detection_s) if times else SHORTEST_DEATH_S
+        patience_s = max(2 * SHORTEST_DEATH_S, DEAD_AFTER * self.settings.detection_s) if times else SHORTEST_DEATH_S
         return time.monotonic() - self.changed_s - patience_s
 
 
 def _is_admitted(
-    team: Membership,
+    membership: Membership,
     signs: _SignsOfLife,
     checkpoint: Callable[[], int | None],
     is_over: Callable[[], bool],
     are_enough: Callable[[int], bool],
 ) -> bool:
     """Wait until this worker is a member. Return False if it must try again with a new name."""
-    seat, begun_s, local = team.seat, time.monotonic(), team.local
+    settings, begun_s, local = membership.settings, time.monotonic(), membership.local
     connected_s, is_in_vain = begun_s, False
-    while not (decided := local.of_first((team.is_member, is_in_vain)))[0]:  # in rounds, so that no wait times out
+    while not (decided := local.of_first((membership.is_member, is_in_vain)))[
+        0
+    ]:  # in rounds, so that no wait times out
         if decided[1]:
             return False
         if local.rank > 0:
             continue
-        view, reachable = team.view, team.reachable()
-        if team.failure is not None:
-            raise team.failure
+        view, reachable = membership.view, membership.reachable()
+        if membership.failure is not None:
+            raise membership.failure
         may_begin = reachable and signs.dead_for_s(view.members, reachable) > 0  # others may be counting on this name
         if may_begin or {*view.members.values()} <= {*reachable.values()}:
             connected_s = time.monotonic()
-        if is_in_vain := is_over() or time.monotonic() - connected_s > 2 * DEAD_AFTER * seat.detection_s:
+        if is_in_vain := is_over() or time.monotonic() - connected_s > 2 * DEAD_AFTER * settings.detection_s:
             continue
-        everyone = reachable | {team.rank: team.name}
-        for_the_rest_s = seat.detection_s if len(everyone) < seat.size else 0.0
+        everyone = reachable | {membership.rank: membership.name}
+        for_the_rest_s = settings.detection_s if len(everyone) < settings.size else 0.0
         if view is NO_VIEW:
-            is_time = len(everyone) == seat.size or time.monotonic() - begun_s > min(START_S, seat.timeout_s)
-            if is_time and are_enough(len(everyone)) and team.refresh() is NO_VIEW:
-                team.change(view, everyone, f"{named(sorted(everyone))} started", checkpoint() or 0)
+            is_time = len(everyone) == settings.size or time.monotonic() - begun_s > min(START_S, settings.timeout_s)
+            if is_time and are_enough(len(everyone)) and membership.refresh() is NO_VIEW:
+                membership.change(view, everyone, f"{named(sorted(everyone))} started", checkpoint() or 0)
         elif signs.dead_for_s(view.members, reachable) > for_the_rest_s and are_enough(len(everyone)):
-            if is_over() or team.refresh() is not view:
+            if is_over() or membership.refresh() is not view:
                 continue
             if (step := checkpoint()) is None:
                 raise RunFailedError(
                     "all workers that had the current state are gone, and there is no checkpoint, so the same command "
                     "starts from step 0. With checkpoint_every, a run survives this from its first average on"
                 )
-            team.change(view, everyone, f"{named(sorted(everyone))} resumed{f' from step {step}' * bool(step)}", step)
-        with team.changed:
-            team.changed.wait(team.beat_s)
+            membership.change(
+                view, everyone, f"{named(sorted(everyone))} resumed{f' from step {step}' * bool(step)}", step
+            )
+        with membership.changed:
+            membership.changed.wait(membership.beat_s)
     return True
 
 
-def _first_state(team: Membership) -> State | int | None:
+def _first_state(membership: Membership) -> State | int | None:
     """Return what a new member begins with, or None if it is excluded again or its donor fails."""
-    board, entered = team.seat.board, team.refresh()
-    if entered.members.get(team.rank) != team.name:
+    rendezvous, entered = membership.settings.rendezvous, membership.refresh()
+    if entered.members.get(membership.rank) != membership.name:
         return None
-    while entered.number and (before := board.view(entered.number - 1)).members.get(team.rank) == team.name:
+    while (
+        entered.number
+        and (before := rendezvous.view(entered.number - 1)).members.get(membership.rank) == membership.name
+    ):
         entered = before
     if entered.start is not None:
         return entered.start
     assert entered.by is not None
-    donor = team.links.peer(entered.members[entered.by])
+    donor = membership.links.peer(entered.members[entered.by])
 
     def arrived() -> Any:
         if ("state",) in donor.inbox:
             return donor.inbox.pop(("state",))
-        return [] if not {team.name, donor.name} <= {*team.view.members.values()} or team.is_silent(donor) else None
+        return (
+            []
+            if not {membership.name, donor.name} <= {*membership.view.members.values()} or membership.is_silent(donor)
+            else None
+        )
 
-    if not (parts := team.wait(arrived, "the state of another worker")):
+    if not (parts := membership.wait(arrived, "the state of another worker")):
         return None
     state: State = torch.load(io.BytesIO(parts[0].numpy()), map_location="cpu", weights_only=True)
     return state

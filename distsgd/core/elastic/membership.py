@@ -7,6 +7,7 @@ import uuid
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, TypeVar
 
+from distsgd.core.aliases import alias
 from distsgd.core.elastic.connections import Connections, Key, Peer
 from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.elastic.rendezvous import NO_VIEW, Rendezvous, View
@@ -25,13 +26,17 @@ class ExcludedError(Exception):
 class PeerSettings(NamedTuple):
     """Where and how one worker takes part."""
 
-    board: Rendezvous
+    rendezvous: Rendezvous
     rank: int
-    size: int  # the number of seats
+    size: int  # the number of all workers
     host: str | None  # the address to listen on; None: all, and the others use this machine's name
     detection_s: float
     timeout_s: float
     local: LocalGroup = LocalGroup()
+
+    @property
+    def board(self) -> Rendezvous:  # the released name
+        return self.rendezvous
 
 
 class Membership:
@@ -41,8 +46,10 @@ class Membership:
     and excludes a whole worker if its counterpart is silent.
     """
 
+    seat = alias("settings")
+
     def __init__(self, seat: PeerSettings) -> None:
-        self.seat, self.rank, self.local = seat, seat.rank, seat.local
+        self.settings, self.rank, self.local = seat, seat.rank, seat.local
         self.name = seat.local.of_first(uuid.uuid4().hex)
         self.view = NO_VIEW
         self.step = self.exchanges = 0  # the worker sets these
@@ -55,7 +62,7 @@ class Membership:
         self._wake, self._is_closed = threading.Event(), False
         self.links = Connections(self.name, seat.host or "", self._received, self._wake.set)
         self.changed = self.links.changed
-        self._thread = threading.Thread(target=self._watch, name="team", daemon=True)
+        self._thread = threading.Thread(target=self._watch, name="heartbeats", daemon=True)
         self._thread.start()
 
     @property
@@ -83,15 +90,15 @@ class Membership:
 
     def wait(self, find: Callable[[], T | None], what: str) -> T:
         """Call `find` whenever something has changed, until it returns a value."""
-        deadline_s = time.monotonic() + self.seat.timeout_s
+        deadline_s = time.monotonic() + self.settings.timeout_s
         with self.changed:
             while (found := find()) is None:
                 if self.failure is not None:
                     raise self.failure
                 if time.monotonic() > deadline_s:
                     raise RunFailedError(
-                        f"worker {self.rank} waited for {what} longer than the timeout of {self.seat.timeout_s:g} s; "
-                        "if another worker is only slow, raise timeout_s"
+                        f"worker {self.rank} waited for {what} longer than timeout_s={self.settings.timeout_s:g}; "
+                        "if another worker is only slow, raise that"
                     )
                 self.changed.wait(self.beat_s)
         return found
@@ -115,7 +122,7 @@ class Membership:
     def waiting(self) -> dict[int, str]:
         """Return the workers that are connected to all members, and wait to be admitted."""
         view = self.view
-        if len(view.members) == self.seat.size:
+        if len(view.members) == self.settings.size:
             return {}
         outside = {rank: name for rank, name in self.reachable().items() if rank not in view.members}
         members = {*view.members.values()}
@@ -123,13 +130,13 @@ class Membership:
 
     def change(self, after: View, members: dict[int, str], why: str, start: int | None = None) -> bool:
         """Propose the view that follows `after`. Return whether it was accepted."""
-        is_accepted = self.seat.board.propose(View(after.number + 1, members, why, start, self.rank))
+        is_accepted = self.settings.rendezvous.propose(View(after.number + 1, members, why, start, self.rank))
         self.refresh()
         self._wake.set()  # tell the others
         return is_accepted
 
     def refresh(self) -> View:
-        newest = self.seat.board.newest(self.view)
+        newest = self.settings.rendezvous.newest(self.view)
         with self.changed:
             if newest.number > self.view.number:
                 before, self.view = {*self.view.members.values()}, newest
@@ -151,8 +158,8 @@ class Membership:
         with self.changed:
             self.view = NO_VIEW
             self.changed.notify_all()
-        if self.local.rank == 0 and self.seat.board.record(self.rank).get("name") == self.name:
-            self.seat.board.withdraw(self.rank)
+        if self.local.rank == 0 and self.settings.rendezvous.record(self.rank).get("name") == self.name:
+            self.settings.rendezvous.withdraw(self.rank)
 
     def _received(self, peer: Peer, key: Key, parts: list[Any]) -> None:
         if key == ("beat",):
@@ -169,8 +176,7 @@ class Membership:
         try:
             while not self._is_closed:
                 if beats % BEATS_PER_RECORD == 0:
-                    own = {"host": self.seat.host or platform.node(), "port": self.links.port, "size": self.seat.size}
-                    self.seat.board.announce(self.rank, self.local.rank, name=self.name, step=self.step, **own)
+                    self._announce()
                 self._connect(self.refresh())
                 self._send_beats()
                 if (overslept_s := time.monotonic() - last_s - 2 * self.beat_s) > 0:  # the others are not to blame
@@ -183,11 +189,21 @@ class Membership:
         except BaseException as error:  # the worker's next wait raises it
             self.failure = error
 
+    def _announce(self) -> None:
+        settings, local = self.settings, self.local
+        address = {"host": settings.host or platform.node(), "port": self.links.port}
+        sizes = {"size": settings.size, "processes": local.size}
+        settings.rendezvous.announce(self.rank, local.rank, name=self.name, step=self.step, **address, **sizes)
+
     def _connect(self, view: View) -> None:
-        for rank in range(self.seat.size):
+        for rank in range(self.settings.size):
             name = self._names.get(rank)
             is_known = name is not None and name == view.members.get(rank) and not self.links.peer(name).is_lost
-            if rank != self.rank and not is_known and (record := self.seat.board.record(rank, self.local.rank)):
+            if (
+                rank != self.rank
+                and not is_known
+                and (record := self.settings.rendezvous.record(rank, self.local.rank))
+            ):
                 if name not in (None, record["name"], view.members.get(rank)):
                     self.links.drop(self.links.peer(str(name)))
                 self._names[rank] = record["name"]
@@ -201,7 +217,7 @@ class Membership:
 
     def is_silent(self, peer: Peer, share: float = 1.0) -> bool:
         """Return whether a peer is lost, or has sent nothing for this share of detection_s."""
-        return peer.is_lost or time.monotonic() - peer.heard_s > share * self.seat.detection_s
+        return peer.is_lost or time.monotonic() - peer.heard_s > share * self.settings.detection_s
 
     def _exclude_the_silent(self) -> None:
         view = self.view
@@ -209,7 +225,7 @@ class Membership:
             return
         others = {rank: self.links.peer(name) for rank, name in view.members.items() if rank != self.rank}
         quiet = sum(self.is_silent(peer, MAJORITY_FIRST / 2) for peer in others.values())
-        share = MAJORITY_FIRST if 2 * quiet < len(view.members) else 1 - self.beat_s / self.seat.detection_s
+        share = MAJORITY_FIRST if 2 * quiet < len(view.members) else 1 - self.beat_s / self.settings.detection_s
         if gone := [rank for rank, peer in others.items() if self.is_silent(peer, share)]:
             staying = {rank: name for rank, name in view.members.items() if rank not in gone}
             self.change(view, staying, f"{named(gone)} left")

@@ -58,7 +58,7 @@ class ElasticLoop:
                 break
             self._earlier = self.training
         self.training, self._earlier = self.local.of_first((self.training, self._earlier))
-        self.seat = place.seat(self.training)
+        self.peer = place.seat(self.training)
 
     @property
     def takes_part(self) -> bool:
@@ -78,7 +78,7 @@ class ElasticLoop:
         self.settings["shared"] = ", ".join(type(each).__name__ for each in objects) or "nothing"
 
     def between_steps(self, until: int) -> None:
-        """Join if this worker is outside the team. If another step follows, let waiting workers in."""
+        """Join if this worker is not a member. If another step follows, let waiting workers in."""
         stepper, worker = self.stepper, self.worker
         if self._received is not None:  # the script has skipped an epoch, and may have stepped its scheduler
             handover.load_states(stepper, self.shared, self._received)
@@ -122,7 +122,7 @@ class ElasticLoop:
         """Join, unless this worker is a member. Return None if the training is over."""
         if not self.has_begun and self.local.rank == 0:
             self._check_size()
-            self._check_seat_is_free()
+            self._check_rank_is_free()
         while not (self.worker.is_over or (self.transport and self.local.all(self.transport.membership.is_member))):
             self._leave()
             self._join()
@@ -139,28 +139,32 @@ class ElasticLoop:
 
     def _check_size(self) -> None:
         """Refuse at once to join living workers who count differently. They would never let this worker in."""
-        board, size = self.seat.board, self.seat.size
-        for rank in board.present():
-            if (theirs := board.record(rank).get("size", size)) != size:
+        rendezvous, size = self.peer.rendezvous, self.peer.size
+        for rank in rendezvous.present():
+            record = rendezvous.record(rank)
+            if (theirs := record.get("processes", self.local.size)) != self.local.size:
+                problem = f"has {self.local.size} processes, but those in {self.place.folder} have {theirs}"
+                raise ConfigError("worker", ..., problem, "give all workers the same number of processes")
+            if (theirs := record.get("size", size)) != size:
                 problem = f"the training in {self.place.folder} has {theirs} workers"
                 raise ConfigError("workers", size, problem, f"pass rank= and workers={theirs}, or use another folder")
 
-    def _check_seat_is_free(self) -> None:
+    def _check_rank_is_free(self) -> None:
         """Refuse a rank whose record another process still rewrites."""
-        board, rank = self.seat.board, self.seat.rank
-        if is_fresh(record := board.record(rank)):
+        rendezvous, rank = self.peer.rendezvous, self.peer.rank
+        if is_fresh(record := rendezvous.record(rank)):
             deadline_s = time.monotonic() + 2 * BEATS_PER_RECORD * LONGEST_BEAT_S
-            while board.record(rank) == record and time.monotonic() < deadline_s:
+            while rendezvous.record(rank) == record and time.monotonic() < deadline_s:
                 time.sleep(LONGEST_BEAT_S / 10)
-            if board.record(rank) not in (record, {}):
+            if rendezvous.record(rank) not in (record, {}):
                 problem = f"process {record['pid']} on {record['machine']} already has this rank in {self.place.folder}"
                 raise ConfigError("rank", rank, problem, "give each worker its own rank, and each training its folder")
 
     def _join(self) -> None:
         """Get the state of the living workers, the newest checkpoint of those who begin, or the final model."""
         stepper, worker, final = self.stepper, self.worker, self.training / FINAL
-        quorum = Quorum(self.seat, has_state=worker.step > 0, follows_another=self._earlier is not None)
-        if (joined := join(self.seat, lambda: 0, lambda: final.exists() or quorum.is_late(), quorum.holds)) is None:
+        quorum = Quorum(self.peer, has_state=worker.step > 0, follows_another=self._earlier is not None)
+        if (joined := join(self.peer, lambda: 0, lambda: final.exists() or quorum.is_late(), quorum.holds)) is None:
             final = self.local.of_first(final if final.exists() or self._earlier is None else self._earlier / FINAL)
             self._end_with(final)
             if not self.has_begun:
@@ -169,11 +173,11 @@ class ElasticLoop:
                     "To train again, start all workers together, or use another folder"
                 )
             return
-        team, state = joined
-        self.transport = stepper.reduction.transport = transport = ElasticTransport(worker, team)
+        membership, state = joined
+        self.transport = stepper.reduction.transport = transport = ElasticTransport(worker, membership)
         if isinstance(state, int):
             state = handover.newest_of_all(transport, self._state(transport))
-            if not state["counters"][0] and self.local.of_first(self._has_restarted(team.view.number)):
+            if not state["counters"][0] and self.local.of_first(self._has_restarted(membership.view.number)):
                 if not self.local.all(not transport.absent):  # the one with the checkpoint has just failed
                     self._leave()
                     return
@@ -187,7 +191,7 @@ class ElasticLoop:
         self._received = state["states"]
 
     def _has_restarted(self, views: int) -> bool:
-        return any(view.start is not None for view in map(self.seat.board.view, range(views, 0, -1)))
+        return any(view.start is not None for view in map(self.peer.rendezvous.view, range(views, 0, -1)))
 
     def _end_with(self, file: Path) -> None:
         stepper, worker = self.stepper, self.worker

@@ -24,20 +24,20 @@ class Quorum:
     def is_late(self) -> bool:
         """Return whether this worker belongs to the finished training. All workers would have come to a new one."""
         has_waited = time.monotonic() - self._begun_s > self._patience_s
-        return self.follows_another and has_waited and self.seat.board.newest() is NO_VIEW
+        return self.follows_another and has_waited and self.seat.rendezvous.newest() is NO_VIEW
 
     def holds(self, count: int) -> bool:
         seat = self.seat
         if count == seat.size:
             return True
-        if seat.board.newest() is NO_VIEW:
+        if seat.rendezvous.newest() is NO_VIEW:
             return not self.follows_another
         self._gone_s = self._gone_s or time.monotonic()
         if (waited_s := time.monotonic() - self._gone_s) < self._patience_s:  # another may have a newer checkpoint
             return False
         if self.has_state:
             return True
-        problem = f"all workers in {seat.board.path.parent} are gone, and rank {seat.rank} has no checkpoint"
+        problem = f"all workers in {seat.rendezvous.path.parent} are gone, and rank {seat.rank} has no checkpoint"
         if waited_s > seat.timeout_s:
             raise LoopError(f"{problem}; load one before steps(), or start all {seat.size} workers to begin again")
         if not self._has_said:

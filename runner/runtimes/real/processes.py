@@ -90,7 +90,7 @@ class ProcessWorker(RealWorker):
         for name, buffer in self.problem.buffers().items():
             buffer.copy_(buffers[0][name])
 
-    def meet(self, there: Group) -> None:
+    def form_group(self, there: Group) -> None:
         self.mesh.part(there)
 
     def come_back(self) -> None:
