@@ -1,5 +1,1 @@
 """Runs algorithms on real or simulated clusters, and records and reports the results."""
-
-from distsgd.runner.moved import forward
-
-forward()

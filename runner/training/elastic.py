@@ -157,9 +157,8 @@ class Incarnation:
     def _must_save(self) -> bool:
         """Return whether to save before leaving. A living worker of lower rank would save or train on instead."""
         before = [name for rank, name in self.membership.view.members.items() if rank < self.membership.rank]
-        if not self.membership.is_member or (
-            not self.is_donor and self.membership.hears_anew(before)
-        ):  # a new leader may lack its state
+        is_needless = not self.is_donor and self.membership.hears_anew(before)  # a new leader may lack its state
+        if is_needless or not self.membership.is_member:
             return False
         return bool((checkpoints.newest(self.run.path) or {"step": 0})["step"] < self.worker.step)
 

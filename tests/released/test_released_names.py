@@ -37,7 +37,6 @@ REPLACED[SECOND] = {
 REPLACED[THIRD] = {
     "own_loop.elastic.checks": "check_fit",
     "own_loop.elastic.handover": "pack adopt newest_of_all",
-    "own_loop.elastic.membership": "Membership",
     "own_loop.elastic.stepper": "TeamWorker Summed TeamReduction TeamWatch TeamStepper",
     "own_loop.worker": "OuterWire",
     "own_loop.wrappers": "Gate.__init__",

@@ -34,9 +34,8 @@ def join(
     while not local.of_first(is_over()):
         membership = Membership(seat)
         try:
-            start = (
-                _first_state(membership) if _is_admitted(membership, signs, checkpoint, is_over, are_enough) else None
-            )
+            is_admitted = _is_admitted(membership, signs, checkpoint, is_over, are_enough)
+            start = _first_state(membership) if is_admitted else None
             if local.all(start is not None):
                 membership.has_state = True
                 return membership, local.received(start) if isinstance(start, dict) else start or 0
@@ -101,11 +100,10 @@ def _is_admitted(
     """Wait until this worker is a member. Return False if it must try again with a new name."""
     settings, begun_s, local = membership.settings, time.monotonic(), membership.local
     connected_s, is_in_vain = begun_s, False
-    while not (decided := local.of_first((membership.is_member, is_in_vain)))[
-        0
-    ]:  # in rounds, so that no wait times out
-        if decided[1]:
-            return False
+    while True:
+        is_member, must_retry = local.of_first((membership.is_member, is_in_vain))  # often, so that no wait times out
+        if is_member or must_retry:
+            return is_member
         if local.rank > 0:
             continue
         view, reachable = membership.view, membership.reachable()
@@ -130,23 +128,18 @@ def _is_admitted(
                     "all workers that had the current state are gone, and there is no checkpoint, so the same command "
                     "starts from step 0. With checkpoint_every, a run survives this from its first average on"
                 )
-            membership.change(
-                view, everyone, f"{named(sorted(everyone))} resumed{f' from step {step}' * bool(step)}", step
-            )
+            why = f"{named(sorted(everyone))} resumed{f' from step {step}' * bool(step)}"
+            membership.change(view, everyone, why, step)
         with membership.changed:
             membership.changed.wait(membership.beat_s)
-    return True
 
 
 def _first_state(membership: Membership) -> State | int | None:
     """Return what a new member begins with, or None if it is excluded again or its donor fails."""
-    rendezvous, entered = membership.settings.rendezvous, membership.refresh()
-    if entered.members.get(membership.rank) != membership.name:
+    rendezvous, entered, own = membership.settings.rendezvous, membership.refresh(), membership.name
+    if own not in entered.members.values():
         return None
-    while (
-        entered.number
-        and (before := rendezvous.view(entered.number - 1)).members.get(membership.rank) == membership.name
-    ):
+    while entered.number and own in (before := rendezvous.view(entered.number - 1)).members.values():
         entered = before
     if entered.start is not None:
         return entered.start
@@ -156,11 +149,8 @@ def _first_state(membership: Membership) -> State | int | None:
     def arrived() -> Any:
         if ("state",) in donor.inbox:
             return donor.inbox.pop(("state",))
-        return (
-            []
-            if not {membership.name, donor.name} <= {*membership.view.members.values()} or membership.is_silent(donor)
-            else None
-        )
+        both_stay = {own, donor.name} <= {*membership.view.members.values()}
+        return None if both_stay and not membership.is_silent(donor) else []
 
     if not (parts := membership.wait(arrived, "the state of another worker")):
         return None

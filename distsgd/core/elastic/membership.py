@@ -198,12 +198,10 @@ class Membership:
     def _connect(self, view: View) -> None:
         for rank in range(self.settings.size):
             name = self._names.get(rank)
-            is_known = name is not None and name == view.members.get(rank) and not self.links.peer(name).is_lost
-            if (
-                rank != self.rank
-                and not is_known
-                and (record := self.settings.rendezvous.record(rank, self.local.rank))
-            ):
+            peer = None if name is None or name != view.members.get(rank) else self.links.peer(name)
+            if rank == self.rank or (peer is not None and peer.status and not peer.is_lost):  # a member that answers
+                continue
+            if record := self.settings.rendezvous.record(rank, self.local.rank):
                 if name not in (None, record["name"], view.members.get(rank)):
                     self.links.drop(self.links.peer(str(name)))
                 self._names[rank] = record["name"]

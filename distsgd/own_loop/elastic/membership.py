@@ -212,3 +212,6 @@ class ElasticLoop:
 
     def _warn(self, text: str) -> None:
         warnings.warn(text, stacklevel=6)
+
+
+Membership = ElasticLoop  # the released name

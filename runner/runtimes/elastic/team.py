@@ -1,0 +1,9 @@
+from distsgd.runner.moved import forward
+
+forward(
+    __name__,
+    "distsgd.core.elastic.membership",
+    Team="Membership",
+    Seat="PeerSettings",
+    BEATS_PER_CARD="BEATS_PER_RECORD",
+)

@@ -1,0 +1,3 @@
+from distsgd.runner.moved import forward
+
+forward(__name__, "distsgd.core.torch_shortcuts")
