@@ -6,6 +6,7 @@ import os
 import sys
 from collections.abc import Iterator
 
+import garbage
 import pytest
 from hypothesis import settings
 
@@ -30,6 +31,11 @@ gc.set_threshold(20_000)
 def pytest_collection_finish() -> None:
     """Hide the imported modules and the collected tests from the garbage collector. They live until the end."""
     gc.freeze()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def few_objects() -> None:
+    garbage.collect()
 
 
 @pytest.fixture(scope="module")

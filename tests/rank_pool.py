@@ -1,7 +1,6 @@
 """Run a function on real processes. The processes stay alive and serve the next test too."""
 
 import atexit
-import gc
 import multiprocessing
 import os
 import pickle
@@ -19,6 +18,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+import garbage
 import torch
 import torch.distributed as dist
 
@@ -106,7 +106,7 @@ def _work(pipe: Connection, rank: int, size: int) -> None:
         if threading.active_count() > 1 or multiprocessing.active_children():
             pipe.send("dirty")
         else:
-            gc.collect()  # closes the sockets of the old process groups
+            garbage.collect()  # closes the sockets of the old process groups
             pipe.send("clean")
 
 

@@ -133,7 +133,14 @@ def test_a_disk_that_fills_up_is_named_where_no_process_could(
     assert (state["status"], state["reason"]) == ("failed", done.lines[-1])
 
 
-@pytest.mark.parametrize("typed", ["algorithm=easgd", "launcher=local", "launcher=simulated cluster=laptop"])
+@pytest.mark.parametrize(
+    "typed",
+    [
+        pytest.param("algorithm=easgd", marks=pytest.mark.slow),
+        pytest.param("launcher=local", marks=pytest.mark.slow),
+        "launcher=simulated cluster=laptop",
+    ],
+)
 def test_one_whose_image_cannot_be_read_says_so_in_a_line_and_leaves_no_loader_behind(
     typed: str, tmp_path: Path
 ) -> None:

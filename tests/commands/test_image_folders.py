@@ -43,6 +43,7 @@ def test_pictures_of_16_bits_a_folder_deeper_beside_clutter_are_learnt(tmp_path:
 
 
 @pytest.mark.multiproc
+@pytest.mark.slow
 def test_pictures_need_no_shared_memory(tmp_path: Path) -> None:
     """A container has 64 MB of shared memory, and one evaluation batch can be larger."""
     make(tmp_path / "images")
