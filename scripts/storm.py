@@ -50,6 +50,8 @@ with IPRoute() as network:
 
 def replay(typed: Sequence[str], absences: Sequence[Sequence[int]]) -> dict[str, Any]:
     """Return the summary of a simulated run in which the workers miss the steps that absences.json lists."""
+    config = configure(*typed, "launcher=simulated")
+    lag = config.algorithm["period"] if "eager" in config.algorithm else config.algorithm.get("overlap", 0)
 
     class Replayed(Attendance):
         voted_on = 0  # the step of a mean
@@ -60,12 +62,12 @@ def replay(typed: Sequence[str], absences: Sequence[Sequence[int]]) -> dict[str,
             self.voted_on = 0
             return vote
 
-        def _is_gone(self, rank: int) -> bool:  # the others hear at its last missed step that a worker is back
-            own = rank == self._member.rank
-            return any(who == rank and before < self.voted_on < last + own for who, before, last in absences)
+        def _is_gone(self, rank: int) -> bool:  # the others admit a worker when a mean ends, `lag` steps after its vote
+            late = 1 if rank == self._member.rank else -lag
+            return any(who == rank and before < self.voted_on < last + late for who, before, last in absences)
 
     with tempfile.TemporaryDirectory() as folder, mock.patch.object(simulation, "Attendance", Replayed):
-        simulate(configure(*typed, "launcher=simulated"), Path(folder), torch.device("cpu"))
+        simulate(config, Path(folder), torch.device("cpu"))
         return RunFolder(Path(folder)).summary() or {}
 
 

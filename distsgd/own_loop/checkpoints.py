@@ -12,7 +12,7 @@ import re
 import uuid
 from collections import Counter, OrderedDict
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -79,16 +79,21 @@ def load(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
     mesh, is_elastic = stepper.worker.mesh, stepper.worker.mesh.is_elastic
     stepper.watch.meet("load()")
     with together(optimizer, f"load from {folder}"):
-        files = _of_whole_workers(_files(folder), mesh) if is_elastic else _files(folder)
+        files = _files(folder)
+    if is_elastic:  # living workers change the folder, so all processes of this one go by the same list
+        files = _of_whole_workers(_gather(optimizer, files)[0], mesh)
     complete = [file.number for file in files if is_elastic or file.rank is None]
     if (number := max(_gather(optimizer, max(complete, default=-1)))) < 0:
         return False
 
     with together(optimizer, f"load from {folder}"):
         file = _choose(folder, [each for each in files if each.number == number], number, optimizer)
-        if is_elastic and not file.path.exists():  # a living worker has just replaced it
-            return load(optimizer, folder, objects)
-        state = torch.load(file.path, map_location="cpu", weights_only=True)
+        state: dict[str, Any] = {}
+        with suppress(FileNotFoundError) if is_elastic else nullcontext():  # a living worker has just replaced it
+            state = torch.load(file.path, map_location="cpu", weights_only=True)
+    if not all(_gather(optimizer, bool(state))):
+        return load(optimizer, folder, objects)
+    with together(optimizer, f"load from {folder}"):
         require(state["format"] <= FORMAT, file.path, ..., "comes from a newer distsgd", "upgrade distsgd")
         problem, remedy = f"were {state['kinds']} in {folder}", "pass the same objects to save() and load(), in order"
         require(state["kinds"] == _kinds(objects), "objects", _kinds(objects), problem, remedy)

@@ -86,7 +86,7 @@ class DistributedOptimizer(Optimizer):
         place = None
         if elastic not in (False, None):
             given = None if worker in (None, "gpu") else _layout(worker, first, timeout_s)
-            place = Place(elastic, rank, workers, detection_s, timeout_s, given if given and given.inside else None)
+            place = Place(elastic, rank, workers, detection_s, timeout_s, None if isinstance(given, Solo) else given)
         for key, value in {"rank": rank, "workers": workers, "detection_s": detection_s}.items():
             require(place or value is None, key, value, "only works with elastic=True")
         layout = place or _layout(worker, first, timeout_s)

@@ -14,6 +14,7 @@ from torch.nn.parallel import DistributedDataParallel
 from distsgd.algorithms.worker import Group
 from distsgd.core.accounting import all_reduce_bytes
 from distsgd.core.elastic.buckets import SurvivingBuckets
+from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.real.exchange import wait_for
 from distsgd.core.real.wire import Wire
@@ -123,7 +124,6 @@ class Reduction:
     ) -> None:
         self.parameters, self.layout, self.wire, self.watch = parameters, layout, wire, watch
         self.wrappers, self._own = wrappers, parameters
-        self.replaces_ddp = not layout.is_elastic  # that needs a process group of all workers
         self.transport: ElasticTransport | None = None  # with elastic, it takes the means over workers
         self.sharded = is_sharded(parameters[0])
         self.nbytes = sum(local(parameter).nbytes for parameter in parameters) // layout.per_worker
@@ -137,7 +137,7 @@ class Reduction:
         self._hooks: list[Any] = []
         self._ready: dict[int, None] | None = None  # the parameters with a gradient, while a reduction is running
         self._mean: tuple[Tensor | None, int] = None, 0  # one averaged gradient, and its version
-        self.buffers = SharedBuffers(wrappers.shared_buffers if self.replaces_ddp else list)
+        self.buffers = SharedBuffers(wrappers.shared_buffers)
         self.means = self.broadcasts = 0  # in this step
         wrappers.on_change, wrappers.before_forward = self._follow_wrappers, self._before_forward
 
@@ -161,7 +161,7 @@ class Reduction:
                 self._hooks.append(parameter.register_post_accumulate_grad_hook(partial(self._on_gradient, index)))
 
     def _with_strays(self) -> list[Tensor]:
-        return [*self._own, *(self.wrappers.strays() if self.replaces_ddp else ())]
+        return [*self._own, *self.wrappers.strays()]
 
     def _follow_wrappers(self) -> None:
         self.buffers.forget()
@@ -215,12 +215,19 @@ class Reduction:
         self.broadcasts += 1
         with self.watch:
             source = self.wrappers.announce(Event.BUFFERS)
-            source = source if source in self.ranks else self.ranks[0]
             own = torch.cat([each.reshape(-1).view(torch.uint8).to(self._own[0].device) for each in buffers])
-            first = self.wire.timed(lambda: self.layout.broadcast(own, source, self.layout.group_of(self.ranks)))
+            first = self.wire.timed(lambda: self._of_first(own, source))
         for buffer, piece in zip(buffers, first.split([each.nbytes for each in buffers]), strict=True):
             buffer.copy_(piece.clone().view(buffer.dtype).view(buffer.shape))
         self.wire.breakdown.bytes_sent += all_reduce_bytes(own.nbytes, len(self._workers)) // 2
+
+    def _of_first(self, own: Tensor, source: int | None) -> Tensor:
+        if self.transport is None:
+            source = source if source in self.ranks else self.ranks[0]
+            return self.layout.broadcast(own, source, self.layout.group_of(self.ranks))
+        if self.averages_workers:
+            return PresentPeers(self.transport).of_first(own, of_processes=True)
+        return self.transport.local.of_first(own.cpu())
 
     def _on_gradient(self, index: int, parameter: Tensor) -> None:
         if self._ready is None:
@@ -255,7 +262,7 @@ class Reduction:
         unused = [each.grad is None for each in self.parameters] if self.wrappers.finds_unused else None
         with self.watch:
             self.wire.timed(lambda: reducer.end(missing))
-            if unused and self.replaces_ddp:
+            if unused:
                 self._leave_without_gradient(unused)
         if self.transport is None:  # it counts its own bytes
             self.wire.breakdown.bytes_sent += all_reduce_bytes(self.nbytes, len(self._workers))
@@ -266,7 +273,11 @@ class Reduction:
     def _leave_without_gradient(self, unused: list[bool]) -> None:
         """Remove the zero gradient of each parameter that no process has used, so that optimizers skip it."""
         votes = torch.tensor(unused, dtype=torch.int32)
-        self.wire.timed(lambda: dist.all_reduce(votes, dist.ReduceOp.MIN, self.layout.group_of(self.ranks)))
+        if self.transport is not None and self.averages_workers:
+            table = self.wire.timed(partial(PresentPeers(self.transport).table, unused, torch.int32))
+            votes = torch.stack([*table.values()]).amin(0)
+        else:
+            self.wire.timed(lambda: dist.all_reduce(votes, dist.ReduceOp.MIN, self.layout.group_of(self.ranks)))
         for parameter in compress(self.parameters, votes.tolist()):
             parameter.grad = None
 

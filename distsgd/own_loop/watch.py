@@ -23,6 +23,7 @@ BEAT_S = 1.0
 PATIENCE_S = 20.0  # a longer wait for another process is reported
 EXITED = "exited"
 SAME_STEPS = "all workers must call step() equally often, so give each the same number of batches"
+ONE_WORKER = "the processes of a worker must take the same steps. If one is frozen, kill it, and the worker can return"
 BROKEN = re.compile(r"gloo|nccl|timed out|connection", re.IGNORECASE)
 log = logging.getLogger("distsgd")
 
@@ -85,6 +86,8 @@ class Watch:
         for rank, other in sorted(self._statuses(self.everybody).items(), key=lambda item: item[1].step):
             if self.synchronous and other.step < self.step:
                 state = "has exited after" if other.place == EXITED else "has only reached"
+                if self.is_elastic:  # these counts begin when a process joins
+                    return f"process {rank} of this worker does not answer; {ONE_WORKER}"
                 return f"it is in step {self.step}, but rank {rank} {state} step {other.step}; {SAME_STEPS}"
             if self.place and other.place != self.place:
                 return f"rank {rank} has not called {self.place.split()[0]} yet; all ranks must call it"
@@ -138,6 +141,7 @@ class Watch:
             raise LoopError(str(error)) from error
         if isinstance(error, RuntimeError) and not isinstance(error, DistsgdError) and BROKEN.search(str(error)):
             rule = SAME_STEPS if self.synchronous else "with an asynchronous method, all workers must call finish()"
+            rule = ONE_WORKER if self.is_elastic else rule
             reason = f"another process has crashed, exited or timed out in step {self.step}; {rule}"
             with contextlib.suppress(RuntimeError):
                 reason = self._who_is_late() or reason

@@ -72,6 +72,7 @@ class Braking:
         (DILOCO, 0, signal.SIGKILL),
         (("algorithm=allreduce", "nodes=2", "failures.detection_s=4"), 1, signal.SIGSTOP),
         pytest.param((*STREAMING, "compression=int4", "nodes=2"), 0, signal.SIGKILL, marks=pytest.mark.slow),
+        pytest.param(("algorithm=eager_diloco", *DILOCO[1:]), 1, signal.SIGKILL, marks=pytest.mark.slow),
         pytest.param((*DILOCO[:2], "compression=top_k", "nodes=3"), 1, signal.SIGKILL, marks=pytest.mark.slow),
     ],
 )

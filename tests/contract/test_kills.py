@@ -59,7 +59,7 @@ class Case(NamedTuple):
     def deaths(self):
         """Before which of a mean's messages the victim dies. With three workers, each round has two."""
         if self.method == "sgp":
-            return [0]
+            return [0, 0, 0]
         if self.compression == "none":
             return [0, 1, 3]
         rounds = (
@@ -268,6 +268,7 @@ def test_survivors_share_one_state_whenever_a_process_dies(case, tmp_path):
             if row["start"] == following["start"]:  # a victim may have ended a mean that the others took again
                 shard = rank % case.size if case.inside == "fsdp" else 0
                 assert states.setdefault((row["step"], shard), row["shared"]) == row["shared"], (rank, row)
+                assert states.setdefault((row["step"], shard, rank // case.size), row["x"]) == row["x"], (rank, row)
                 assert row["norm"] < 100
     if case.source == "loop":
         finals = [read_json(tmp_path / f"final-{rank}.json") for rank in training.ranks(*range(WORKERS))]

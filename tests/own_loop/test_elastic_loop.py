@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 import torch
 import torch.distributed as dist
-from loops import loss_of, network, on_ranks, stored, vector, wrapped
+from loops import loss_of, network, on_ranks, sgd, stored, vector, wrapped
 from refusals import refused
 from torch import nn
 
@@ -294,3 +294,59 @@ def test_workers_must_have_equally_many_processes(tmp_path):
             next(alone(tmp_path, rank=1, workers=2)[1].steps(1))
         dist.barrier()
         pair.finish()
+
+
+class Odd(nn.Module):
+    """It has what DDP looks after: a buffer, an unused layer, a layer of another optimizer, and two number types."""
+
+    def __init__(self):
+        super().__init__()
+        self.body, self.unused, self.head = network().bfloat16(), nn.Linear(2, 2), nn.Linear(1, 1)
+        self.register_buffer("level", torch.zeros(1))
+
+    def forward(self, x):
+        y = self.head(self.body(x.bfloat16()).float()) - self.level.clone()
+        self.level.lerp_(y.detach().mean(), 0.1)
+        return y
+
+
+@on_ranks(2)
+def test_allreduce_does_all_that_the_ddp_wrapper_did(tmp_path):
+    results = []
+    for elastic in (False, tmp_path):
+        ddp = nn.parallel.DistributedDataParallel(model := Odd(), find_unused_parameters=True)
+        inner = torch.optim.AdamW([*model.body.parameters(), *model.unused.parameters()], weight_decay=0.1)
+        with warnings.catch_warnings(action="ignore"):  # of the other optimizer and the two types
+            optimizer, other = DistributedOptimizer(inner, ddp, elastic=elastic), sgd(model.head)
+        for step in optimizer.steps(4, other):
+            loss_of(ddp, step).backward()
+            optimizer.step()
+            other.step()
+            ddp.zero_grad()
+        results.append((vector(model).tolist(), model.level.item(), optimizer.stats()["bytes_sent"]))
+        optimizer.finish()
+    assert results[0][:2] == results[1][:2]
+    assert results[1][2] == pytest.approx(results[0][2], rel=0.1)
+
+
+def test_workers_with_checkpoints_of_different_steps_take_the_newest(tmp_path):
+    saved = abandoned(tmp_path / "old")
+    optimizers = [alone(tmp_path, rank=rank, workers=2)[1] for rank in range(2)]
+    optimizers[1].load_state_dict(saved)
+    with ThreadPoolExecutor() as pool:
+        assert [*pool.map(lambda each: next(each.steps(10)), optimizers)] == [5, 5]
+        [*pool.map(DistributedOptimizer.finish, optimizers)]
+
+
+@on_ranks(2)
+def test_the_processes_of_a_worker_load_the_same_save_while_others_replace_it(tmp_path):
+    place = {"workers": 2, "worker": "node", "timeout_s": 3}
+    model, first = alone(tmp_path / "first", **place)
+    train(model, first, 2)
+    first.save(tmp_path / "saves")
+    first.finish()
+    _, second = alone(tmp_path / "second", rank=1, **place)
+    failures = [FileNotFoundError] * dist.get_rank()  # only the second process finds its file gone
+    with mock.patch.object(torch, "load", side_effect=[*failures, *[mock.DEFAULT] * 2], wraps=torch.load):
+        assert second.load(tmp_path / "saves")
+    assert second.stats()["steps"] == 2

@@ -199,7 +199,7 @@ def test_the_script_in_the_manual_survives_with_one_torchrun_per_machine(tmp_pat
     [options] = re.findall(r"torchrun (--standalone.*) train.py", page)
     options = re.sub(r"per-node=\d+", "per-node=2", options).split()
     command = [sys.executable, "-m", "torch.distributed.run", "--local-addr=127.0.0.1", *options, "train.py"]
-    env = os.environ | {"MACHINES": "2", "GLOO_SOCKET_IFNAME": "lo"}
+    env = os.environ | dict(re.findall(r"export (\w+)=(\S+)", page), MACHINES="2", GLOO_SOCKET_IFNAME="lo")
     board = Rendezvous(tmp_path / "elastic-team/training-0")
     agents = [
         subprocess.Popen(command, cwd=tmp_path, env=env | {"MACHINE": machine}, stdout=subprocess.PIPE, text=True)

@@ -5,6 +5,7 @@ backward pass of the first worker. All workers agree on it once, and a returning
 order would not do: that depends on whether it has compiled the model, for one.
 """
 
+import math
 from collections.abc import Callable, Sequence
 
 import torch
@@ -31,14 +32,14 @@ class SurvivingBuckets:
     ) -> None:
         self.parameters, self.transport, self.group, self.ahead, self.local = parameters, transport, group, ahead, local
         self._order: list[int] | None = None
-        self._buckets = [[*parameters]]
+        self._buckets = _buckets_of(parameters, math.inf)
         self.begin()
 
     def begin(self) -> None:
         """Prepare for the first gradient."""
-        if self._order is not self.transport.gradient_order:
-            self._order = self.transport.gradient_order
-            self._buckets = _buckets_of([self.parameters[index] for index in self._order or ()])
+        order = self.transport.gradient_order
+        if order is not None and order is not self._order and len(order) == len(self.parameters):
+            self._order, self._buckets = order, _buckets_of([self.parameters[i] for i in order], FIRST_BUCKET_BYTES)
         self._ready: dict[Tensor, None] = {}
         self._means: list[Request[Tensor]] = []
         self._missing = {*self._buckets[0]}  # of the next bucket
@@ -79,13 +80,15 @@ class SurvivingBuckets:
         return self.local(parameter.grad)
 
 
-def _buckets_of(parameters: Sequence[Tensor]) -> list[list[Tensor]]:
-    buckets: list[list[Tensor]] = [[]]
-    room = FIRST_BUCKET_BYTES
-    for parameter in parameters:
-        if room <= 0:
-            buckets.append([])
-            room = BUCKET_BYTES
-        buckets[-1].append(parameter)
-        room -= parameter.numel() * parameter.element_size()
-    return buckets
+def _buckets_of(parameters: Sequence[Tensor], first_bytes: float) -> list[list[Tensor]]:
+    """Each number type has its own buckets. They are listed in the order in which they become complete."""
+    full: list[list[Tensor]] = []
+    filling: dict[torch.dtype, list[Tensor]] = {}
+    room: dict[torch.dtype, float] = {}
+    for each in parameters:
+        filling.setdefault(each.dtype, []).append(each)
+        room[each.dtype] = room.get(each.dtype, first_bytes) - each.numel() * each.element_size()
+        if room[each.dtype] <= 0:
+            full.append(filling.pop(each.dtype))
+            room[each.dtype] = BUCKET_BYTES
+    return [*full, *filling.values()]

@@ -44,6 +44,8 @@ class LocalGroup(NamedTuple):
 
     def common(self, found: Collection[int], ranks: Collection[int]) -> list[int]:
         """Return those of the ranks that every process has found."""
+        if self.group is None or not ranks:
+            return [rank for rank in ranks if rank in found]
         missing = self.largest(*(rank not in found for rank in ranks))
         return [rank for rank, is_missing in zip(ranks, missing, strict=True) if not is_missing]
 

@@ -54,8 +54,10 @@ class ElasticTransport:
 
     @property
     def absent(self) -> Collection[int]:
-        members, size = self.membership.view.members, self.worker.size
-        return () if len(members) == size else [rank for rank in range(size) if rank not in members]
+        """The processes of a worker may learn of a new view at different steps, so they agree on this."""
+        everyone = self.worker.everyone.ranks
+        present = self._replicas.common(self.membership.view.members, everyone)
+        return () if len(present) == len(everyone) else sorted({*everyone} - {*present})
 
     def mean(self, x: Vector, group: Group, kind: Kind = "vector", ahead: int = 0) -> Request[Vector]:
         """Start a mean. It belongs to the step that is `ahead` of the worker's count. A gradient must not change."""
@@ -91,12 +93,14 @@ class ElasticTransport:
         number, layout = self.worker.exchanges, like if like is not None else next(iter(outgoing.values()))
         self._exchanges.send(number, outgoing)
         if self._is_whole is None:
-            self.worker.missed.count(self.worker.step, self.absent)
+            self.worker.missed.count(
+                self.worker.step, sorted({*range(self.worker.size)} - {*self.membership.view.members})
+            )
         empty = [x.new_empty(()).expand_as(x) if isinstance(x, Tensor) else x for x in layout]  # frees the vectors
 
         def finish() -> dict[int, Payload]:
             found = self._noting_delay(lambda: self._exchanges.receive(number, incoming))
-            senders = self._replicas.common(found, incoming) if incoming else []
+            senders = self._replicas.common(found, incoming)
             received = {rank: self._assembled(found[rank], empty) for rank in senders}
             if self._is_whole is None or len(senders) == len(incoming):
                 return received
@@ -128,9 +132,9 @@ class ElasticTransport:
             memory.clear()
             memory.update(before)
 
-    def sum_now(self, x: Tensor, kind: Kind = "vector") -> Sum:
-        """Return a sum over the counterparts in all workers. It does not count as training."""
-        return self._in_order.result(self._start(x.to("cpu", copy=True), self.worker.everyone.ranks, kind))[0]
+    def sum_now(self, x: Tensor, kind: Kind = "vector", step: int | None = None) -> Sum:
+        """Return a sum over all counterparts. It does not count as training. Pass a `step` if the workers' differ."""
+        return self._in_order.result(self._start(x.to("cpu", copy=True), self.worker.everyone.ranks, kind, step))[0]
 
     def drain(self) -> None:
         self._in_order.run(lambda: None)
@@ -139,8 +143,8 @@ class ElasticTransport:
         self.membership.close()  # this ends the sums that still wait
         self._in_order.close()
 
-    def _start(self, own: Tensor, ranks: Sequence[int], kind: Kind) -> Future[tuple[Sum, int]]:
-        step = self.worker.step
+    def _start(self, own: Tensor, ranks: Sequence[int], kind: Kind, step: int | None = None) -> Future[tuple[Sum, int]]:
+        step = self.worker.step if step is None else step
 
         def job() -> tuple[Sum, int]:
             sent = self.sums.bytes_sent

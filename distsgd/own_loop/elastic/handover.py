@@ -38,13 +38,21 @@ def pack(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statefu
     boundary = stepper.boundary("steps()")
     state = snapshot.capture(transport, stepper.method.algorithm, boundary.state, boundary.steps, stepper.exchanges)
     states = [each.state_dict() for each in (*stepper.inner.optimizers, *shared)]
-    return state | {"weights": own_weights(stepper)[:2], "states": _without_mesh(plain_numbers(states))}
+    return state | {
+        "weights": own_weights(stepper)[:2],
+        "states": _without_mesh(plain_numbers(states)),
+        "strays": [each.detach() for each in stepper.reduction.wrappers.strays()],  # DDP would keep them equal
+        "buffers_are_due": stepper.reduction.buffers.are_due,
+    }
 
 
 def adopt(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Stateful], saved: State) -> None:
     """Continue from a state that `pack` has returned."""
     weights = Weights(*tree_map_only(Tensor, lambda x: x.to(stepper.flat.device, copy=True), saved["weights"]))
     weights.put_into(stepper.flat)
+    for stray, value in zip(stepper.reduction.wrappers.strays(), saved["strays"], strict=True):
+        stray.copy_(value)
+    stepper.reduction.buffers.are_due = saved["buffers_are_due"]
     load_states(stepper, shared, saved["states"])
     state = snapshot.restore(transport, stepper.method.algorithm, saved, weights.x)
     stepper.start(Boundary(state, None, stepper.worker.step))
@@ -90,9 +98,9 @@ def newest_of_all(transport: ElasticTransport, own: State) -> State:
     torch.save(group.to_send(own), file := io.BytesIO())
     content = torch.frombuffer(file.getbuffer(), dtype=torch.uint8)
     while True:
-        offers = transport.sum_now(torch.tensor([own["counters"][0], len(content)]), "gather").rows()
+        offers = transport.sum_now(torch.tensor([own["counters"][0], len(content)]), "gather", step=0).rows()
         donor = max(group.common(offers, transport.worker.everyone.ranks), key=lambda rank: int(offers[rank][0]))
         part = content if donor == transport.worker.rank else content.new_zeros(int(offers[donor][1]))
-        _, total, present = transport.sum_now(part)  # a sum survives failures
+        _, total, present = transport.sum_now(part, step=0)  # a sum survives failures
         if group.all(donor in present):
             return group.received(torch.load(io.BytesIO(total.numpy().data), map_location="cpu", weights_only=True))

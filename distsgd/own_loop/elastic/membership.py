@@ -158,7 +158,8 @@ class ElasticLoop:
                 time.sleep(LONGEST_BEAT_S / 10)
             if rendezvous.record(rank) not in (record, {}):
                 problem = f"process {record['pid']} on {record['machine']} already has this rank in {self.place.folder}"
-                raise ConfigError("rank", rank, problem, "give each worker its own rank, and each training its folder")
+                remedy = "give each worker its own rank and each training its folder, or end that process"
+                raise ConfigError("rank", rank, problem, remedy)
 
     def _join(self) -> None:
         """Get the state of the living workers, the newest checkpoint of those who begin, or the final model."""

@@ -15,15 +15,20 @@ from distsgd.core.elastic.rendezvous import DETECTION_S, Rendezvous
 from distsgd.core.real import interfaces
 from distsgd.errors import ConfigError, require
 from distsgd.own_loop.layout import Layout
+from distsgd.own_loop.watch import log
 
 T = TypeVar("T")
 DEFAULT_FOLDER = "elastic-team"
+STALE_STORE = (
+    "distsgd: when torchrun restarts this worker, init_process_group may find the old addresses and hang; "
+    "start torchrun with TORCH_DISABLE_SHARE_RDZV_TCP_STORE=1"
+)
 
 
 class Place(Layout):
     """Its ranks count the processes of all workers, whatever the script's process group holds. Only `row` is torch's.
 
-    If a worker has several processes, `given` is the layout of the script's process group.
+    If `worker=` joins processes, `given` is the layout of the script's process group.
     """
 
     is_elastic = True
@@ -44,16 +49,19 @@ class Place(Layout):
 
         self.inside = None if given is None else given.inside
         self.watched = given if given and given.workers == 1 else None  # a store of all workers might be lost
-        self.local = LocalGroup(self.inside, is_sharded=given is not None and given.per_worker == 1)
+        self.local = LocalGroup(self.inside, is_sharded=given is not None and given.per_worker < len(given.row))
         size, self.local_rank = self.local.size, self.local.rank
         self.worker, self.workers, self.rank, self.ranks = rank, workers, rank * size + self.local_rank, workers * size
         self.rows = [tuple(range(each * size, (each + 1) * size)) for each in range(workers)]
-        self.row = (rank,) if given is None else given.row
+        self.row = given.row if given else (dist.get_rank() if dist.is_initialized() else 0,)
         self.per_worker, self.host_staged = (1, True) if given is None else (given.per_worker, given.host_staged)
         self.servers, self.is_server, self.timeout = 0, False, timedelta(seconds=timeout_s)
         per_node = max(1, int(os.environ.get("LOCAL_WORLD_SIZE", 1)) // size)  # torchrun sets it
         self.node = Group(tuple(each for each in range(workers) if each // per_node == rank // per_node))
         self.host = _address(on_one_machine=per_node >= workers)
+        restarts = os.environ.get("TORCHELASTIC_MAX_RESTARTS", "0") != "0"
+        if size > 1 and self.local_rank == 0 and restarts and os.environ.get("TORCHELASTIC_USE_AGENT_STORE") == "True":
+            log.warning(STALE_STORE)
 
     def seat(self, training: Path) -> PeerSettings:
         times = self.detection_s, self.timeout.total_seconds()
