@@ -20,24 +20,25 @@ class InOrder:
         self._thread = threading.Thread(target=self._serve, name="sums", daemon=True)
         self._thread.start()
 
-    def start(self, job: Callable[[], T]) -> Future[T]:
+    def start(self, job: Callable[[], T], in_background: bool = True) -> Future[T]:
+        """Queue a job. One that is not `in_background` may wait until somebody asks for its result."""
         future: Future[T] = Future()
         self._jobs.append((job, future))
-        self._calls.put(True)
+        if in_background:
+            self._calls.put(True)
         return future
 
     def result(self, future: Future[T]) -> T:
-        """Wait for a job. If the thread has not begun it yet, the caller runs it."""
-        if not future.done() and self._is_running.acquire(blocking=False):
+        """Wait for a job. If the thread is idle, the caller runs it."""
+        if self._is_running.acquire(blocking=False):
             try:
                 while not future.done():
                     self._run_next()
             finally:
                 self._is_running.release()
+        else:
+            self._calls.put(True)
         return future.result()
-
-    def run(self, job: Callable[[], T]) -> T:
-        return self.result(self.start(job))
 
     def close(self) -> None:
         self._calls.put(False)
@@ -47,7 +48,7 @@ class InOrder:
     def _serve(self) -> None:
         while self._calls.get():
             with self._is_running:
-                if self._jobs:
+                while self._jobs:
                     self._run_next()
 
     def _run_next(self) -> None:

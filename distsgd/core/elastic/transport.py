@@ -6,7 +6,7 @@ fixes the members, and a vote after it decides whether it counts.
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import torch
 from torch import Tensor
@@ -24,6 +24,17 @@ from distsgd.core.real.worker import RealWorker
 
 T = TypeVar("T")
 STRIDE = 1 << 20  # each compressed mean gets so many numbers of exchanges, because groups use different amounts
+
+
+class Form(NamedTuple):
+    length: int
+    dtype: torch.dtype
+    device: torch.device
+
+
+def _forms_of(payload: Payload) -> list[Form | None]:
+    """Describe a message without keeping its vectors. None is a number."""
+    return [Form(x.numel(), x.dtype, x.device) if isinstance(x, Tensor) else None for x in payload]
 
 
 class Started(Request[T]):
@@ -55,9 +66,7 @@ class ElasticTransport:
     @property
     def absent(self) -> Collection[int]:
         """The processes of a worker may learn of a new view at different steps, so they agree on this."""
-        everyone = self.worker.everyone.ranks
-        present = self._replicas.common(self.membership.view.members, everyone)
-        return () if len(present) == len(everyone) else sorted({*everyone} - {*present})
+        return self._missing(self._replicas.common(self.membership.view.members, self.worker.everyone.ranks))
 
     def mean(self, x: Vector, group: Group, kind: Kind = "vector", ahead: int = 0) -> Request[Vector]:
         """Start a mean. It belongs to the step that is `ahead` of the worker's count. A gradient must not change."""
@@ -78,7 +87,7 @@ class ElasticTransport:
 
         def unpacked(row: Tensor) -> Payload:
             pieces = zip(row.split([x.nbytes for x in shares]), shares, strict=True)
-            return self._assembled([piece.clone().view(like.dtype) for piece, like in pieces], payload)
+            return self._assembled([piece.clone().view(like.dtype) for piece, like in pieces], _forms_of(payload))
 
         def finish() -> dict[int, Payload]:
             rows = self._counted(future).rows()
@@ -93,19 +102,19 @@ class ElasticTransport:
         number, layout = self.worker.exchanges, like if like is not None else next(iter(outgoing.values()))
         self._exchanges.send(number, outgoing)
         if self._is_whole is None:
-            self.worker.missed.count(
-                self.worker.step, sorted({*range(self.worker.size)} - {*self.membership.view.members})
-            )
-        empty = [x.new_empty(()).expand_as(x) if isinstance(x, Tensor) else x for x in layout]  # frees the vectors
+            self.worker.missed.count(self.worker.step, self._missing(self.membership.view.members))
+        forms = _forms_of(layout)
 
         def finish() -> dict[int, Payload]:
             found = self._noting_delay(lambda: self._exchanges.receive(number, incoming))
             senders = self._replicas.common(found, incoming)
-            received = {rank: self._assembled(found[rank], empty) for rank in senders}
+            received = {rank: self._assembled(found[rank], forms) for rank in senders}
             if self._is_whole is None or len(senders) == len(incoming):
                 return received
             self._is_whole = False  # the attempt goes on with zeros, so that nobody waits for this worker
-            zeros = tuple(torch.zeros_like(x) if isinstance(x, Tensor) else x for x in empty)
+            zeros = tuple(
+                torch.zeros(form.length, dtype=form.dtype, device=form.device) if form else 0.0 for form in forms
+            )
             return {rank: received.get(rank, zeros) for rank in incoming}
 
         def has_arrived() -> bool:
@@ -137,11 +146,15 @@ class ElasticTransport:
         return self._in_order.result(self._start(x.to("cpu", copy=True), self.worker.everyone.ranks, kind, step))[0]
 
     def drain(self) -> None:
-        self._in_order.run(lambda: None)
+        self._in_order.result(self._in_order.start(lambda: None, in_background=False))
 
     def close(self) -> None:
         self.membership.close()  # this ends the sums that still wait
         self._in_order.close()
+
+    def _missing(self, present: Collection[int]) -> Sequence[int]:
+        size = self.worker.size
+        return () if len(present) == size else [rank for rank in range(size) if rank not in present]
 
     def _start(self, own: Tensor, ranks: Sequence[int], kind: Kind, step: int | None = None) -> Future[tuple[Sum, int]]:
         step = self.worker.step if step is None else step
@@ -150,7 +163,7 @@ class ElasticTransport:
             sent = self.sums.bytes_sent
             return self.sums.of(own, ranks, step, kind, is_copy=True), self.sums.bytes_sent - sent
 
-        return self._in_order.start(job)
+        return self._in_order.start(job, in_background=kind == "gradient" or self.worker.overlaps_means)
 
     def _counted(self, future: Future[tuple[Sum, int]]) -> Sum:
         result, sent = self._noting_delay(lambda: self._in_order.result(future))
@@ -174,7 +187,7 @@ class ElasticTransport:
             self._is_whole &= len(present) == len(group.ranks)
         elif len(group.ranks) == self.worker.size:
             self.has_synchronized = True
-            self.worker.missed.count(step, [rank for rank in group.ranks if rank not in present])
+            self.worker.missed.count(step, self._missing(present))
 
     def _noting_delay(self, wait: Callable[[], T]) -> T:
         """Call `wait`. If it is the first to end since a worker left or joined, its time is lost to that failure."""
@@ -185,14 +198,13 @@ class ElasticTransport:
             self.worker.missed.time_s += self.worker.clock.host_s() - start_s
         return value
 
-    def _assembled(self, shares: Sequence[Any], like: Sequence[Any]) -> Payload:
+    def _assembled(self, shares: Sequence[Any], forms: Sequence[Form | None]) -> Payload:
         """Put a message together from the shares of this worker's processes. Any padding follows the last share."""
-        return tuple(
-            self.wire.gathered(share.to(self.wire.mesh.home(x.device)), len(x)).to(x.device)
-            if isinstance(x, Tensor)
-            else share
-            for share, x in zip(shares, like, strict=False)
-        )
+
+        def whole(share: Tensor, form: Form) -> Tensor:
+            return self.wire.gathered(share.to(self.wire.mesh.home(form.device)), form.length).to(form.device)
+
+        return tuple(whole(share, form) if form else share for share, form in zip(shares, forms, strict=False))
 
     def _agreed(self, has_arrived: Callable[[], bool]) -> Callable[[], bool]:
         return lambda: self.wire.agreed(has_arrived())
