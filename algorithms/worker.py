@@ -253,7 +253,8 @@ class Algorithm(Protocol):
         sends: the set of its kinds of message: "gradients" (`gradient` with `mean_over`), "changes" (`all_reduce`
             with `since`, awaited at once), "early changes" (awaited steps later) or "differences" (`compressed`).
             These can be compressed. The default, "parameters", cannot.
-        goes_on: it can continue while workers are absent, because it only takes means. It may await one steps later.
+        goes_on: it can continue while workers are absent, because it only takes means. With "early changes" in
+            `sends`, they go on in the background until they are awaited.
         gossips: it can do so because it only exchanges with neighbours, and copes with a missing message.
         needs_everyone: why it can do neither, for the error message.
 

@@ -103,7 +103,7 @@ class Attendance:
         """Keep the numbers of exchanges equal on all workers, although only some take part in a compressed mean."""
         member, before = self._member, self._member.exchanges
         yield
-        if member.compression is not None and not member.overlaps_means:
+        if member.compression is not None:
             member.exchanges = before + MOST_ROUNDS * member.size
 
     def _is_away(self) -> bool:

@@ -9,6 +9,8 @@ from methods import COMPRESSED, CPU, SURVIVORS
 
 from distsgd.algorithms.compression.quantization import Quantized, Sign
 from distsgd.algorithms.compression.sparsification import RandomK, TopK
+from distsgd.algorithms.streaming_diloco import StreamingDiLoCo
+from distsgd.algorithms.switch import Switch
 from distsgd.runner.runs.files import read_rows
 from distsgd.runner.runtimes.attendance import Attendance
 from distsgd.runner.training import simulation
@@ -138,3 +140,12 @@ def test_power_sgd_takes_no_false_step_when_a_worker_leaves(monkeypatch):
     [x, *_] = simulated(Simulation(configure(*VIRTUAL, *typed, "algorithm.worker=gpu", "nodes=3", CONTINUE), CPU))
     lengths = x.diff(dim=0).norm(dim=1)
     assert lengths[199:].max() < 2 * lengths[150:199].max()
+
+
+def test_compressed_gradients_may_be_followed_by_means_in_the_background(monkeypatch):
+    monkeypatch.setattr(simulation, "Attendance", ByStep)
+    switch = Switch(after_steps=10, then=StreamingDiLoCo(period=4))
+    monkeypatch.setattr(simulation, "make_algorithm", lambda _: switch)
+    config = configure(*VIRTUAL, *typed_for("allreduce"), "compression=int4", "nodes=3", f"steps={STEPS}", CONTINUE)
+    first, returned, _ = simulated(Simulation(config, CPU))[:, -1]
+    assert torch.equal(first, returned)
