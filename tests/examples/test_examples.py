@@ -205,11 +205,18 @@ for key in ("deepspeed", "fsdp"):
     assert refusal() == key
     setattr(arguments, key, None)
 """
+    again = """
+assert refusal() == "trainer"
+for older in out.glob("checkpoint-*"):  # within a second of the next one, Trainer would take it for the newer
+    __import__("os").utime(older, (0, 0))
+arguments.max_steps = 2
+trainer.train()
+"""
     edits = {
         "Trainer, TrainingArguments,": "Seq2SeqTrainer as Trainer, Seq2SeqTrainingArguments as TrainingArguments,",
         "report_to=": "save_total_limit=1, report_to=",
         "\ndistribute(": f"{refusals}distribute(",
-        "trainer.accelerator.end_training()": 'assert refusal() == "trainer"\narguments.max_steps = 2\ntrainer.train()',
+        "trainer.accelerator.end_training()": again,
     }
     ours, plain = run("hf_trainer", edits), run("hf_trainer")
     assert (ours.loss, ours.weights[:STEPS], len(ours.weights)) == (plain.loss, plain.weights, STEPS + 2)
