@@ -269,20 +269,20 @@ class Member(ABC):
     async def _compressed_change(self, since: Vector | float, x: Vector, group: Group, of: str) -> Vector:
         change = since - x
         mean = await self._compressed_mean(f"changes {of}".strip(), change, group)
-        return x.clone() if mean is change else since - mean  # all others are gone
+        return x.clone() if self.may_lose_workers and mean is change else since - mean  # all others are gone
 
     async def _compressed_mean(self, kind: str, x: Vector, group: Group) -> Vector:
-        self._uses_compression = True
+        compression, worker, self._uses_compression = self.compression, cast("Worker", self), True
+        assert compression is not None
         memory: dict[str, Any] = self.error_feedback.setdefault(kind, {})
+        if not self.may_lose_workers:
+            return await compression.mean(worker, x, group, memory)
 
         async def attempt(present: Group) -> Vector:
-            assert self.compression is not None
-            if self.may_lose_workers and memory.get(MEMBERS) != [*present.ranks]:
-                self.compression.regroup(memory)
+            if memory.get(MEMBERS) != [*present.ranks]:
+                compression.regroup(memory)
                 memory[MEMBERS] = [*present.ranks]
-            if len(present.ranks) == 1:
-                return x
-            return await self.compression.mean(cast("Worker", self), x, present, memory)
+            return x if len(present.ranks) == 1 else await compression.mean(worker, x, present, memory)
 
         return await self.complete(attempt, group, memory)
 
