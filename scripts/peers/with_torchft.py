@@ -1,0 +1,88 @@
+"""torchft's local SGD and DiLoCo, without telemetry and with every server on 127.0.0.1."""
+
+import os
+import socket
+from datetime import timedelta
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import nn
+from torch._C._distributed_c10d import TCPStore
+
+from peers.loop import OUTER_LR, OUTER_MOMENTUM, WORKERS, Local, Loop
+
+HOST, TIMEOUT = "127.0.0.1", timedelta(seconds=300)
+_servers: list[object] = []  # they stop when nothing refers to them
+
+
+def missing() -> str | None:
+    """Import torchft, or return why that fails."""
+    os.environ.update(TORCHFT_USE_OTEL="false", RUST_LOG="error")
+    try:
+        import torchft.local_sgd  # noqa: F401
+    except ImportError as error:
+        return f"{error}; `pip install torchft 'opentelemetry-sdk==1.39.*'` adds it"
+    return None
+
+
+def local_sgd(local: Local) -> Loop:
+    from torchft.local_sgd import LocalSGD
+
+    LocalSGD(_manager(local), local.model, local.inner, local.period).__enter__()
+    return Loop(local.model, local.inner.step)
+
+
+def diloco(local: Local, fragments: int = 1) -> Loop:
+    from torchft.local_sgd import DiLoCo
+
+    parts = _split(local.model, fragments)
+    outer = [torch.optim.SGD(part.parameters(), OUTER_LR, OUTER_MOMENTUM, nesterov=True) for part in parts]
+    overlap = {"fragment_sync_delay": 1, "fragment_update_alpha": 0.5} if fragments > 1 else {}
+    DiLoCo(_manager(local), parts, local.inner, outer, local.period, **overlap).__enter__()
+    return Loop(local.model, local.inner.step)
+
+
+def _split(model: nn.Module, fragments: int) -> list[nn.ParameterList]:
+    """Give each tensor, from the largest down, to the fragment that is smallest so far."""
+    parts = [nn.ParameterList() for _ in range(fragments)]
+    for parameter in sorted(model.parameters(), key=torch.numel, reverse=True):
+        min(parts, key=lambda part: sum(map(torch.numel, part))).append(parameter)
+    return parts
+
+
+def _manager(local: Local) -> Any:
+    import torchft
+    from torchft.checkpointing.pg_transport import PGTransport
+    from torchft.coordination import LighthouseServer, ManagerServer
+
+    # Manager has no argument for its server's address, and would listen on all of them.
+    torchft.manager.ManagerServer = lambda **given: ManagerServer(**given | {"bind": f"{HOST}:0"})
+    listener = socket.create_server((HOST, 0))
+    port = listener.getsockname()[1]
+    _servers.append(TCPStore(HOST, port, is_master=True, master_listen_fd=listener.detach()))
+    lighthouse_port = [None]
+    if local.rank == 0:
+        _servers.append(lighthouse := LighthouseServer(f"{HOST}:0", WORKERS))
+        lighthouse_port = [lighthouse.address().rpartition(":")[2]]
+    dist.broadcast_object_list(lighthouse_port)
+    group = torchft.ProcessGroupGloo(TIMEOUT)
+    return torchft.Manager(
+        group,
+        load_state_dict=lambda state: local.model.load_state_dict(state),
+        state_dict=local.model.state_dict,
+        min_replica_size=WORKERS,
+        use_async_quorum=False,
+        timeout=TIMEOUT,
+        quorum_timeout=TIMEOUT,
+        rank=0,
+        world_size=1,
+        replica_id=str(local.rank),
+        store_addr=HOST,
+        store_port=port,
+        lighthouse_addr=f"http://{HOST}:{lighthouse_port[0]}",
+        hostname=HOST,
+        checkpoint_transport=PGTransport(group, TIMEOUT, torch.device("cpu")),  # the default starts an HTTP server
+        init_sync=False,
+        max_retries=0,
+    )
