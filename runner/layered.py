@@ -60,11 +60,16 @@ class AdamW(torch.optim.AdamW):
     def step(self, closure: Any = None) -> None:  # type: ignore[override]
         [group] = self.param_groups
         decay = group["weight_decay"]
-        if decay and (matrices := self.by_layer.decaying(group["params"][0].data)):
-            scale_all(matrices, 1 - group["lr"] * decay)
+        self.decay(group["params"][0].data)
         group["weight_decay"] = 0.0
         _adamw_step(self)
         group["weight_decay"] = decay
+
+    def decay(self, x: Tensor) -> None:
+        """Apply one step's weight decay to the whole vector x, in place."""
+        [group] = self.param_groups
+        if group["weight_decay"] and (matrices := self.by_layer.decaying(x)):
+            scale_all(matrices, 1 - group["lr"] * group["weight_decay"])
 
 
 class ProductsInFloat32(torch.overrides.TorchFunctionMode):

@@ -2,7 +2,7 @@
 
 import inspect
 import warnings
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -14,6 +14,7 @@ from distsgd.core.torch_shortcuts import bare_step, fused_sgd_step, without_comp
 from distsgd.core.torch_shortcuts import spare_the_compiler as spare_the_compiler
 from distsgd.errors import require
 from distsgd.runner.layered import AdamW, Layer, Muon
+from distsgd.runner.pieces import pieces_of
 from distsgd.runner.schedules import Factors, Span, scheduler
 
 OURS = {"reference_lr", "clip_norm"}  # keys of the `optimizer` group that torch's classes do not take
@@ -57,6 +58,9 @@ class LocalOptimizer:
         self._needs_hooks = not isinstance(self.scheduler, Factors)  # torch's schedulers must see the first step
         self.steps = 0  # the position in the schedule
         self.has_stepped = False
+        self.overwrites_x = False  # set for a method that never reads the old x
+        if has_torch_step:  # a user's optimizer may write to its parameter before the first step
+            self._let_go()
 
     @property
     def lr(self) -> float:
@@ -95,7 +99,7 @@ class LocalOptimizer:
         return g
 
     def descend(self, x: Tensor, g: Tensor, prepared: bool = False) -> Tensor:
-        """Return x after one step along g, which may be `prepared` already. Neither argument is changed."""
+        """Return x after one step along g, which may be `prepared` already. Only `overwrites_x` changes x."""
         if prepared and self.weight_decay and self.decays_gradient:
             [group] = self.optimizer.param_groups
             decay, group["weight_decay"] = group["weight_decay"], 0.0
@@ -105,7 +109,13 @@ class LocalOptimizer:
         return self._step(x, g if prepared or self.clip_norm is None else clipped(g, self.clip_norm))
 
     def _step(self, x: Tensor, g: Tensor) -> Tensor:
-        x = x.clone()  # the step is in place, and x may have been sent
+        x = self._update(x if self.overwrites_x else x.clone(), g)  # x may have been sent
+        if self.overwrites_x:
+            self._let_go()
+        self.count_step()
+        return x
+
+    def _update(self, x: Tensor, g: Tensor) -> Tensor:
         is_done = self.is_plain_sgd and not self._needs_hooks and fused_sgd_step(self.optimizer, x, g)
         if not is_done:
             self.parameter.data = x
@@ -117,8 +127,36 @@ class LocalOptimizer:
                 with torch.no_grad():
                     self._bare_step(self.optimizer)
             x, self.parameter.grad = self.parameter.data, None
-        self.count_step()
         return x
+
+    @torch.no_grad()
+    def descend_in_pieces(self, x: Tensor, gradient: Callable[[slice], Tensor]) -> None:
+        """Take a fused step in place, with the bits of `descend`. `gradient` returns a piece of the clipped g."""
+        [group], states = self.optimizer.param_groups, self.optimizer.state
+        decay = group["weight_decay"]
+        if isinstance(self.optimizer, AdamW):
+            self.optimizer.decay(x)
+            group["weight_decay"] = 0.0
+        before = {name: value for name, value in states[self.parameter].items() if value is not None}
+        after = dict(before)
+        for piece in pieces_of(len(x)):
+            state = {name: value[piece] if value.dim() else value.clone() for name, value in before.items()}
+            states[self.parameter] = state
+            self._update(x[piece], gradient(piece))
+            for name, value in state.items():
+                if not value.dim():  # the step counter
+                    after[name] = value
+                elif name not in before:  # the first step has created it
+                    if name not in after:
+                        after[name] = torch.empty_like(x)
+                    after[name][piece] = value
+        states[self.parameter], group["weight_decay"] = after, decay
+        self._let_go(len(x))
+        self.count_step()
+
+    def _let_go(self, length: int | None = None) -> None:
+        """Leave the parameter without memory of its own. Each step points it at x."""
+        self.parameter.data = self.parameter.new_empty(1).expand(length or len(self.parameter))
 
     def count_step(self) -> None:
         self.has_stepped = True
@@ -168,7 +206,12 @@ class LocalOptimizer:
 
 def clipped(g: Tensor, longest: float) -> Tensor:
     """Return g with a norm of at most `longest`, as torch.nn.utils.clip_grad_norm_ computes it."""
-    return g.mul((longest / (torch.linalg.vector_norm(g) + 1e-6)).clamp(max=1.0))
+    return g.mul(clipping_factor(g, longest))
+
+
+def clipping_factor(g: Tensor, longest: float) -> Tensor:
+    factor: Tensor = longest / (torch.linalg.vector_norm(g) + 1e-6)
+    return factor.clamp(max=1.0)
 
 
 def checked(clip_norm: float | None) -> float | None:

@@ -14,6 +14,7 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.models.layers import dropout_layers
+from distsgd.runner.errors import RunFailedError
 from distsgd.runner.layered import Layer
 from distsgd.runner.precision import compiles, set_arithmetic, speedups_on
 from distsgd.runner.randomness import generator, seeded_torch
@@ -88,6 +89,8 @@ class Problem:
         self._x: Tensor | None = None  # the parameters are views of this
         self._views: list[Tensor] = []
         self._hooks: _Hooks | None = None
+        self._remake: Callable[[], nn.Module] | None = None
+        self._gives_x0_away = False
         self.x0 = self.flatten([p.detach() for p in self.parameters])
 
     @cached_property
@@ -100,14 +103,53 @@ class Problem:
     def dimension(self) -> int:
         return sum(self.sizes)
 
+    @property
+    def nbytes(self) -> int:
+        return self.dimension * self.dtype.itemsize
+
+    @cached_property
+    def x0(self) -> Tensor:
+        """The initial parameters. This code runs only if they are needed again after `initial` gave them away."""
+        assert self._remake is not None
+        parameters = (p.detach() for p in self._remake().parameters() if p.requires_grad)
+        return self.flatten(parameters).to(self.device, self.dtype)
+
     def initial(self) -> Tensor:
+        if self._gives_x0_away:
+            self._gives_x0_away = False
+            return cast("Tensor", vars(self).pop("x0"))
         return self.x0.clone()
+
+    def keep_no_copy(self, remake: Callable[[], nn.Module]) -> None:
+        """Hold the model only once: the next `initial()` returns x0 itself. `remake` builds the initial model again."""
+        self._remake, self._gives_x0_away = remake, True
+        self.look_at(self.x0)
+
+    def start_from(self, x: Tensor) -> None:
+        """Free x0 in a run that resumes at x, if nothing needs it. The next `initial()` then returns x."""
+        if self._gives_x0_away:
+            self.x0 = x
+            self.look_at(x)
 
     def flatten(self, pieces: Iterable[Tensor]) -> Tensor:
         """Concatenate one tensor per parameter into a flat vector (d,)."""
+        return torch.cat(self._each_flat(pieces))
+
+    def _each_flat(self, pieces: Iterable[Tensor]) -> list[Tensor]:
         if self.channels_last:
             pieces = [piece.permute(0, 2, 3, 1) if piece.dim() == 4 else piece for piece in pieces]
-        return torch.cat([piece.reshape(-1) for piece in pieces])
+        return [piece.reshape(-1) for piece in pieces]
+
+    def take_gradient(self) -> list[Tensor]:
+        """Remove the gradient that `backward` left in the parameters. Return its flat parts, which may be changed."""
+        gradients, addresses = [], set()
+        for name, parameter in zip(self.names, self.parameters, strict=True):
+            g, parameter.grad = parameter.grad, None
+            if g is None:
+                raise RunFailedError(f"the model's parameter {name} was not used in this step; use it in every step")
+            gradients.append(g.clone() if g.data_ptr() in addresses else g)  # the terms of a sum may share one
+            addresses.add(g.data_ptr())
+        return self._each_flat(gradients)
 
     def views(self, x: Tensor) -> list[Tensor]:
         """Return one view of a flat vector for each parameter. This is the inverse of `flatten`."""

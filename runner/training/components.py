@@ -8,11 +8,12 @@ from functools import partial
 import torch
 import torch.distributed as dist
 
+from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Algorithm, Vector
 from distsgd.core.clock import TrainingClock, clock_for
 from distsgd.core.real.driver import iterates
 from distsgd.core.real.mesh import Mesh, SharedBatchQueue
-from distsgd.core.survival import steps_in_place
+from distsgd.core.survival import methods_in, steps_in_place
 from distsgd.runner.cluster import make
 from distsgd.runner.config import iterations
 from distsgd.runner.configuration.compressing import make_compression
@@ -27,6 +28,7 @@ from distsgd.runner.configuration.provenance import load_checked
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.data.loading import Stream
 from distsgd.runner.data.sampling import QueuedBatches, Sampler
+from distsgd.runner.pieces import is_large
 from distsgd.runner.precision import dataset_on, speedups_on
 from distsgd.runner.problem import Problem, make_problem
 from distsgd.runner.runtimes.attendance import Attendance
@@ -41,8 +43,18 @@ def _modelled(config: Config, worker: int, problem: Problem, own_bytes: int, clo
     """Build the padding that gives an emulated worker the compute time and message size of `cost`."""
     cost, seconds_of = make.cost(config), make.seconds_of(config)
     pauses = make.failures(config).pauses(worker, config.workers, make.workers_per_node(config))
-    vector_bytes = make.vector_bytes(cost, problem.x0.nbytes)
+    vector_bytes = make.vector_bytes(cost, problem.nbytes)
     return Modelled(cost, partial(seconds_of, worker), vector_bytes, own_bytes, problem, pauses, clock)
+
+
+def _step_in_place(worker: ProcessWorker, algorithm: Algorithm, by_layer: bool) -> None:
+    """Choose how the worker steps without copies. A small model is faster with flat vectors, unless `by_layer`."""
+    optimizer, problem = worker.optimizer, worker.problem
+    reads_gradients = worker.compression is not None and "gradients" in getattr(algorithm, "sends", ())
+    if by_layer and not reads_gradients:
+        worker.in_place = InPlaceSteps.of(optimizer, problem)
+    optimizer.overwrites_x = is_large(problem.dimension)
+    worker.steps_in_pieces = optimizer.overwrites_x and optimizer.is_fused and not reads_gradients
 
 
 @dataclass
@@ -60,6 +72,18 @@ class Parts:
 
     def __post_init__(self) -> None:
         self.x = self.problem.x0  # the last iterate
+
+    @property
+    def is_predictable(self) -> bool:
+        """Whether the method is known to keep all its vectors in its state, and to yield x after each change."""
+        parts = methods_in(self.algorithm)
+        return all(isinstance(each, Stepwise) and type(each).__module__.startswith("distsgd.") for each in parts)
+
+    def resume_at(self, x: Vector) -> None:
+        """Make x the last iterate, and free the initial model if the method will not need it."""
+        self.x = x
+        if self.is_predictable:
+            self.problem.start_from(x)
 
     @property
     def iterations_per_epoch(self) -> int:
@@ -98,6 +122,8 @@ def assemble(
     assert mesh.ranks == config.ranks, f"{mesh.ranks} training processes, expected {config.ranks}"
     dataset = load_checked(config, mesh.rank)
     problem = make_problem(config, make_model(config, dataset), device)
+    if is_large(problem.dimension) and not config.asynchronous:
+        problem.keep_no_copy(partial(make_model, config, dataset))
     dataset = dataset_on(dataset, config, device, problem.dtype)
     sampler = make_sampler(config, dataset)
     shared = config.shares_work
@@ -131,8 +157,7 @@ def assemble(
         modelled=modelled,
     )
     worker.compress(compression, algorithm)
-    reads_gradients = compression is not None and "gradients" in getattr(algorithm, "sends", ())
-    if "in_place" in speedups_on(config, device) and steps_in_place(algorithm) and not reads_gradients:
-        worker.in_place = InPlaceSteps.of(worker.optimizer, problem)
+    if steps_in_place(algorithm):
+        _step_in_place(worker, algorithm, by_layer="in_place" in speedups_on(config, device))
     attendance = Attendance(worker, absences) if absences else None
     return Parts(mesh, dataset, sampler, batches, problem, algorithm, clock, worker, attendance, batch_queue)

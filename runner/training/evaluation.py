@@ -1,9 +1,10 @@
 """Evaluates each worker's own model, the mean model, and the distance between them.
 
 The processes of a worker share the test set to score its model, and all processes share it to score the mean model.
-`Evaluator` does this on real processes. The simulator uses the same `partial_scores` and `fold`.
+`Evaluator` does this on real processes. The simulator uses the same pieces, rows and `fold`.
 """
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import astuple
 from typing import Any
@@ -15,6 +16,7 @@ from torch import Tensor
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.real.mesh import Mesh
 from distsgd.runner.data.dataset import Batches, Dataset
+from distsgd.runner.pieces import pieces_of
 from distsgd.runner.problem import Problem, Score
 from distsgd.runner.runs.files import Row, finite
 from distsgd.runner.runtimes.gradients import copied
@@ -79,14 +81,19 @@ class Evaluator:
         mesh, peers = self.mesh, self.peers or Everyone(self.mesh, is_away)
         own = self._score(x if last or self.own_always else None, mesh.local_rank, mesh.per_worker)
         own_buffers = copied(self.problem.buffers())
+        mean = torch.empty_like(x)
         while True:  # if a worker fails meanwhile, start again without it
-            processes, mean = peers.processes(), peers.exact_mean(x)
-            self._set_mean_buffers(peers, mean.to(x.dtype))
+            processes, distances = peers.processes(), []
+            for piece in pieces_of(len(x)):  # a whole vector of float64 would take twice the model's memory
+                mean[piece] = exact = peers.exact_mean(x[piece])
+                distances.append(_distance(x[piece], exact))
+            self._set_mean_buffers(peers, mean)
             place = processes.index(mesh.rank), len(processes)
-            shared = [self._score(model, *place) for model in (mean.to(x.dtype), centre)]
+            averaged, central = (self._score(model, *place) for model in (mean, centre))
+            self.problem.look_at(x)  # or the model would keep the mean
             for name, buffer in self.problem.buffers().items():
                 buffer.copy_(own_buffers[name])
-            table = peers.table(partial_scores(x, mean, bytes_sent, own, *shared))
+            table = peers.table([*scores(_joined(distances), own, averaged, bytes_sent), *astuple(central)])
             if [*table] == processes:
                 return fold(torch.stack([*table.values()]), mesh.per_worker, peers.counted)
 
@@ -124,8 +131,18 @@ def mean_in_order(vectors: Iterable[Tensor]) -> Tensor:
 
 def partial_scores(x: Tensor, mean: Tensor, bytes_sent: int, own: Score, averaged: Score, centre: Score) -> list[float]:
     """Pack one process's share of an evaluation into a row for `fold`."""
-    distance = float(torch.linalg.vector_norm(x.double() - mean))
+    distance = _joined([_distance(x[piece], mean[piece]) for piece in pieces_of(len(x))])
     return [*scores(distance, own, averaged, bytes_sent), *astuple(centre)]
+
+
+def _distance(x: Tensor, mean: Tensor) -> Tensor:
+    distance: Tensor = torch.linalg.vector_norm(x.double() - mean)
+    return distance
+
+
+def _joined(distances: list[Tensor]) -> float:
+    """Return the distance between two vectors, given those between their pieces."""
+    return math.hypot(*torch.stack(distances).tolist())
 
 
 def scores(distance: float, own: Score, together: Score, bytes_sent: int) -> list[float]:

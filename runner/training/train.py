@@ -62,7 +62,7 @@ def take_steps(
     """Train with all processes at the same step, and yield between two steps. `parts.x` is then the iterate."""
     worker, steps = parts.worker, EvaluationSteps.of(config.evaluation.every, parts.iterations_per_epoch, config.epochs)
     for x in parts.iterates():
-        parts.x = as_it_is(x) if worker.step >= steps.last else x
+        parts.x = as_it_is(x) if worker.step >= steps.last and not parts.is_predictable else x
         recorder.step()
         if worker.step < steps.last and steps.is_due(worker.step):
             recorder.catch_up()
@@ -88,7 +88,8 @@ def _train_synchronously(checkpointer: Checkpointer, evaluator: Evaluator) -> Ro
         recorder.evaluation(scores, time_s=None if parts.attendance is None else parts.clock.stopped_s)
         dist.barrier()  # otherwise waiting for the slowest evaluation would count as training time
 
-    parts.x = checkpointer.saved.pop("x", parts.x)
+    if "x" in checkpointer.saved:
+        parts.resume_at(checkpointer.saved.pop("x"))
     checkpointer.start_clock()
     halt = Halt(default_store(), dist.get_rank(), dist.get_world_size(), lambda: worker.step)
     for _ in take_steps(checkpointer.config, parts, recorder, evaluate, record):

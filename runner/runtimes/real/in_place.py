@@ -1,9 +1,12 @@
-"""Optimizer steps on the model itself, as a hand-written loop takes them. GPUs use this if the method allows it.
+"""Optimizer steps on the model itself, as a hand-written loop takes them, if the method allows it.
 
 The gradient stays where the backward pass or DDP's buckets hold it, and x changes in place. That saves two copies of
-the model per step. CPUs keep the flat step, because their fused kernels round the end of each layer differently.
+the model per step. `InPlaceSteps` is a speed-up for GPUs, and goes layer by layer. That rounds differently from the
+flat step, so other runs with a large model use `step_in_pieces`, which has the flat step's bits.
 """
 
+from bisect import bisect_left, bisect_right
+from itertools import accumulate
 from typing import Any, Self, cast
 
 import torch
@@ -12,13 +15,42 @@ from torch import Tensor
 from distsgd.algorithms.worker import Vector
 from distsgd.core.torch_shortcuts import bare_step, without_compiler
 from distsgd.runner.layered import AdamW
-from distsgd.runner.optimizer import LocalOptimizer
+from distsgd.runner.optimizer import LocalOptimizer, clipping_factor
+from distsgd.runner.pieces import pieces_of
 from distsgd.runner.problem import Problem
 
 IN_THE_MODEL = cast("Vector", object())
 """Stands for the gradient in the parameters' `grad`. A method with `steps_in_place` only passes it to `descend`."""
 SGD, Adam = torch.optim.SGD, torch.optim.Adam
 BY_LAYER: dict[type, Any] = {SGD: SGD, Adam: Adam, torch.optim.AdamW: torch.optim.AdamW, AdamW: torch.optim.AdamW}
+
+
+@torch.no_grad()
+def step_in_pieces(flat: LocalOptimizer, x: Tensor, parts: list[Tensor]) -> Tensor:
+    """Step along the gradient that consists of these flat `parts`, and return x."""
+    starts = [0, *accumulate(map(len, parts))]
+
+    def gradient(piece: slice) -> Tensor:
+        inside = range(bisect_right(starts, piece.start) - 1, bisect_left(starts, piece.stop))
+        return torch.cat([parts[i][max(0, piece.start - starts[i]) : piece.stop - starts[i]] for i in inside])
+
+    if flat.clip_norm is not None:
+        # The bits of a norm depend on the layout, so it needs the gradient in one vector. x lends its memory.
+        _swap(x, parts)
+        factor = clipping_factor(x, flat.clip_norm)
+        _swap(x, parts)
+        for part in parts:
+            part.mul_(factor)
+    flat.descend_in_pieces(x, gradient)
+    return x
+
+
+def _swap(x: Tensor, parts: list[Tensor]) -> None:
+    for one, other in zip(x.split([*map(len, parts)]), parts, strict=True):
+        for piece in pieces_of(len(one)):
+            kept = one[piece].clone()
+            one[piece] = other[piece]
+            other[piece] = kept
 
 
 class InPlaceSteps:
@@ -49,9 +81,9 @@ class InPlaceSteps:
         flat, problem = self.flat, self.problem
         state = flat.optimizer.state.get(flat.parameter)
         if state is None:  # at the start and after `forget`, one flat step creates it
-            x = flat.descend(x, problem.flatten(cast("Tensor", p.grad) for p in problem.parameters))
-            flat.optimizer.state.setdefault(flat.parameter, {})  # SGD without momentum has none
-            return x
+            self.by_layer.state.clear()  # frees the state that was forgotten
+            self._shared = None
+            return step_in_pieces(flat, x, problem.take_gradient())
         if state is not self._shared:
             self._share(state)
         problem.look_at(x)  # push-sum takes the gradient at another point, and a forward pass may move the parameters
@@ -63,6 +95,8 @@ class InPlaceSteps:
         self._step(self.by_layer)
         if self._shared and "step" in self._shared:
             self._shared["step"] += 1
+        for parameter in problem.parameters:
+            parameter.grad = None
         flat.count_step()
         return x
 

@@ -36,13 +36,13 @@ class Modelled:
     def __post_init__(self) -> None:
         self.late_s = 0.0  # the total time by which gradients exceeded their modelled duration
         self.padding_ratio = self.vector_bytes / self.own_bytes - 1  # bytes of padding per real byte
-        self.buckets = self.cost.buckets(self.vector_bytes - self.problem.x0.nbytes)
+        self.buckets = self.cost.buckets(self.vector_bytes - self.problem.nbytes)
         self._zeros = torch.zeros(0)
         self._begun_s = self._seconds = 0.0
         self._averaging: tuple[DistributedDataParallel, dist.ProcessGroup | None] | None = None
         self._due: list[tuple[float, float]] = []  # buckets whose reduction has not begun
         self._under_way: list[dist.Work] = []
-        done, whole = 0, self.problem.x0.numel()
+        done, whole = 0, self.problem.dimension
         for parameter in reversed(self.problem.parameters):  # in the order of the backward pass
             done += parameter.numel()
             share = 1 - self.cost.backward_share * (1 - done / whole) if self.cost.overlap_backward else 1.0

@@ -26,7 +26,7 @@ from distsgd.core.real.worker import RealWorker
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.problem import Problem
 from distsgd.runner.runtimes.elastic.ddp import SurvivingDDP
-from distsgd.runner.runtimes.real.in_place import IN_THE_MODEL, InPlaceSteps
+from distsgd.runner.runtimes.real.in_place import IN_THE_MODEL, InPlaceSteps, step_in_pieces
 from distsgd.runner.runtimes.real.modelled import Modelled
 
 Batches = Callable[[int], tuple[Tensor, Tensor]]
@@ -73,10 +73,13 @@ class ProcessWorker(RealWorker):
         self._backward_done: Any = None  # the clock's mark at the end of the backward pass
         self._has_hook = False
         self.in_place: InPlaceSteps | None = None
+        self.steps_in_pieces = False
 
     def save(self) -> Saved:
         # DDP sums its first gradient in a different order. A resumed run has a new DDP, so this run needs one too.
         self._reducer = None
+        for parameter in self.problem.parameters:
+            parameter.grad = None  # or the old buckets would live beside the new ones
         waited_s = self.breakdown.wait_s
         saved = super().save()  # waits for pending handles, which must not count as waiting time
         self.clock.now()
@@ -121,7 +124,7 @@ class ProcessWorker(RealWorker):
             beside = None if over is None else self.mesh.across(over)
             self.modelled.begin(self.gradients if self.batch_queue is not None else draw, started_s, reducer, beside)
         key = slot, self.mesh.local_rank, draw
-        if self.in_place is None:
+        if self.in_place is None and not self.steps_in_pieces:
             self.loss, g = self.problem.gradient(x, batch, key, reducer, self._note_reduced)
         else:
             self.loss, g = self.problem.backward(x, batch, key, reducer, self._note_reduced), IN_THE_MODEL
@@ -134,9 +137,11 @@ class ProcessWorker(RealWorker):
         return g
 
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:
-        if self.in_place is not None and g is IN_THE_MODEL:
+        if g is not IN_THE_MODEL:
+            return super().descend(x, g, prepared)
+        if self.in_place is not None:
             return self.in_place.descend(x)
-        return super().descend(x, g, prepared)
+        return step_in_pieces(self.optimizer, x, self.problem.take_gradient())
 
     def _note_backward_done(self, _: Tensor) -> None:
         self._backward_done = None if self._reducer is None else self.clock.mark()
