@@ -1,6 +1,7 @@
 """Measures a process's resident memory on Linux, without the pages of files, which the system can drop."""
 
 import ctypes
+import os
 import threading
 import time
 from collections.abc import Iterator
@@ -9,7 +10,7 @@ from pathlib import Path
 
 from distsgd.runner.machine.memory import M_MMAP_THRESHOLD
 
-SAMPLE_S = 0.005
+SAMPLE_S = 0.01
 
 
 def sizes(path: str = "/proc/self/status") -> dict[str, int]:
@@ -23,6 +24,7 @@ class Meter:
 
     def __init__(self) -> None:
         ctypes.CDLL(None).mallopt(M_MMAP_THRESHOLD, 1 << 16)  # freed tensors go back to the system at once
+        os.environ["THP_MEM_ALLOC_ENABLE"] = "1"  # torch then asks for huge pages, which halves the time for new ones
         self.bytes: dict[str, int] = {}
         self._empty = self._own(sizes())
         self._seen: list[dict[str, int]] = []
