@@ -152,7 +152,12 @@ class Incarnation:
             self.saved_at = worker.step  # the first checkpoint comes early, because the run fails without one
             if self.leads:
                 self._save()
+        start_s = worker.clock.host_s()
         self.is_donor = bool(admit(self.membership, self._state, from_neighbour=gossips, padding=worker.wire.padding))
+        if self.is_donor:
+            handover_s = worker.clock.host_s() - start_s
+            worker.breakdown.wait_s += handover_s
+            worker.missed.time_s += handover_s
 
     def _must_save(self) -> bool:
         """Return whether to save before leaving. A living worker of lower rank would save or train on instead."""

@@ -127,7 +127,7 @@ def test_a_slow_handover_starts_again_only_if_its_sender_leaves(tmp_path, leaver
         members[1].close()
         back, pause, held = pool.submit(joined, seat(tmp_path, 1, 3)), threading.Event(), []
         send = members[0].links.send
-        members[0].links.send = lambda *message: held.append(message) if message[1] == ("state",) else send(*message)
+        members[0].links.send = lambda *message: held.append(message) if message[1][0] == "state" else send(*message)
         while not joining.admit(members[0], dict, from_neighbour=False, padding=lambda _: [torch.zeros(5)]):
             pause.wait(0.01)
         members[leaver].close()
@@ -135,7 +135,8 @@ def test_a_slow_handover_starts_again_only_if_its_sender_leaves(tmp_path, leaver
         while leaver in stayer.view.members:
             pause.wait(0.01)
         pause.wait(0.3)  # time for the returning worker to give up
-        send(*held[0])
+        for message in held:
+            send(*message)
         while not back.done() and not pause.wait(0.01):
             joining.admit(stayer, lambda: {"second try": True}, from_neighbour=False)
         team, state = back.result()

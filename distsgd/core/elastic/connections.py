@@ -97,8 +97,8 @@ class Connections:
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 buffers: list[Any] | None = [f"{peer.name}{self.name}".encode()]
                 while buffers is not None and not peer.is_lost:
-                    for buffer in buffers:
-                        connection.sendall(buffer)
+                    while buffers:  # each is freed once it is sent
+                        connection.sendall(buffers.pop(0))
                     buffers = peer.outbox.get()
             self._break(peer)
         peer.outbox = queue.SimpleQueue()  # frees what was never sent
@@ -116,6 +116,7 @@ class Connections:
                 key, parts = _read(connection, peer)
                 with self.changed:
                     self._received(peer, key, parts)
+                    del parts  # or they would live until the next message is complete
         if peer.name in self.peers:
             self._break(peer)
 

@@ -1,18 +1,17 @@
 """How a worker joins: with the others at the start, or later with the state of a living worker."""
 
-import io
 import time
 from collections.abc import Callable
-from typing import Any
 
-import torch
-
-from distsgd.core.elastic.connections import Padding
+from distsgd.core.elastic.connections import Padding, Peer
 from distsgd.core.elastic.membership import Membership, PeerSettings, named
+from distsgd.core.elastic.packing import State as State
+from distsgd.core.elastic.packing import packed
 from distsgd.core.elastic.rendezvous import NO_VIEW
+from distsgd.core.elastic.spool import Spool
+from distsgd.core.elastic.transfer import BrokenTransferError, MakeRoom, Transfer, collected, opened
 from distsgd.errors import RunFailedError
 
-State = dict[str, Any]  # tensors and plain containers
 START_S = 60.0  # a run starts without the workers that have not appeared by then; they join later
 DEAD_AFTER = 3  # all workers count as dead if no record has changed for this many times detection_s
 SHORTEST_DEATH_S = 4.0  # even if their records are gone, because reading a record may fail once
@@ -23,11 +22,13 @@ def join(
     checkpoint: Callable[[], int | None],
     is_over: Callable[[], bool],
     are_enough: Callable[[int], bool] = lambda _: True,
+    make_room: MakeRoom = None,
 ) -> tuple[Membership, State | int] | None:
     """Return this worker's membership and a living worker's state, or the step of the checkpoint at which all begin.
 
     `checkpoint` returns the step of the newest checkpoint. If `is_over` becomes true first, this returns None.
     If no living worker has a state, `are_enough` says whether so many workers may begin without the others.
+    `make_room` drops this worker's own state. It is only called once the whole of another has arrived.
     All processes of the worker must call this. The first one decides.
     """
     signs, local = _SignsOfLife(seat), seat.local
@@ -35,10 +36,10 @@ def join(
         membership = Membership(seat)
         try:
             is_admitted = _is_admitted(membership, signs, checkpoint, is_over, are_enough)
-            start = _first_state(membership) if is_admitted else None
+            start = _first_state(membership, make_room) if is_admitted else None
             if local.all(start is not None):
                 membership.has_state = True
-                return membership, local.received(start) if isinstance(start, dict) else start or 0
+                return membership, opened(start, local, make_room) if isinstance(start, dict | Spool) else start or 0
         except BaseException:
             membership.close()
             raise
@@ -53,6 +54,7 @@ def admit(
 
     The first member is responsible, or in gossip the next one in rank. The others need not agree on anything: they
     cannot finish their next mean without this worker, and it has entered the new view by then.
+    The state is read from the live tensors, so this returns only when it is sent or its receivers are gone.
     """
     view, local = team.view, team.local
 
@@ -63,14 +65,14 @@ def admit(
     mine = {rank: name for rank, name in team.waiting().items() if donor(rank) == team.rank} if decides else {}
     if local.all(not mine):
         return []
-    torch.save(local.to_send(state()), file := io.BytesIO())
+    pieces = packed(local.to_send(state()))
     local.all(True)  # no process has a pending mean any more, which would wait for the new members
     is_accepted = decides and team.change(view, view.members | mine, f"{named([*mine])} joined")
     mine = local.of_first(mine if is_accepted else {})
     team.refresh()
-    content = [torch.frombuffer(file.getbuffer(), dtype=torch.uint8)]
-    for name in mine.values():
-        team.links.send(name, ("state",), [*content, *padding(content)])
+    transfer = Transfer(team, ("state",), lambda peer: peer.is_lost or not team.are_members(team.name, peer.name))
+    transfer.send(pieces, [*mine.values()], padding)
+    local.all(True)  # the other processes wait here, and not in the next step's NCCL, whose timeout may be shorter
     return [*mine]
 
 
@@ -134,7 +136,7 @@ def _is_admitted(
             membership.changed.wait(membership.beat_s)
 
 
-def _first_state(membership: Membership) -> State | int | None:
+def _first_state(membership: Membership, make_room: MakeRoom) -> State | Spool | int | None:
     """Return what a new member begins with, or None if it is excluded again or its donor fails."""
     rendezvous, entered, own = membership.settings.rendezvous, membership.refresh(), membership.name
     if own not in entered.members.values():
@@ -144,15 +146,11 @@ def _first_state(membership: Membership) -> State | int | None:
     if entered.start is not None:
         return entered.start
     assert entered.by is not None
-    donor = membership.links.peer(entered.members[entered.by])
 
-    def arrived() -> Any:
-        if ("state",) in donor.inbox:
-            return donor.inbox.pop(("state",))
-        both_stay = {own, donor.name} <= {*membership.view.members.values()}
-        return None if both_stay and not membership.is_silent(donor) else []
+    def is_off(donor: Peer) -> bool:
+        return membership.is_silent(donor) or not membership.are_members(own, donor.name)
 
-    if not (parts := membership.wait(arrived, "the state of another worker")):
+    try:
+        return collected(Transfer(membership, ("state",), is_off).receive(entered.members[entered.by]), make_room)
+    except BrokenTransferError:
         return None
-    state: State = torch.load(io.BytesIO(parts[0].numpy()), map_location="cpu", weights_only=True)
-    return state

@@ -1,11 +1,13 @@
 """The processes of one worker. They fail and return together, so they talk over gloo or NCCL."""
 
 from collections.abc import Collection
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
+
+from distsgd.core.elastic.packing import Pieces, State, packed, unpacked
 
 T = TypeVar("T")
 
@@ -61,10 +63,25 @@ class LocalGroup(NamedTuple):
         if self.group is not None:
             dist.all_reduce(x.mul_(1 / self.size), group=self.group)
 
-    def to_send(self, state: dict[str, Any]) -> dict[str, Any]:
+    def to_send(self, state: State) -> State:
         """Return what this process sends of its state. What all of them have crosses the network only once."""
         return state if self.is_sharded or self.rank == 0 else {"last_sum": state["last_sum"]}
 
-    def received(self, part: dict[str, Any]) -> dict[str, Any]:
-        """Undo `to_send`."""
-        return part if self.is_sharded else self.of_first(part) | part
+    def received(self, part: State) -> State:
+        """Undo `to_send`. The first process passes its state on, piece by piece."""
+        if self.group is None or self.is_sharded:
+            return part
+        if self.rank > 0:
+            return unpacked(self._pieces_of_first(iter(()))) | part
+        for _ in self._pieces_of_first(packed(part | {"last_sum": None})):
+            pass
+        return part
+
+    def _pieces_of_first(self, pieces: Pieces) -> Pieces:
+        while True:
+            piece = next(pieces, None)
+            if not (length := self.largest(0 if piece is None else len(piece))[0]):
+                return
+            piece = torch.empty(length, dtype=torch.uint8, device="cpu") if piece is None else piece
+            dist.broadcast(piece, group=self.group, group_src=0)
+            yield piece

@@ -74,6 +74,9 @@ class Membership:
         """Whether this is the first worker that is present. It writes what the training has only once."""
         return next(iter(self.view.members.values()), None) == self.name
 
+    def are_members(self, *names: str) -> bool:
+        return {*names} <= {*self.view.members.values()}
+
     def must_write(self, is_written: Callable[[], bool], what: str) -> bool:
         """Wait until the result is written, or this worker leads and has to write it. All its processes call this."""
         if self.local.rank == 0:
@@ -157,6 +160,8 @@ class Membership:
         self.links.close()
         with self.changed:
             self.view = NO_VIEW
+            for peer in [*self.links.peers.values()]:
+                peer.inbox.clear()
             self.changed.notify_all()
         if self.local.rank == 0 and self.settings.rendezvous.record(self.rank).get("name") == self.name:
             self.settings.rendezvous.withdraw(self.rank)

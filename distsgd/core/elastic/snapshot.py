@@ -9,7 +9,7 @@ from typing import Any
 from torch import Tensor
 from torch.utils._pytree import tree_map_only
 
-from distsgd.core.elastic.joining import State
+from distsgd.core.elastic.packing import State
 from distsgd.core.elastic.sums import Sum, name_of
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.missed import Missed
@@ -19,8 +19,8 @@ from distsgd.core.vectors import as_it_is
 
 
 def capture(transport: ElasticTransport, algorithm: Any, state: Any, step: int, exchanges: int) -> State:
-    """Return the snapshot of a method's state. It holds the values of pending means, but no pending gossip."""
-    encoded, worker = encode(without_messages(state) if gossips(algorithm) else state), transport.worker
+    """Return a method's state without copying it. It holds the values of pending means, but no pending gossip."""
+    encoded, worker = encode(without_messages(state, Tensor) if gossips(algorithm) else state), transport.worker
     transport.drain()
     last = transport.sums.last.get(name_of(worker.everyone.ranks))
     return {
@@ -33,11 +33,14 @@ def capture(transport: ElasticTransport, algorithm: Any, state: Any, step: int, 
 
 
 def restore(transport: ElasticTransport, algorithm: Any, saved: State, x: Tensor) -> Any:
-    """Set the worker's counters, and return the method's state. x is the other worker's model, on this device."""
+    """Set the worker's counters, and return the method's state. x is the other worker's model.
+
+    The state's tensors are taken out of `saved`, and only copied if they are on another device.
+    """
     worker = transport.worker
-    state = decode(tree_map_only(Tensor, lambda each: each.to(x.device, copy=True), saved["state"]))
+    state = decode(tree_map_only(Tensor, lambda each: each.to(worker.problem.device), saved.pop("state")))
     if state is not None and gossips(algorithm):
-        algorithm.replace(state, as_it_is(x))
+        algorithm.replace(state, as_it_is(x.to(worker.problem.device)))
     worker.step, worker.exchanges = saved["counters"]
     worker.missed, transport.membership.exchanges = Missed(**saved["missed"]), worker.exchanges
     transport.gradient_order = saved.get("gradient_order")  # checkpoints of commit e11851f4 have none

@@ -1,18 +1,19 @@
 """The state that one worker hands to another between two steps."""
 
 import copy
-import io
 from collections.abc import Sequence
 from typing import Any, Protocol
 
 import numpy as np
 import torch
-from torch import Tensor
+from torch import Tensor, nn
+from torch.optim import Optimizer
 from torch.utils._pytree import tree_map_only
 
 from distsgd.core.elastic import snapshot
-from distsgd.core.elastic.joining import State
+from distsgd.core.elastic.packing import State
 from distsgd.core.elastic.transport import ElasticTransport
+from distsgd.core.serialization import instances_in
 from distsgd.own_loop.averaging import Weights, own_weights
 from distsgd.own_loop.flat_model import is_sharded, local
 from distsgd.own_loop.stepper import Boundary, Stepper
@@ -34,35 +35,57 @@ def plain_numbers(state: Any) -> Any:
 
 
 def pack(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Stateful]) -> State:
-    """Return this worker's state. It includes the optimizers, because AllReduce needs them equal on all workers."""
-    boundary = stepper.boundary("steps()")
+    """Return this worker's state without copying it. It includes the optimizers, which AllReduce needs equal."""
+    boundary, (x, statistics, _) = stepper.boundary("steps()"), own_weights(stepper)
     state = snapshot.capture(transport, stepper.method.algorithm, boundary.state, boundary.steps, stepper.exchanges)
+    x = next((each for each in instances_in(boundary.state, Tensor) if _same_bits(each, x)), x)  # send it only once
     states = [each.state_dict() for each in (*stepper.inner.optimizers, *shared)]
     return state | {
-        "weights": own_weights(stepper)[:2],
+        "weights": (x, statistics),
         "states": _without_mesh(plain_numbers(states)),
         "strays": [each.detach() for each in stepper.reduction.wrappers.strays()],  # DDP would keep them equal
         "buffers_are_due": stepper.reduction.buffers.are_due,
     }
 
 
+def make_room(stepper: Stepper, shared: Sequence[Stateful]) -> None:
+    """Drop the gradients, and whatever `adopt` replaces instead of overwriting it."""
+    stepper.reduction.reset()
+    stepper.flat.swap_gradients([None] * len(stepper.flat.parameters))
+    for each in (*stepper.inner.optimizers, *shared):
+        if isinstance(each, Optimizer) and type(each).load_state_dict is Optimizer.load_state_dict:
+            each.state.clear()  # another loader might copy into the old state
+
+
 def adopt(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Stateful], saved: State) -> None:
-    """Continue from a state that `pack` has returned."""
-    weights = Weights(*tree_map_only(Tensor, lambda x: x.to(stepper.flat.device, copy=True), saved["weights"]))
+    """Continue from a state that `pack` has returned. This takes its tensors, and removes them from `saved`."""
+    weights = Weights(*saved.pop("weights"))
     weights.put_into(stepper.flat)
-    for stray, value in zip(stepper.reduction.wrappers.strays(), saved["strays"], strict=True):
+    for stray, value in zip(stepper.reduction.wrappers.strays(), saved.pop("strays"), strict=True):
         stray.copy_(value)
     stepper.reduction.buffers.are_due = saved["buffers_are_due"]
-    load_states(stepper, shared, saved["states"])
+    objects = *stepper.inner.optimizers, *shared
+    for each, own in zip(objects, _with_mesh(saved.pop("states"), stepper.flat.parameters[0]), strict=True):
+        each.load_state_dict(own)
     state = snapshot.restore(transport, stepper.method.algorithm, saved, weights.x)
+    del weights
     stepper.start(Boundary(state, None, stepper.worker.step))
 
 
+def states_of(stepper: Stepper, shared: Sequence[Stateful]) -> list[Any]:
+    """Return what `load_states` needs to undo changes between two steps. Optimizers keep their tensors until a step."""
+    objects = *stepper.inner.optimizers, *shared
+    return [each.state_dict() if isinstance(each, Optimizer) else copy.deepcopy(each.state_dict()) for each in objects]
+
+
 def load_states(stepper: Stepper, shared: Sequence[Stateful], states: Sequence[Any]) -> None:
-    optimizers, states = stepper.inner.optimizers, _with_mesh(states, stepper.flat.parameters[0])
-    copies = [*states[: len(optimizers)], *copy.deepcopy(states[len(optimizers) :])]  # an object may change its state
-    for each, own in zip((*optimizers, *shared), copies, strict=True):
-        each.load_state_dict(own)
+    for each, own in zip((*stepper.inner.optimizers, *shared), states, strict=True):
+        each.load_state_dict(own if isinstance(each, Optimizer | nn.Module) else copy.deepcopy(own))  # it may change it
+
+
+def _same_bits(a: Tensor, b: Tensor) -> bool:
+    is_alike = (a.device, a.dtype, a.shape, a.stride()) == (b.device, b.dtype, b.shape, (1,))
+    return is_alike and torch.equal(a.view(torch.uint8), b.view(torch.uint8))
 
 
 def _without_mesh(states: Any) -> Any:
@@ -90,17 +113,3 @@ def _with_mesh(states: Any, parameter: Any) -> Any:
         return DTensor.from_local(own, parameter.device_mesh, placements, shape=torch.Size(shape), stride=stride)
 
     return tree_map_only(is_shard, sharded, states, is_leaf=is_shard)
-
-
-def newest_of_all(transport: ElasticTransport, own: State) -> State:
-    """Return the state with the most steps, or the first worker's among equals. All members must call this."""
-    group = transport.local
-    torch.save(group.to_send(own), file := io.BytesIO())
-    content = torch.frombuffer(file.getbuffer(), dtype=torch.uint8)
-    while True:
-        offers = transport.sum_now(torch.tensor([own["counters"][0], len(content)]), "gather", step=0).rows()
-        donor = max(group.common(offers, transport.worker.everyone.ranks), key=lambda rank: int(offers[rank][0]))
-        part = content if donor == transport.worker.rank else content.new_zeros(int(offers[donor][1]))
-        _, total, present = transport.sum_now(part, step=0)  # a sum survives failures
-        if group.all(donor in present):
-            return group.received(torch.load(io.BytesIO(total.numpy().data), map_location="cpu", weights_only=True))

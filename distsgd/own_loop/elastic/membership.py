@@ -21,6 +21,7 @@ import torch
 
 from distsgd.core.elastic.joining import State, admit, join
 from distsgd.core.elastic.membership import BEATS_PER_RECORD, LONGEST_BEAT_S
+from distsgd.core.elastic.newest import newest_of_all
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.rendezvous import is_fresh
 from distsgd.core.elastic.transport import ElasticTransport
@@ -49,7 +50,7 @@ class ElasticLoop:
         self.transport: ElasticTransport | None = None  # while this worker is in the training
         self.shared: Sequence[handover.Stateful] = ()
         self.share(())
-        self._received: Sequence[Any] | None = None  # the states that came with the last join, until the next step
+        self._received: Sequence[Any] | None = None  # the states of the last join, while the script skips epochs
         self._is_gossip = gossips(stepper.method.algorithm)
         self._earlier: Path | None = None  # the last training in this folder that has finished
         for number in itertools.count():
@@ -82,14 +83,19 @@ class ElasticLoop:
         stepper, worker = self.stepper, self.worker
         if self._received is not None:  # the script has skipped an epoch, and may have stepped its scheduler
             handover.load_states(stepper, self.shared, self._received)
-        if (transport := self._enter()) is None or worker.step >= until:
+        before, transport = self.transport, self._enter()
+        if transport is None or worker.step >= until:
+            if transport is not before:
+                self._received = None if transport is None else handover.states_of(stepper, self.shared)
             return
         worker.peers, transport.membership.step, self._received = PresentPeers(transport), worker.step, None
         # A newcomer could not repeat a mean that the method has already begun for the next step.
         may_admit = self._is_gossip or (transport.has_synchronized and stepper.means == worker.means)
         transport.has_synchronized = False
         if self.local.all(worker.step > 0 and may_admit):
-            admit(transport.membership, partial(self._state, transport), from_neighbour=self._is_gossip)
+            start_s = time.monotonic()
+            if admit(transport.membership, partial(self._state, transport), from_neighbour=self._is_gossip):
+                worker.missed.time_s += time.monotonic() - start_s
 
     def finish(self) -> None:
         """Complete the last block among those who are present. All take the model that the first of them writes."""
@@ -165,7 +171,9 @@ class ElasticLoop:
         """Get the state of the living workers, the newest checkpoint of those who begin, or the final model."""
         stepper, worker, final = self.stepper, self.worker, self.training / FINAL
         quorum = Quorum(self.peer, has_state=worker.step > 0, follows_another=self._earlier is not None)
-        if (joined := join(self.peer, lambda: 0, lambda: final.exists() or quorum.is_late(), quorum.holds)) is None:
+        make_room = partial(handover.make_room, stepper, self.shared) if quorum.has_state else None
+        joined = join(self.peer, lambda: 0, lambda: final.exists() or quorum.is_late(), quorum.holds, make_room)
+        if joined is None:
             final = self.local.of_first(final if final.exists() or self._earlier is None else self._earlier / FINAL)
             self._end_with(final)
             if not self.has_begun:
@@ -177,7 +185,7 @@ class ElasticLoop:
         membership, state = joined
         self.transport = stepper.reduction.transport = transport = ElasticTransport(worker, membership)
         if isinstance(state, int):
-            state = handover.newest_of_all(transport, self._state(transport))
+            state = newest_of_all(transport, partial(self._state, transport), make_room)
             if not state["counters"][0] and self.local.of_first(self._has_restarted(membership.view.number)):
                 if not self.local.all(not transport.absent):  # the one with the checkpoint has just failed
                     self._leave()
@@ -189,7 +197,6 @@ class ElasticLoop:
             log.warning(text, worker.rank, worker.step, state["counters"][0])
         stepper.reduction.reset()
         handover.adopt(stepper, transport, self.shared, state)
-        self._received = state["states"]
 
     def _has_restarted(self, views: int) -> bool:
         return any(view.start is not None for view in map(self.peer.rendezvous.view, range(views, 0, -1)))

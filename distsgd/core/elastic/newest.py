@@ -1,0 +1,56 @@
+"""Gives all workers that begin together the newest state among them.
+
+The state passes along a chain of the workers, so it crosses each link once, however many they are. If one fails, the
+others choose again. Nobody drops its own state before all have the new one.
+"""
+
+import contextlib
+import itertools
+from collections.abc import Callable, Sequence
+
+import torch
+
+from distsgd.core.elastic.membership import Membership
+from distsgd.core.elastic.packing import State, packed
+from distsgd.core.elastic.spool import Spool
+from distsgd.core.elastic.transfer import BrokenTransferError, MakeRoom, Transfer, collected, opened
+from distsgd.core.elastic.transport import ElasticTransport
+
+
+def newest_of_all(transport: ElasticTransport, state: Callable[[], State], make_room: MakeRoom) -> State:
+    """Return the state with the most steps, or the first worker's among equals. All members must call this.
+
+    The worker that has it gets its own tensors back.
+    """
+    return opened(_agreed(transport, state(), make_room), transport.local, make_room)
+
+
+def _agreed(transport: ElasticTransport, own: State, make_room: MakeRoom) -> State | Spool:
+    local, attempts = transport.local, itertools.count()
+
+    def of_all(number: int) -> dict[int, torch.Tensor]:
+        return transport.sum_now(torch.tensor([number]), "gather", step=0).rows()
+
+    while True:
+        steps = of_all(own["counters"][0])
+        chain = sorted(local.common(steps, transport.worker.everyone.ranks), key=lambda rank: -int(steps[rank]))
+        arrived = _along(chain, transport.membership, next(attempts), local.to_send(own), make_room)
+        if local.all(all(of_all(local.all(arrived is not None)).values())):
+            assert arrived is not None
+            return arrived
+        del arrived
+
+
+def _along(
+    chain: Sequence[int], membership: Membership, attempt: int, own: State, make_room: MakeRoom
+) -> State | Spool | None:
+    """Return the state of the chain's first worker, or None if any of them has left meanwhile."""
+    names, place = [membership.view.members.get(rank, "") for rank in chain], chain.index(membership.rank)
+    transfer = Transfer(membership, ("newest", attempt), lambda _: not membership.are_members(*names))
+    following = names[place + 1 : place + 2]
+    if place == 0:
+        transfer.send(packed(own), following)
+        return own
+    with contextlib.suppress(BrokenTransferError):
+        return collected(transfer.passed_on(transfer.receive(names[place - 1]), following), make_room)
+    return None

@@ -1,0 +1,124 @@
+"""Turns a state into small pieces of bytes and back, without a second copy of its tensors.
+
+The bytes are a JSON description, followed by the content of each tensor. A tensor that occurs twice is packed once.
+"""
+
+import io
+import json
+from collections import Counter, OrderedDict
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+State = dict[str, Any]  # tensors and plain containers
+Pieces = Iterator[Tensor]  # of bytes on the CPU; none is empty
+PIECE_BYTES = 2 << 20
+SEQUENCES: dict[str, Any] = {"list": list, "tuple": tuple, "set": set}
+MAPPINGS: dict[str, Any] = {"dict": dict, "OrderedDict": OrderedDict, "Counter": Counter}
+
+
+def packed(state: State) -> Pieces:
+    """Return the state's pieces. Each is copied when it is asked for, so the tensors must not change until the last."""
+    found: dict[object, tuple[int, Tensor]] = {}
+    tree, tensors = _described(state, found), [x for _, x in found.values()]
+    forms = [(str(x.dtype).removeprefix("torch."), x.shape, _dense_strides(x)) for x in tensors]
+    text = json.dumps([tree, forms]).encode()
+    head = torch.frombuffer(bytearray(len(text).to_bytes(8, "big") + text), dtype=torch.uint8)
+    return _in_pieces(map(_bytes_of, chain([head], tensors)))
+
+
+def unpacked(pieces: Pieces) -> State:
+    """Undo `packed`. The tensors are on the CPU, and each has its own memory."""
+    reader = _Reader(pieces)
+    tree, forms = json.loads(reader.text(int.from_bytes(reader.text(8), "big")))
+    tensors = [
+        reader.filled(torch.empty_strided(shape, strides, dtype=getattr(torch, dtype), device="cpu"))
+        for dtype, shape, strides in forms
+    ]
+    next(pieces, None)  # lets their source end
+    state: State = _built(tree, tensors)
+    return state
+
+
+def _described(value: Any, found: dict[object, tuple[int, Tensor]]) -> Any:
+    """Return a value as JSON, and add its tensors to `found`."""
+    kind = type(value)
+    if value is None or kind in (bool, int, float, str):
+        return value
+    if kind in SEQUENCES.values():
+        return [kind.__name__, *(_described(each, found) for each in value)]
+    if kind in MAPPINGS.values():
+        return [kind.__name__, *(_described(pair, found) for pair in value.items())]
+    if kind in (Tensor, nn.Parameter) and _is_ordinary(value):
+        memory = id(value.untyped_storage()), value.storage_offset(), value.shape, value.stride(), value.dtype
+        return [kind.__name__, found.setdefault(memory, (len(found), value))[0], value.requires_grad]
+    torch.save(value, file := io.BytesIO())  # such as a sparse tensor, or a class from `add_safe_globals`
+    return ["saved", _described(torch.frombuffer(file.getbuffer(), dtype=torch.uint8), found)]
+
+
+def _built(tree: Any, tensors: list[Tensor]) -> Any:
+    if not isinstance(tree, list):
+        return tree
+    kind, items = tree[0], [_built(each, tensors) for each in tree[1:]]
+    if kind in SEQUENCES:
+        return SEQUENCES[kind](items)
+    if kind in MAPPINGS:
+        return MAPPINGS[kind](dict(items))
+    if kind == "saved":
+        return torch.load(io.BytesIO(items[0].numpy()), map_location="cpu", weights_only=True)
+    x, requires_grad = tensors[items[0]], items[1]
+    return (
+        nn.Parameter(x, requires_grad) if kind == "Parameter" else x.detach().requires_grad_() if requires_grad else x
+    )
+
+
+def _is_ordinary(x: Tensor) -> bool:
+    is_special = x.is_quantized or x.is_nested or x.is_meta or x.is_conj() or x.is_neg() or vars(x)
+    return x.layout == torch.strided and not is_special
+
+
+def _dense_strides(x: Tensor) -> tuple[int, ...]:
+    """Return the strides of a copy. It keeps the order in memory, such as channels_last, which fused kernels need."""
+    return torch.empty_like(x, device="meta").stride()
+
+
+def _bytes_of(x: Tensor) -> Tensor:
+    """Return a tensor's bytes. They are a view, unless the tensor has gaps or overlaps."""
+    dense = x.detach() if x.stride() == _dense_strides(x) else x.detach().clone()
+    return dense.as_strided((x.numel(),), (1,)).view(torch.uint8)
+
+
+def _in_pieces(rows: Iterable[Tensor]) -> Pieces:
+    parts, room = [], PIECE_BYTES
+    for row in rows:
+        start = 0
+        while start < len(row):
+            parts.append(part := row[start : start + room].cpu())
+            start, room = start + len(part), room - len(part)
+            if not room:
+                yield torch.cat(parts)
+                parts, room = [], PIECE_BYTES
+    if parts:
+        yield torch.cat(parts)
+
+
+class _Reader:
+    """Reads pieces like one file."""
+
+    def __init__(self, pieces: Pieces) -> None:
+        self._pieces, self._rest = pieces, torch.empty(0)
+
+    def filled(self, x: Tensor) -> Tensor:
+        row = _bytes_of(x)
+        while len(row):
+            piece = self._rest if len(self._rest) else next(self._pieces)
+            count = min(len(row), len(piece))
+            row[:count] = piece[:count]
+            row, self._rest = row[count:], piece[count:]
+        return x
+
+    def text(self, length: int) -> bytes:
+        return self.filled(torch.empty(length, dtype=torch.uint8, device="cpu")).numpy().tobytes()

@@ -1,0 +1,76 @@
+"""Sends a state from one worker to others, a few pieces at a time.
+
+The receiver confirms each piece, so neither side queues more than `WINDOW` of them. An empty piece ends the state.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import chain, count
+
+import torch
+
+from distsgd.core.elastic.connections import Key, Padding, Peer
+from distsgd.core.elastic.local_group import LocalGroup
+from distsgd.core.elastic.membership import Membership
+from distsgd.core.elastic.packing import Pieces, State, unpacked
+from distsgd.core.elastic.spool import Spool
+
+WINDOW = 4
+MakeRoom = Callable[[], None] | None  # drops a worker's own state; None if it has none
+
+
+class BrokenTransferError(Exception):
+    """The rest of the state will not arrive."""
+
+
+class Transfer:
+    """One state on its way. `is_off` says whether to give up on a peer. Both sides must pass the same `key`."""
+
+    def __init__(self, membership: Membership, key: Key, is_off: Callable[[Peer], bool]) -> None:
+        self.membership, self.links, self.key, self.is_off = membership, membership.links, key, is_off
+
+    def send(self, pieces: Pieces, names: Sequence[str], padding: Padding = lambda _: []) -> None:
+        """Return once the last piece is queued, or no receiver is left."""
+        for _ in self.passed_on(pieces, names, padding):
+            if all(self.is_off(self.links.peer(name)) for name in names):
+                return
+
+    def passed_on(self, pieces: Pieces, names: Sequence[str], padding: Padding = lambda _: []) -> Pieces:
+        """Send each piece to these workers, and then yield it."""
+        for number, piece in enumerate(chain(pieces, [torch.empty(0, dtype=torch.uint8, device="cpu")])):
+            for peer in map(self.links.peer, names):
+                if self.membership.wait(partial(self._may_send, peer, number), "a worker to take its state"):
+                    self.links.send(peer.name, (*self.key, number), [piece, *padding([piece])])
+            if len(piece):
+                yield piece
+
+    def receive(self, name: str) -> Pieces:
+        """Yield the pieces from a worker, or raise `BrokenTransferError`."""
+        peer = self.links.peer(name)
+        for number in count():
+            parts = self.membership.wait(partial(self._take, peer, number), "the state of another worker")
+            if not len(parts[0]):
+                return
+            self.links.send(name, (*self.key, "taken"), [number + 1])
+            yield parts[0]
+
+    def _may_send(self, peer: Peer, number: int) -> bool | None:
+        [taken] = peer.inbox.get((*self.key, "taken"), [0])
+        return False if self.is_off(peer) else number < taken + WINDOW or None
+
+    def _take(self, peer: Peer, number: int) -> list[torch.Tensor] | None:
+        if (*self.key, number) not in peer.inbox and self.is_off(peer):
+            raise BrokenTransferError
+        return peer.inbox.pop((*self.key, number), None)
+
+
+def collected(pieces: Pieces, make_room: MakeRoom) -> State | Spool:
+    """Take all pieces. A worker keeps its own state meanwhile, because it may be the last one if the sender dies."""
+    return unpacked(pieces) if make_room is None else Spool(pieces)
+
+
+def opened(arrived: State | Spool, local: LocalGroup, make_room: MakeRoom) -> State:
+    """Drop this worker's own state, and return the new one. All its processes must call this."""
+    if make_room is not None:
+        make_room()
+    return local.received(unpacked(arrived.pieces()) if isinstance(arrived, Spool) else arrived)
