@@ -21,7 +21,7 @@ class AllReduce(Stepwise):
     sends = frozenset({"gradients"})
     goes_on = True
     cycle = 1
-    steps_in_place = True
+    steps_in_place = reuses_memory = True
 
     async def step(self, worker: Worker, s: State) -> None:
         g = await worker.gradient(s.x, mean_over=worker.everyone)

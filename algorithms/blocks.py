@@ -24,7 +24,7 @@ def refuse_blocks(base: Stepwise) -> None:
 
 @dataclass
 class BlockState:
-    x: Vector  # the model at the start of the block
+    x: Vector  # the model at the start of the block; None if nobody reads it
     inner: Any  # the state of the base method
     k: int = 0
 
@@ -47,6 +47,7 @@ class Blocks(Stepwise):
     begins_alike = True
     goes_on = True
     cycle: ClassVar[int | None] = 1  # counted in blocks; None if their communication varies
+    reads_start: ClassVar[bool] = True  # `outer` uses the model at the start of the block
 
     def __post_init__(self) -> None:
         if self.period < 1:
@@ -69,15 +70,19 @@ class Blocks(Stepwise):
         self.base.check(workers)
 
     def begin(self, worker: Worker, x: Vector) -> BlockState:
-        return BlockState(x, self.begin_base(worker, x))
+        return BlockState(self.stored_start(worker, x), self.begin_base(worker, x))
 
     def begin_base(self, worker: Worker, x: Vector) -> Any:
-        """Return the base method's initial state. It gets a copy of x, which it may change in place."""
-        return self.base.begin(worker, worker.kept(x))
+        """Return the base method's initial state. It may change its x in place."""
+        return self.base.begin(worker, x if worker.reuses_memory else worker.kept(x))
+
+    def stored_start(self, worker: Worker, x: Vector, over: Vector | None = None) -> Any:
+        """Return what `s.x` holds during a block that starts at x."""
+        return worker.stored(x, over) if self.reads_start or worker.needs_since else None
 
     async def meet(self, worker: Worker, s: Any) -> Vector:
         """Average over all workers, apply `outer`, and return the start of the next block."""
-        return self.outer(worker, s, await worker.all_reduce(self.base.mass(s.inner), worker.everyone, since=s.x))
+        return self.outer(worker, s, await worker.average(self.base.mass(s.inner), worker.everyone, since=s.x))
 
     def outer(self, worker: Worker, s: Any, mean: Vector) -> Vector:
         """Return the start of the next block, given this block's start `s.x` and the workers' `mean` at its end."""
@@ -98,9 +103,10 @@ class Blocks(Stepwise):
 
     async def end_block(self, worker: Worker, s: Any) -> None:
         await self.base.settle(worker, s.inner)
-        s.x = await self.meet(worker, s)
+        x = await self.meet(worker, s)
+        s.x = self.stored_start(worker, x, over=s.x)
         if self.follows(worker, s):
-            self.base.move(s.inner, worker.kept(s.x))
+            self.base.move(s.inner, worker.kept(x, over=self.base.mass(s.inner)))
         if self.momentum == "reset":
             worker.forget()
 

@@ -19,7 +19,8 @@ import itertools
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import ClassVar
+from functools import partial
+from typing import ClassVar, cast
 
 import torch
 
@@ -63,7 +64,7 @@ class DiLoCo(Blocks):
 
     paper_symbols: ClassVar[Symbols] = {"H": "period", "mu": "outer_momentum"}
     short_run_momentum = "outer_momentum", 0.5
-    steps_in_place = True
+    steps_in_place = reuses_memory = True
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -80,18 +81,19 @@ class DiLoCo(Blocks):
                 raise ConfigError("algorithm.present", self.present, problem)
 
     def begin(self, worker: Worker, x: Vector) -> State:
-        return State(x, self.begin_base(worker, x))
+        return State(self.stored_start(worker, x), self.begin_base(worker, x))
 
     async def meet(self, worker: Worker, s: State) -> Vector:
         if self.dropped == 0 and self.present is None:
             return await super().meet(worker, s)
         here = self.workers_at(s.k, worker.size)
         counts = [kept and rank < here for rank, kept in enumerate(kept_of(worker, s.k, self.dropped))]
-        mine = self.base.mass(s.inner) if counts[worker.rank] else s.x
+        mine = self.base.mass(s.inner) if counts[worker.rank] else worker.kept(s.x)
         mean = await worker.all_reduce(mine, worker.everyone, since=s.x)
         if not any(counts):
             return s.x
-        return self.outer(worker, s, torch.add(s.x, mean - s.x, alpha=worker.size / sum(counts)))
+        scale = worker.size / sum(counts)
+        return self.outer(worker, s, worker.update(lambda mean, x: torch.add(x, mean - x, alpha=scale), mean, s.x))
 
     def follows(self, worker: Worker, s: State) -> bool:
         is_here = worker.rank < self.workers_at(s.k, worker.size)
@@ -102,18 +104,24 @@ class DiLoCo(Blocks):
         return next((number for step, number in reversed(self.present or ()) if step < k), workers)
 
     def outer(self, worker: Worker, s: State, mean: Vector) -> Vector:
-        delta, mu = s.x - mean, self.outer_momentum
-        if self.outer_beta2 is not None:
-            return s.x - self.outer_lr * self._adam(s, delta, mu, self.outer_beta2)
-        x, s.m = nesterov_step(s.x, delta, s.m, self.outer_lr, mu, self.nesterov)
-        return x
+        if self.outer_beta2 is None:
+            x, s.m = worker.update(self._sgd, s.x, s.m, mean)
+        else:
+            s.t += 1
+            x, s.m, s.v = worker.update(partial(self._adam, s.t, self.outer_beta2), s.x, s.m, s.v, mean)
+        return cast("Vector", x)
 
-    def _adam(self, s: State, delta: Vector, beta1: float, beta2: float) -> Vector:
-        s.t += 1
-        s.m = (1 - beta1) * delta + (0 if s.m is None else beta1 * s.m)
-        s.v = (1 - beta2) * delta * delta + (0 if s.v is None else beta2 * s.v)
-        m, v = s.m / (1 - beta1**s.t), s.v / (1 - beta2**s.t)
-        return m / (torch.sqrt(v) + self.outer_eps)
+    def _sgd(self, x: Vector, m: Vector | None, mean: Vector) -> tuple[Vector, ...]:
+        return nesterov_step(x, x - mean, m, self.outer_lr, self.outer_momentum, self.nesterov)
+
+    def _adam(
+        self, t: int, beta2: float, x: Vector, m: Vector | None, v: Vector | None, mean: Vector
+    ) -> tuple[Vector, ...]:
+        delta, beta1 = x - mean, self.outer_momentum
+        m = (1 - beta1) * delta + (0 if m is None else beta1 * m)
+        v = (1 - beta2) * delta * delta + (0 if v is None else beta2 * v)
+        step = m / (1 - beta1**t) / (torch.sqrt(v / (1 - beta2**t)) + self.outer_eps)
+        return x - self.outer_lr * step, m, v
 
 
 def nesterov_step(

@@ -12,7 +12,7 @@ training ends. Here the last mean is applied without momentum, and then all work
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import Any, ClassVar, cast
 
 import torch
 
@@ -50,30 +50,40 @@ class EagerDiLoCo(Blocks):
     sends = frozenset({"early changes"})
     paper_symbols: ClassVar[Symbols] = {"H": "period", "mu": "outer_momentum"}
     short_run_momentum = "outer_momentum", 0.5
-    steps_in_place = True
+    steps_in_place = reuses_memory = True
 
     def __post_init__(self) -> None:
         super().__post_init__()
         refuse_blocks(self.base)
 
     def begin(self, worker: Worker, x: Vector) -> State:
-        return State(x, self.begin_base(worker, x))
+        return State(self.stored_start(worker, x), self.begin_base(worker, x))
 
     async def meet(self, worker: Worker, s: State) -> Vector:
-        delta, before, under_way = s.x - self.base.mass(s.inner), s.delta, s.mean
-        s.delta, s.mean = delta, worker.all_reduce(delta, worker.everyone, since=0.0)
-        step = torch.zeros_like(delta) if under_way is None else await under_way
-        if self.eager:
-            step = torch.add(step, delta if before is None else delta - before, alpha=1 / worker.size)
-        x, s.m = nesterov_step(s.x, step, s.m, self.outer_lr, self.outer_momentum, self.nesterov)
-        return x
+        before, under_way = s.delta, s.mean
+        s.delta = worker.update(lambda _, x, own: x - own, None, s.x, self.base.mass(s.inner))
+        s.mean = worker.average(worker.kept(s.delta), worker.everyone, since=0.0)
+
+        def outer_step(x: Vector, m: Any, mean: Any, delta: Vector, before: Any) -> tuple[Vector, Vector]:
+            step = torch.zeros_like(delta) if mean is None else mean
+            if self.eager:
+                step = torch.add(step, delta if before is None else delta - before, alpha=1 / worker.size)
+            return nesterov_step(x, step, m, self.outer_lr, self.outer_momentum, self.nesterov)
+
+        x, s.m = worker.update(outer_step, s.x, s.m, None if under_way is None else await under_way, s.delta, before)
+        return cast("Vector", x)
 
     async def settle(self, worker: Worker, s: State) -> bool:
         await super().settle(worker, s)
         if s.mean is None or s.delta is None:
             return False
-        last = await s.mean - s.delta / worker.size if self.eager else await s.mean
-        x = await worker.all_reduce(torch.sub(s.x, last, alpha=self.outer_lr), worker.everyone)
+
+        def last_step(x: Vector, mean: Vector, delta: Vector) -> Vector:
+            return torch.sub(x, mean - delta / worker.size if self.eager else mean, alpha=self.outer_lr)
+
+        x = worker.update(last_step, s.x, await s.mean, s.delta)
         s.delta = s.mean = None
-        self.move(s, x)
+        mean = await worker.average(worker.kept(x, over=self.base.mass(s.inner)), worker.everyone)
+        s.x = worker.stored(mean, over=x)
+        self.base.move(s.inner, mean)
         return True

@@ -37,7 +37,7 @@ class HierAVG(Stepwise):
     momentum: Literal["keep", "reset"] = "keep"
 
     goes_on = True
-    steps_in_place = True
+    steps_in_place = reuses_memory = True
 
     def __post_init__(self) -> None:
         self.cycle = self.K2  # type: ignore[misc]
@@ -60,7 +60,7 @@ class HierAVG(Stepwise):
             await self.average(worker, s, group_of(worker, self.S))
 
     async def average(self, worker: Worker, s: State, group: Group) -> None:
-        s.x = await worker.all_reduce(s.x, group)
+        s.x = await worker.average(s.x, group)
         if self.momentum == "reset":
             worker.forget()
 

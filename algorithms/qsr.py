@@ -38,7 +38,8 @@ class QSR(Blocks):
 
     cycle = None  # blocks follow the learning rate
     paper_symbols: ClassVar[Symbols] = {"H": "period", "H0": "period", "alpha": "growth"}
-    steps_in_place = True
+    steps_in_place = reuses_memory = True
+    reads_start = False
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -46,7 +47,7 @@ class QSR(Blocks):
             raise ConfigError("algorithm.growth", self.growth, "must be 0 or more; 0 is Local SGD")
 
     def begin(self, worker: Worker, x: Vector) -> State:
-        return State(x, self.begin_base(worker, x))
+        return State(self.stored_start(worker, x), self.begin_base(worker, x))
 
     def length(self, lr: float, next_lr: float) -> int:
         """Return the length of a block that starts at this learning rate."""

@@ -17,6 +17,7 @@ into shares, not after it, and never has two exchanges under way.
 
 from __future__ import annotations
 
+import operator
 from dataclasses import dataclass, field
 from typing import ClassVar, Literal
 
@@ -51,7 +52,7 @@ class SGP(Stepwise):
 
     topology: ClassVar[Literal["column_stochastic"]] = "column_stochastic"
     paper_symbols: ClassVar[Symbols] = {"tau": "overlap"}
-    steps_in_place = gossips = True
+    steps_in_place = reuses_memory = gossips = True
 
     def __post_init__(self) -> None:
         if self.overlap < 0:
@@ -94,7 +95,7 @@ class SGP(Stepwise):
         received = await message
         worker.merged(s.k - k)
         for x, w in received.values():
-            s.x = s.x + x
+            s.x = worker.update(operator.add, s.x, x)
             s.w += w
 
     async def settle(self, worker: Worker, s: State) -> bool:

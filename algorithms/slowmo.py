@@ -11,7 +11,7 @@ keeps them, and its beta is 0.5.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import ClassVar, Literal
+from typing import ClassVar, Literal, cast
 
 import torch
 
@@ -44,18 +44,22 @@ class SlowMo(Blocks):
 
     paper_symbols: ClassVar[Symbols] = {"H": "period", "tau": "period", "alpha": "slow_lr", "beta": "slow_momentum"}
     short_run_momentum = "slow_momentum", 0.3
-    steps_in_place = True
+    steps_in_place = reuses_memory = True
 
     def begin(self, worker: Worker, x: Vector) -> State:
-        return State(x, self.begin_base(worker, x))
+        return State(self.stored_start(worker, x), self.begin_base(worker, x))
 
     async def inner_step(self, worker: Worker, s: State) -> None:
         await super().inner_step(worker, s)
         s.lr = worker.last_lr
 
     def outer(self, worker: Worker, s: State, mean: Vector) -> Vector:
-        moved = s.x - mean
         if s.lr == 0.0:  # a warm-up that starts from 0: nothing has moved
             return mean
-        s.u = moved / s.lr if s.u is None else torch.add(moved / s.lr, s.u, alpha=self.slow_momentum)
-        return torch.sub(s.x, s.u, alpha=self.slow_lr * s.lr)
+
+        def slow_step(x: Vector, u: Vector | None, mean: Vector) -> tuple[Vector, Vector]:
+            u = (x - mean) / s.lr if u is None else torch.add((x - mean) / s.lr, u, alpha=self.slow_momentum)
+            return torch.sub(x, u, alpha=self.slow_lr * s.lr), u
+
+        x, s.u = worker.update(slow_step, s.x, s.u, mean)
+        return cast("Vector", x)

@@ -73,7 +73,7 @@ class Stepwise(ABC):
         s.x = x
 
     async def run(self, worker: Worker) -> AsyncGenerator[Vector, None]:
-        s = worker.restore(self.begin(worker, worker.initial()))
+        s: Any = worker.restore(None if worker.resumes else self.begin(worker, worker.initial()))
         while await worker.has_work():
             await self.step(worker, s)
             yield self.iterate(s)
@@ -99,7 +99,7 @@ class LocalSteps(Stepwise):
     sends = frozenset()
     goes_on = True
     cycle = 1
-    steps_in_place = True
+    steps_in_place = reuses_memory = True
 
     def begin(self, worker: Worker, x: Vector) -> State:
         return PacedState(x) if self.by_speed else State(x)

@@ -15,6 +15,7 @@ synchronization.
 from __future__ import annotations
 
 import math
+from collections.abc import Awaitable
 from dataclasses import dataclass, field
 from typing import Any, ClassVar
 
@@ -72,7 +73,7 @@ class StreamingDiLoCo(Stepwise):
         "tau": "overlap",
         "alpha": "keep",
     }
-    steps_in_place = True
+    steps_in_place = reuses_memory = True
 
     def __post_init__(self) -> None:
         if not 1 <= self.fragments <= self.period:
@@ -103,7 +104,7 @@ class StreamingDiLoCo(Stepwise):
 
     def begin(self, worker: Worker, x: Vector) -> State:
         places = cut(worker.layers, self.fragments)
-        return State(self.base.begin(worker, x), [Fragment(each, part(x, each)) for each in places])
+        return State(self.base.begin(worker, x), [Fragment(each, worker.stored(part(x, each))) for each in places])
 
     async def step(self, worker: Worker, s: State) -> None:
         await self.base.step(worker, s.inner)
@@ -113,24 +114,32 @@ class StreamingDiLoCo(Stepwise):
             if since == 0:
                 self.send(worker, s, p)
             if since == self.overlap and fragment.mean is not None:
-                await self.take(s, fragment, self.keep if self.overlap else 0.0)
+                await self._take(worker, s, fragment, self.keep if self.overlap else 0.0)
 
     def send(self, worker: Worker, s: State, p: int) -> None:
         fragment = s.fragments[p]
         x = part(self.base.mass(s.inner), fragment.places)
-        fragment.mean = worker.all_reduce(x, worker.everyone, since=fragment.x, of=f"fragment {p}")
+        fragment.mean = worker.average(x, worker.everyone, since=fragment.x, of=f"fragment {p}")
 
-    async def take(self, s: State, fragment: Fragment, keep: float) -> None:
+    async def take(self, s: State, fragment: Fragment, keep: float, worker: Worker | None = None) -> None:
         assert fragment.mean is not None
-        delta, fragment.mean = fragment.x - await fragment.mean, None
-        momentum = self.outer_momentum, self.nesterov
-        fragment.x, fragment.m = nesterov_step(fragment.x, delta, fragment.m, self.outer_lr, *momentum)
-        x, begin = torch.clone(self.base.mass(s.inner)), 0
-        merged = torch.lerp(fragment.x, part(x, fragment.places).to(fragment.x), keep) if keep else fragment.x
+        update = worker.update if worker else lambda rule, *vectors: rule(*vectors)
+        fragment.x, fragment.m = update(self._outer, fragment.x, fragment.m, await fragment.mean)
+        fragment.mean, merged, x = None, fragment.x, self.base.mass(s.inner)
+        if keep:
+            merged = update(lambda own, theta: torch.lerp(theta, own.to(theta), keep), part(x, fragment.places), merged)
+        x, begin = worker.kept(x, over=x) if worker else torch.clone(x), 0
         for first, last in fragment.places:
             x[first:last] = merged[begin : begin + last - first]
             begin += last - first
         self.base.move(s.inner, x)
+
+    def _outer(self, x: Vector, m: Vector | None, mean: Vector) -> tuple[Vector, Vector]:
+        return nesterov_step(x, x - mean, m, self.outer_lr, self.outer_momentum, self.nesterov)
+
+    def _take(self, worker: Worker, s: State, fragment: Fragment, keep: float) -> Awaitable[None]:
+        """A subclass's `take` may not know the last argument, which only saves memory."""
+        return self.take(s, fragment, keep, worker) if worker.reuses_memory else self.take(s, fragment, keep)
 
     async def settle(self, worker: Worker, s: State) -> bool:
         steps, s.k = s.k, 0
@@ -142,9 +151,9 @@ class StreamingDiLoCo(Stepwise):
                     continue
             else:
                 if fragment.mean is not None:
-                    await self.take(s, fragment, self.keep)
+                    await self._take(worker, s, fragment, self.keep)
                 self.send(worker, s, p)
-            await self.take(s, fragment, 0.0)
+            await self._take(worker, s, fragment, 0.0)
             changed = True
         return changed
 

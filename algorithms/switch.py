@@ -49,7 +49,7 @@ class Switch(Stepwise):
 
     is_composite = True
     final_part = "then"
-    steps_in_place = True
+    steps_in_place = reuses_memory = True
 
     def __post_init__(self) -> None:
         needs = {self.first.topology, self.then.topology} - {"none"}

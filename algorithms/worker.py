@@ -17,12 +17,15 @@ loop, and you write only the step.
 Iterates and gradients are flat vectors of shape (d,). They are copy-on-write: you may change a vector in place after
 you have sent, yielded or received it, and nobody else sees the change. There is one exception: changing x between
 `gradient(x)` and its `await` raises an error. Avoid changes through `x.data` or NumPy views, which cannot be detected.
+
+To save memory, a method can give up vectors that it no longer needs: see `update`, `average`, `stored` and `kept`. If
+its class declares `reuses_memory`, real processes then write the results over them. The numbers stay the same.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import AsyncGenerator, AsyncIterator, Collection, Coroutine, Generator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Coroutine, Generator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
@@ -174,8 +177,38 @@ class Worker(Protocol):
         your method takes the step x - lr g itself.
         """
 
-    def kept(self, x: Vector) -> Vector:
-        """Return a snapshot of x. Memory is copied only if one of the two is changed in place."""
+    def kept(self, x: Vector, over: Vector | None = None) -> Vector:
+        """Return a snapshot of x. Memory is copied only if one of the two is changed in place.
+
+        `over` is given up, and may take the snapshot.
+        """
+
+    def stored(self, x: Vector, over: Vector | None = None) -> Vector:
+        """Return a snapshot of x, as `kept` does. With `offload`, it is in host memory.
+
+        So pass it only to `update`, to `kept`, or as `since`.
+        """
+
+    def update(self, rule: Callable[..., Any], *vectors: Vector | None) -> Any:
+        """Return `rule(*vectors)`. The rule computes new vectors entry by entry, so it can run on pieces of them.
+
+        Its first result replaces the first vector, its second the second, and so on. These vectors are given up.
+        A result that replaces None is `stored`.
+
+        >>> s.x, s.m = worker.update(lambda x, m, g: (x - lr * (mu * m + g), mu * m + g), s.x, s.m, g)
+        """
+
+    @property
+    def reuses_memory(self) -> bool:
+        """Whether this worker overwrites the vectors that the method gives up."""
+
+    @property
+    def needs_since(self) -> bool:
+        """Whether `since` can make a difference to a mean. If not, a method need not keep that vector."""
+
+    @property
+    def resumes(self) -> bool:
+        """Whether `restore` has a saved state, and may be given None."""
 
     def forget(self) -> None:
         """Reset the local optimizer's state, such as its momentum. The schedule continues."""
@@ -202,6 +235,9 @@ class Worker(Protocol):
             since: the last value of x that all members shared, or 0 for a sum. A `compression` sends x - since.
             of: a name for x, if the method averages several vectors. Each name has its own error feedback.
         """
+
+    def average(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
+        """Do what `all_reduce` does, and give up x. Await it in the same step, unless it sends "early changes"."""
 
     def with_unsent(self, x: Vector, of: str = "") -> Vector:
         """Return x plus this worker's changes that compression has held back in `all_reduce(..., of=of)`."""
@@ -261,6 +297,8 @@ class Algorithm(Protocol):
     For GPUs and for `distsgd.DistributedOptimizer`. Subclasses do not inherit it:
         steps_in_place: it only passes each gradient to `descend`, and never reads the old x afterwards. The optimizer
             then works on the model directly, which saves two copies per step.
+        reuses_memory: it also never reads a vector that it has given up, and it computes with `stored` ones only in
+            `update`. Real processes then work in place, and can `offload`. It needs a `Stepwise` method.
 
     For `experiments plan`:
         has_interval: workers take only local steps between synchronizations, which are `period` steps apart.

@@ -881,6 +881,7 @@ compression/top_k:
   _target_: algorithms.compression.sparsification.TopK
   kept: 0.1
   feedback: true
+  torch_topk: false
 algorithm/async_local_sgd:
   _target_: algorithms.async_local_sgd.AsyncLocalSGD
   worker: gpu
@@ -1675,3 +1676,5 @@ cost/resnet50_v100_2018:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+compression/*:
+  torch_topk: false

@@ -174,6 +174,10 @@ class Problem:
         for parameter, view in zip(self.parameters, self._views, strict=True):
             parameter.data = view
 
+    def is_model(self, x: Tensor) -> bool:
+        """Return whether the model's parameters are views of x."""
+        return x is self._x
+
     def _have_moved(self) -> bool:
         return not all(map(Tensor.is_set_to, self.parameters, self._views))  # data_ptr() would copy a copy-on-write x
 

@@ -5,6 +5,8 @@ each worker gathers one slice of all vectors, then sends that slice's mean to ev
 feedback in both phases it is DoubleSqueeze (Tang et al., ICML 2019, arXiv:1905.05957). A mean in the background cannot
 start a second phase, so each worker sends its whole vector to all others, as in Streaming DiLoCo.
 
+Real processes send a long vector in pieces, and encode the next piece while the last ones travel.
+
 With `feedback`, the compression error is added to the next message. torch's DDP hooks do some of this, but only for
 gradients and only on real processes.
 """
@@ -13,8 +15,10 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from random import Random
 from typing import ClassVar
 
@@ -22,13 +26,19 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.number_types import plus
-from distsgd.algorithms.worker import Group, Payload, Vector, Worker
+from distsgd.algorithms.compression.pieces import Room, Rows, Sliced, cut, pieces_on, staged
+from distsgd.algorithms.worker import Group, Handle, Payload, Vector, Worker
 
 Memory = dict[str, Vector]
 """The vectors that a worker keeps from one mean to the next, by name.
 
 Replace them instead of changing them in place: if a worker fails during a mean, the old ones are used again.
 """
+Reader = Callable[[slice], Tensor]  # returns some columns of a matrix
+Swap = Callable[[], Awaitable[list[Tensor]]]
+MESSAGE_PIECE, MESSAGE_PIECES = 1 << 19, 64  # a piece has at least so many values, and a mean at most so many pieces
+MOST_ROWS = 16  # in a larger group, pieces grow instead of the messages getting smaller
+UNDER_WAY = 1 / 16  # each phase sends ahead until its messages have this share of the vector's size
 
 
 class Compression(ABC):
@@ -46,6 +56,15 @@ class Compression(ABC):
     async def mean(self, worker: Worker, x: Vector, group: Group, memory: Memory) -> Vector:
         """Return the mean of x over a group of two or more. All members get the same result."""
 
+    @property
+    def works_in_pieces(self) -> bool:
+        """Whether its own class says `piecewise = True`. A subclass may have changed what that promises."""
+        return bool(vars(type(self)).get("piecewise"))
+
+    async def mean_into(self, worker: Worker, x: Sliced, out: Sliced, group: Group, memory: Memory, room: Room) -> None:
+        """Write the mean of x to `out`, which may be x. Workers use this instead of `mean` if it `works_in_pieces`."""
+        raise NotImplementedError
+
     def regroup(self, memory: Memory) -> None:
         """Drop what no longer holds after a member has left or joined. By default that is everything.
 
@@ -59,6 +78,8 @@ class Encoding(Compression):
 
     block: int = 1
     """The number of values that are encoded together."""
+    is_blockwise: ClassVar[bool] = False
+    """Whether a block's code depends on no other block, so that a message can be encoded in pieces."""
 
     @property
     @abstractmethod
@@ -73,45 +94,141 @@ class Encoding(Compression):
     def decode(self, sent: Sequence[Tensor], like: Tensor, stream: Random) -> Tensor:
         """Return the decoded rows, as long as those of `like`. `stream` repeats the numbers that `encode` got."""
 
+    def part(self, sent: Sequence[Tensor], columns: slice) -> Sequence[Tensor]:
+        """Return what `decode` turns into these columns of the rows. A `piecewise` encoding needs this."""
+        raise NotImplementedError
+
+    def take_from(self, rows: Tensor) -> Sequence[Tensor]:
+        """Encode long rows, and leave the error in them. A `piecewise` encoding needs this or `is_blockwise`."""
+        raise NotImplementedError
+
     def regroup(self, memory: Memory) -> None:
         memory.pop("means", None)  # the slices move. What this worker has not sent of its own vector stays
 
     async def mean(self, worker: Worker, x: Vector, group: Group, memory: Memory) -> Vector:
-        ranks, k = group.ranks, worker.progress
         if not isinstance(x, Tensor):  # problem=none has no real vectors
             part = x[: math.ceil(self.share * x.numel())]
             await worker.all_reduce(part, group)  # this sends the same number and size of messages
             return x
+        await self.mean_into(worker, x, mean := torch.empty_like(x), group, memory, Room())
+        return mean
 
-        def encoded(rows: Tensor, half: str) -> tuple[Tensor, ...]:
-            if not self.feedback:
-                return self.encode(rows, worker.random("compression", k))
-            rows = plus(rows, memory.get(half))
-            sent = self.encode(rows, worker.random("compression", k))
-            memory[half] = rows - self.decode(sent, rows, worker.random("compression", k))
-            return sent
-
-        block = self.block if len(x) > 32 * len(ranks) * self.block else 1  # padding would inflate a short vector
-        rows = in_blocks(x, len(ranks) * block).view(len(ranks), -1)
-        if memory.get("vectors", rows).shape != rows.shape:  # the group had another size
-            memory["vectors"] = in_blocks(memory["vectors"].flatten()[: len(x)], rows.numel()).view_as(rows)
+    async def mean_into(self, worker: Worker, x: Sliced, out: Sliced, group: Group, memory: Memory, room: Room) -> None:
+        ranks, count = group.ranks, len(group.ranks)
+        block = self.block if len(x) > 32 * count * self.block else 1  # padding would inflate a short vector
+        length = -(-len(x) // (count * block)) * block
+        if "vectors" in memory and memory["vectors"].shape != (count, length):  # the group had another size
+            memory["vectors"] = in_blocks(memory["vectors"].flatten()[: len(x)], count * length).view(count, length)
             self.regroup(memory)
-        sent = encoded(rows, "vectors")
-        received = await swapped(worker, {j: tuple(each[i] for each in sent) for i, j in enumerate(ranks)})
-        own = self.decode(received, rows, worker.random("compression", k)).mean(0, keepdim=True)
-        sent = encoded(own, "means")
-        received = await swapped(worker, dict.fromkeys(ranks, tuple(each[0] for each in sent)))
-        return self.decode(received, rows, worker.random("compression", k)).flatten()[: len(x)]
+        first, second = Coder(self, worker, x, count), Coder(self, worker, x, 1)
+        for coder, name in ((first, "vectors"), (second, "means")) if self.feedback else ():
+            memory[name] = coder.feed_back(memory.get(name), length, room)
+        rows, means = Rows.of(x, count, length), Rows.of(out, count, length)
+        pieces, ahead = self._messages(x, count, length) if room.splits_messages else ([slice(0, length)], 0)
+
+        def send_slices(columns: slice) -> Swap:
+            sent = first.encoded(rows.read, columns)
+            return swap(worker, {j: tuple(each[i] for each in sent) for i, j in enumerate(ranks)}, at_once=ahead > 0)
+
+        def send_mean(columns: slice, received: Sequence[Tensor]) -> Swap:
+            sent = second.encoded(lambda some: first.decoded(received, columns, some).mean(0, keepdim=True), columns)
+            return swap(worker, dict.fromkeys(ranks, tuple(each[0] for each in sent)), at_once=ahead > 0)
+
+        def take_means(columns: slice, received: Sequence[Tensor]) -> None:
+            for some in first.cut(columns):
+                means.write(some, first.decoded(received, columns, some))
+
+        slices_due, means_due = deque[Swap](), deque[Swap]()
+        for turn in range(len(pieces) + 2 * ahead):
+            if turn < len(pieces):
+                slices_due.append(send_slices(pieces[turn]))
+            if slices_due and turn >= ahead:
+                means_due.append(send_mean(pieces[turn - ahead], await slices_due.popleft()()))
+            if turn >= 2 * ahead:
+                take_means(pieces[turn - 2 * ahead], await means_due.popleft()())
+
+    def _messages(self, x: Sliced, count: int, length: int) -> tuple[list[slice], int]:
+        """Return the columns of each message, and how many are sent ahead. That must not depend on the device."""
+        if not (self.works_in_pieces and self.is_blockwise) or x.dtype.is_complex:
+            return [slice(0, length)], 0
+        pieces = cut(
+            slice(0, length), max(MESSAGE_PIECE // min(count, MOST_ROWS), length // MESSAGE_PIECES), self.block
+        )
+        return pieces, min(len(pieces) - 1, math.ceil(MESSAGE_PIECES * UNDER_WAY / self.share))
+
+
+class Coder:
+    """Encodes and decodes `count` rows with the type and device of `like`, a piece at a time if the encoding can."""
+
+    def __init__(self, encoding: Encoding, worker: Worker, like: Sliced, count: int) -> None:
+        self.encoding, self.dtype, self.device, self.count = encoding, like.dtype, like.device, count
+        self._like, self._stream = like, partial(worker.random, "compression", worker.progress)
+        self._old: Tensor | None = None  # the error of the last message
+        self._new: Tensor | None = None
+
+    def feed_back(self, old: Tensor | None, length: int, room: Room) -> Tensor:
+        """Add an earlier error to the rows. Return the tensor that gets the new error."""
+        self._old, self._new = old, room.instead_of(None if room.may_retry else old, (self.count, length), self._like)
+        return self._new
+
+    def cut(self, columns: slice) -> list[slice]:
+        if not self.encoding.works_in_pieces or self.dtype.is_complex:
+            return [columns]
+        return pieces_on(self.device, columns, self.count, self.encoding.block)
+
+    def encoded(self, read: Reader, columns: slice) -> Sequence[Tensor]:
+        """Return the message for some columns of the rows."""
+        pieces = self.cut(columns)
+        if len(pieces) == 1:
+            return self._encoded_piece(read, columns)
+        if self.encoding.is_blockwise:
+            return [torch.cat(parts, 1) for parts in zip(*map(partial(self._encoded_piece, read), pieces), strict=True)]
+        shape = self.count, columns.stop
+        rows = torch.empty(shape, dtype=self.dtype, device=self.device) if self._new is None else self._new
+        for piece in pieces:
+            rows[:, piece] = self._with_error(read, piece)
+        return [staged(each, self.device) for each in self.encoding.take_from(rows)]
+
+    def decoded(self, sent: Sequence[Tensor], columns: slice, piece: slice) -> Tensor:
+        """Return a piece of the columns that were sent."""
+        if piece != columns:
+            sent = self.encoding.part(sent, slice(piece.start - columns.start, piece.stop - columns.start))
+        like = torch.empty((), dtype=self.dtype, device=sent[0].device).expand(len(sent[0]), piece.stop - piece.start)
+        return self.encoding.decode(sent, like, self._stream())
+
+    def _with_error(self, read: Reader, piece: slice) -> Tensor:
+        return plus(read(piece), None if self._old is None else staged(self._old[:, piece], self.device))
+
+    def _encoded_piece(self, read: Reader, piece: slice) -> Sequence[Tensor]:
+        rows = self._with_error(read, piece)
+        sent = self.encoding.encode(rows, self._stream())
+        if self._new is not None:
+            self._new[:, piece] = rows - self.encoding.decode(sent, rows, self._stream())
+        return sent
+
+
+def swap(worker: Worker, messages: Mapping[int, Payload], at_once: bool) -> Swap:
+    """Prepare what `swapped` does. With `at_once`, all messages start now."""
+    ranks, received = [*messages], {worker.rank: messages[worker.rank]}
+    place = ranks.index(worker.rank)
+    hops = [(ranks[(place + hop) % len(ranks)], ranks[place - hop]) for hop in range(1, len(ranks))]
+    exchanges: Iterable[Handle[dict[int, Payload]]] = (worker.exchange({to: messages[to]}, [j]) for to, j in hops)
+    exchanges = [*exchanges] if at_once else exchanges
+
+    async def finish() -> list[Tensor]:
+        for exchange in exchanges:
+            received.update(await exchange)
+        return [torch.stack(parts) for parts in zip(*(received[rank] for rank in ranks), strict=True)]
+
+    return finish
 
 
 async def swapped(worker: Worker, messages: Mapping[int, Payload]) -> list[Tensor]:
-    """Send each group member its message. Return the received ones and the worker's own, as rows in group order."""
-    ranks, received = [*messages], {worker.rank: messages[worker.rank]}
-    place = ranks.index(worker.rank)
-    for hop in range(1, len(ranks)):  # in turns, so that no worker receives two messages at once
-        to, source = ranks[(place + hop) % len(ranks)], ranks[place - hop]
-        received |= await worker.exchange({to: messages[to]}, [source])
-    return [torch.stack(parts) for parts in zip(*(received[rank] for rank in messages), strict=True)]
+    """Send each group member its message. Return the received ones and the worker's own, as rows in group order.
+
+    The messages go in turns, so that no worker receives two at once.
+    """
+    return await swap(worker, messages, at_once=False)()
 
 
 def in_blocks(x: Tensor, length: int) -> Tensor:

@@ -23,6 +23,7 @@ from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Compression, Memory
 from distsgd.algorithms.compression.number_types import narrowed, plus, sum_type, widened
+from distsgd.algorithms.compression.pieces import Room, Sliced, pieces_on, staged
 from distsgd.algorithms.worker import Group, Layer, Vector, Worker
 from distsgd.errors import ConfigError
 
@@ -40,7 +41,7 @@ class PowerSGD(Compression):
     feedback: bool = True
 
     sized_by_layers = True
-    is_coarse = True
+    is_coarse = piecewise = True
 
     def __post_init__(self) -> None:
         if self.rank < 1:
@@ -51,36 +52,48 @@ class PowerSGD(Compression):
             for _ in "PQ":
                 await worker.all_reduce(x[: math.ceil(self.share_by_shape(worker.layers) / 2 * x.numel())], group)
             return x
+        await self.mean_into(worker, x, mean := torch.empty_like(x), group, memory, Room())
+        return mean
+
+    async def mean_into(self, worker: Worker, x: Sliced, out: Sliced, group: Group, memory: Memory, room: Room) -> None:
+        """The error is overwritten even if the mean may be retried, because `regroup` drops it then."""
         thin = [layer for layer in worker.layers if self.pays(layer)]
         whole = [layer for layer in worker.layers if not self.pays(layer)]
         if not thin:
-            return await worker.all_reduce(x, group)
-        x, sent = plus(x, memory.get("left out")), sum_type(x.dtype)
-        Ms = [x[layer.place].view(layer.shape[0], -1) for layer in thin]
+            out[:] = await worker.all_reduce(x[:], group)
+            return
+        device, sent, error = x.device, sum_type(x.dtype), memory.get("left out")
+        left = room.instead_of(error, [len(x)], x)  # first it holds all M, and then their errors
+        for piece in pieces_on(device, slice(0, len(x))):
+            left[piece] = plus(x[piece], None if error is None else staged(error[piece], device))
+        heights, widths = [layer.shape[0] for layer in thin], [size_of(layer) // layer.shape[0] for layer in thin]
         if "Q" not in memory:
             generator = torch.Generator().manual_seed(worker.random("compression").getrandbits(63))
-            memory["Q"] = torch.randn(sum(M.shape[1] for M in Ms) * self.rank, generator=generator).to(x)
+            memory["Q"] = torch.randn(sum(widths) * self.rank, generator=generator).to(x.dtype)
 
-        Ps = [widened(M) @ Q for M, Q in zip(Ms, self.columns(memory["Q"], [M.shape[1] for M in Ms]), strict=True)]
-        received = await worker.all_reduce(
-            torch.cat([*map(torch.flatten, Ps), *(x[layer.place] for layer in whole)]).to(sent), group
-        )
-        Ps = [torch.linalg.qr(P).Q for P in self.columns(received, [len(M) for M in Ms])]
+        def M(layer: Layer) -> Tensor:  # noqa: N802
+            return widened(staged(left[layer.place], device)).view(layer.shape[0], -1)
+
+        Ps = [M(layer) @ Q for layer, Q in zip(thin, self.columns(memory["Q"].to(device), widths), strict=True)]
+        unpacked = [staged(left[layer.place], device) for layer in whole]
+        received = await worker.all_reduce(torch.cat([*map(torch.flatten, Ps), *unpacked]).to(sent), group)
+        Ps = [torch.linalg.qr(P).Q for P in self.columns(received, heights)]
         memory["Q"] = await worker.all_reduce(
-            torch.cat([(widened(M).mH @ P).flatten() for M, P in zip(Ms, Ps, strict=True)]).to(sent), group
+            torch.cat([(M(layer).mH @ P).flatten() for layer, P in zip(thin, Ps, strict=True)]).to(sent), group
         )
 
-        mean, left = torch.empty_like(x), torch.zeros_like(x)
-        for layer, M, P, Q in zip(thin, Ms, Ps, self.columns(memory["Q"], [M.shape[1] for M in Ms]), strict=True):
-            mean[layer.place] = narrowed(P @ Q.mH, x.dtype).flatten()
-            left[layer.place] = narrowed(widened(M).flatten() - mean[layer.place], x.dtype)
+        for layer, P, Q in zip(thin, Ps, self.columns(memory["Q"], widths), strict=True):
+            product = torch.mm(P, Q.mH, out=widened(out[layer.place]).view(len(P), -1))  # often it is there already
+            out[layer.place] = mean = narrowed(product, x.dtype).flatten()
+            for piece in pieces_on(device, slice(0, len(mean))) if self.feedback else ():
+                rest = left[layer.place][piece]
+                rest.copy_(narrowed(widened(staged(rest, device)) - mean[piece], x.dtype))
         begin = sum(map(torch.numel, Ps))
         for layer in whole:
-            mean[layer.place] = narrowed(received[begin : begin + size_of(layer)], x.dtype)
+            out[layer.place], left[layer.place] = narrowed(received[begin : begin + size_of(layer)], x.dtype), 0
             begin += size_of(layer)
         if self.feedback:
             memory["left out"] = left
-        return mean
 
     def pays(self, layer: Layer) -> bool:
         """Return whether the two factors are smaller than the layer."""

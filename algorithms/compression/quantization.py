@@ -16,6 +16,7 @@ from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Encoding, in_blocks
 from distsgd.algorithms.compression.number_types import as_real, in_type_of, widened
+from distsgd.algorithms.compression.pieces import pieces_on
 from distsgd.errors import ConfigError
 
 SUITS = Encoding.suits | {"early changes"}
@@ -36,12 +37,16 @@ class BFloat16(Encoding):
     suits = SUITS
     feedback: bool = False
     share = 0.5
+    piecewise = is_blockwise = True
 
     def encode(self, rows: Tensor, stream: Random) -> tuple[Tensor, ...]:
         return (as_real(rows).bfloat16().view(torch.uint8),)  # every backend can send uint8
 
     def decode(self, sent: Sequence[Tensor], like: Tensor, stream: Random) -> Tensor:
         return in_type_of(like, sent[0].view(torch.bfloat16))
+
+    def part(self, sent: Sequence[Tensor], columns: slice) -> Sequence[Tensor]:
+        return (sent[0][:, 2 * columns.start : 2 * columns.stop],)
 
 
 @dataclass
@@ -59,6 +64,8 @@ class Quantized(Encoding):
     bits: int = 8
     block: int = 256
     feedback: bool = False
+
+    piecewise = is_blockwise = True
 
     def __post_init__(self) -> None:
         if self.bits not in (4, 8):
@@ -85,11 +92,21 @@ class Quantized(Encoding):
 
     def decode(self, sent: Sequence[Tensor], like: Tensor, stream: Random) -> Tensor:
         numbers, exponent = in_blocks(sent[0], self.block * self.bits // 8), sent[1]
-        if self.bits == 4:
-            numbers = torch.stack([numbers << 4, numbers & 240], 2).view(torch.int8) >> 4
-        blocks = numbers.view(len(numbers), -1, self.block)
+        if self.bits == 4:  # move each half of a byte to the top of a byte of its own, where it has its sign
+            pairs = numbers.to(torch.int16)
+            numbers = ((pairs << 4) | (pairs << 8)).view(torch.int8) >> 4
         real = as_real(like)
-        return in_type_of(like, (blocks * power_of_two(exponent, real)).flatten(1)[:, : real.shape[1]])
+        scales = power_of_two(exponent, real)
+        blocks = numbers.view(len(numbers), -1, self.block).to(scales.dtype).mul_(scales)
+        return in_type_of(like, blocks.flatten(1)[:, : real.shape[1]])
+
+    def part(self, sent: Sequence[Tensor], columns: slice) -> Sequence[Tensor]:
+        return _codes(sent[0], columns, 8 // self.bits), _codes(sent[1], columns, self.block)
+
+
+def _codes(sent: Tensor, columns: slice, each: int) -> Tensor:
+    """Return the codes of some columns, if `each` of them share one."""
+    return sent[:, columns.start // each : -(-columns.stop // each)]
 
 
 def power_of_two(exponent: Tensor, like: Tensor) -> Tensor:
@@ -106,14 +123,34 @@ class Sign(Encoding):
     feedback: bool = True
     block = 8
     share = 1 / 32
-    is_coarse = True
+    is_coarse = piecewise = True
 
     def encode(self, rows: Tensor, stream: Random) -> tuple[Tensor, ...]:
         rows = as_real(rows)
-        signs = in_blocks(rows >= 0, 8).view(torch.int64)  # 8 bytes, of which each is 0 or 1
-        return (signs * GATHER >> 56).to(torch.uint8), rows.abs().mean(1, keepdim=True)
+        return _packed_signs(rows), rows.abs().mean(1, keepdim=True)
 
     def decode(self, sent: Sequence[Tensor], like: Tensor, stream: Random) -> Tensor:
         packed, size = sent
-        signs = (packed.long() * COPIES & ONE_OF_EACH).view(torch.uint8)[:, : as_real(like).shape[1]]
-        return in_type_of(like, torch.where(signs.bool(), size, -size))
+        return in_type_of(like, _unpacked_signs(packed, as_real(like).shape[1]).to(size.dtype).mul_(size))
+
+    def part(self, sent: Sequence[Tensor], columns: slice) -> Sequence[Tensor]:
+        return _codes(sent[0], columns, 8), sent[1]
+
+    def take_from(self, rows: Tensor) -> Sequence[Tensor]:
+        pieces = [rows[:, piece] for piece in pieces_on(rows.device, slice(0, rows.shape[1]), len(rows))]
+        packed = [*map(_packed_signs, pieces)]
+        size = rows.abs_().mean(1, keepdim=True)
+        for piece, signs in zip(pieces, packed, strict=True):
+            piece.sub_(size).mul_(_unpacked_signs(signs, piece.shape[1]).to(size.dtype))
+        return torch.cat(packed, 1), size
+
+
+def _packed_signs(rows: Tensor) -> Tensor:
+    signs = in_blocks(rows >= 0, 8).view(torch.int64)  # 8 bytes, of which each is 0 or 1
+    return (signs * GATHER >> 56).to(torch.uint8)
+
+
+def _unpacked_signs(packed: Tensor, length: int) -> Tensor:
+    """Return rows of 1 and -1."""
+    bits = (packed.long() * COPIES & ONE_OF_EACH).view(torch.uint8).clamp_(max=1)
+    return bits.view(torch.int8).mul_(2).sub_(1)[:, :length]

@@ -8,19 +8,21 @@ result by d / k to make it unbiased.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from random import Random
 
 import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Encoding, Memory
+from distsgd.algorithms.compression.largest import largest_places
 from distsgd.algorithms.compression.number_types import narrowed, plus, widened
 from distsgd.algorithms.hashing import hashed
 from distsgd.algorithms.worker import Group, Vector, Worker
 from distsgd.errors import ConfigError
 
 CPU = torch.device("cpu")
+LONG_ROW = 1 << 20  # up to this length, top-k uses torch.topk
 FEW_PLACES = 4096  # a CPU draws these sooner than it could launch the kernels
 
 
@@ -43,28 +45,57 @@ class Sparse(Encoding):
         return max(1, round(self.kept * rows.shape[1]))
 
 
+@dataclass
 class TopK(Sparse):
-    """Sends the entries of the largest magnitude, with their indices."""
+    """Sends the entries of the largest magnitude, with their indices.
 
-    is_coarse = True
+    Args:
+        torch_topk: always search with `torch.topk`. It is slower on long vectors, and chooses others among equal ones.
+    """
+
+    torch_topk: bool = field(default=False, repr=False)
+
+    is_coarse = piecewise = True
 
     @property
     def share(self) -> float:
         return 2 * self.kept
 
     def encode(self, rows: Tensor, stream: Random) -> tuple[Tensor, ...]:
-        places = rows.abs().topk(self.count(rows), sorted=False).indices
-        return rows.gather(1, places), places.int()
+        return self._largest(rows)
 
     def decode(self, sent: Sequence[Tensor], like: Tensor, stream: Random) -> Tensor:
         numbers, places = sent
         return numbers.new_zeros(len(numbers), like.shape[1]).scatter_(1, places.long(), numbers)
 
+    def take_from(self, rows: Tensor) -> Sequence[Tensor]:
+        sent = [*map(self._largest, rows.split(1))]
+        for row, (numbers, places) in zip(rows.split(1), sent, strict=True):
+            row.scatter_(1, places.long(), numbers - numbers)  # NaN stays
+        return [torch.cat(parts) for parts in zip(*sent, strict=True)]
+
+    def part(self, sent: Sequence[Tensor], columns: slice) -> Sequence[Tensor]:
+        """A row with fewer entries than the others repeats its last one."""
+        numbers, places = sent
+        borders = places.new_tensor([[columns.start, columns.stop]] * len(places))
+        first, end = torch.searchsorted(places, borders).split(1, 1)
+        taken = (first + torch.arange(int((end - first).max()), device=first.device)).clamp_(max=end - 1).clamp_(min=0)
+        inside = (places.gather(1, taken) - columns.start).clamp_(0, columns.stop - columns.start - 1)
+        return numbers.gather(1, taken).masked_fill_(first == end, 0), inside
+
+    def _largest(self, rows: Tensor) -> tuple[Tensor, Tensor]:
+        """Return the entries of each row, and their ascending indices."""
+        if self.torch_topk or not rows.is_cpu or rows.is_complex() or rows.shape[1] <= LONG_ROW:
+            places = rows.abs().topk(self.count(rows), sorted=False).indices.sort().values
+        else:
+            places = torch.stack([largest_places(row, self.count(rows)) for row in rows])
+        return rows.gather(1, places), places.int()
+
 
 class OuterTopK(TopK):
     """Top-k on outer gradients only. The synchronous steps of `allreduce_then_diloco` stay uncompressed."""
 
-    skips_gradients = True
+    skips_gradients = piecewise = True
 
 
 class RandomK(Sparse):

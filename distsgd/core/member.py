@@ -5,6 +5,7 @@ import random
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, ClassVar, Protocol, TypeVar, cast
 
 import torch
@@ -14,7 +15,9 @@ from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Handle, Payload, Vector, Worker
 from distsgd.core.aliases import alias
 from distsgd.core.clock import TimeBreakdown
+from distsgd.core.compressing import EarlyChange, Since, compressed_mean, overwrite
 from distsgd.core.handles import Composed, then
+from distsgd.core.memory import VectorMemory
 from distsgd.core.missed import Missed
 from distsgd.core.seeds import stream_seed
 from distsgd.core.serialization import decode, encode
@@ -84,6 +87,7 @@ class Member(ABC):
         self.overlaps_means = False  # the algorithm awaits compressed means some steps later
         self._uses_compression = True  # False until a user's algorithm has shown that it does
         self.error_feedback: dict[str, Memory] = {}  # the compression's error feedback for each kind of vector
+        self.memory = VectorMemory()
 
     def restore(self, state: S) -> S:
         if self.saved is not None:
@@ -91,6 +95,10 @@ class Member(ABC):
             self._uses_compression = True  # the first attempt has checked that
         self.state = state
         return cast("S", self.state)
+
+    @property
+    def resumes(self) -> bool:
+        return self.memory.reuses and self.saved is not None
 
     def save(self) -> Saved:
         """Return this worker's complete state between two steps, as tensors and plain containers."""
@@ -195,8 +203,22 @@ class Member(ABC):
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:
         return x if self.optimizer is None else self.optimizer.descend(x, g, prepared)
 
-    def kept(self, x: Vector) -> Vector:
-        return as_it_is(x)
+    def kept(self, x: Vector, over: Vector | None = None) -> Vector:
+        return self.memory.kept(x, over)
+
+    def stored(self, x: Vector, over: Vector | None = None) -> Vector:
+        return self.memory.stored(x, over)
+
+    def update(self, rule: Callable[..., Any], *vectors: Vector | None) -> Any:
+        return self.memory.update(rule, vectors)
+
+    @property
+    def reuses_memory(self) -> bool:
+        return self.memory.reuses
+
+    @property
+    def needs_since(self) -> bool:
+        return not self.memory.reuses or self.compression is not None
 
     def forget(self) -> None:
         if self.optimizer is not None:
@@ -224,17 +246,25 @@ class Member(ABC):
         return self.gradient_at(as_it_is(x) if self.has_side_tasks else x, mean_over)  # a side task may change x
 
     def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
+        return self.start_mean(x, group, since, of, in_place=False)
+
+    def average(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
+        if self.memory.may_overwrite(x):
+            return self.start_mean(x, group, since, of, in_place=True)
+        return self.all_reduce(x, group, since, of)
+
+    def start_mean(self, x: Vector, group: Group, since: Since, of: str, in_place: bool) -> Handle[Vector]:
         if self.compression is not None and len(group.ranks) > 1:
             if since is not None and self.overlaps_means:
                 return self._overlapped_mean(since, x, group)
             if since is not None:
-                return Composed(self._compressed_change(since, x, group, of))
+                return Composed(self._compressed_mean(f"changes {of}".strip(), x, group, since, in_place))
             if not (self._uses_compression or self.saved) and x.numel() > FEW * self.size:
                 raise RunFailedError(
                     "compression: worker.all_reduce(x, group) sends all of x; write since=... with the last x that all "
                     "workers shared, or since=0.0 for a sum such as a gradient"
                 )
-        return self.mean_of(x, group)
+        return self.mean_in_place(x, group) if in_place else self.mean_of(x, group)
 
     @abstractmethod
     def gradient_at(self, x: Vector, mean_over: Group | None) -> Handle[Vector]:
@@ -243,6 +273,10 @@ class Member(ABC):
     @abstractmethod
     def mean_of(self, x: Vector, group: Group) -> Handle[Vector]:
         """Start a mean without compression."""
+
+    def mean_in_place(self, x: Vector, group: Group) -> Handle[Vector]:
+        """Do the same, and use the memory of x."""
+        return self.mean_of(x, group)
 
     @abstractmethod
     def exchange(self, outgoing: Mapping[int, Payload], incoming: Sequence[int]) -> Handle[dict[int, Payload]]: ...
@@ -264,35 +298,43 @@ class Member(ABC):
         self._uses_compression = type(algorithm).__module__.startswith("distsgd.")
 
     async def _compressed_gradient(self, gradient: Handle[Vector], group: Group) -> Vector:
-        return await self._compressed_mean("gradients", await gradient, group)
+        g = await gradient
+        in_place = self.memory.reuses and (not isinstance(g, torch.Tensor) or self.memory.may_overwrite(g))
+        return await self._compressed_mean("gradients", g, group, None, in_place)
 
-    async def _compressed_change(self, since: Vector | float, x: Vector, group: Group, of: str) -> Vector:
-        change = since - x
-        mean = await self._compressed_mean(f"changes {of}".strip(), change, group)
-        return x.clone() if self.may_lose_workers and mean is change else since - mean  # all others are gone
-
-    async def _compressed_mean(self, kind: str, x: Vector, group: Group) -> Vector:
-        compression, worker, self._uses_compression = self.compression, cast("Worker", self), True
+    async def _compressed_mean(
+        self, kind: str, x: Any, group: Group, since: Since = None, in_place: bool = False
+    ) -> Vector:
+        """X is a vector, or the `Scattered` gradients of a model."""
+        compression, self._uses_compression = self.compression, True
         assert compression is not None
         memory: dict[str, Any] = self.error_feedback.setdefault(kind, {})
-        if not self.may_lose_workers:
-            return await compression.mean(worker, x, group, memory)
+        room = self.memory.room._replace(may_retry=True) if self.may_lose_workers else self.memory.room
+        mean_over = partial(compressed_mean, compression, cast("Worker", self), x, since)
 
-        async def attempt(present: Group) -> Vector:
+        async def attempt(present: Group) -> Any:
             if memory.get(MEMBERS) != [*present.ranks]:
                 compression.regroup(memory)
                 memory[MEMBERS] = [*present.ranks]
-            return x if len(present.ranks) == 1 else await compression.mean(worker, x, present, memory)
+            if len(present.ranks) == 1:  # all others are gone
+                return x if in_place or since is None else x.clone()
+            return await mean_over(present, memory, room, None)  # another attempt would need x
 
-        return await self.complete(attempt, group, memory)
+        if self.may_lose_workers:
+            mean = await self.complete(attempt, group, memory)
+        else:
+            mean = await mean_over(group, memory, room, x if in_place else None)
+        if in_place and mean is not x and mean.dtype == x.dtype:
+            overwrite(x, mean)
+            return cast("Vector", x)
+        return mean
 
     def _overlapped_mean(self, since: Vector | float, x: Vector, group: Group) -> Handle[Vector]:
         """Send the compressed change to all other members now, and average when the handle is awaited."""
-
-        def mean(changes: dict[int, Payload]) -> Any:
-            return since - sum(self.expanded(changes[rank], x) for rank in sorted(changes)) / len(changes)
-
-        return then(self.gather(self.compressed(since - x), group), mean)
+        if not isinstance(x, torch.Tensor):  # a timing-only run
+            return then(self.gather(self.compressed(x), group), lambda _: x)
+        change = EarlyChange(self._encoding, cast("Worker", self), x, since)
+        return then(self.gather(change.payload, group), change.mean)
 
     def with_unsent(self, x: Vector, of: str = "") -> Vector:
         unsent = self.error_feedback.get(f"changes {of}".strip(), {}).get("vectors")  # padded at its end

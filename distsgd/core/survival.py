@@ -22,6 +22,11 @@ def steps_in_place(algorithm: Any) -> bool:
     return all(vars(type(part)).get("steps_in_place") for part in methods_in(algorithm))
 
 
+def reuses_memory(algorithm: Any) -> bool:
+    """Return whether they all also declare `reuses_memory` in their own class."""
+    return steps_in_place(algorithm) and all(vars(type(part)).get("reuses_memory") for part in methods_in(algorithm))
+
+
 def gossips(algorithm: Any) -> bool:
     """Return whether a method only talks to neighbours, and can lose one."""
     return _declares(algorithm, "gossips") and all(

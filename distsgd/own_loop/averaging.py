@@ -7,6 +7,8 @@ import torch
 from torch import Tensor, nn
 
 from distsgd.algorithms.worker import Vector
+from distsgd.core.handles import Ready
+from distsgd.core.real.means import average_in_place
 from distsgd.errors import require
 from distsgd.own_loop.comparing import Entry, Kind, differing, has_drifted, unequal
 from distsgd.own_loop.flat_model import FlatModel, is_sharded, local, reshard
@@ -22,13 +24,15 @@ class Weights(NamedTuple):
     others: Mapping[str, Tensor] = {}  # parameters outside of x, by name
 
     @classmethod
-    def of(cls, flat: FlatModel, others: Collection[str] = ()) -> "Weights":
+    def of(cls, flat: FlatModel, others: Collection[str] = (), x: Vector | None = None) -> "Weights":
+        """Return a copy of the model's weights. x is a copy of its vector, if there is one."""
         statistics = [buffer.clone() for buffer in flat.statistics()]
-        return cls(flat.read().clone(), statistics, {name: x.clone() for name, x in flat.named(others).items()})
+        named = {name: each.clone() for name, each in flat.named(others).items()}
+        return cls(flat.read().clone() if x is None else x, statistics, named)
 
-    def put_into(self, flat: FlatModel) -> None:
+    def put_into(self, flat: FlatModel, with_loan: bool = False) -> None:
         reshard(flat.model)
-        flat.write(self.x)
+        flat.write(self.x, with_loan)
         for buffer, value in zip(flat.statistics(), self.statistics, strict=True):
             if buffer is not value:
                 buffer.copy_(value)
@@ -44,14 +48,49 @@ def own_weights(stepper: Stepper) -> Weights:
 
 def average(stepper: Stepper) -> Weights:
     """Return the mean of all workers' models, and warn of unexpected differences. All processes must call this."""
-    worker, flat, (x, statistics, _) = stepper.worker, stepper.flat, own_weights(stepper)
+    mean, differs = _compared(stepper)
+    return mean._replace(x=_average(stepper, mean.x.clone())) if differs else mean
+
+
+def put_average(stepper: Stepper, hidden: list[Weights] | None = None) -> None:
+    """Do the same in the model itself. Append this worker's weights to `hidden`, unless the training is over."""
+    flat, reuses = stepper.flat, stepper.method.reuses_memory
+    mean, differs = _compared(stepper)
+    if hidden is not None:
+        hidden.append(Weights.of(flat, mean.others, flat.set_aside() if reuses else None))
+    if not reuses:
+        flat.end_loan()
+    mean.put_into(flat, with_loan=True)
+    if differs:
+        flat.write(_average(stepper, flat.home), with_loan=True)
+
+
+def put_back(stepper: Stepper, own: Weights) -> None:
+    """Undo `put_average`."""
+    own.put_into(stepper.flat)
+    if stepper.method.reuses_memory:
+        stepper.flat.adopt(own.x)
+
+
+def _compared(stepper: Stepper) -> tuple[Weights, bool]:
+    """Return this worker's x with the mean of everything else, and whether the others have another x."""
+    flat, (x, statistics, _) = stepper.flat, own_weights(stepper)
     with stepper.watch:
         stepper.report_nans()
-        if (has_drifted(stepper) or not stepper.method.keeps_workers_equal) and worker.size > 1:
-            x = worker.wire.gathered(worker.peers.mean(worker.wire.share(x)), len(x))
+        differs = (has_drifted(stepper) or not stepper.method.keeps_workers_equal) and stepper.worker.size > 1
         merged = dict(_merged(stepper, differing(stepper)))
     names = [name for name, _, _ in flat.buffers()]
-    return Weights(x, [merged.pop(name, own) for name, own in zip(names, statistics, strict=True)], merged)
+    return Weights(x, [merged.pop(name, own) for name, own in zip(names, statistics, strict=True)], merged), differs
+
+
+def _average(stepper: Stepper, x: Vector) -> Vector:
+    worker, wire = stepper.worker, stepper.worker.wire
+
+    def start(piece: Tensor) -> Ready[Tensor]:
+        return Ready(wire.gathered(worker.peers.mean(wire.share(piece)), len(piece)))
+
+    with stepper.watch:
+        return average_in_place(x, start, worker.size, worker.mesh.per_worker)
 
 
 def average_copies(stepper: Stepper, copies: Sequence[Copy]) -> list[tuple[Tensor, Tensor]]:

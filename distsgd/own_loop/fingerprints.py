@@ -5,7 +5,7 @@ import zlib
 import torch
 from torch import Tensor, nn
 
-ROW, ROWS = 1024, 4096  # a large tensor is summed in blocks of so many words
+ROW, ROWS = 1024, 4096  # a large tensor on a GPU is summed in blocks of so many words
 
 
 def checksum(tensor: Tensor) -> int:
@@ -13,13 +13,13 @@ def checksum(tensor: Tensor) -> int:
 
 
 def fingerprint(tensor: Tensor) -> int:
-    """Return a checksum of a tensor's bits. A large one is summed by rows and columns on its own device first."""
+    """Return a checksum of a tensor's bits. On a GPU, it is summed by rows and columns first."""
     if tensor.is_meta or nn.parameter.is_lazy(tensor) or not tensor.numel():
         return 0
     tensor = tensor.dequantize() if tensor.is_quantized else tensor
     tensor = tensor if tensor.layout == torch.strided else tensor.to_dense()
     octets = tensor.reshape(-1).contiguous().view(torch.uint8)
-    if tensor.is_cpu and len(octets) < 4 * ROW * ROWS:
+    if tensor.is_cpu:
         return checksum(octets)
     whole = len(octets) // (4 * ROW) * 4 * ROW
     words = (octets.clone() if octets.storage_offset() % 4 else octets)[:whole].view(torch.int32).view(-1, ROW)

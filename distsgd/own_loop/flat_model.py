@@ -13,11 +13,13 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import reduce
 from itertools import accumulate
+from typing import cast
 
 import torch
 from torch import Tensor, nn
 from torch.utils import dlpack
 
+from distsgd.algorithms.compression.scattered import Scattered
 from distsgd.algorithms.worker import Vector
 from distsgd.core.layers import Layer
 from distsgd.core.torch_shortcuts import shares_memory, version
@@ -119,10 +121,11 @@ class FlatModel:
             slot.copy_(piece)
         return self.home
 
-    def write(self, x: Vector) -> None:
-        """Change the model's parameters, as the user might. The method does not notice."""
+    def write(self, x: Vector, with_loan: bool = False) -> None:
+        """Change the model's parameters, as the user might. The method does not notice, unless `with_loan`."""
         if x is not self._loan():
-            self.end_loan()
+            if not with_loan:
+                self.end_loan()
             self.home.copy_(x)
         self.writes += 1
         for piece, slot in self._elsewhere():
@@ -149,6 +152,22 @@ class FlatModel:
         self._shown = weakref.ref(x), version(x)
         return x
 
+    def is_loan(self, x: Vector) -> bool:
+        return x is self._loan()
+
+    def adopt(self, x: Vector) -> None:
+        """Make x the loan and free its own memory, if the model shows it."""
+        if self.shows(x) and self._loan() is None and (x.dtype, x.device) == (self.dtype, self.device):
+            x.data = _alias(self.home)
+            self._loan, self._loaned_memory = weakref.ref(x), weakref.ref(x.untyped_storage())
+
+    def set_aside(self) -> Vector:
+        """Return a copy of the parameters. If they are on loan, that is the loan, which `adopt` can take back."""
+        self.read()
+        x = self._loan()
+        self.end_loan()
+        return x if x is not None and self.shows(x) else self.home.clone()
+
     def end_loan(self) -> None:
         """Protect the loaned vector from further changes to the model."""
         if (x := self._loan()) is not None:
@@ -166,6 +185,18 @@ class FlatModel:
             else:
                 piece.copy_(local(parameter.grad).to_dense())
         return g
+
+    def scattered_gradient(self) -> Scattered:
+        """Return the parameters' own gradients as one vector. Those that do not fit are replaced first."""
+        pieces = []
+        for parameter, strides in zip(self.parameters, self._strides, strict=True):
+            if (old := parameter.grad) is None or old.is_sparse or local(old).stride() != strides:
+                parameter.grad = torch.zeros_like(parameter)
+                if old is not None:
+                    local(parameter.grad).copy_(local(old).to_dense())
+            piece = local(cast("Tensor", parameter.grad))
+            pieces.append(piece.as_strided([piece.numel()], [1]))
+        return Scattered(pieces)
 
     def as_gradients(self, g: Vector, copy: bool) -> list[Tensor]:
         """Return g as one gradient per parameter. Without `copy`, these are views where possible."""

@@ -3,7 +3,7 @@
 import warnings
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import torch
 from torch import Tensor, optim
@@ -57,6 +57,7 @@ class Inner:
         self._steps = [*map(quick_step, optimizers)]  # the profiler and global hooks already see the outer step
         self._own: tuple[Vector, int] | None = None  # the vector that equals the parameters' `.grad`, and its version
         self._is_empty = False
+        self._missing: list[Tensor] = []  # parameters that have a gradient only for this step
         self._placeholder = torch.empty(0)
         self._writes = -1  # the model's count when the optimizers' master weights were last updated
 
@@ -78,6 +79,14 @@ class Inner:
         self._own, self._is_empty = (g, version(g)), is_empty
         return g
 
+    def scattered_gradient(self) -> Any:
+        """Return this step's gradient where it lies. The step then follows what is written to it."""
+        for parameter in self.flat.parameters if self._is_empty else ():
+            parameter.grad = None
+        self._missing = [each for each in self.flat.parameters if each.grad is None]
+        self._own, self._is_empty = (g := cast("Vector", self.flat.scattered_gradient()), version(g)), False
+        return g
+
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:
         is_own = self._own is not None and self._own[0] is g and self._own[1] == version(g)
         self._own, self.descents = None, self.descents + 1
@@ -91,6 +100,8 @@ class Inner:
             self.flat.swap_gradients(own)
         elif not self._is_empty:
             self._step(prepared)
+        while self._missing:
+            self._missing.pop().grad = None
         return self.flat.lend()
 
     def update_masters(self) -> None:

@@ -17,7 +17,7 @@ from distsgd.core.conf.build import Node, build, locate, misplaced, nearest
 from distsgd.core.conf.checks import check_compression
 from distsgd.core.conf.graphs import checked_graph
 from distsgd.core.conf.options import RUNNER_KEYS, options_of, read_option
-from distsgd.core.survival import methods_in, steps_in_place
+from distsgd.core.survival import methods_in, reuses_memory, steps_in_place
 from distsgd.errors import ConfigError, require
 
 Option = str | Mapping[str, Any]  # "top_k", or {"name": "top_k", "kept": 0.01}
@@ -39,6 +39,10 @@ class Method:
     @cached_property
     def steps_in_place(self) -> bool:
         return steps_in_place(self.algorithm)
+
+    @cached_property
+    def reuses_memory(self) -> bool:
+        return reuses_memory(self.algorithm)
 
     @cached_property
     def reads_gradients(self) -> bool:

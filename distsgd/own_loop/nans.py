@@ -30,6 +30,10 @@ class Onset(NamedTuple):
     rank: int
 
 
+def sum_of(x: Tensor) -> Tensor:
+    return x.sum(dtype=torch.float32) if x.dtype == torch.float16 else x.sum()
+
+
 class Nans:
     """Call `look` with the step that has made the current weights, and `look_at_gradient` before any averaging."""
 
@@ -49,7 +53,7 @@ class Nans:
         self.gradient_sum = self._add(step, Cause.GRADIENT, local(gradient))
 
     def _add(self, step: int, cause: Cause, x: Tensor) -> Tensor:
-        total = x.sum(dtype=torch.float32) if x.dtype == torch.float16 else x.sum()
+        total = sum_of(x)
         self._sums.append((step, cause, total))
         if x.is_cpu or len(self._sums) >= LAG:
             self.read()

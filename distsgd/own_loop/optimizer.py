@@ -16,9 +16,10 @@ from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.topology import Topology
 from distsgd.algorithms.worker import Algorithm
 from distsgd.core.accounting import all_reduce_bytes
+from distsgd.core.conf.checks import check_offload
 from distsgd.errors import LoopError, require
 from distsgd.own_loop import checkpoints, checks, passing_on, saving, wrappers
-from distsgd.own_loop.averaging import Copy, Weights, average, average_copies
+from distsgd.own_loop.averaging import Copy, Weights, average, average_copies, put_average, put_back
 from distsgd.own_loop.elastic import checks as elastic_checks
 from distsgd.own_loop.elastic.handover import Stateful
 from distsgd.own_loop.elastic.membership import ElasticLoop
@@ -55,6 +56,7 @@ class DistributedOptimizer(Optimizer):
         rank: with `elastic`, this worker's number. By default it comes from the process group, RANK or a SLURM array.
         workers: with `elastic`, the number of all workers. Pass it together with `rank`.
         detection_s: with `elastic`, a worker is left out after so long a silence. None is 10.
+        offload: keep the method's own state in pinned host memory instead of the GPU's, such as DiLoCo's momentum.
         settings: the method's settings, such as `period`.
     """
 
@@ -74,6 +76,7 @@ class DistributedOptimizer(Optimizer):
         rank: int | None = None,
         workers: int | None = None,
         detection_s: float | None = None,
+        offload: bool = False,
         **settings: Any,
     ) -> None:
         self.optimizers = [*optimizer] if isinstance(optimizer, Sequence) else [optimizer]
@@ -94,6 +97,9 @@ class DistributedOptimizer(Optimizer):
         built = make_method(method, settings, topology, compression, layout.workers, steps_per_epoch)
         if place:
             elastic_checks.check_fit(built)
+        require(isinstance(offload, bool), "offload", offload, "must be True or False")
+        if offload:
+            check_offload(built.algorithm, built.name)
         checks.check_fit(built, self.optimizers, named, layout)
         same: dict[str, object] = {"method": built.description, "model": checks.describe(parameters), "seed": seed}
         same["steps_per_epoch"] = steps_per_epoch if built.synchronous else None
@@ -119,7 +125,7 @@ class DistributedOptimizer(Optimizer):
                 is_stale = checks.copy_first_model(flat, layout) and any(layout.gather(has_copy))
                 problem = "differs between ranks, and the optimizer has already copied each rank's weights"
                 require(not is_stale, "model", ..., problem, "build the model with the same seed on all ranks")
-            self._stepper = Stepper(built, LoopWorker(layout, inner, built, steps_per_epoch, seed), ddps)
+            self._stepper = Stepper(built, LoopWorker(layout, inner, built, steps_per_epoch, seed, offload), ddps)
             on_error.callback(self._stepper.close)
             if place:
                 same |= elastic_checks.not_handed_over(flat, self.optimizers) | {"workers": place.workers}
@@ -162,7 +168,7 @@ class DistributedOptimizer(Optimizer):
 
             def switch(*arguments: Any) -> None:  # it changes the weights, and that must outlast `averaged()`
                 found(*arguments)
-                self._hidden[0].x.copy_(self._stepper.flat.read())
+                self._hidden[0].x.data.copy_(self._stepper.flat.read())
 
             return switch
 
@@ -268,18 +274,16 @@ class DistributedOptimizer(Optimizer):
             yield
             return
         self._training("averaged()").watch.meet("averaged()")
-        with plain_arithmetic(flat.device), stepper.turn:
-            mean = average(stepper)
-            self._hidden.append(Weights.of(flat, mean.others))
-            mean.put_into(flat)
-            del mean
         try:
+            with plain_arithmetic(flat.device), stepper.turn:
+                put_average(stepper, self._hidden)
             stepper.reduction.is_paused = True
             yield
         finally:
             stepper.reduction.is_paused = False
             with plain_arithmetic(flat.device), stepper.turn:
-                self._hidden.pop().put_into(flat)
+                while self._hidden:
+                    put_back(stepper, self._hidden.pop())
 
     def finish(self, *copies: Copy) -> None:
         """End the training: complete the method's last block, and leave the average in every worker's model.
@@ -306,7 +310,10 @@ class DistributedOptimizer(Optimizer):
             loaded = average(stepper) if all(stepper.worker.mesh.gather(stepper.was_loaded)) else None
             loaded = loaded and loaded._replace(x=loaded.x.clone())
             stepper.finish()
-            (loaded or average(stepper)).put_into(stepper.flat)
+            if loaded:
+                loaded.put_into(stepper.flat)
+            else:
+                put_average(stepper)
             stepper.inner.update_masters()
             average_copies(stepper, copies)
         stepper.iterate = None

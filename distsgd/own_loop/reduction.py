@@ -1,6 +1,7 @@
 """Averages gradients during the user's backward pass, so that clipping and GradScaler see the mean, as with DDP."""
 
 from collections.abc import Sequence
+from contextlib import nullcontext
 from functools import partial
 from itertools import compress
 from typing import Any
@@ -10,6 +11,7 @@ import torch.distributed as dist
 from torch import Tensor, nn
 from torch.autograd.graph import get_gradient_edge
 from torch.nn.parallel import DistributedDataParallel
+from torch.utils.weak import WeakIdKeyDictionary
 
 from distsgd.algorithms.worker import Group
 from distsgd.core.accounting import all_reduce_bytes
@@ -54,6 +56,7 @@ class Buckets(Reducer):
         # DDP waits when it gets the last gradient. An empty parameter comes last, so that the wait happens in `end`.
         self.last = nn.Parameter(parameters[0].new_empty(0))
         self.is_new = True
+        self._first_means: WeakIdKeyDictionary | None = None  # the gradients in DDP's first buckets
         held = Parameters([self.last, *parameters])
         self.ddp = DistributedDataParallel(
             held, process_group=group, gradient_as_bucket_view=True, init_sync=False, **OWN_BUFFERS
@@ -65,6 +68,8 @@ class Buckets(Reducer):
 
     def begin(self) -> None:
         """Do only what we need of DDP's forward pass. All of it takes 300 us."""
+        if self._first_means is not None:
+            self._rearrange(self._first_means)
         self.ddp.reducer.prepare_for_forward()
         self.ddp.reducer.prepare_for_backward([])
 
@@ -85,10 +90,23 @@ class Buckets(Reducer):
     def end(self, missing: Sequence[Tensor]) -> None:
         for parameter in (*missing, self.last):
             parameter.backward(torch.zeros_like(parameter))
-        if self.is_new:  # DDP rearranges its buckets once. Inside the next backward pass, that would change rounding.
+        if self.is_new:
             self.is_new = False
-            with self.ddp.no_sync(), torch.enable_grad():
-                self.ddp()
+            self._first_means = WeakIdKeyDictionary((each.grad, None) for each in self._hooked)
+
+    def _rearrange(self, in_buckets: WeakIdKeyDictionary) -> None:
+        """Let DDP rearrange its buckets, as it does once. By now `zero_grad` has usually freed the old ones.
+
+        It must not see the gradients of the running pass. It would move them, and then round them differently.
+        """
+        fresh = {each: each.grad for each in self._hooked if each.grad is not None and each.grad not in in_buckets}
+        for parameter in fresh:
+            parameter.grad = None
+        with self.ddp.no_sync(), torch.enable_grad():
+            self.ddp()
+        for parameter, gradient in fresh.items():
+            parameter.grad = gradient
+        self._first_means = None
 
 
 class Shards(Reducer):
@@ -242,7 +260,8 @@ class Reduction:
         if index in self._ready and not self.sharded:  # DDP takes each gradient only once
             raise LoopError(f"a parameter got a second gradient; checkpoint with use_reentrant=False. Or {INTERRUPTED}")
         self._ready[index] = None
-        self._reducer.add(parameter)
+        with nullcontext() if self.transport is None else self.watch:  # only a transport may wait here
+            self._reducer.add(parameter)
 
     def _begin(self) -> None:
         assert self._reducer is not None
@@ -299,7 +318,7 @@ class Reduction:
 
     def replay(self, first_order: Sequence[int]) -> None:
         """Give a resumed run the buckets of the original run. They decide how sums of three or more numbers round."""
-        if first_order and isinstance(self._reducer, Buckets):
+        if first_order and isinstance(self._reducer, Buckets) and len(self.ranks) > 2:
             self._ready = {}
             self._reducer.begin()
             self._end(first_order)

@@ -5,13 +5,14 @@ The result is the first optimizer's own `state_dict` with one more key, so a pla
 """
 
 import warnings
-from typing import Any
+from typing import Any, cast
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
 from torch.utils._pytree import tree_leaves, tree_map_only
 
+from distsgd.algorithms.compression.pieces import pieces_on
 from distsgd.core.handles import Composed
 from distsgd.core.real.driver import Request
 from distsgd.core.serialization import decode, encode, instances_in
@@ -40,7 +41,8 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
     worker.breakdown.wait_s = counted["wait_s"]
     x, statistics, hidden = own or Weights(flat.read(), flat.statistics())
     private = {name for name, each in flat.model.named_parameters() if name in flat.private and each.requires_grad}
-    x = next((each for each in instances_in(boundary.state, Tensor) if _equal(each, x)), x)  # store it only once
+    vectors = [each for each in instances_in(boundary.state, Tensor) if each.device == x.device]
+    x = next((each for each in reversed(vectors) if _equal(each, x)), x)  # store it only once
     first, *others = map(_state_of, stepper.inner.optimizers)
     ours = {
         "format": FORMAT,
@@ -64,7 +66,20 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
         ours["own_parameters"] = own_parameters
     if not stepper.method.keeps_workers_equal and first.get("param_groups"):
         first = first | {"param_groups": [first["param_groups"][0] | {MARK: True}, *first["param_groups"][1:]]}
+    if stepper.method.reuses_memory:
+        ours |= _protected({key: ours[key] for key in ("state", "left_out", "x")}, stepper, own)
     return first | {KEY: ours}
+
+
+def _protected(parts: Saved, stepper: Stepper, own: Weights | None) -> Saved:
+    """Return new tensors on the same memory. While they exist, the method does not overwrite its own vectors."""
+    aliases: dict[int, Tensor] = {}
+
+    def protected(x: Tensor) -> Tensor:
+        is_model = stepper.flat.is_loan(x) or (own is not None and x is own.x)  # it changes anyway
+        return x if is_model else aliases.setdefault(id(x), x.detach())
+
+    return cast("Saved", tree_map_only(Tensor, protected, parts))
 
 
 def _state_of(optimizer: torch.optim.Optimizer) -> Saved:
@@ -119,11 +134,14 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         return
 
     is_own = all(layout.gather((ours["rank"], ours["workers"]) == (layout.rank, [*map(list, layout.rows)])))
-    ours = _copied({key: ours[key] for key in ours.keys() - {"optimizers", "other_ranks"}}, flat.device, {})
-    boundary, weights = (
-        Boundary(decode(ours["state"]), ours["left_out"], ours["steps"]),
-        Weights(ours["x"], ours["statistics"]),
-    )
+    ours = {key: ours[key] for key in ours.keys() - {"optimizers", "other_ranks"}}
+    if not method.reuses_memory:  # it may change any of its vectors in place
+        ours = _copied(ours, flat.device, {})
+        ours["x"] = ours["x"].clone()
+    stepper.release()
+    stepper.reduction.reset()
+    boundary = Boundary(worker.placed(decode(ours["state"])), worker.memory.placed(ours["left_out"]), ours["steps"])
+    weights = Weights(ours["x"], ours["statistics"])
     if not is_own and not stands_for_all and not method.keeps_workers_equal:
         goal = "resume exactly" if method.synchronous else "give each worker its own state"
         _warn(
@@ -133,17 +151,15 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         )
         # The memory of these methods describes a worker's neighbours, so it would be wrong on another worker.
         boundary = Boundary(None if method.declares("needs_every_message") else boundary.state, None, boundary.steps)
-    if method.keeps_workers_equal and stepper.was_loaded and not _equal(flat.read(), weights.x):
+    if method.keeps_workers_equal and stepper.was_loaded and not _equal(weights.x, flat.read()):
         _warn(stepper, "the state holds other weights than you have loaded; to keep yours, load them after the state")
-    weights = weights._replace(x=weights.x.clone())  # the method may change its own x
     if ours["rank"] == layout.rank:
         weights = weights._replace(others=ours.get("own_parameters", {}))
     weights.put_into(flat)
-    stepper.reduction.reset()
     stepper.prepare(boundary)
     if is_own:
-        weights.put_into(flat)  # again, because the loop may have edited the model after the last step
-        stepper.iterate = ours["iterate"]
+        weights.put_into(flat, method.reuses_memory)  # again: the loop may have edited the model after the last step
+        stepper.iterate = None if ours["iterate"] is None else ours["iterate"].to(flat.device)
     stepper.reduction.replay(ours["first_order"])
     worker.breakdown.load(ours["counted"])
 
@@ -208,7 +224,10 @@ def _warn(stepper: Stepper, text: str) -> None:
 
 
 def _equal(a: Tensor, b: Tensor) -> bool:
-    return (a.device, a.dtype) == (b.device, b.dtype) and torch.equal(a, b)
+    if (a.dtype, a.shape) != (b.dtype, b.shape):
+        return False
+    pieces = pieces_on(b.device, slice(0, len(b)))
+    return all(torch.equal(a[piece].to(b.device), b[piece]) for piece in pieces)
 
 
 def _copied(value: Any, device: torch.device | str, copies: dict[int, Tensor]) -> Any:

@@ -149,18 +149,32 @@ class Stepper:
         """Get ready for the next gradient. An asynchronous method waits for `step`, an elastic one until it joins."""
         if self.method.synchronous and not self.worker.mesh.is_elastic:
             self.start(boundary)
+            if boundary.state is None and self.method.reuses_memory:  # `step` starts again, and a state may be loaded
+                self.release()
         else:
             self._boundary, self.worker.step, self.before_loading = boundary, boundary.steps, None
+
+    def release(self) -> None:
+        """Stop the method and free its state. The model keeps its weights."""
+        with self.watch, self.turn:
+            self._abandon()
+        worker, self._boundary, self._vectors = self.worker, Boundary(steps=self.worker.step), []
+        worker.state = worker.resumed = self.iterate = self.request = None
+        worker.error_feedback = {}
+
+    def _abandon(self) -> None:
+        if self._requests is not None:
+            self.worker.drain()
+            self._requests.close()
+            if self._boundary is not None:  # the abandoned messages are sent again, or not needed
+                self.worker.breakdown.bytes_sent -= self._sent_early
+        self._requests = None
 
     def start(self, boundary: Boundary) -> None:
         """Start the method from a state, and abandon the step that it has begun."""
         worker = self.worker
         with self.watch, self.turn:
-            if self._requests is not None:
-                worker.drain()
-                self._requests.close()
-                if self._boundary is not None:  # the abandoned messages are sent again, or not needed
-                    worker.breakdown.bytes_sent -= self._sent_early
+            self._abandon()
             worker.state, worker.error_feedback, worker.step = boundary.state, boundary.left_out or {}, boundary.steps
             worker.resumed, worker.guessed_lr, self.iterate = boundary.state, None, None
             worker.saved = {"steps": boundary.steps} if boundary.steps else None
@@ -168,6 +182,8 @@ class Stepper:
             worker.dropped_a_mean = False
             self._requests = self._run()
             self._advance()
+            if self.request is not None and self.method.reuses_memory:
+                self.flat.adopt(self.request.x)
 
     def step(self, is_empty: bool) -> None:
         """Give the method the model's gradients. In an empty step it still communicates, but has no gradient."""
@@ -179,7 +195,7 @@ class Stepper:
         self._look_for_nans()
         self._boundary, self._vectors, self.iterate, self.request = None, [], None, None
         with self.watch, self.turn:
-            worker.knows_lr = True
+            worker.knows_lr, worker.memory.is_frozen = True, False
             worker.next_batch()
             self._check_lr()
             request.answer(self._gradient(is_empty))
@@ -193,7 +209,7 @@ class Stepper:
 
     @property
     def reads_gradients(self) -> bool:
-        return self.method.reads_gradients
+        return self.method.reads_gradients and not self.method.reuses_memory
 
     def _advance(self) -> None:
         assert self._requests is not None
@@ -226,6 +242,7 @@ class Stepper:
     def _mark_boundary(self) -> None:
         self._vectors, self._descents, worker = [], self.inner.descents, self.worker
         worker.knows_lr, self._sent = False, worker.breakdown.bytes_sent
+        worker.memory.is_frozen = not worker.is_over
         self.exchanges, self.means = worker.exchanges, worker.means
         state = worker.state if self.method.synchronous else None  # other workers change it at any time
         state, left_out = _without_copying_vectors((state, worker.error_feedback), self._vectors)

@@ -11,6 +11,7 @@ from torch import Tensor
 
 from distsgd.algorithms.worker import Group, Handle, Payload, Vector
 from distsgd.core.clock import clock_for
+from distsgd.core.compressing import Since
 from distsgd.core.handles import Composed, Ready, then
 from distsgd.core.real.driver import Request, drive
 from distsgd.core.real.exchange import Exchange, wait_for
@@ -22,7 +23,7 @@ from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.inner import Inner
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.method import Method
-from distsgd.own_loop.nans import Cause, Nans
+from distsgd.own_loop.nans import Cause, Nans, sum_of
 from distsgd.own_loop.peers import AllPeers, Peers
 
 S = TypeVar("S")
@@ -47,7 +48,15 @@ def _not_yet() -> Vector:
 class LoopWorker(RealWorker):
     mesh: Layout
 
-    def __init__(self, layout: Layout, inner: Inner, method: Method, steps_per_epoch: int | None, seed: int) -> None:
+    def __init__(
+        self,
+        layout: Layout,
+        inner: Inner,
+        method: Method,
+        steps_per_epoch: int | None,
+        seed: int,
+        offload: bool = False,
+    ) -> None:
         if not method.synchronous:
             layout.allow_asynchronous_messages()
         clock = clock_for(inner.flat.device)
@@ -68,6 +77,7 @@ class LoopWorker(RealWorker):
         self.inner, self.name, self.wire.counts_inside = inner, method.name, False
         self.peers: Peers = AllPeers(layout)
         self.compress(method.compression, method.algorithm)
+        self.use_memory(method.algorithm, offload)
         self.resumed: Any = None  # the state that the method gets when it starts
         self.given_loss: Tensor | float | None = None
         self.reads_lr = False  # the method has asked for it
@@ -82,6 +92,17 @@ class LoopWorker(RealWorker):
     def restore(self, state: S) -> S:
         self.state, self.resumed = state if self.resumed is None else self.resumed, None
         return cast("S", self.state)
+
+    @property
+    def resumes(self) -> bool:
+        return self.memory.reuses and self.resumed is not None
+
+    def initial(self) -> Vector:
+        return self.inner.flat.lend() if self.memory.reuses else super().initial()
+
+    @property
+    def needs_since(self) -> bool:
+        return super().needs_since or self.inner.flat.dtype.itemsize <= 2
 
     @property
     def node(self) -> Group:
@@ -134,6 +155,14 @@ class LoopWorker(RealWorker):
         self._means = [work for work in self._means if not work.is_completed()]
         return Backward(x, mean_over)
 
+    async def _compressed_gradient(self, gradient: Handle[Vector], group: Group) -> Vector:
+        if self.memory.reuses:  # the gradient is only a placeholder
+            await gradient
+            gradient = Ready(g := self.inner.scattered_gradient())
+            if len(self.mesh.row) == 1:
+                self.nans.look_at_gradient(self.step, torch.stack([sum_of(each) for each in g.tensors]))
+        return await super()._compressed_gradient(gradient, group)
+
     def exchange(
         self, outgoing: Mapping[int, Payload], incoming: Collection[int], like: Payload | None = None
     ) -> Request[dict[int, Payload]]:
@@ -151,25 +180,32 @@ class LoopWorker(RealWorker):
             self.nans.descents = self.inner.descents
             self.nans.look(self.step, Cause.OWN_STEP if len(self.mesh.row) == 1 else Cause.OTHERS)
 
-    def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
+    def start_mean(self, x: Vector, group: Group, since: Since, of: str, in_place: bool) -> Handle[Vector]:
         """With 16-bit weights, a sum would round away small changes. So this sends the change, and returns float32."""
         home, self.means = self.inner.flat.home, self.means + 1
         self._before_sending()
         if len(group.ranks) == self.size and x.numel() == home.numel():
             self.met_at = self.step
         if home.dtype.itemsize > 2:
-            return super().all_reduce(x, group, since, of)
+            return super().start_mean(x, group, since, of, in_place)
         if since is None:  # nothing to subtract, so the sum needs the digits
-            mean = super().all_reduce(x.float(), group)
+            mean = super().start_mean(x.to(torch.float32, copy=in_place), group, None, "", in_place)
             return then(mean, lambda whole: whole.to(x.dtype))
-        start = as_it_is(since) if isinstance(since, Tensor) else x.new_tensor(since, dtype=torch.float32)
-        mean = super().all_reduce(x.to(home.dtype) - start.to(home.dtype), group, 0.0, of)
-        return then(mean, lambda change: change.float().add_(start))
+        if not isinstance(since, Tensor):
+            start = x.new_tensor(since, dtype=torch.float32).expand(len(x))
+        else:  # a method that gives up x does not change `since` before the mean is there
+            start = since if in_place else as_it_is(since)
+        change = self.update(lambda own, then: own.to(home.dtype) - then.to(home.dtype), x.detach(), start)
+        mean = super().start_mean(change, group, 0.0, of, in_place)
+        return then(mean, lambda change: self.update(lambda own, then: own.float() + then, change, start))
+
+    def mean_in_place(self, x: Vector, group: Group) -> Handle[Vector]:
+        return Ready(x) if self.mesh.ranks == 1 else self._noted(super().mean_in_place(x, group))
 
     def mean_of(self, x: Vector, group: Group) -> Any:
-        if self.mesh.ranks == 1:
-            return Ready(x.clone())
-        request = super().mean_of(x, group)
+        return Ready(x.clone()) if self.mesh.ranks == 1 else self._noted(super().mean_of(x, group))
+
+    def _noted(self, request: Handle[Vector]) -> Handle[Vector]:
         self._means += request.works if isinstance(request, MeanRequest) else []
         return request
 

@@ -21,6 +21,7 @@ from torch import Tensor
 from distsgd.algorithms.worker import Algorithm, Group, Handle, Vector, Worker
 from distsgd.core.handles import Composed, then
 from distsgd.core.member import MEMBERS, Member
+from distsgd.core.memory import VectorMemory
 from distsgd.core.serialization import instances_in
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import RunFailedError
@@ -37,6 +38,7 @@ class Attendance:
         self._returning: tuple[int, list[int]] | None = None  # who sends its state, and to which ranks
         self._back_since: dict[int, int] = {}  # the step at which each worker last got a state
         worker.may_lose_workers = True
+        worker.memory = VectorMemory()  # as in the simulator: whole messages, and all vectors of a state
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._member, name)
@@ -62,6 +64,8 @@ class Attendance:
             return await finish(await vote)
 
         return Composed(mean)
+
+    average = all_reduce
 
     async def _gradient(self, x: Vector, group: Group | None) -> Vector:
         present = None if group is None else await self._vote(group, ahead=1)

@@ -157,6 +157,7 @@ def assemble(
         modelled=modelled,
     )
     worker.compress(compression, algorithm)
+    worker.use_memory(algorithm)
     if steps_in_place(algorithm):
         _step_in_place(worker, algorithm, by_layer="in_place" in speedups_on(config, device))
     attendance = Attendance(worker, absences) if absences else None

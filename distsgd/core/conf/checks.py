@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 
-from distsgd.core.survival import methods_in
+from distsgd.core.survival import methods_in, reuses_memory
 from distsgd.errors import ConfigError, require
 
 if TYPE_CHECKING:
@@ -47,6 +47,13 @@ def check_compression(compression: "Compression", algorithm: object, workers: in
             problem = f"saves no bytes with {workers} workers, because in {method} each sends to all others"
             or_wait = ", or algorithm.overlap=0" if hasattr(algorithm, "overlap") else ""
             raise refusal(problem, f"use fewer than {math.ceil(2 / share)} workers{or_wait}")
+
+
+def check_offload(algorithm: object, method: str) -> None:
+    """Refuse `offload` for a method that computes with its state on the GPU."""
+    problem = f"{method} needs its state on the GPU, because its class does not declare `reuses_memory`"
+    remedy = "leave it out, or use diloco, streaming_diloco, eager_diloco, slowmo, local_sgd or allreduce"
+    require(reuses_memory(algorithm), "offload", True, problem, remedy)
 
 
 def momentum_problem(algorithm: object, name: str, groups: Iterable[Mapping[str, object]]) -> str | None:

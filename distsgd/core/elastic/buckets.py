@@ -7,14 +7,18 @@ order would not do: that depends on whether it has compiled the model, for one.
 
 import math
 from collections.abc import Callable, Sequence
+from functools import partial
 
 import torch
 from torch import Tensor
 
+from distsgd.algorithms.compression.scattered import Scattered
 from distsgd.algorithms.worker import Group
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.transport import ElasticTransport
-from distsgd.core.real.driver import Request
+from distsgd.core.real.driver import Request, drive
+from distsgd.core.real.means import MeansInPieces
+from distsgd.core.real.transport import Reuse
 
 FIRST_BUCKET_BYTES, BUCKET_BYTES = 1 << 20, 25 << 20
 
@@ -41,25 +45,26 @@ class SurvivingBuckets:
         if order is not None and order is not self._order and len(order) == len(self.parameters):
             self._order, self._buckets = order, _buckets_of([self.parameters[i] for i in order], FIRST_BUCKET_BYTES)
         self._ready: dict[Tensor, None] = {}
-        self._means: list[Request[Tensor]] = []
+        self._started, wire = 0, self.transport.wire
+        length = sum(self.local(each).numel() for each in self.parameters)
+        self._means = MeansInPieces(self._start, len(self.group.ranks), wire.mesh.per_worker, length)
+        self._means.wait = lambda mean: wire.timed(partial(drive, mean))
         self._missing = {*self._buckets[0]}  # of the next bucket
 
     def add(self, parameter: Tensor) -> None:
         """Note that this parameter's gradient is complete. FSDP2 may still change a shard until the pass ends."""
         self._ready[parameter] = None
         self._missing.discard(parameter)
-        while not (self._missing or self.transport.local.is_sharded) and len(self._means) < len(self._buckets):
+        while not (self._missing or self.transport.local.is_sharded) and self._started < len(self._buckets):
             self._start_next()
 
     @torch.no_grad()
     def end(self, missing: Sequence[Tensor] = ()) -> None:
         """Leave the means in all parameters."""
-        while len(self._means) < len(self._buckets):
+        self._means.wait = drive  # the caller counts this time
+        while self._started < len(self._buckets):
             self._start_next()
-        for bucket in self._buckets:
-            gradients, mean = [*map(self._gradient, bucket)], self._means.pop(0).wait()
-            for gradient, piece in zip(gradients, mean.split([*map(torch.numel, gradients)]), strict=True):
-                gradient.copy_(piece.view(gradient.shape))
+        self._means.end()
         if self._order is None and self.group == self.transport.worker.everyone:
             indices = {parameter: index for index, parameter in enumerate(self.parameters)}
             orders = PresentPeers(self.transport).table([*map(indices.__getitem__, self._ready | indices)], torch.int64)
@@ -67,12 +72,15 @@ class SurvivingBuckets:
 
     @torch.no_grad()
     def _start_next(self) -> None:
-        flat = torch.cat([self._gradient(parameter).reshape(-1) for parameter in self._buckets[len(self._means)]])
+        self._means.add(Scattered([*map(self._gradient, self._buckets[self._started])]))
+        self._started += 1
+        if self._started < len(self._buckets):
+            self._missing = {each for each in self._buckets[self._started] if each not in self._ready}
+
+    def _start(self, piece: Tensor) -> Request[Tensor]:
         if not self.transport.local.is_sharded:
-            self.transport.local.average(flat)
-        self._means.append(self.transport.mean(flat, self.group, "gradient", self.ahead))
-        if len(self._means) < len(self._buckets):
-            self._missing = {each for each in self._buckets[len(self._means)] if each not in self._ready}
+            self.transport.local.average(piece)
+        return self.transport.mean(piece, self.group, "gradient", self.ahead, reuse=Reuse.SCRATCH)
 
     def _gradient(self, parameter: Tensor) -> Tensor:
         if parameter.grad is None:

@@ -13,13 +13,13 @@ from torch import Tensor
 from distsgd.core.elastic.connections import Key, Padding, Peer
 from distsgd.core.elastic.membership import Membership
 from distsgd.core.elastic.rendezvous import View
+from distsgd.core.real.means import ring_chunk
 
 Kind = Literal["vector", "gradient", "exact", "gather"]
 """How a sum rounds: like gloo; like DDP, which scales each part first; or like the simulator, in rank order.
 
 "gather" adds nothing, and puts the parts one after the other.
 """
-SEGMENT_BYTES = 1 << 20  # of gloo's ring
 
 
 class Sum(NamedTuple):
@@ -129,5 +129,5 @@ def name_of(ranks: Sequence[int]) -> str:
 
 def _borders(x: Tensor, count: int) -> list[int]:
     """Cut x as gloo's ring does. With its order of adding, a run without failures gets the same bits as over gloo."""
-    per_member = max(2, -(-x.nbytes // (SEGMENT_BYTES * count)))
-    return [member * per_member * -(-len(x) // (per_member * count)) for member in range(1, count)]
+    chunk = ring_chunk(len(x), x.element_size(), count)
+    return [member * chunk for member in range(1, count)]

@@ -20,6 +20,7 @@ from distsgd.core.elastic.membership import Membership
 from distsgd.core.elastic.sums import Kind, Sum, Sums
 from distsgd.core.member import MEMBERS, Attempt
 from distsgd.core.real.driver import Request
+from distsgd.core.real.transport import Reuse
 from distsgd.core.real.worker import RealWorker
 
 T = TypeVar("T")
@@ -68,10 +69,12 @@ class ElasticTransport:
         """The processes of a worker may learn of a new view at different steps, so they agree on this."""
         return self._missing(self._replicas.common(self.membership.view.members, self.worker.everyone.ranks))
 
-    def mean(self, x: Vector, group: Group, kind: Kind = "vector", ahead: int = 0) -> Request[Vector]:
-        """Start a mean. It belongs to the step that is `ahead` of the worker's count. A gradient must not change."""
+    def mean(
+        self, x: Vector, group: Group, kind: Kind = "vector", ahead: int = 0, *, reuse: Reuse = Reuse.NONE
+    ) -> Request[Vector]:
+        """Start a mean. It belongs to the step that is `ahead` of the worker's count."""
         step, length, device = self.worker.step + ahead, x.numel(), x.device
-        future = self._start(self.wire.share(x).to("cpu", copy=kind != "gradient"), group.ranks, kind)
+        future = self._start(self.wire.share(x).to("cpu", copy=reuse is not Reuse.SCRATCH), group.ranks, kind)
 
         def finish() -> Vector:
             _, total, present = self._counted(future)
@@ -140,6 +143,7 @@ class ElasticTransport:
             present = still
             memory.clear()
             memory.update(before)
+            memory.pop(MEMBERS, None)  # so that the compression drops what it may have overwritten
 
     def sum_now(self, x: Tensor, kind: Kind = "vector", step: int | None = None) -> Sum:
         """Return a sum over all counterparts. It does not count as training. Pass a `step` if the workers' differ."""

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Mapping
 from concurrent.futures import Future
+from dataclasses import dataclass
 
 import torch
 import torch.distributed as dist
@@ -15,6 +16,16 @@ from distsgd.core.vectors import as_it_is
 
 Works = list[dist.Work]
 MOST_PARTS = 8  # tags per exchange: one for each vector, one for all scalars, and one for the padding
+TAGS = 1 << 31  # gloo takes no larger ones
+
+
+@dataclass
+class Unsent:
+    """The sends of an exchange, which may last longer than its receives."""
+
+    works: Works
+    nbytes: int
+    is_over: bool = False  # the exchange has been awaited
 
 
 def wait_for(works: Works) -> None:
@@ -62,7 +73,7 @@ class Exchange(Request[dict[int, Payload]]):
         self.watched: Future[None] | None = None
         padding = wire.padding(example[: len(example) - (None in self.layout)])  # the scalars get no padding
         operations = [
-            (is_send, part, wire.mesh.peer(j), sequence * MOST_PARTS + place)
+            (is_send, part, wire.mesh.peer(j), (sequence * MOST_PARTS + place) % TAGS)
             # Post receives first. Otherwise gloo's go-ahead to a sender queues behind our own outgoing data.
             for is_send, messages in ((False, self.received), (True, self.sent))
             for j, parts in messages.items()
@@ -70,6 +81,7 @@ class Exchange(Request[dict[int, Payload]]):
         ]
         assert all(len(parts) < MOST_PARTS for parts in self.received.values()), "tags of two exchanges would collide"
         self.receives, self.sends, self.batch = _post(operations, wire.mesh)
+        self.unsent = Unsent(self.sends, sum(part.nbytes for parts in packed.values() for part in parts))
         wire.breakdown.bytes_sent += sum(part.nbytes for parts in self.sent.values() for part in [*parts, *padding])
 
     def _pack(self, payload: Payload) -> list[Tensor]:
@@ -96,6 +108,7 @@ class Exchange(Request[dict[int, Payload]]):
         else:
             wait_for(self.receives)
         wait_for(self.batch)  # only the GPU waits for NCCL
+        self.unsent.is_over = True
         return {j: self._unpack(parts) for j, parts in self.received.items()}
 
     @property

@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Collection, Generator, Mapping
+from enum import Enum
 from typing import Any, Protocol
 
 import torch.distributed as dist
@@ -11,11 +12,20 @@ from distsgd.algorithms.worker import Group, Handle, Payload, Vector
 from distsgd.core.accounting import all_reduce_bytes
 from distsgd.core.member import Attempt, Member
 from distsgd.core.real.driver import Request
-from distsgd.core.real.exchange import Exchange, wait_for
+from distsgd.core.real.exchange import Exchange, Unsent, wait_for
 from distsgd.core.real.wire import Wire
 from distsgd.core.suspension import SUSPENSIONS
 
 MOST_UNSENT = 4  # a worker that is more exchanges ahead of a receiver waits for it
+MOST_UNSENT_BYTES = 8 << 20  # it also does so while more than this is waiting to be sent
+
+
+class Reuse(Enum):
+    """What a mean may do with its vector."""
+
+    NONE = "read it before the call returns"
+    GIVEN_UP = "also overwrite it, until the mean has been awaited"
+    SCRATCH = "anything, at any time"
 
 
 class Transport(Protocol):
@@ -25,7 +35,7 @@ class Transport(Protocol):
     def absent(self) -> Collection[int]:
         """The workers that are known to be gone."""
 
-    def mean(self, x: Vector, group: Group) -> Request[Vector]:
+    def mean(self, x: Vector, group: Group, *, reuse: Reuse = Reuse.NONE) -> Request[Vector]:
         """Start a mean. It is the same on all who stay."""
 
     def gather(self, payload: Payload, group: Group) -> Handle[dict[int, Payload]]:
@@ -48,10 +58,11 @@ class Transport(Protocol):
 class MeanRequest(Request[Vector]):
     """The mean of a vector over a group. The all-reduce starts at once."""
 
-    def __init__(self, worker: Any, x: Vector, group: Group) -> None:
+    def __init__(self, worker: Any, x: Vector, group: Group, reuse: Reuse = Reuse.NONE) -> None:
         wire: Wire = worker.wire
         workers, length, device = len(group.ranks), x.numel(), x.device
-        share = wire.copied_share(x)
+        into = None if reuse is Reuse.NONE else x
+        share = wire.copied_share(x) if into is None else wire.share(x).to(wire.mesh.home(device))
         wire.sit_out_pause()
         parts = [share, *wire.padding([share])]
         under_way = [dist.all_reduce(part, group=worker.mesh.across(group), async_op=True) for part in parts]
@@ -61,7 +72,7 @@ class MeanRequest(Request[Vector]):
         def mean() -> Vector:  # must not refer to `self`, so that __del__ runs as soon as the handle is dropped
             wait_for(works)
             share.div_(workers)
-            return wire.gathered(share, length).to(device)
+            return wire.gathered(share, length).to(device) if into is None else wire.gather_into(into, share)
 
         super().__init__(lambda: wire.timed(mean))
         self.worker, self.works, self.is_awaited = worker, works, False
@@ -85,10 +96,10 @@ class GroupTransport:
 
     def __init__(self, worker: Member, wire: Wire) -> None:
         self.worker, self.wire = worker, wire
-        self.outbox: deque[list[dist.Work]] = deque()
+        self.outbox: deque[Unsent] = deque()
 
-    def mean(self, x: Vector, group: Group) -> MeanRequest:
-        return MeanRequest(self.worker, x, group)
+    def mean(self, x: Vector, group: Group, *, reuse: Reuse = Reuse.NONE) -> MeanRequest:
+        return MeanRequest(self.worker, x, group, reuse)
 
     def gather(self, payload: Payload, group: Group) -> Handle[dict[int, Payload]]:
         return Member.gather(self.worker, payload, group)
@@ -96,17 +107,24 @@ class GroupTransport:
     def exchange(self, outgoing: Mapping[int, Payload], incoming: Collection[int], like: Payload | None) -> Exchange:
         SUSPENSIONS.make_known()
         self.wire.sit_out_pause()
+        self._wait_for_receivers()
         exchange = Exchange(self.wire, outgoing, incoming, like, self.worker.exchanges)
-        self.outbox.append(exchange.sends)
-        if len(self.outbox) > MOST_UNSENT:
-            self.wire.timed(lambda: wait_for(self.outbox.popleft()))
+        self.outbox.append(exchange.unsent)
         return exchange
+
+    def _wait_for_receivers(self) -> None:
+        """Gloo holds a message until we wait for it. Exchanges that are still under way on purpose do not count."""
+        while self.outbox and self.outbox[0].is_over:
+            over = [each.nbytes for each in self.outbox if each.is_over]
+            if len(over) < MOST_UNSENT and sum(over) <= MOST_UNSENT_BYTES:
+                return
+            self.wire.timed(lambda: wait_for(self.outbox.popleft().works))
 
     async def complete(self, attempt: Attempt, group: Group, memory: Memory) -> Vector:
         return await attempt(group)
 
     def drain(self) -> None:
         while self.outbox:
-            wait_for(self.outbox.popleft())
+            wait_for(self.outbox.popleft().works)
 
     close = drain

@@ -8,6 +8,7 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from distsgd.algorithms.compression.pieces import Rows, pieces_on
 from distsgd.algorithms.worker import Vector
 from distsgd.core.accounting import all_gather_bytes
 from distsgd.core.aliases import alias
@@ -64,6 +65,16 @@ class Wire:
         dist.all_gather_into_tensor(whole, share, group=self.mesh.inside)
         self.breakdown.bytes_sent += self.counts_inside * all_gather_bytes(share.nbytes, self.mesh.per_worker)
         return whole[:length]
+
+    def gather_into(self, x: Vector, share: Tensor) -> Vector:
+        """Assemble it in x, a piece at a time. The share may be a part of x."""
+        if self.mesh.per_worker == 1:
+            return x if share is x else x.copy_(share)
+        rows = Rows.of(x, self.mesh.per_worker, len(share))
+        for piece in pieces_on(share.device, slice(0, len(share))):
+            own = share[piece]
+            rows.write(piece, self.gathered(own, len(own) * self.mesh.per_worker).view(self.mesh.per_worker, -1))
+        return x
 
     def agreed(self, here: bool) -> bool:
         """Return whether something has arrived at all of this worker's processes, which must act alike."""

@@ -6,8 +6,8 @@ process sends its share of every message, and the receivers put the shares toget
 
 import inspect
 from collections.abc import Callable, Collection, Coroutine, Generator, Mapping, Sequence
-from functools import cached_property
-from typing import Any
+from functools import cached_property, partial
+from typing import Any, cast
 
 import torch
 import torch.distributed as dist
@@ -18,12 +18,15 @@ from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Handle, Layer, Payload, Vector
 from distsgd.core.clock import TrainingClock
 from distsgd.core.layers import placed
-from distsgd.core.member import Attempt, BatchQueue, Member
+from distsgd.core.member import Attempt, BatchQueue, Member, S
+from distsgd.core.memory import VectorMemory
 from distsgd.core.real.driver import Request, drive
+from distsgd.core.real.means import average_in_place
 from distsgd.core.real.mesh import Mesh
 from distsgd.core.real.messages import Letters, Post, Receipt
-from distsgd.core.real.transport import GroupTransport, Transport
+from distsgd.core.real.transport import GroupTransport, Reuse, Transport
 from distsgd.core.real.wire import Wire
+from distsgd.core.survival import reuses_memory
 from distsgd.core.torch_shortcuts import version
 from distsgd.core.vectors import refuse_changed
 
@@ -81,6 +84,23 @@ class RealWorker(Member):
         self.post = Post(self, self.wire, problem.dtype, problem.device, timeout_s) if has_post else None
         self.is_over = False  # set to end training early
         self.loss = torch.zeros(())
+        self.memory = VectorMemory(problem.device)
+        self._algorithm: Any = None
+
+    def use_memory(self, algorithm: Any, offload: bool = False) -> None:
+        """Overwrite the vectors that a method gives up, if it allows that. Call this before it starts."""
+        device, self._algorithm = self.problem.device, algorithm
+        is_model = getattr(self.problem, "is_model", VectorMemory.is_model)
+        self.memory = VectorMemory(device, reuses_memory(algorithm), offload and device.type != "cpu", is_model)
+
+    def restore(self, state: S) -> S:
+        is_loaded, self.state = self.saved is not None, super().restore(state)
+        if is_loaded:
+            self.state, self.error_feedback = self.placed(self.state), self.memory.placed(self.error_feedback)
+        return cast("S", self.state)
+
+    def placed(self, state: Any) -> Any:
+        return self.memory.placed(state, self._algorithm)
 
     @cached_property
     def layers(self) -> Sequence[Layer]:
@@ -117,6 +137,13 @@ class RealWorker(Member):
 
     def mean_of(self, x: Vector, group: Group) -> Handle[Vector]:
         return self.transport.mean(x, group)
+
+    def mean_in_place(self, x: Vector, group: Group) -> Handle[Vector]:
+        """NCCL gets the whole vector, because its order of adding depends on the length."""
+        if self.overlaps_means or not self.mesh.host_staged:
+            return self.transport.mean(x, group, reuse=Reuse.GIVEN_UP)
+        start = partial(self.transport.mean, group=group, reuse=Reuse.SCRATCH)
+        return Request(partial(average_in_place, x, start, len(group.ranks), self.mesh.per_worker))
 
     def gather(self, payload: Payload, group: Group) -> Handle[dict[int, Payload]]:
         return self.transport.gather(payload, group)

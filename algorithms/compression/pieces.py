@@ -1,0 +1,129 @@
+"""Read and write long vectors a piece at a time, so that nothing of their size has to be allocated.
+
+Pieces begin at multiples of `ALIGNED`. A CPU's kernels then treat each value as they would in the whole vector, and
+give the same bits.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from typing import NamedTuple, Protocol
+
+import torch
+from torch import Tensor
+
+ALIGNED = 128
+CPU_PIECE = 1 << 17  # values that fit into a core's cache, together with what is computed from them
+GPU_PIECE, GPU_PIECES = 1 << 20, 64  # a GPU takes at least so many values at once, and at most so many pieces
+
+
+class Sliced(Protocol):
+    """A flat vector that is only read and written by slices. A tensor is one."""
+
+    @property
+    def dtype(self) -> torch.dtype: ...
+
+    @property
+    def device(self) -> torch.device: ...
+
+    def __len__(self) -> int: ...
+
+    def __getitem__(self, place: slice, /) -> Tensor: ...
+
+    def __setitem__(self, place: slice, values: Tensor, /) -> None: ...
+
+
+def cut(whole: slice, width: int, block: int = 1) -> list[slice]:
+    """Cut a range into pieces of whole blocks. A very short rest stays with the last piece.
+
+    >>> [(piece.start, piece.stop) for piece in cut(slice(0, 520), 200)]
+    [(0, 256), (256, 520)]
+    """
+    width += -width % math.lcm(ALIGNED, block)
+    starts = range(whole.start, max(whole.stop - ALIGNED, whole.start) + 1, width)
+    return [slice(start, whole.stop if start == starts[-1] else start + width) for start in starts]
+
+
+def pieces_on(device: torch.device, whole: slice, rows: int = 1, block: int = 1) -> list[slice]:
+    """Cut a range of columns into pieces of the size at which this device computes best."""
+    values = CPU_PIECE if device.type == "cpu" else max(GPU_PIECE, (whole.stop - whole.start) * rows // GPU_PIECES)
+    return [whole] if (whole.stop - whole.start) * rows <= values else cut(whole, -(-values // rows), block)
+
+
+def staged(x: Tensor, device: torch.device) -> Tensor:
+    """Return x on the device that computes. It may be in host memory."""
+    return x if x.device == device else x.to(device, non_blocking=x.is_cpu)
+
+
+class Change:
+    """The vector `since - x`. Writing a change to it sets x to `since - change`."""
+
+    def __init__(self, since: Tensor | float, x: Sliced) -> None:
+        self.since, self.x, self.device = since, x, x.device
+        self.dtype = torch.promote_types(since.dtype, x.dtype) if isinstance(since, Tensor) else x.dtype
+
+    def __len__(self) -> int:
+        return len(self.x)
+
+    def __getitem__(self, place: slice) -> Tensor:
+        return self._since(place) - self.x[place]
+
+    def __setitem__(self, place: slice, values: Tensor) -> None:
+        self.x[place] = self._since(place) - values
+
+    def _since(self, place: slice) -> Tensor | float:
+        return staged(self.since[place], self.device) if isinstance(self.since, Tensor) else self.since
+
+
+class Rows:
+    """A vector as a matrix, whose rows are the given places. Short rows are padded with zeros."""
+
+    def __init__(self, x: Sliced, places: Sequence[tuple[int, int]], length: int) -> None:
+        self.x, self.places, self.length = x, places, length
+
+    @classmethod
+    def of(cls, x: Sliced, count: int, length: int) -> Rows:
+        """Cut x into consecutive rows."""
+        return cls(x, [(row * length, min((row + 1) * length, len(x))) for row in range(count)], length)
+
+    def read(self, columns: slice, padding: int = 0) -> Tensor:
+        """Return a copy of some columns, followed by `padding` columns of zeros."""
+        shape = len(self.places), columns.stop - columns.start + padding
+        matrix = torch.empty(shape, dtype=self.x.dtype, device=self.x.device)
+        for row, place in self._rows_of(matrix, columns):
+            length = place.stop - place.start
+            row[:length] = self.x[place]
+            if length < len(row):
+                row[length:] = 0
+        return matrix
+
+    def write(self, columns: slice, matrix: Tensor) -> None:
+        for row, place in self._rows_of(matrix, columns):
+            self.x[place] = row[: place.stop - place.start]
+
+    def _rows_of(self, matrix: Tensor, columns: slice) -> list[tuple[Tensor, slice]]:
+        if matrix.shape[1] == self.length and self.places[-1][0] == (len(matrix) - 1) * self.length:
+            return [(matrix.reshape(-1), slice(0, len(self.x)))]  # whole rows that follow each other
+        starts = (min(start + columns.start, stop) for start, stop in self.places)
+        stops = (min(start + columns.stop, stop) for start, stop in self.places)
+        return [*zip(matrix, map(slice, starts, stops), strict=True)]
+
+
+class Room(NamedTuple):
+    """What a worker allows a compressed mean to do with its memory and its messages."""
+
+    may_overwrite: Callable[[Tensor], bool] = lambda _: False
+    offloads: bool = False  # keep the error feedback in pinned host memory
+    splits_messages: bool = True
+    may_retry: bool = False  # if a worker fails, the mean starts again with the old feedback
+
+    def new(self, shape: Sequence[int], dtype: torch.dtype, device: torch.device) -> Tensor:
+        """Allocate a tensor that is kept from one mean to the next."""
+        return torch.empty(shape, dtype=dtype, device="cpu" if self.offloads else device, pin_memory=self.offloads)
+
+    def instead_of(self, old: Tensor | None, shape: Sequence[int], like: Sliced) -> Tensor:
+        """Return the tensor that takes the next values of `old`. If possible, that is `old` itself."""
+        if old is not None and old.dtype == like.dtype and self.may_overwrite(old):
+            return old
+        return self.new(shape, like.dtype, like.device)

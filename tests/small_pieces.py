@@ -1,0 +1,22 @@
+"""Makes pieces so small that a small model is cut into as many as a large one."""
+
+import importlib
+from contextlib import ExitStack, contextmanager
+from unittest import mock
+
+SMALL = {
+    "algorithms.compression.pieces": {"CPU_PIECE": 1 << 12, "GPU_PIECE": 1 << 12},
+    "algorithms.compression.encoding": {"MESSAGE_PIECE": 1 << 12},
+    "core.real.means": {"MEAN_PIECE": 1 << 12},
+    "core.real.transport": {"MOST_UNSENT_BYTES": 1 << 14},
+}
+
+
+@contextmanager
+def small_pieces(shrink=1):
+    """Use it in each process. `shrink` makes them smaller still."""
+    with ExitStack() as stack:
+        for name, sizes in SMALL.items():
+            smaller = {key: max(1, size // shrink) for key, size in sizes.items()}
+            stack.enter_context(mock.patch.multiple(importlib.import_module(f"distsgd.{name}"), **smaller))
+        yield
