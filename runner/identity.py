@@ -37,6 +37,7 @@ OUTSIDE = {
     "dataset.evaluated_samples",  # part of data_fingerprint if it leaves samples out
 }  # fmt: skip
 BY_SHAPE = {target for target, value in declared("sized_by_layers").items() if value}  # only these use cost.network
+TIME_TO_COMPRESS = ("compress_on", "compress_bandwidth", "gpu_memory_bandwidth")  # of `cost`; need a compression
 PROVENANCE = ("corrections", "code", "data_fingerprint")  # most runs have none of these keys
 UNKNOWN = "unknown"  # stands for a fingerprint that an earlier version did not record, and is not hashed
 ALWAYS = {"nodes", "gpus_per_node", "epochs", "batch_size", "seed", "device", "backend"}
@@ -101,6 +102,8 @@ def _top_values(config: Settings) -> dict[str, Any]:
 
 def _group_values(config: Settings, group: str) -> dict[str, Any]:
     values = {key: value for key, value in flat(config[group]) if f"{group}.{key}" not in OUTSIDE}
+    if group == "cost" and not config.compression:
+        values = {key: value for key, value in values.items() if key not in TIME_TO_COMPRESS}
     if group == "cost" and BY_SHAPE.isdisjoint(targets([config.algorithm, config.compression])):
         return {key: value for key, value in values.items() if key.partition(".")[0] != "network"}
     return values

@@ -367,6 +367,9 @@ cost/none:
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
   network: null
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/resnet50_v100:
   _target_: runner.cluster.cost.Cost
   of: ResNet-50 on V100
@@ -382,6 +385,9 @@ cost/resnet50_v100:
   - 224
   - 224
   network.classes: 1000
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 failures/none:
   _target_: runner.cluster.failures.Failures
   plan: []
@@ -630,6 +636,9 @@ cost/cifar_cnn:
   - 32
   - 32
   network.classes: 10
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cluster/10gbe_gloo:
   gpus_per_node: 8
   inter.latency_s: 5.0e-05
@@ -817,6 +826,9 @@ cost/gpt_30m_l40s:
   network.layers: 10
   network.heads: 8
   network.width: 512
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 algorithm/streaming_diloco:
   _target_: algorithms.streaming_diloco.StreamingDiLoCo
   worker: gpu
@@ -1037,6 +1049,9 @@ cost/*:
   network.heads: 8
   network.width: 512
   network: null
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 dataset/*:
   column: text
   by_name: true
@@ -1062,6 +1077,9 @@ cost/bert_large_a100_fp16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/bert_large_h100_fp16:
   _target_: runner.cluster.cost.Cost
   of: BERT-Large on H100 (fp16)
@@ -1078,6 +1096,9 @@ cost/bert_large_h100_fp16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/bert_large_h200_fp16:
   _target_: runner.cluster.cost.Cost
   of: BERT-Large on H200 (fp16)
@@ -1094,6 +1115,9 @@ cost/bert_large_h200_fp16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/bert_large_v100_fp16:
   _target_: runner.cluster.cost.Cost
   of: BERT-Large on V100 (fp16)
@@ -1110,6 +1134,9 @@ cost/bert_large_v100_fp16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/gpt_125m_a100_bf16:
   _target_: runner.cluster.cost.Cost
   of: GPT 125M on A100 (bf16)
@@ -1126,6 +1153,9 @@ cost/gpt_125m_a100_bf16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/gpt_1b_a100_bf16:
   _target_: runner.cluster.cost.Cost
   of: GPT 1.3B on A100 (bf16)
@@ -1142,6 +1172,9 @@ cost/gpt_1b_a100_bf16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/gpt_1b_h100_bf16:
   _target_: runner.cluster.cost.Cost
   of: GPT 1.3B on H100 (bf16)
@@ -1158,6 +1191,9 @@ cost/gpt_1b_h100_bf16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/gpt_350m_a100_bf16:
   _target_: runner.cluster.cost.Cost
   of: GPT 350M on A100 (bf16)
@@ -1174,6 +1210,9 @@ cost/gpt_350m_a100_bf16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/gpt_3b_a100_bf16:
   _target_: runner.cluster.cost.Cost
   of: GPT 2.7B on A100 (bf16)
@@ -1190,6 +1229,9 @@ cost/gpt_3b_a100_bf16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/gpt_760m_a100_bf16:
   _target_: runner.cluster.cost.Cost
   of: GPT 760M on A100 (bf16)
@@ -1206,6 +1248,9 @@ cost/gpt_760m_a100_bf16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/gpt_760m_h100_bf16:
   _target_: runner.cluster.cost.Cost
   of: GPT 760M on H100 (bf16)
@@ -1222,6 +1267,9 @@ cost/gpt_760m_h100_bf16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/gpt_7b_a100_bf16:
   _target_: runner.cluster.cost.Cost
   of: GPT 6.7B on A100 (bf16)
@@ -1238,6 +1286,9 @@ cost/gpt_7b_a100_bf16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/gpt_7b_h100_bf16:
   _target_: runner.cluster.cost.Cost
   of: GPT 6.7B on H100 (bf16)
@@ -1254,6 +1305,9 @@ cost/gpt_7b_h100_bf16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/resnet50_a100_fp16:
   _target_: runner.cluster.cost.Cost
   of: ResNet-50 on A100 (fp16)
@@ -1269,6 +1323,9 @@ cost/resnet50_a100_fp16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/resnet50_a100_tf32:
   _target_: runner.cluster.cost.Cost
   of: ResNet-50 on A100 (tf32)
@@ -1284,6 +1341,9 @@ cost/resnet50_a100_tf32:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/resnet50_h100_fp16:
   _target_: runner.cluster.cost.Cost
   of: ResNet-50 on H100 (fp16)
@@ -1299,6 +1359,9 @@ cost/resnet50_h100_fp16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/resnet50_h200_fp16:
   _target_: runner.cluster.cost.Cost
   of: ResNet-50 on H200 (fp16)
@@ -1314,6 +1377,9 @@ cost/resnet50_h200_fp16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/resnet50_v100_fp16:
   _target_: runner.cluster.cost.Cost
   of: ResNet-50 on V100 (fp16)
@@ -1329,6 +1395,9 @@ cost/resnet50_v100_fp16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/resnet50_v100_fp32:
   _target_: runner.cluster.cost.Cost
   of: ResNet-50 on V100 (fp32)
@@ -1344,6 +1413,9 @@ cost/resnet50_v100_fp32:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cluster/aws_regions:
   gpus_per_node: 1
   inter.latency_s: 5.0e-05
@@ -1601,6 +1673,9 @@ cost/resnet18_a100_fp16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/resnet18_cifar_a100_fp16:
   _target_: runner.cluster.cost.Cost
   of: ResNet-18 for CIFAR-10 on A100 (fp16)
@@ -1616,6 +1691,9 @@ cost/resnet18_cifar_a100_fp16:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/resnet18_cifar_k80_fp32:
   _target_: runner.cluster.cost.Cost
   of: ResNet-18 for CIFAR-10 on K80 (fp32)
@@ -1631,6 +1709,9 @@ cost/resnet18_cifar_k80_fp32:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/resnet18_cifar_p100_fp32:
   _target_: runner.cluster.cost.Cost
   of: ResNet-18 for CIFAR-10 on P100 (fp32)
@@ -1646,6 +1727,9 @@ cost/resnet18_cifar_p100_fp32:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/resnet18_k40_fp32:
   _target_: runner.cluster.cost.Cost
   of: ResNet-18 on K40 (fp32)
@@ -1661,6 +1745,9 @@ cost/resnet18_k40_fp32:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 cost/resnet50_v100_2018:
   _target_: runner.cluster.cost.Cost
   of: ResNet-50 with the SGP paper's code
@@ -1676,5 +1763,8 @@ cost/resnet50_v100_2018:
   backward_share: 0.6667
   bucket_bytes: 26214400
   first_bucket_bytes: 1048576
+  compress_on: null
+  compress_bandwidth: null
+  gpu_memory_bandwidth: 1500000000000.0
 compression/*:
   torch_topk: false

@@ -16,6 +16,7 @@ SECONDS: Range = (lambda x: 0 <= x < inf, "seconds, 0 or more")
 UNIT = "in bytes per second: 10 Gbit/s is 1.25e9, 100 Mbit/s is 1.25e7"
 BANDWIDTH: Range = (lambda x: x > 0, f"a positive number, {UNIT}")
 PLAUSIBLE_BANDWIDTH: Range = (lambda x: x >= 1e5, f"1e5 or more, {UNIT}")  # less suggests the wrong unit
+SPEED: Range = (lambda x: 1e5 <= x < inf, "1e5 or more, in bytes per second: 2 GB/s is 2e9")
 WINDOW: Range = (lambda x: 1e3 <= x < inf, "null for no limit, or 1000 bytes or more: 10 MB is 1e7")
 CORE_BANDWIDTH: Range = (PLAUSIBLE_BANDWIDTH[0], f"null for no limit, or a positive number of 1e5 or more, {UNIT}")
 

@@ -3,14 +3,15 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from distsgd.runner.cluster.checks import FRACTION, POSITIVE, check_numbers
+from distsgd.runner.cluster.checks import FRACTION, POSITIVE, SPEED, check_numbers
+from distsgd.runner.errors import ConfigError, require
 
 Pause = tuple[float, float, int]  # start, end, and the index of the paused worker within the reduction
 
 
 @dataclass
 class Cost:
-    """Message size, compute time and gradient buckets. conf/cost/none.yaml explains the settings."""
+    """Message size, compute time, gradient buckets and compression. conf/cost/none.yaml explains the settings."""
 
     of: str | None = None
     message_bytes: int | None = None
@@ -19,10 +20,21 @@ class Cost:
     backward_share: float = 2 / 3
     bucket_bytes: int = 25 * 2**20
     first_bucket_bytes: int = 2**20
+    compress_on: str | None = None
+    compress_bandwidth: float | None = None
+    gpu_memory_bandwidth: float = 1.5e12
 
     def __post_init__(self) -> None:
         check_numbers("cost", vars(self), optional=True, message_bytes=POSITIVE, seconds_per_gradient=POSITIVE)
         check_numbers("cost", vars(self), bucket_bytes=POSITIVE, first_bucket_bytes=POSITIVE, backward_share=FRACTION)
+        check_numbers("cost", vars(self), optional=True, compress_bandwidth=SPEED)
+        check_numbers("cost", vars(self), gpu_memory_bandwidth=SPEED)
+        require(
+            self.compress_on in (None, "cpu", "gpu"), "cost.compress_on", self.compress_on, "must be null, cpu or gpu"
+        )
+        if self.compress_on is None and self.compress_bandwidth is not None:
+            problem, remedy = "has no effect with cost.compress_on=null", "add cost.compress_on=cpu or gpu"
+            raise ConfigError("cost.compress_bandwidth", self.compress_bandwidth, problem, remedy)
 
     def buckets(self, nbytes: float) -> list[tuple[float, float]]:
         """Return the size of each bucket, and the fraction of the compute time after which it is ready.

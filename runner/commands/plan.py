@@ -16,7 +16,7 @@ from distsgd.runner.config import select
 from distsgd.runner.configuration.typed import key_of, refuse_sweeps, settings, without_folders
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.planning.surviving import DISK, Hazard
-from distsgd.runner.schema import DETECTION_S
+from distsgd.runner.schema import DETECTION_S, Composed
 
 BITS_A_SECOND = re.compile(r"(bits?(/s|ps)?|bps|b?/s)\s*$", re.IGNORECASE)
 BYTES_A_SECOND = re.compile(r"B(ps|/[sS])\s*$")
@@ -99,14 +99,19 @@ def _refuse_flags(words: Sequence[str], command: str) -> None:
         require(word[:1] != "-", word, ..., "there is no such option", f"`experiments {command} --help` lists them")
 
 
-def check_limits(words: Sequence[str], most_nodes: int) -> None:
-    """Apply the limits of the options to the settings that they stand for, whether typed or read from a file."""
+def _cluster_and_cost(words: Sequence[str]) -> Composed:
     from distsgd.runner.configuration.compose import compose
 
     groups = ("nodes", "cluster", "cost", "experiment", "scale", "--config-dir")
     [(config, _)] = compose(
         ["launcher=simulated", *(word for word in words if re.split("[.@]", key_of(word))[0] in groups)]
     )
+    return config
+
+
+def check_limits(words: Sequence[str], most_nodes: int) -> None:
+    """Apply the limits of the options to the settings that they stand for, whether typed or read from a file."""
+    config = _cluster_and_cost(words)
     problem = f"must be 2 or more, and at most {most_nodes:,}"
     require(2 <= config.nodes <= most_nodes, "nodes", config.nodes, problem, "give the number of machines")
     if isinstance(value := select(config, key := "cost.seconds_per_gradient"), int | float):
@@ -114,9 +119,13 @@ def check_limits(words: Sequence[str], most_nodes: int) -> None:
 
 
 def cost_overrides(words: list[str], parameters: str | None, seconds: float | None) -> list[str]:
-    """Set the message size (float32) and the time per gradient. Measure them on the model if they are not given."""
+    """Set the message size (float32) and the time per gradient. Measure them on the model if they are not given.
+
+    Compression is charged as on a GPU, unless the gradient was timed on a CPU or the user has chosen otherwise.
+    """
     from distsgd.runner.planning.measuring import measured
 
+    compress_on = _compress_on(words, "gpu")
     count = None if parameters is None else quantity(parameters, "--parameters", "30M")
     require(not count or count >= 1000, "--parameters", parameters, "is too few", "write 30M for 30 million")
     if (count is None or seconds is None) and not any(key_of(word) == "cost" and word != "cost=none" for word in words):
@@ -124,12 +133,21 @@ def cost_overrides(words: list[str], parameters: str | None, seconds: float | No
             remedy = "set --parameters and --seconds, or name a model to measure (model=resnet18 dataset=cifar10)"
             missing = "--seconds" if count else "--parameters"
             raise ConfigError(missing, ..., "is missing", f"{remedy}, or a known workload (cost=resnet50_v100_fp32)")
-        size, gradient_s = measured(words, seconds)
+        size, gradient_s, timed_on = measured([*words, *compress_on], seconds)
+        if timed_on == "cpu" and not seconds:
+            compress_on = _compress_on(words, "cpu")
         timed = "" if seconds else f", {1e3 * gradient_s:.4g} ms per gradient"
         typer.echo(f"measured here: {size:,} parameters{timed}", err=True)
         count, seconds = count or size, seconds or gradient_s
     given = {"message_bytes": count and round(4 * count), "seconds_per_gradient": seconds}
-    return [f"cost.{key}={value}" for key, value in given.items() if value]
+    return [f"cost.{key}={value}" for key, value in given.items() if value] + compress_on
+
+
+def _compress_on(words: list[str], device: str) -> list[str]:
+    cost = _cluster_and_cost(words).cost
+    if cost.get("compress_on") or "cost.compress_on" in map(key_of, words):
+        return []
+    return [f"{'' if 'compress_on' in cost else '+'}cost.compress_on={device}"]  # a user's own file may lack the key
 
 
 def _layer_overrides(words: list[str]) -> list[str]:

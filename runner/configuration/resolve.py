@@ -247,7 +247,7 @@ def _refuse_cluster(config: Config) -> None:
         remedy = f"{experiment} sets it. Leave launcher out, or use scale=laptop or scale=paper for real processes"
     for group in VIRTUAL_GROUPS:
         require(config.choices.get(group) in (None, "none"), group, config.choices.get(group), problem, remedy)
-    for key in ("cost.message_bytes", "cost.seconds_per_gradient", "failures.plan"):
+    for key in ("cost.message_bytes", "cost.seconds_per_gradient", "cost.compress_on", "failures.plan"):
         require(not select(config, key), key, ..., problem, remedy)
     collective = select(config, "failures.collective")
     require(collective in (None, "fail", "continue"), "failures.collective", collective, "must be fail or continue")

@@ -35,6 +35,9 @@ def check(config: Config) -> None:
         more = "" if network.add_bandwidth is None else " cluster.add_bandwidth=null"
         remedy = f"add cluster.reduction=gloo{more}, {SIMULATE}"
         raise ConfigError("cluster.reduction", network.reduction, "gloo chooses its own algorithm", remedy)
+    if (device := make.cost(config).compress_on) is not None:
+        problem = "emulated hosts really compress, at the speed of this machine and without the padding"
+        raise ConfigError("cost.compress_on", device, problem, f"set it to null, {SIMULATE}")
     if network.add_bandwidth is not None:
         problem = "emulated hosts add at the speed of this machine"
         raise ConfigError("cluster.add_bandwidth", network.add_bandwidth, problem, f"set it to null, {SIMULATE}")

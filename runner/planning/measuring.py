@@ -21,6 +21,7 @@ REPEATS, LIMIT_S = 20, 20.0
 class Own(NamedTuple):
     parameters: int
     seconds: float
+    device: str
 
 
 def measured(typed: Sequence[str], seconds: float | None = None) -> Own:
@@ -39,7 +40,7 @@ def measured(typed: Sequence[str], seconds: float | None = None) -> Own:
             torch.cuda.synchronize()
         times.append(time.perf_counter() - start_s)
     simulation.close()
-    return Own(problem.x0.numel(), seconds or statistics.median(times[1:]))  # the first gradient is a warm-up
+    return Own(problem.x0.numel(), seconds or statistics.median(times[1:]), config.device)  # the first is a warm-up
 
 
 def shapes_of(typed: Sequence[str]) -> list[list[int]]:

@@ -11,6 +11,7 @@ from distsgd.core.conf.build import targets
 from distsgd.errors import ConfigError, as_typed
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.caveats import caveats
+from distsgd.runner.cluster.codecs import described
 from distsgd.runner.cluster.doubling import vectors_sent
 from distsgd.runner.configuration.code_fingerprint import own_targets
 from distsgd.runner.configuration.factories import make_algorithm
@@ -226,6 +227,8 @@ def table(
         notes.append(
             f"To compute {TARGET:.0%} of the time, {found[0].names[0]} needs an interval of {found[1]} or more."
         )
+    if any(way.asked.config.compression for way in ways):
+        notes.append(described(make.cost(ways[0].asked.config)))
     notes += [f"Cannot run with {setting}: {', '.join(names)}." for setting, names in (left_out or {}).items()]
     return Table(title, columns, rows, [*notes, *_assumptions(ways[0].asked.config)])
 

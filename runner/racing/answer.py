@@ -7,7 +7,9 @@ from statistics import fmean, stdev
 import matplotlib as mpl
 from matplotlib.figure import Figure
 
+from distsgd.runner.cluster import make
 from distsgd.runner.cluster.caveats import caveats
+from distsgd.runner.cluster.codecs import described
 from distsgd.runner.identity import chosen
 from distsgd.runner.planning.plan import speed
 from distsgd.runner.racing.candidates import ALONE, SHARES, Candidate
@@ -135,7 +137,8 @@ class Answer:
             notes += hazard.notes()
         ping_ms = 2e3 * config.cluster["inter"]["latency_s"]
         ping = "the regions' ping times" if config.cluster.get("regions") else f"a ping time of {ping_ms:g} ms"
-        notes.append(f"The clock assumes {ping}. It leaves out the time to compress and the optimizer's step.")
+        notes.append(f"The clock assumes {ping}. It leaves out the optimizer's step.")
+        notes.append(described(make.cost(config)))
         return notes + [f"{note}." for note in caveats(config)]
 
     def _real_run(self) -> list[str]:

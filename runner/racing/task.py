@@ -6,7 +6,9 @@ from dataclasses import dataclass, replace
 
 import torch
 
+from distsgd.algorithms.compression.power_sgd import PowerSGD
 from distsgd.runner.cluster import make
+from distsgd.runner.cluster.codecs import speeds_of
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.factories import make_model
 from distsgd.runner.configuration.inherited import drop_unused_settings
@@ -118,6 +120,9 @@ class Task:
             # At the same rank, a wider model sends a smaller share of its parameters. See docs/small-and-large.md.
             size = round(self.config.cost["message_bytes"] / self.shrinkage ** (1 / 3))
             words = overridden(words, [f"cost.message_bytes={size}"])
+            if speeds := speeds_of(make.cost(self.config), PowerSGD()):  # it still compresses the whole model
+                bandwidth = size / self.config.cost["message_bytes"] / speeds.mean_of_2_s
+                words = overridden(words, [f"++cost.compress_bandwidth={bandwidth:.0f}"])
         words += [f"optimizer={candidate.optimizer}", f"optimizer.lr={candidate.lr:.6g}", f"seed={seed}"]
         length = f"steps={steps} evaluation.every_steps={steps} schedule.warmup_steps={steps // 8}"
         return ["experiment=race", *words, *length.split()]

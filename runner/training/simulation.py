@@ -142,6 +142,7 @@ class Simulation:
 
         def start(worker: VirtualWorker) -> None:
             run = Attendance(worker, absences).run(copy_for(worker)) if absences else copy_for(worker).run(worker)
+            run = worker.codec.steps(run) if worker.codec else run
             run = to_the_end(run, worker) if self.config.asynchronous else run
             self.cluster.start(worker, run, partial(after_step, worker))
 

@@ -13,6 +13,7 @@ from distsgd.runner import identity as identities
 from distsgd.runner.config import conf_dir, freeze, timing_only
 from distsgd.runner.identity import (
     DEFAULTS_SINCE,
+    TIME_TO_COMPRESS,
     VIRTUAL_GROUPS,
     chosen,
     content,
@@ -73,6 +74,7 @@ def another(value: Any) -> Any:
         ("dataset=synthetic", "dataset.train_samples=64", "dataset.test_samples=4", "model=resnet20"),
         ("launcher=simulated", "cost=resnet50_v100", "cluster.compute.slow={3: 2.0}"),
         ("launcher=simulated", "cost=resnet50_v100", "problem=none"),
+        ("launcher=simulated", "cost=resnet50_v100", "compression=int8"),
     ],
     ids=" ".join,
 )
@@ -88,6 +90,8 @@ def test_every_key_but_these_makes_another_run(overrides):
             assert changed_identity == identity(config), f"{key} must not matter"
         elif key.startswith("cost.network."):
             assert changed_identity == identity(config), f"{key} must not matter where all layers are sent alike"
+        elif key.removeprefix("cost.") in TIME_TO_COMPRESS and not config["compression"]:
+            assert changed_identity == identity(config), f"{key} must not matter where nothing is compressed"
         elif timing_only(config) and group in ("dataset", "model"):
             assert changed_identity == identity(config), f"{key} must not matter where nothing is trained"
         else:

@@ -11,15 +11,20 @@ from distsgd.runner.runtimes.virtual.hardware import Hardware
 
 
 class Exchange(Pending[dict[int, Any]]):
-    """Collects one message from each sender. Each GPU of the worker receives `nbytes` of a message's vectors."""
+    """Collects one message from each sender. Each GPU of the worker receives `nbytes` of a message's vectors.
 
-    __slots__ = ("cluster", "missing", "nbytes", "number", "ready_s", "split")
+    Until `sent_s` the worker encodes its own message, which does not count as waiting.
+    """
 
-    def __init__(self, worker: Member, cluster: Hardware, incoming: Collection[int], nbytes: int) -> None:
+    __slots__ = ("cluster", "missing", "nbytes", "number", "ready_s", "sent_s", "split")
+
+    def __init__(
+        self, worker: Member, cluster: Hardware, incoming: Collection[int], nbytes: int, sent_s: float = 0.0
+    ) -> None:
         super().__init__()
         self.split, self.number, self.cluster, self.nbytes = worker.breakdown, worker.exchanges, cluster, nbytes
         self.value = dict.fromkeys(incoming)  # fixes the order of the senders
-        self.missing, self.ready_s = len(incoming), 0.0
+        self.missing, self.ready_s, self.sent_s = len(incoming), 0.0, sent_s
 
     def take(self, source: int, payload: Payload | None, ready_s: float) -> None:
         """Accept a message whose last byte arrives at `ready_s`. None stands for a lost message."""
@@ -41,13 +46,14 @@ class Exchange(Pending[dict[int, Any]]):
     def __await__(self) -> Generator[Any, None, dict[int, Payload]]:
         engine, gpus = self.cluster.engine, self.cluster.gpus_per_worker
         if self.missing or self.ready_s > engine.now:
-            begun_s = engine.now
+            begun_s = engine.now if engine.now > self.sent_s else self.sent_s
             if not self.missing:
                 engine.at(self.ready_s, Exchange.wake, self)
             try:
                 yield self
             finally:  # the wait also counts if the worker dies
-                self.split.wait_s += engine.now - begun_s
+                if engine.now > begun_s:
+                    self.split.wait_s += engine.now - begun_s
         if gpus > 1:  # each GPU passes its share of every vector on inside the node
             self.split.bytes_sent += len(self.value) * all_gather_bytes(self.nbytes, gpus)
         return self.value

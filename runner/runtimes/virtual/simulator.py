@@ -6,21 +6,25 @@ the same bits as real processes. Larger means are summed in rank order, which di
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Hashable, Mapping, Sequence
+from functools import partial
 from typing import Any, cast
 
 import torch
 from torch import Tensor
 
+from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.topology import Graph
-from distsgd.algorithms.worker import Group, Layer, Payload, Vector
-from distsgd.core.handles import Ready
+from distsgd.algorithms.worker import Group, Handle, Layer, Payload, Vector
+from distsgd.core.handles import Ready, then
 from distsgd.core.member import BatchQueue, Member, S, share_of
 from distsgd.core.torch_shortcuts import is_untouched
 from distsgd.core.vectors import as_it_is, snapshot
+from distsgd.runner.cluster.codecs import speeds_of
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.runtimes.gradients import UNKNOWN_LAYERS, Buffers, Work
+from distsgd.runner.runtimes.virtual.codec_clock import CodecClock, Pipeline
 from distsgd.runner.runtimes.virtual.engine import Task, VirtualClock
 from distsgd.runner.runtimes.virtual.exchange import Exchange
 from distsgd.runner.runtimes.virtual.hardware import SCALAR_BYTES, VECTORS, Hardware
@@ -48,6 +52,7 @@ class Cluster(Hardware):
         super().__post_init__()
         self.farewells = Farewells()
         self.collectives: Collectives = {}
+        self.pipelines: dict[Hashable, Pipeline] = {}
         self.on_collective: Callable[[Collective], None] = lambda _: None  # a hook for `failure_injection`
 
     def set_members(self, workers: list[VirtualWorker], servers: list[VirtualWorker]) -> None:
@@ -99,6 +104,7 @@ class VirtualWorker(Member):
         self.cluster, self.engine, self.x0 = cluster, cluster.engine, x0
         self.task: Task | None = None  # None while the worker is dead
         self.side_tasks: list[Task] = []
+        self.codec: CodecClock | None = None  # None if compression takes no time
         # Gradients
         self.processes = range(rank * cluster.gpus_per_worker, (rank + 1) * cluster.gpus_per_worker)
         self.losses: Sequence[Tensor] = ()  # the last loss of each GPU
@@ -106,7 +112,7 @@ class VirtualWorker(Member):
         # Incoming messages of exchanges, by (sender, exchange number)
         self.expected: dict[tuple[int, int], Exchange] = {}  # asked for, but not yet here
         self.mailbox: dict[tuple[int, int], tuple[Payload | None, float]] = {}  # here, but not yet asked for
-        self.offered: dict[tuple[int, int], Any] = {}  # held by the sender until asked for (rendezvous protocol)
+        self.offered: dict[tuple[int, int], Any] = {}  # (encoded at, message), held until asked for (rendezvous)
         self.gathered_s = 0.0  # until when its GPUs are busy passing shares of messages to each other
         # Asynchronous messages
         self.letters: Mail = Mail(self, cluster.farewells)
@@ -165,7 +171,8 @@ class VirtualWorker(Member):
         """Start computing on the next mini-batch. Return the computation and its duration in virtual seconds."""
         slot, draw = self.next_batch()
         work = self.cluster.source.begin(x, self.processes, slot, draw)
-        return work, self.cluster.seconds_of(self.rank, draw if self.batch_queue is None else self.gradients)
+        seconds = self.cluster.seconds_of(self.rank, draw if self.batch_queue is None else self.gradients)
+        return work, seconds + self.codec.left_s if self.codec else seconds
 
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:
         if self.optimizer is None:
@@ -183,6 +190,39 @@ class VirtualWorker(Member):
         collective.join(handle, overlaps)
         return collective
 
+    # -- the time to compress --------------------------------------------------------------------------------------
+
+    def compress(self, compression: Compression | None, algorithm: object) -> None:
+        super().compress(compression, algorithm)
+        speeds = speeds_of(self.cluster.cost, compression)
+        self.codec = CodecClock(self, self.cluster, speeds, self.x0, self.cluster.pipelines) if speeds else None
+
+    async def _compressed_mean(self, kind: str, x: Any, group: Group, *args: Any, **kwargs: Any) -> Vector:
+        start = partial(super()._compressed_mean, kind, x, group, *args, **kwargs)
+        return await (self.codec.mean(start, kind, x, group) if self.codec else start())
+
+    def _overlapped_mean(self, since: Vector | float, x: Vector, group: Group) -> Handle[Vector]:
+        if (codec := self.codec) is None:
+            return super()._overlapped_mean(since, x, group)
+
+        def decoded(mean: Vector) -> Vector:
+            codec.decode(mean, messages=len(group.ranks))
+            return mean
+
+        if isinstance(x, Tensor):  # a timing-only run is charged in `compressed`
+            codec.encode(x)
+        return then(super()._overlapped_mean(since, x, group), decoded)
+
+    def compressed(self, x: Vector) -> Payload:
+        if self.codec:
+            self.codec.encode(x)
+        return super().compressed(x)
+
+    def expanded(self, payload: Payload, like: Vector) -> Vector:
+        if self.codec:
+            self.codec.decode(like)
+        return super().expanded(payload, like)
+
     # -- neighbour exchanges ---------------------------------------------------------------------------------------
 
     def exchange(
@@ -193,16 +233,19 @@ class VirtualWorker(Member):
         layout = like if like is not None else next(iter(outgoing.values()))
         iterates, vector_bytes, scalar_bytes = cluster.measure(layout)
         nbytes = vector_bytes + scalar_bytes  # per GPU
+        sent_s = self.codec.busy_until_s if self.codec else 0.0
         for target, payload in outgoing.items():
             self.breakdown.bytes_sent += nbytes
             receiver = cluster.members[target]
             content = self.rank, number, snapshot(payload) if cluster.has_numbers else payload, iterates
             message = self.rank, target, number, nbytes * cluster.gpus_per_worker, receiver._take_message, content
             if cluster.network.protocol == "rendezvous" and number > receiver.exchanges:
-                receiver.offered[self.rank, number] = message
+                receiver.offered[self.rank, number] = sent_s, message
+            elif sent_s > self.engine.now:
+                self.engine.at(sent_s, self._transmit, message)
             else:
                 cluster.transmit(*message)
-        exchange = Exchange(self, cluster, incoming, vector_bytes)
+        exchange = Exchange(self, cluster, incoming, vector_bytes, sent_s)
         for source in incoming:
             if early := self.mailbox.pop((source, number), None):
                 exchange.take(source, *early)
@@ -212,8 +255,11 @@ class VirtualWorker(Member):
                 self.expected[source, number] = exchange
             if self.offered and (offer := self.offered.pop((source, number), None)):
                 asked_s = self.engine.now + cluster.network.latency_s(self.rank, source)
-                self.engine.at(asked_s, lambda message: cluster.transmit(*message), offer)
+                self.engine.at(max(asked_s, offer[0]), self._transmit, offer[1])
         return exchange
+
+    def _transmit(self, message: tuple[Any, ...]) -> None:
+        self.cluster.transmit(*message)
 
     def _take_message(self, content: tuple[int, int, Payload, float], lost: bool, ready_s: float) -> None:
         source, number, payload, iterates = content
