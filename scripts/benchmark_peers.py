@@ -6,6 +6,7 @@ Two workers train with fused AdamW on the loopback interface.
 torchft's rows need `pip install torchft 'opentelemetry-sdk==1.39.*'`; torchft 0.2.0 does not import with 1.46.
 
 Memory is resident memory in multiples of the float32 model, or of one shard with --fsdp. Training alone takes 4.
+The transformer needs more, because the backward pass holds several gradients of its tied embedding at once.
 
 held        after a backward pass, between two outer steps
 peak        the largest of the following phases. The peers only go through the first three
@@ -23,6 +24,9 @@ CPU s       what communication adds to a round, in all threads of a process: the
 
 Memory is measured with an allocator that returns freed tensors to the system at once. That is slow, so times come from
 new processes with the default allocator. They go through the rows forwards and then backwards.
+
+The large model is ten times the mlp. To save time, it has other defaults: distsgd's rows without elastic beside the
+strongest peers, --passes 0 and --no-checkpoints. A row that does not fit into the free memory is stopped and noted.
 """
 
 import argparse
@@ -47,6 +51,7 @@ from peers.workloads import WORKLOADS
 
 RESULTS = Path(__file__).parents[1] / "results"
 MEMORY_COLUMNS = [HELD, "peak", *PHASES, AVERAGED]
+OF_LARGE = "no communication|bucket views|written DiLoCo|torchft|distsgd(?!.*elastic)"
 
 
 class Table:
@@ -86,16 +91,25 @@ class Table:
         return "\n".join([*header, *map(self.line, names), "", *notes]).rstrip()
 
 
+def pattern(text: str) -> re.Pattern[str]:
+    try:
+        return re.compile(text)
+    except re.error as error:
+        raise argparse.ArgumentTypeError(f"{text!r} is no regular expression: {error}") from None
+
+
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("rows", nargs="?", default="", type=re.compile, help="a regular expression for the rows' names")
+    parser.add_argument("rows", nargs="?", type=pattern, help="a regular expression for the rows' names")
     parser.add_argument("--model", choices=WORKLOADS, default="mlp")
     parser.add_argument("--fsdp", action="store_true", help="give each worker 2 FSDP2 processes")
-    parser.add_argument("--passes", type=int, default=2, help="how often each row is timed; 0 measures only memory")
+    parser.add_argument("--passes", type=int, help="how often each row is timed; 0 measures only memory. Default: 2")
     parser.add_argument("--rounds", type=int, default=5, help="timed rounds in each pass")
     parser.add_argument("--no-memory", action="store_true", help="measure only times")
-    parser.add_argument("--no-checkpoints", action="store_true", help="leave out save and resume, which need the disk")
+    parser.add_argument("--checkpoints", action=argparse.BooleanOptionalAction, help="measure save and resume")
     parser.add_argument("--write", action="store_true", help="keep the table in results/")
+    is_large = parser.parse_args().model == "large"
+    parser.set_defaults(rows=OF_LARGE if is_large else "", passes=0 if is_large else 2, checkpoints=not is_large)
     arguments = parser.parse_args()
     if arguments.rounds < 1:
         parser.error(f"--rounds {arguments.rounds}: must be 1 or more")
@@ -105,7 +119,7 @@ def parse() -> argparse.Namespace:
     chosen = [row for row in rows if arguments.rows.search(row.name)]
     if not chosen:
         parser.error(f"no row matches {arguments.rows.pattern!r}; the rows are: {', '.join(row.name for row in rows)}")
-    arguments.rows = chosen
+    arguments.is_partial, arguments.rows = arguments.rows.pattern != parser.get_default("rows"), chosen
     return arguments
 
 
@@ -123,7 +137,7 @@ def main() -> None:
     for name, case in cases.items():
         if name not in table.notes and not arguments.no_memory:
             with table.measuring(name):
-                table.memory[name] = memory(case, checkpoints=not arguments.no_checkpoints)
+                table.memory[name] = memory(case, arguments.checkpoints)
     for done in range(arguments.passes):
         for name, case in reversed(cases.items()) if done % 2 else cases.items():
             if name not in table.notes and not case.row.is_elastic:
@@ -134,7 +148,8 @@ def main() -> None:
     title = f"{arguments.model}, {parameters / 1e6:.1f} M parameters. Memory is in multiples of {unit}.\n{described}."
     print(text := f"{title}\n\n{table.text([*cases])}")
     if arguments.write:
-        (RESULTS / f"peers_{arguments.model}{'_fsdp' * arguments.fsdp}.md").write_text(text + "\n")
+        name = f"peers_{arguments.model}{'_fsdp' * arguments.fsdp}{'_some_rows' * arguments.is_partial}.md"
+        (RESULTS / name).write_text(text + "\n")
     sys.exit(table.has_failed)
 
 

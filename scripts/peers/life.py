@@ -36,6 +36,7 @@ def memory(case: Case, checkpoints: bool) -> Bytes:
 
 
 def _first_life(case: Case, rank: int, folder: Path, checkpoints: bool) -> Bytes:
+    _save_quickly()
     meter = Meter()
     training = Training(case, rank, folder / "first")
     training.step()  # fills the optimizer's state
@@ -44,7 +45,8 @@ def _first_life(case: Case, rank: int, folder: Path, checkpoints: bool) -> Bytes
         for _ in training.steps(0, 1):
             training.step()
     with meter.phase("steps"):
-        for _ in training.steps(1, end := case.warm_steps + min(case.row.period, 2)):
+        end = 4 if case.row.period <= 2 else case.row.period + 3  # two outer steps, or a first fragment's second mean
+        for _ in training.steps(1, end):
             training.backward()
             meter.note(HELD)
             training.update()
@@ -108,6 +110,12 @@ def _resumed(case: Case, rank: int, folder: Path) -> Bytes:
         for _ in optimizer.steps(int(optimizer.stats()["steps"]) + 2):
             training.step()
     return meter.bytes
+
+
+def _save_quickly() -> None:
+    """Leave out the checksums and the wait for the disk. Neither takes any memory."""
+    torch.serialization.set_crc32_options(False)
+    vars(os)["fsync"] = lambda _: None
 
 
 def _train_to_the_end(training: Training, folder: Path) -> None:
