@@ -37,8 +37,8 @@ class _Hooks:
     """
 
     def __init__(self, reducer: DistributedDataParallel, parameters: list[nn.Parameter]) -> None:
-        self.reducer = weakref.ref(reducer)
-        self.edges = [(parameter, get_gradient_edge(parameter)) for parameter in parameters]
+        self.edges = edges = [(parameter, get_gradient_edge(parameter)) for parameter in parameters]
+        self.reducer = weakref.ref(reducer, lambda _: edges.clear())  # the garbage collector cannot see through nodes
         self.may_be_lost = False  # a forward pass has moved a parameter
 
     def call_lost(self) -> None:

@@ -52,7 +52,7 @@ def average(stepper: Stepper) -> Weights:
     return mean._replace(x=_average(stepper, mean.x.clone())) if differs else mean
 
 
-def put_average(stepper: Stepper, hidden: list[Weights] | None = None) -> None:
+def put_average(stepper: Stepper, hidden: list[Weights] | None = None) -> Weights:
     """Do the same in the model itself. Append this worker's weights to `hidden`, unless the training is over."""
     flat, reuses = stepper.flat, stepper.method.reuses_memory
     mean, differs = _compared(stepper)
@@ -63,6 +63,7 @@ def put_average(stepper: Stepper, hidden: list[Weights] | None = None) -> None:
     mean.put_into(flat, with_loan=True)
     if differs:
         flat.write(_average(stepper, flat.home), with_loan=True)
+    return mean._replace(x=flat.home)
 
 
 def put_back(stepper: Stepper, own: Weights) -> None:

@@ -1,6 +1,7 @@
 """Training on real processes that may fail and return (`failures.collective=continue`)."""
 
 import contextlib
+import gc
 import os
 from collections.abc import Iterator
 from datetime import timedelta
@@ -41,15 +42,19 @@ def train_elastically(config: Config, folder: Path, device: torch.device, rank: 
     def is_over() -> bool:
         return SIGNALS.number is not None or run.summary_file.exists()
 
+    def live_once(settings: PeerSettings) -> None:
+        incarnation = Incarnation(config, run, device, rank)  # built first, so that the others never wait for it
+        with contextlib.closing(incarnation), contextlib.suppress(ExcludedError):
+            if joined := join(settings, lambda: (checkpoints.newest(folder) or {}).get("step"), is_over):
+                with contextlib.closing(joined[0]):
+                    incarnation.live(*joined)
+
     with _local_group(config, rank) as local:
         times = config.detection_s, config.launcher.timeout_s
         settings = PeerSettings(Rendezvous(folder), rank // local.size, config.workers, host, *times, local)
         while not local.of_first(is_over()):
-            incarnation = Incarnation(config, run, device, rank)  # built first, so that the others never wait for it
-            with contextlib.closing(incarnation), contextlib.suppress(ExcludedError):
-                if joined := join(settings, lambda: (checkpoints.newest(folder) or {}).get("step"), is_over):
-                    with contextlib.closing(joined[0]):
-                        incarnation.live(*joined)
+            live_once(settings)
+            gc.collect()  # an excluded worker frees its model before it builds the next
         if (number := local.of_first(SIGNALS.number)) is not None:
             raise HaltedError(0, number)
 
@@ -206,8 +211,10 @@ class Incarnation:
 
     def _adopt(self, saved: State) -> None:
         """Continue from another worker's state, at its place in the schedule."""
-        worker, self.parts.x = self.worker, saved["x"].to(self.parts.problem.device, copy=True)
-        worker.state = snapshot.restore(self.transport, self.parts.algorithm, saved, self.parts.x)
+        worker, parts = self.worker, self.parts
+        worker.state = snapshot.restore(self.transport, parts.algorithm, saved, saved["x"])
+        iterate = parts.algorithm.iterate(worker.state) if parts.is_predictable else None  # type: ignore[attr-defined]
+        parts.resume_at(saved["x"].to(parts.problem.device, copy=True) if iterate is None else iterate)
         worker.saved, self.saved_at = {"state": encode(worker.state)}, worker.step
         worker.set_buffers(saved["buffers"])
         if saved["optimizer"] is None:

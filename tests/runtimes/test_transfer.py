@@ -51,10 +51,11 @@ def test_all_that_a_checkpoint_holds_keeps_its_type():
 
 
 def test_a_tensor_that_occurs_twice_is_sent_once():
-    pieces = [*packed({"a": X, "b": [X.detach()]})]
+    pieces = [*packed({"a": X, "b": [X], "alias": X.detach()})]
     state = unpacked(iter(pieces))
     assert len(pieces) == X.nbytes // PIECE + 1
-    assert state["a"] is state["b"][0]
+    assert state["b"][0] is state["a"] is not state["alias"]
+    assert state["a"].is_set_to(state["alias"])
 
 
 def test_copy_on_write_vectors_are_read_without_a_copy_and_arrive_apart():

@@ -31,7 +31,7 @@ def packed(state: State) -> Pieces:
 
 
 def unpacked(pieces: Pieces) -> State:
-    """Undo `packed`. The tensors are on the CPU, and each has its own memory."""
+    """Undo `packed`. The tensors are on the CPU."""
     reader = _Reader(pieces)
     tree, forms = json.loads(reader.text(int.from_bytes(reader.text(8), "big")))
     tensors = [
@@ -54,7 +54,8 @@ def _described(value: Any, found: dict[object, tuple[int, Tensor]]) -> Any:
         return [kind.__name__, *(_described(pair, found) for pair in value.items())]
     if kind in (Tensor, nn.Parameter) and _is_ordinary(value):
         memory = id(value.untyped_storage()), value.storage_offset(), value.shape, value.stride(), value.dtype
-        return [kind.__name__, found.setdefault(memory, (len(found), value))[0], value.requires_grad]
+        index, first = found.setdefault(memory, (len(found), value))
+        return [kind.__name__, index, value is first, value.requires_grad]
     torch.save(value, file := io.BytesIO())  # such as a sparse tensor, or a class from `add_safe_globals`
     return ["saved", _described(torch.frombuffer(file.getbuffer(), dtype=torch.uint8), found)]
 
@@ -69,10 +70,11 @@ def _built(tree: Any, tensors: list[Tensor]) -> Any:
         return MAPPINGS[kind](dict(items))
     if kind == "saved":
         return torch.load(io.BytesIO(items[0].numpy()), map_location="cpu", weights_only=True)
-    x, requires_grad = tensors[items[0]], items[1]
-    return (
-        nn.Parameter(x, requires_grad) if kind == "Parameter" else x.detach().requires_grad_() if requires_grad else x
-    )
+    index, is_first, requires_grad = items
+    if kind == "Parameter":
+        return nn.Parameter(tensors[index], requires_grad)
+    # Two tensors on the same memory stay two, because that is how a worker knows not to overwrite it.
+    return tensors[index] if is_first and not requires_grad else tensors[index].detach().requires_grad_(requires_grad)
 
 
 def _is_ordinary(x: Tensor) -> bool:

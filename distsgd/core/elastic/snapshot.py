@@ -7,7 +7,6 @@ from dataclasses import asdict
 from typing import Any
 
 from torch import Tensor
-from torch.utils._pytree import tree_map_only
 
 from distsgd.core.elastic.packing import State
 from distsgd.core.elastic.sums import Sum, name_of
@@ -35,15 +34,15 @@ def capture(transport: ElasticTransport, algorithm: Any, state: Any, step: int, 
 def restore(transport: ElasticTransport, algorithm: Any, saved: State, x: Tensor) -> Any:
     """Set the worker's counters, and return the method's state. x is the other worker's model.
 
-    The state's tensors are taken out of `saved`, and only copied if they are on another device.
+    The state's tensors are taken out of `saved`, and only copied if they belong on another device.
     """
     worker = transport.worker
-    state = decode(tree_map_only(Tensor, lambda each: each.to(worker.problem.device), saved.pop("state")))
+    state = decode(saved.pop("state"))
     if state is not None and gossips(algorithm):
-        algorithm.replace(state, as_it_is(x.to(worker.problem.device)))
+        algorithm.replace(state, as_it_is(x))
     worker.step, worker.exchanges = saved["counters"]
     worker.missed, transport.membership.exchanges = Missed(**saved["missed"]), worker.exchanges
     transport.gradient_order = saved.get("gradient_order")  # checkpoints of commit e11851f4 have none
     if saved["last_sum"]:
         transport.sums.remember(name_of(worker.everyone.ranks), Sum(*saved["last_sum"]))
-    return state
+    return worker.placed(state)

@@ -38,7 +38,8 @@ def pack(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statefu
     """Return this worker's state without copying it. It includes the optimizers, which AllReduce needs equal."""
     boundary, (x, statistics, _) = stepper.boundary("steps()"), own_weights(stepper)
     state = snapshot.capture(transport, stepper.method.algorithm, boundary.state, boundary.steps, stepper.exchanges)
-    x = next((each for each in instances_in(boundary.state, Tensor) if _same_bits(each, x)), x)  # send it only once
+    vectors = reversed(instances_in(boundary.state, Tensor))  # the iterate comes after the anchor, which may equal it
+    x = next((each for each in vectors if _same_bits(each, x)), x)  # send it only once
     states = [each.state_dict() for each in (*stepper.inner.optimizers, *shared)]
     return state | {
         "weights": (x, statistics),
@@ -49,12 +50,17 @@ def pack(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statefu
 
 
 def make_room(stepper: Stepper, shared: Sequence[Stateful]) -> None:
-    """Drop the gradients, and whatever `adopt` replaces instead of overwriting it."""
-    stepper.reduction.reset()
-    stepper.flat.swap_gradients([None] * len(stepper.flat.parameters))
+    """Drop the gradients, the method's state and whatever else `adopt` replaces instead of overwriting it."""
+    stepper.release()
+    drop_gradients(stepper)
     for each in (*stepper.inner.optimizers, *shared):
         if isinstance(each, Optimizer) and type(each).load_state_dict is Optimizer.load_state_dict:
             each.state.clear()  # another loader might copy into the old state
+
+
+def drop_gradients(stepper: Stepper) -> None:
+    stepper.reduction.reset()  # its buckets hold them
+    stepper.flat.swap_gradients([None] * len(stepper.flat.parameters))
 
 
 def adopt(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Stateful], saved: State) -> None:

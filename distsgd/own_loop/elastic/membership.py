@@ -29,7 +29,7 @@ from distsgd.core.files import replacing
 from distsgd.core.missed import Missed
 from distsgd.core.survival import gossips
 from distsgd.errors import ConfigError
-from distsgd.own_loop.averaging import Weights, average
+from distsgd.own_loop.averaging import Weights, put_average
 from distsgd.own_loop.checks import check_same
 from distsgd.own_loop.elastic import handover
 from distsgd.own_loop.elastic.place import Place
@@ -99,13 +99,18 @@ class ElasticLoop:
 
     def finish(self) -> None:
         """Complete the last block among those who are present. All take the model that the first of them writes."""
-        stepper, worker, file = self.stepper, self.worker, self.training / FINAL
+        if self._write_final(file := self.training / FINAL):
+            self._end_with(file)
+
+    def _write_final(self, file: Path) -> bool:
+        """Return once some worker has written the final model, or False if this one has only come to take it."""
+        stepper, worker = self.stepper, self.worker
         loaded = Weights.of(stepper.flat) if stepper.was_loaded else None  # such as those of the best checkpoint
         if (transport := self.transport or self._enter()) is None:
-            return
-        worker.peers = PresentPeers(transport)
+            return False
+        worker.peers, self._received = PresentPeers(transport), None
         stepper.finish()
-        mean = average(stepper)
+        mean = put_average(stepper)
         x, statistics, others = loaded or mean
         weights = (x, statistics, others) if others else (x, statistics)
         final = {"weights": weights, "steps": worker.step, "missed": asdict(worker.missed), "settings": self.settings}
@@ -115,7 +120,7 @@ class ElasticLoop:
                     with replacing(self._own(file)) as draft:
                         torch.save(final, draft)
                 self.local.all(True)
-        self._end_with(file)
+        return True
 
     def _own(self, final: Path) -> Path:
         """Return the file with this process's part of a final model."""
@@ -203,11 +208,13 @@ class ElasticLoop:
 
     def _end_with(self, file: Path) -> None:
         stepper, worker = self.stepper, self.worker
-        final = torch.load(self._own(file), map_location=stepper.flat.device, weights_only=True)
-        self._check(final["settings"])
         self._leave()
-        Weights(*final["weights"]).put_into(stepper.flat)
+        handover.drop_gradients(stepper)  # the final model needs their room
+        final = torch.load(self._own(file), map_location="cpu", weights_only=True)
+        self._check(final["settings"])
+        Weights(*final["weights"]).put_into(stepper.flat, with_loan=stepper.method.reuses_memory)
         if not worker.is_over or worker.step != final["steps"]:  # the method's memory is out of date
+            stepper.release()
             stepper.prepare(Boundary(steps=final["steps"]))
         worker.is_over, worker.missed, stepper.iterate = True, Missed(**final["missed"]), None
 
