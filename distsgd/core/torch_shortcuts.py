@@ -143,11 +143,11 @@ def running_node() -> Any:
     return torch._C._current_autograd_node()
 
 
-def shares_memory(tensor: Tensor) -> bool:
-    """Return whether another tensor uses the same storage. The fallback only sees that the storage is larger."""
+def shares_memory(tensor: Tensor, known: int = 1) -> bool:
+    """Return whether more than the `known` tensors use its storage. The fallback only sees that it is larger."""
     storage = tensor.untyped_storage()
     if hasattr(torch._C, "_storage_Use_Count"):
-        return torch._C._storage_Use_Count(storage._cdata) > 2  # `tensor` and `storage` count too
+        return torch._C._storage_Use_Count(storage._cdata) > known + 1  # `storage` counts too
     return storage.nbytes() > tensor.nbytes
 
 

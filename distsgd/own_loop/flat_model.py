@@ -3,8 +3,8 @@
 The parameters live in one buffer, `home`, whose address stays the same. After an optimizer step the method gets that
 buffer on loan. If the method still holds the loan when the buffer must change, it silently gets a copy instead.
 
-Some parameters cannot live there: shards, other dtypes, and those that share memory with another tensor. They are
-copied to and from their slots.
+Some parameters cannot live there: padded shards, other dtypes, and those that share memory with another tensor. They
+are copied to and from their slots.
 """
 
 import sys
@@ -24,6 +24,7 @@ from distsgd.algorithms.worker import Vector
 from distsgd.core.layers import Layer
 from distsgd.core.torch_shortcuts import shares_memory, version
 from distsgd.errors import LoopError
+from distsgd.own_loop import shards
 
 NEW_OPTIMIZER = "call finish(), and create a new DistributedOptimizer"
 ALIGNMENT = 16  # GPU kernels expect each tensor at a multiple of so many bytes
@@ -74,7 +75,10 @@ class FlatModel:
 
     def __init__(self, model: nn.Module, named: dict[str, Tensor], private: Collection[str] = ()) -> None:
         self.model, self.parameters, self.private = model, [*named.values()], private
-        self._may_move = [type(each) is nn.Parameter and not shares_memory(each) for each in self.parameters]
+        self._shards = shards.movable_shards(model)
+        self._may_move = [
+            each in self._shards or (type(each) is nn.Parameter and not shares_memory(each)) for each in self.parameters
+        ]
         self.writes = 0  # how often the weights were changed from outside the optimizer
         pieces = [*map(local, self.parameters)]
         self.layers = [Layer(name, piece.shape, embeds=False) for name, piece in zip(named, pieces, strict=True)]
@@ -95,13 +99,19 @@ class FlatModel:
             slot.copy_(local(parameter))
             is_aligned = slot.is_cpu or slot.data_ptr() % ALIGNMENT == 0
             if fits := is_aligned and may_move and parameter.dtype == self.dtype:
-                parameter.data = _alias(slot).as_strided_(slot.shape, slot.stride())  # torch 2.8 changes some strides
+                self._move(parameter, _alias(slot).as_strided_(slot.shape, slot.stride()))  # torch 2.8 changes strides
             self._addresses.append(slot.data_ptr() if fits else None)
+
+    def _move(self, parameter: Tensor, memory: Tensor) -> None:
+        if parameter in self._shards:
+            shards.move(self._shards[parameter], memory)
+        else:
+            parameter.data = memory
 
     def _elsewhere(self) -> Iterator[tuple[Tensor, Tensor]]:
         """Yield the parameters that do not live in their slots, also because the script has replaced their `.data`."""
         for index, (parameter, address) in enumerate(zip(self.parameters, self._addresses, strict=True)):
-            if address is None or parameter.data_ptr() != address:
+            if address is None or getattr(parameter, "_local_tensor", parameter).data_ptr() != address:
                 piece, layer = local(parameter), self.layers[index]
                 if piece.shape != layer.shape:
                     raise LoopError(
@@ -202,7 +212,7 @@ class FlatModel:
         """Return g as one gradient per parameter. Without `copy`, these are views where possible."""
         pieces = self.cut(g)
         for index, parameter in enumerate(self.parameters):
-            if copy or self._addresses[index] is None or parameter.dtype != g.dtype:
+            if copy or self._addresses[index] is None or is_sharded(parameter) or parameter.dtype != g.dtype:
                 gradient = torch.empty_like(parameter)
                 local(gradient).copy_(pieces[index])
                 pieces[index] = gradient

@@ -138,7 +138,7 @@ def test_allreduce_handles_unused_parameters_and_gradients_that_are_set_by_hand(
 @on_ranks(2)
 def test_allreduce_sends_before_the_backward_pass_ends():
     model, optimizer = wrapped("allreduce", network(nn.Linear(9, 40_000), nn.Linear(40_000, 9)))
-    train(model, optimizer, 1)
+    train(model, optimizer, 2)  # the second backward pass rearranges the buckets
     group, started = optimizer._stepper.worker.mesh.neighbours, []
     before = group._get_sequence_number_for_group()
     model[0].weight.register_hook(lambda _: started.append(group._get_sequence_number_for_group() - before))

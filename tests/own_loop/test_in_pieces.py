@@ -1,0 +1,193 @@
+"""Working in place and in pieces gives the bits of whole, new vectors."""
+
+import contextlib
+import copy
+from unittest import mock
+
+import pytest
+import torch
+import torch.distributed as dist
+from loops import loss_of, of_all, on_ranks, stored, train, vector, wrapped
+from refusals import refused
+from small_pieces import small_pieces
+from torch import nn
+from torch.distributed.fsdp import fully_shard
+
+from distsgd.algorithms.diloco import DiLoCo
+from distsgd.algorithms.streaming_diloco import StreamingDiLoCo
+from distsgd.core.handles import Ready
+from distsgd.core.real import means
+from distsgd.errors import LoopError
+
+CASES = [
+    ("allreduce", {"compression": "int8"}),
+    ("allreduce", {"compression": "power_sgd"}),
+    ("allreduce", {"compression": "random_k"}),
+    ("local_sgd", {"period": 2}),
+    ("local_sgd", {"period": 2, "compression": "sign"}),
+    ("diloco", {"period": 2}),
+    ("diloco", {"period": 2, "compression": {"name": "int4", "feedback": True}}),
+    ("diloco", {"period": 2, "compression": "top_k", "outer_beta2": 0.9}),
+    ("diloco", {"period": 2, "dropped": 0.4}),
+    ("streaming_diloco", {"period": 4, "keep": 0.3}),
+    ("streaming_diloco", {"period": 4, "compression": "int8"}),
+    ("streaming_diloco", {"period": 4, "overlap": 0, "compression": "bfloat16"}),
+    ("eager_diloco", {"period": 2}),
+    ("slowmo", {"period": 2}),
+    ("hier_avg", {"K1": 1, "K2": 3, "S": 1}),
+    ("sgp", {"overlap": 1, "merge": "exact"}),
+]
+
+
+def wide():
+    torch.manual_seed(0)
+    return nn.Sequential(nn.Linear(6, 251), nn.Tanh(), nn.Linear(251, 149), nn.Tanh(), nn.Linear(149, 1))
+
+
+@contextlib.contextmanager
+def new_vectors():
+    """Treat every method like a user's own."""
+    with (
+        mock.patch("distsgd.core.real.worker.reuses_memory", return_value=False),
+        mock.patch("distsgd.own_loop.method.reuses_memory", return_value=False),
+    ):
+        yield
+
+
+def life(method, settings):
+    """Return the weights of an evaluation and of the end. In between, the training resumes from its state."""
+    model, optimizer = wrapped(method, wide(), **settings)
+    train(model, optimizer, 3)
+    with optimizer.averaged():
+        evaluated = vector(model)
+    train(model, optimizer, range(3, 5))
+    state = stored(optimizer.state_dict())
+    model, optimizer = wrapped(method, wide(), **settings)
+    optimizer.load_state_dict(state)
+    train(model, optimizer, range(5, 7))
+    optimizer.finish()
+    return torch.stack([evaluated, vector(model)])
+
+
+@on_ranks(3)
+def test_every_method_gets_the_bits_of_whole_vectors():
+    for method, settings in CASES:
+        with new_vectors():
+            expected = life(method, settings)
+        with small_pieces():
+            assert torch.equal(life(method, settings), expected), (method, settings)
+
+
+@pytest.mark.parametrize("method", ["diloco", "streaming_diloco"])
+@on_ranks(6)
+def test_so_do_workers_of_several_processes(method):
+    settings = {"period": 2, "worker": dist.new_subgroups(2)[0]}
+    with new_vectors():
+        expected = life(method, settings)
+    with small_pieces():
+        assert torch.equal(life(method, settings), expected)
+
+
+@on_ranks(3)
+def test_pieces_of_several_segments_get_the_bits_of_gloos_ring():
+    def start(piece):
+        dist.all_reduce(piece)
+        return Ready(piece)
+
+    for length, piece in [(2_000_003, 1 << 20), (5_000_001, 2_400_007), (1000, 7)]:
+        x = torch.randn(length, generator=torch.Generator().manual_seed(dist.get_rank()))
+        dist.all_reduce(expected := x.clone())
+        with mock.patch.object(means, "MEAN_PIECE", piece):
+            assert torch.equal(means.average_in_place(x, start, members=3, processes=1), expected)
+
+
+@pytest.mark.parametrize("settings", [{"method": "allreduce"}, {"method": "diloco", "period": 2}])
+@on_ranks(3)
+def test_elastic_pieces_get_the_same_bits(settings, tmp_path):
+    model, optimizer = wrapped(model=wide(), **settings)
+    expected = train(model, optimizer, 4)
+    with small_pieces():
+        model, optimizer = wrapped(model=wide(), elastic=tmp_path, **settings)
+        assert torch.equal(train(model, optimizer, optimizer.steps(4)), expected)
+        optimizer.finish()
+
+
+@on_ranks(2)
+def test_a_state_that_the_script_holds_keeps_its_anchor_momentum_and_feedback():
+    def held(state):
+        fields = state["distsgd"]["state"]["fields"]
+        return torch.cat([fields["x"], fields["m"], state["distsgd"]["left_out"]["changes"]["vectors"].flatten()])
+
+    model, optimizer = wrapped("diloco", period=2, compression="sign")
+    train(model, optimizer, 3)
+    state = optimizer.state_dict()
+    loaded, before = copy.deepcopy(state), held(state)
+    train(model, optimizer, 4)
+    optimizer.load_state_dict(loaded)
+    train(model, optimizer, 4)
+    assert torch.equal(held(state), before)
+    assert torch.equal(held(loaded), before)
+
+
+class ReadsTheOldVectors(DiLoCo):
+    steps_in_place = True
+
+    def outer(self, worker, s, mean):
+        start, own = s.x.clone(), vector(worker.problem.model)
+        result = super().outer(worker, s, mean)
+        assert torch.equal(s.x, start)
+        assert torch.equal(s.inner.x, own)
+        assert not torch.equal(own, mean)
+        return result
+
+
+class TakesAsReleased(StreamingDiLoCo):
+    async def take(self, s, fragment, keep):
+        await super().take(s, fragment, keep)
+
+
+@on_ranks(2)
+def test_a_subclass_keeps_its_vectors_and_gets_the_same_bits():
+    for own, built_in in [(ReadsTheOldVectors, DiLoCo), (TakesAsReleased, StreamingDiLoCo)]:
+        assert torch.equal(train(*wrapped(own(period=2)), 6), train(*wrapped(built_in(period=2)), 6))
+
+
+@on_ranks(2)
+def test_a_mean_that_fails_halfway_leaves_each_weight_as_it_was_or_averaged():
+    model, optimizer = wrapped("local_sgd", wide(), lambda model: torch.optim.SGD(model.parameters(), 0.0), period=2)
+    train(model, optimizer, 1)
+    for parameter in model.parameters():
+        parameter.data.fill_(1 + 2 * dist.get_rank())
+    finish, count = means.MeansInPieces._finish_oldest, iter(range(100))
+
+    def failing(self):
+        if next(count) == 3:
+            raise LoopError("lost contact")
+        finish(self)
+
+    loss_of(model, 1).backward()
+    with small_pieces(), mock.patch.object(means.MeansInPieces, "_finish_oldest", failing), pytest.raises(LoopError):
+        optimizer.step()
+    assert {*vector(model).tolist()} == {2, 1 + 2 * dist.get_rank()}
+
+
+@on_ranks(2)
+def test_unpadded_shards_live_in_the_flat_vector_unless_a_state_dict_refers_to_them():
+    for holds_state in (False, True):
+        model = fully_shard(nn.Sequential(nn.Linear(6, 8), nn.Tanh(), nn.Linear(8, 1)))
+        earlier = model.state_dict() if holds_state else None
+        model, optimizer = wrapped("diloco", model, period=2, worker=dist.group.WORLD)
+        assert optimizer._stepper.flat._addresses.count(None) == (4 if holds_state else 2 * dist.get_rank())
+        losses = [loss_of(model, 0).item()]
+        train(model, optimizer, [0] * 4)
+        assert loss_of(model, 0).item() < losses[0], "FSDP2 gathers the shards that the optimizer changes"
+        optimizer.finish()
+        assert torch.equal(*of_all(vector(model)))
+        assert earlier is None or torch.equal(earlier["0.weight"].to_local(), model[0].weight.to_local())
+
+
+def test_offload_is_refused_for_a_method_that_computes_with_its_state():
+    with refused("offload", True):
+        wrapped("noloco", offload=True)
+    with refused("offload", "cpu"):
+        wrapped("diloco", offload="cpu")
