@@ -63,8 +63,8 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--turns", type=int, default=5)
     parser.add_argument("--write", action="store_true")
     arguments = parser.parse_args()
-    if arguments.checkout and not (arguments.checkout / "distsgd" / "core").is_dir():
-        parser.error(f"{arguments.checkout} is not a recent checkout of distsgd; make one with `git worktree add`")
+    if arguments.checkout and not (arguments.checkout / "distsgd" / "__init__.py").is_file():
+        parser.error(f"{arguments.checkout} is not a checkout of distsgd; make one with `git worktree add`")
     if arguments.turns < 1:
         parser.error(f"--turns {arguments.turns}: must be 1 or more")
     if arguments.write and {*arguments.codec} != {*CODECS}:

@@ -9,15 +9,22 @@ import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from types import SimpleNamespace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import torch
+import yaml
 
 from distsgd.algorithms.worker import Group, Payload, Vector
-from distsgd.core.conf.build import build
-from distsgd.core.conf.options import read_option
-from distsgd.core.handles import Ready
-from distsgd.core.member import Member
+from distsgd.runner.config import conf_dir
+
+if TYPE_CHECKING:
+    from distsgd.core.conf.build import build
+    from distsgd.core.handles import Ready
+    from distsgd.core.member import Member
+else:  # their released names, which every checkout has
+    from distsgd.runner.build import build
+    from distsgd.runner.runtimes.base import Member
+    from distsgd.runner.runtimes.handles import Ready
 
 ROWS, COLUMNS, LAYERS = 2000, 2500, 5  # 100 MB
 SIZE = ROWS * COLUMNS
@@ -32,9 +39,14 @@ class Echo(Member):
     def __init__(self, workers: int, codec: str) -> None:
         clock: Any = None
         super().__init__(0, Group(tuple(range(workers))), 1, 0, 1, 1, 0, None, None, None, clock)
-        self.compression = build(read_option("compression", codec, ())[0], "compression")
+        self.compression = build(yaml.safe_load((conf_dir() / f"compression/{codec}.yaml").read_text()), "compression")
         if hasattr(self, "memory"):  # older checkouts always make new vectors
             self.memory.device, self.memory.reuses = torch.device("cpu"), True
+
+    def buffers(self) -> list[Any]:
+        return []
+
+    def set_buffers(self, buffers: list[Any]) -> None: ...
 
     def gradient_at(self, x: Vector, mean_over: Group | None) -> Ready[Vector]:
         return Ready(x)
