@@ -31,6 +31,8 @@ backend: auto              # auto | gloo | nccl; gloo with device=cuda stages me
 precision: auto            # auto: on GPUs bfloat16, and torch.compile for long runs; on CPUs float32 |
                            # bfloat16 | tf32 | float32 (for exact comparisons). See docs/guide.md
 threads_per_worker: 1      # CPU threads of each process; changes rounding
+offload: false             # keep the method's own state, such as DiLoCo's anchor and outer momentum, in pinned host memory
+                           # instead of on the GPU. The results are the same. No effect on CPUs and in simulations
 
 evaluation:
   every: 1                 # epochs between evaluations; may be a fraction such as 0.25. The end is always evaluated

@@ -2,13 +2,14 @@
 
 import inspect
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import cached_property
 from typing import Any
 
 import torch
 from torch import Tensor
 
+from distsgd.algorithms.compression.pieces import Sliced
 from distsgd.core.conf.build import build, locate
 from distsgd.core.torch_shortcuts import bare_step, fused_sgd_step, without_compiler
 from distsgd.core.torch_shortcuts import spare_the_compiler as spare_the_compiler
@@ -130,8 +131,8 @@ class LocalOptimizer:
         return x
 
     @torch.no_grad()
-    def descend_in_pieces(self, x: Tensor, gradient: Callable[[slice], Tensor]) -> None:
-        """Take a fused step in place, with the bits of `descend`. `gradient` returns a piece of the clipped g."""
+    def descend_in_pieces(self, x: Tensor, g: Sliced) -> None:
+        """Take a fused step in place, with the bits of `descend`. The gradient is clipped already."""
         [group], states = self.optimizer.param_groups, self.optimizer.state
         decay = group["weight_decay"]
         if isinstance(self.optimizer, AdamW):
@@ -142,7 +143,7 @@ class LocalOptimizer:
         for piece in pieces_of(len(x)):
             state = {name: value[piece] if value.dim() else value.clone() for name, value in before.items()}
             states[self.parameter] = state
-            self._update(x[piece], gradient(piece))
+            self._update(x[piece], g[piece])
             for name, value in state.items():
                 if not value.dim():  # the step counter
                     after[name] = value

@@ -13,6 +13,7 @@ from torch.autograd.graph import get_gradient_edge
 from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.nn.parallel import DistributedDataParallel
 
+from distsgd.algorithms.compression.scattered import Scattered
 from distsgd.models.layers import dropout_layers
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.layered import Layer
@@ -109,15 +110,16 @@ class Problem:
 
     @cached_property
     def x0(self) -> Tensor:
-        """The initial parameters. This code runs only if they are needed again after `initial` gave them away."""
+        """The initial parameters. This code runs only if they are needed again after they were dropped."""
         assert self._remake is not None
         parameters = (p.detach() for p in self._remake().parameters() if p.requires_grad)
         return self.flatten(parameters).to(self.device, self.dtype)
 
     def initial(self) -> Tensor:
         if self._gives_x0_away:
-            self._gives_x0_away = False
-            return cast("Tensor", vars(self).pop("x0"))
+            x, self._gives_x0_away = self.x0, False
+            self.drop_initial()
+            return x
         return self.x0.clone()
 
     def keep_no_copy(self, remake: Callable[[], nn.Module]) -> None:
@@ -125,11 +127,10 @@ class Problem:
         self._remake, self._gives_x0_away = remake, True
         self.look_at(self.x0)
 
-    def start_from(self, x: Tensor) -> None:
-        """Free x0 in a run that resumes at x, if nothing needs it. The next `initial()` then returns x."""
-        if self._gives_x0_away:
-            self.x0 = x
-            self.look_at(x)
+    def drop_initial(self) -> None:
+        """Free x0, if it can be built again."""
+        if self._remake is not None:
+            vars(self).pop("x0", None)
 
     def flatten(self, pieces: Iterable[Tensor]) -> Tensor:
         """Concatenate one tensor per parameter into a flat vector (d,)."""
@@ -140,8 +141,8 @@ class Problem:
             pieces = [piece.permute(0, 2, 3, 1) if piece.dim() == 4 else piece for piece in pieces]
         return [piece.reshape(-1) for piece in pieces]
 
-    def take_gradient(self) -> list[Tensor]:
-        """Remove the gradient that `backward` left in the parameters. Return its flat parts, which may be changed."""
+    def take_gradient(self) -> Scattered:
+        """Remove the gradient that `backward` left in the parameters, and return it without a copy."""
         gradients, addresses = [], set()
         for name, parameter in zip(self.names, self.parameters, strict=True):
             g, parameter.grad = parameter.grad, None
@@ -149,7 +150,7 @@ class Problem:
                 raise RunFailedError(f"the model's parameter {name} was not used in this step; use it in every step")
             gradients.append(g.clone() if g.data_ptr() in addresses else g)  # the terms of a sum may share one
             addresses.add(g.data_ptr())
-        return self._each_flat(gradients)
+        return Scattered(self._each_flat(gradients))
 
     def views(self, x: Tensor) -> list[Tensor]:
         """Return one view of a flat vector for each parameter. This is the inverse of `flatten`."""

@@ -67,6 +67,7 @@ class Schema:
     backend: str = "auto"
     precision: str = "auto"
     threads_per_worker: int = 1
+    offload: bool = False
     evaluation: EvaluationSchema = field(default_factory=EvaluationSchema)
     server: ServerSchema = field(default_factory=ServerSchema)
     results_dir: str = "results"
@@ -193,6 +194,7 @@ class Settings(_Attributes, dict[str, Any]):
     backend: str | None
     precision: str = "auto"
     threads_per_worker: int
+    offload: bool = False
     results_dir: str
     rerun: bool
     dry_run: bool

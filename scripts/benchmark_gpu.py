@@ -7,12 +7,14 @@
 2. Ten methods run with the default precision, on two processes that share one GPU.
 3. Images from a packed file reach the GPU, which scales and flips them as the loaders would.
 4. ResNet-50 and GPT-2 take turns with a hand-written loop that has the same model, batches and speed-ups.
+5. DiLoCo runs with and without `offload`, for its peak GPU memory and the time of an outer step.
 
 The first two run while the models compile. The exit status is 1 if a check fails or a target is missed.
 """
 
 import argparse
 import contextlib
+import gc
 import itertools
 import statistics
 import subprocess
@@ -50,6 +52,7 @@ from distsgd.runner.training.summary import gpu_of
 METHODS = "allreduce sgp dpsgd local_sgd diloco streaming_diloco slowmo noloco choco sparta"
 TOLERANCE = 0.02  # of the loss, between bfloat16 and a CPU's float32
 SLOWEST = 1.03  # our time, as a multiple of the hand-written loop's
+OFFLOADED = 4.3  # DiLoCo's peak GPU memory with `offload`, in multiples of the model
 ON_AN_A100 = {"images_per_s": 2400, "tokens_per_s": 150_000}
 Line = tuple[bool, str]  # whether a check passed, and what it found
 
@@ -184,6 +187,38 @@ class Pair:
         yield speed[key] >= target, f"{self.name}: {speed_written(speed, bool(gpu))}; {setting}; {goal}"
 
 
+def diloco(device: torch.device, offload: bool) -> tuple[Tensor, float, float]:
+    """Train with AdamW. Return the last x, the peak GPU memory in model sizes, and the seconds of an outer step."""
+    backend, period, is_real = getattr(torch, device.type), 4, device.type == "cuda"
+    hidden = ",".join(["2048"] * 32 if is_real else ["8"])  # 520 MB, and next to no activations
+    typed = f"algorithm=diloco algorithm.period={period} optimizer=adamw steps={5 * period} model.hidden=[{hidden}]"
+    typed += f" batch_size=2 nodes=1 launcher=local device={device.type} precision=float32 offload={offload}"
+    config = configure(*typed.split())
+    gc.collect()
+    if is_real:
+        backend.reset_peak_memory_stats()
+    before = backend.memory_allocated() if is_real else 0
+    parts = assemble(config, device)
+    times = [time.perf_counter()]
+    for x in parts.iterates():
+        backend.synchronize()
+        times.append(time.perf_counter())
+        parts.x = x
+    seconds = [end_s - start_s for start_s, end_s in itertools.pairwise(times)]
+    peak = (backend.max_memory_allocated() - before) / parts.problem.nbytes if is_real else 0.0
+    outer_s = statistics.median(seconds[period - 1 :: period]) - statistics.median(seconds)
+    return parts.x.cpu(), peak, outer_s
+
+
+def offloading(device: torch.device) -> Iterator[Line]:
+    (x, *plain), (y, *offloaded) = diloco(device, offload=False), diloco(device, offload=True)
+    for offload, (peak, outer_s) in {"false": plain, "true": offloaded}.items():
+        memory = f"the GPU holds at most {peak:.2f} times the model" if peak else "no GPU memory"
+        passed, target = (peak <= OFFLOADED, f" (target {OFFLOADED})") if offload == "true" else (True, "")
+        yield passed, f"offload={offload}: {memory}{target}; DiLoCo's outer step takes {1e3 * outer_s:.0f} ms"
+    yield torch.equal(x, y), f"offload: the parameters differ by at most {float((x - y).abs().max()):.1g} (target 0)"
+
+
 def checks(device: str, folder: Path) -> Iterator[Line]:
     is_real = device == "cuda"
     torch.set_num_threads(1)  # as in a run
@@ -207,6 +242,10 @@ def checks(device: str, folder: Path) -> Iterator[Line]:
         yield False, f"crops: {type(error).__name__}: {error}"
     for pair in pairs:
         yield from pair.measure(turns=7)
+    try:  # last, because precision=float32 sets torch's global switches
+        yield from offloading(torch.device("cuda", 0) if is_real else torch.device("cpu"))
+    except Exception as error:
+        yield False, f"offload: {type(error).__name__}: {error}"
     dist.destroy_process_group()
 
 

@@ -10,6 +10,7 @@ SMALL = {
     "core.elastic.packing": {"PIECE_BYTES": 1 << 15},
     "core.real.means": {"MEAN_PIECE": 1 << 12},
     "core.real.transport": {"MOST_UNSENT_BYTES": 1 << 14},
+    "runner.pieces": {"SMALLEST": 1 << 12},
 }
 
 
@@ -18,6 +19,6 @@ def small_pieces(shrink=1):
     """Use it in each process. `shrink` makes them smaller still."""
     with ExitStack() as stack:
         for name, sizes in SMALL.items():
-            smaller = {key: max(1, size // shrink) for key, size in sizes.items()}
+            smaller = {key: max(1, int(size / shrink)) for key, size in sizes.items()}
             stack.enter_context(mock.patch.multiple(importlib.import_module(f"distsgd.{name}"), **smaller))
         yield

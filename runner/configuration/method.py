@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from distsgd.core.conf.build import as_config_error
-from distsgd.core.conf.checks import momentum_problem, optimizer_steps
+from distsgd.core.conf.checks import check_offload, momentum_problem, optimizer_steps
 from distsgd.runner.configuration import failures
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm
@@ -22,6 +22,8 @@ def resolve_method(config: Config) -> None:
     algorithm, name = make_algorithm(config), chosen(config, "algorithm")
     is_compressed = make_compression(config, algorithm) is not None
     _check_optimizer(config, algorithm, name)
+    if config.offload:
+        check_offload(algorithm, name)
     failures.check(config, algorithm, is_compressed)
     config["asynchronous"] = not getattr(algorithm, "synchronous", True)
     _resolve_centre(config, algorithm, name)

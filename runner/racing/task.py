@@ -30,7 +30,7 @@ USUAL_OPTIMIZERS = ("sgd", "adamw_matrices", "inner_adamw")
 ONLY_SIMULATED = ("cluster", "cost", "failures")
 ONLY_REAL = (
     *("launcher", "backend", "gpus_per_node", "seed", "steps", "epochs", "tokens", "schedule", "evaluation"),
-    *("checkpoint_every", "recording", "tensorboard", "optimizer.lr", "optimizer.reference_lr"),
+    *("checkpoint_every", "offload", "recording", "tensorboard", "optimizer.lr", "optimizer.reference_lr"),
 )
 
 

@@ -6,8 +6,10 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
+import torch
 import torch.distributed as dist
 from torch import Tensor
+from torch.utils._pytree import tree_map_only
 
 from distsgd.core.suspension import SUSPENSIONS
 from distsgd.runner.emulation.timetable import announce
@@ -47,7 +49,16 @@ class Checkpointer:
             newest = checkpoints.newest(self.folder)
             store.set("checkpoint", str(newest["step"]) if newest else "")
         step = store.get("checkpoint").decode()
-        return checkpoints.load(self.folder, int(step), rank, self.parts.problem.device) if step else {}
+        if not step:
+            return {}
+        device = self.parts.problem.device
+        if not self.parts.worker.memory.offloads:
+            return checkpoints.load(self.folder, int(step), rank, device)
+        saved = checkpoints.load(self.folder, int(step), rank, torch.device("cpu"))
+        x, saved["x"] = saved["x"], saved["x"].to(device)  # the state must get the same copy, not another one
+        state = saved["worker"]["state"]
+        saved["worker"]["state"] = tree_map_only(Tensor, lambda each: saved["x"] if each is x else each, state)
+        return saved
 
     def start_clock(self) -> None:
         """Start the training clocks of all processes together, at the checkpoint's time."""

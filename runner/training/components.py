@@ -54,7 +54,7 @@ def _step_in_place(worker: ProcessWorker, algorithm: Algorithm, by_layer: bool) 
     if by_layer and not reads_gradients:
         worker.in_place = InPlaceSteps.of(optimizer, problem)
     optimizer.overwrites_x = is_large(problem.dimension)
-    worker.steps_in_pieces = optimizer.overwrites_x and optimizer.is_fused and not reads_gradients
+    worker.steps_in_pieces = optimizer.overwrites_x and optimizer.is_fused
 
 
 @dataclass
@@ -75,15 +75,16 @@ class Parts:
 
     @property
     def is_predictable(self) -> bool:
-        """Whether the method is known to keep all its vectors in its state, and to yield x after each change."""
+        """Whether the method is a built-in `Stepwise`, which yields x again if it changes x after its last step."""
         parts = methods_in(self.algorithm)
         return all(isinstance(each, Stepwise) and type(each).__module__.startswith("distsgd.") for each in parts)
 
     def resume_at(self, x: Vector) -> None:
-        """Make x the last iterate, and free the initial model if the method will not need it."""
+        """Make x the last iterate, and free the initial model."""
         self.x = x
-        if self.is_predictable:
-            self.problem.start_from(x)
+        self.problem.look_at(x)
+        if self.worker.reuses_memory:  # such a method does not ask for it when it resumes
+            self.problem.drop_initial()
 
     @property
     def iterations_per_epoch(self) -> int:
@@ -157,7 +158,7 @@ def assemble(
         modelled=modelled,
     )
     worker.compress(compression, algorithm)
-    worker.use_memory(algorithm)
+    worker.use_memory(algorithm, config.offload)
     if steps_in_place(algorithm):
         _step_in_place(worker, algorithm, by_layer="in_place" in speedups_on(config, device))
     attendance = Attendance(worker, absences) if absences else None

@@ -15,4 +15,5 @@ def test_the_report_has_a_line_for_each_check(tmp_path):
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     subjects = [line.removeprefix("ok").strip().partition(":")[0] for line in done.stdout.splitlines()[1:-1]]
-    assert subjects == ["experiments doctor", "allreduce", "sgp", *["crops"] * 2, *["ResNet-20"] * 2, *["tiny GPT"] * 2]
+    speeds, offloading = [*["ResNet-20"] * 2, *["tiny GPT"] * 2], ["offload=false", "offload=true", "offload"]
+    assert subjects == ["experiments doctor", "allreduce", "sgp", *["crops"] * 2, *speeds, *offloading]

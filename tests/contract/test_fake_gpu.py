@@ -5,21 +5,26 @@ Mixing devices raises an error there, and so does reading a value, which would m
 
 from collections import Counter
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 import torch
-from harness import configure
+from harness import configure, run_processes
 from methods import OPTIONS
+from offloading import OFFLOADING
 from torch._subclasses import FakeTensorMode
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
 from distsgd.algorithms.compression import sparsification
 from distsgd.algorithms.decoupled_momentum import cosines
+from distsgd.core.real.driver import Request
+from distsgd.core.real.transport import GroupTransport
+from distsgd.core.serialization import instances_in
 from distsgd.runner.config import conf_dir
 from distsgd.runner.runtimes.gradients import Source
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
-from distsgd.runner.training import simulation
+from distsgd.runner.training import components, simulation
 
 GPU, STEPS = torch.device("cuda", 0), 4
 SMALL = ("launcher=simulated", "cluster=laptop", "nodes=2", "device=cpu", "model.hidden=[16]", f"steps={STEPS}")
@@ -125,3 +130,42 @@ def test_the_gpu_draws_its_own_places_if_there_are_many(monkeypatch, typed):
         assert rehearse(inner, typed)["drawn"]
     monkeypatch.setattr(sparsification, "FEW_PLACES", 10)
     assert not rehearse(monkeypatch, typed)
+
+
+class Echo(GroupTransport):
+    """The other worker sends what this one does, because fake tensors cannot travel."""
+
+    def mean(self, x, group, **_):
+        return Request(x.clone)
+
+    def exchange(self, outgoing, incoming, like):
+        return Request(lambda: dict(outgoing))
+
+
+def rehearse_offload(configs):
+    fake, make_problem = FakeTensorMode(allow_non_fake_inputs=True), components.make_problem
+
+    def on_gpu(*arguments):
+        problem = make_problem(*arguments)
+        with fake:
+            problem.x0, problem.device = problem.x0.to(GPU), GPU
+        return problem
+
+    for config in configs:
+        with mock.patch.object(components, "make_problem", on_gpu):
+            parts = components.assemble(config, torch.device("cpu"))
+        worker = parts.worker
+        worker.transport, worker._gradient_of = Echo(worker, worker.wire), lambda x, *_: x * 2
+        with fake, HostWork():
+            for x in parts.iterates():
+                assert x.device == GPU
+            kept = instances_in([worker.state, worker.error_feedback], torch.Tensor)
+            large = [each for each in kept if each.numel() > len(x) / 8 and each is not x]
+            assert {each.device.type for each in large} == {"cpu"}, config["algorithm"]
+
+
+@pytest.mark.multiproc
+def test_with_offload_only_the_model_stays_on_the_gpu():
+    common = "launcher=local nodes=2 device=cpu model.hidden=[64,64] steps=4 offload=true"
+    configs = [configure(*common.split(), *typed.split()) for typed in OFFLOADING]
+    run_processes(rehearse_offload, 2, configs)

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import subprocess
 import sys
+from collections import deque
 from pathlib import Path
 
 import pytest
 import torch
+from harness import configure, run_processes
+
+from distsgd.runner.schema import Config
+from distsgd.runner.training.components import assemble
 
 pytestmark = [
     pytest.mark.gpu,
@@ -40,6 +46,32 @@ def test_workers_that_share_a_gpu_agree_with_the_cpu(tmp_path: Path, method: lis
     on_cpu = summary(tmp_path / "cpu", *common, "device=cpu")
     assert on_gpu["bytes_sent"] == on_cpu["bytes_sent"]
     assert on_gpu["loss_mean_model"] == pytest.approx(on_cpu["loss_mean_model"], rel=1e-6)
+
+
+@pytest.mark.parametrize("typed", ["algorithm=diloco", "algorithm=streaming_diloco compression=int4"])
+def test_offload_changes_no_result(tmp_path: Path, typed: str) -> None:
+    common = [*typed.split(), "nodes=2", "backend=gloo", "device=cuda", "precision=float32"]
+    plain, offloaded = (summary(tmp_path / each, *common, f"offload={each}") for each in ("false", "true"))
+    assert plain["loss_mean_model"] == offloaded["loss_mean_model"]
+
+
+def peak_with_offload(config: Config) -> float:
+    """Return the most GPU memory that a run took, in multiples of its model."""
+    for _ in range(2):  # the first run allocates cuBLAS's workspaces
+        gc.collect()
+        torch.cuda.reset_peak_memory_stats()
+        before, parts = torch.cuda.memory_allocated(), assemble(config, torch.device("cuda", 0))
+        deque(parts.iterates(), maxlen=0)
+        parts.worker.close()
+        peak = (torch.cuda.max_memory_allocated() - before) / parts.problem.nbytes
+        del parts
+    return peak
+
+
+def test_with_offload_diloco_needs_hardly_more_gpu_memory_than_adamw() -> None:
+    typed = "algorithm=diloco algorithm.period=2 optimizer=adamw steps=5 batch_size=2 offload=true launcher=local"
+    config = configure(*typed.split(), f"model.hidden={[1024] * 32}", "nodes=2", "backend=gloo", "device=cuda")
+    assert max(run_processes(peak_with_offload, 2, config, fresh=True)) <= 4.3
 
 
 @pytest.mark.skipif(torch.cuda.device_count() < 2, reason="needs two CUDA devices")

@@ -61,6 +61,7 @@ LOAD_TORCH = {
     "layered",
     "network",
     "optimizer",
+    "pieces",
     "problem",
     "randomness",
     "machine.devices",

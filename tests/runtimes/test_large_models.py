@@ -56,6 +56,7 @@ def test_steps_in_pieces_have_the_bits_of_whole_steps():
         "optimizer=adam optimizer.weight_decay=0.1 problem.dtype=float64",
         "optimizer=plain_sgd",
         "algorithm=local_sgd algorithm.momentum=reset optimizer=adamw optimizer.clip_norm=0.1 problem.accumulate=2",
+        *(f"compression={name} optimizer=adamw_matrices" for name in ("int8", "top_k", "power_sgd")),
         "algorithm=diloco compression=int8",
         "algorithm=streaming_diloco algorithm.fragments=1",
         "algorithm=local_sgd nodes=1 gpus_per_node=2 algorithm.worker=node",
@@ -121,7 +122,7 @@ class Sum(torch.nn.Module):
 def test_each_part_of_a_gradient_has_its_own_memory():
     problem, batch = Problem(Sum()), (torch.rand(2, 3), torch.arange(2))
     problem.backward(problem.x0, batch)
-    assert len({part.data_ptr() for part in problem.take_gradient()}) == 2
+    assert len({part.data_ptr() for part in problem.take_gradient().tensors}) == 2
     problem.model.has_b = False
     problem.backward(problem.x0, batch)
     with pytest.raises(RunFailedError, match="parameter b "):

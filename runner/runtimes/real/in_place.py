@@ -5,13 +5,13 @@ the model per step. `InPlaceSteps` is a speed-up for GPUs, and goes layer by lay
 flat step, so other runs with a large model use `step_in_pieces`, which has the flat step's bits.
 """
 
-from bisect import bisect_left, bisect_right
-from itertools import accumulate
+from collections.abc import Sequence
 from typing import Any, Self, cast
 
 import torch
 from torch import Tensor
 
+from distsgd.algorithms.compression.scattered import Scattered
 from distsgd.algorithms.worker import Vector
 from distsgd.core.torch_shortcuts import bare_step, without_compiler
 from distsgd.runner.layered import AdamW
@@ -26,26 +26,21 @@ BY_LAYER: dict[type, Any] = {SGD: SGD, Adam: Adam, torch.optim.AdamW: torch.opti
 
 
 @torch.no_grad()
-def step_in_pieces(flat: LocalOptimizer, x: Tensor, parts: list[Tensor]) -> Tensor:
-    """Step along the gradient that consists of these flat `parts`, and return x."""
-    starts = [0, *accumulate(map(len, parts))]
-
-    def gradient(piece: slice) -> Tensor:
-        inside = range(bisect_right(starts, piece.start) - 1, bisect_left(starts, piece.stop))
-        return torch.cat([parts[i][max(0, piece.start - starts[i]) : piece.stop - starts[i]] for i in inside])
-
+def step_in_pieces(flat: LocalOptimizer, x: Tensor, g: Scattered) -> Tensor:
+    """Take the flat optimizer's step in place, and return x. This uses up g."""
     if flat.clip_norm is not None:
         # The bits of a norm depend on the layout, so it needs the gradient in one vector. x lends its memory.
-        _swap(x, parts)
+        _swap(x, g.tensors)
         factor = clipping_factor(x, flat.clip_norm)
-        _swap(x, parts)
-        for part in parts:
+        _swap(x, g.tensors)
+        for part in g.tensors:
             part.mul_(factor)
-    flat.descend_in_pieces(x, gradient)
+    flat.descend_in_pieces(x, g)
+    g.tensors = ()  # its handle lives until the method's next await
     return x
 
 
-def _swap(x: Tensor, parts: list[Tensor]) -> None:
+def _swap(x: Tensor, parts: Sequence[Tensor]) -> None:
     for one, other in zip(x.split([*map(len, parts)]), parts, strict=True):
         for piece in pieces_of(len(one)):
             kept = one[piece].clone()

@@ -4,13 +4,14 @@ In an `asynchronous` run, only a worker's first process runs the algorithm. The 
 """
 
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, cast
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel
 
+from distsgd.algorithms.compression.scattered import Scattered
 from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Vector
 from distsgd.core.accounting import all_reduce_bytes
@@ -127,7 +128,8 @@ class ProcessWorker(RealWorker):
         if self.in_place is None and not self.steps_in_pieces:
             self.loss, g = self.problem.gradient(x, batch, key, reducer, self._note_reduced)
         else:
-            self.loss, g = self.problem.backward(x, batch, key, reducer, self._note_reduced), IN_THE_MODEL
+            self.loss = self.problem.backward(x, batch, key, reducer, self._note_reduced)
+            g = cast("Vector", self.problem.take_gradient()) if self.in_place is None else IN_THE_MODEL
         if self.modelled is not None:
             self.breakdown.wait_s += self.modelled.end()
         if reducer is not None:
@@ -137,11 +139,11 @@ class ProcessWorker(RealWorker):
         return g
 
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:
-        if g is not IN_THE_MODEL:
-            return super().descend(x, g, prepared)
-        if self.in_place is not None:
+        if self.in_place is not None and g is IN_THE_MODEL:
             return self.in_place.descend(x)
-        return step_in_pieces(self.optimizer, x, self.problem.take_gradient())
+        if isinstance(g, Scattered):
+            return step_in_pieces(self.optimizer, x, g)
+        return super().descend(x, g, prepared)
 
     def _note_backward_done(self, _: Tensor) -> None:
         self._backward_done = None if self._reducer is None else self.clock.mark()
