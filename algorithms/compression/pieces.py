@@ -14,7 +14,7 @@ import torch
 from torch import Tensor
 
 ALIGNED = 128
-CPU_PIECE = 1 << 17  # values that fit into a core's cache, together with what is computed from them
+CPU_PIECE = 1 << 18  # values that fit into a core's cache, together with what is computed from them
 GPU_PIECE, GPU_PIECES = 1 << 20, 64  # a GPU takes at least so many values at once, and at most so many pieces
 
 

@@ -51,7 +51,7 @@ class VectorMemory:
         length = next(len(each) for each in vectors if each is not None)
         is_free = [each is not None and self.may_overwrite(each) for each in vectors]  # before there are views of them
         results: list[Tensor] = []
-        for piece in pieces_on(self.device, slice(0, length)):
+        for piece in pieces_on(self.device, slice(0, length), rows=len(vectors) + 1):
             values = rule(*[None if each is None else staged(each[piece], self.device) for each in vectors])
             parts = values if isinstance(values, tuple) else (values,)
             results = results or [
