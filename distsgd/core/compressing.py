@@ -6,7 +6,8 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from distsgd.algorithms.compression.encoding import Coder, Compression, Encoding, Memory
+from distsgd.algorithms.compression.coder import Coder
+from distsgd.algorithms.compression.encoding import Compression, Encoding, Memory
 from distsgd.algorithms.compression.pieces import Change, Room, Sliced, pieces_on, staged
 from distsgd.algorithms.worker import Group, Payload, Vector, Worker
 

@@ -1,0 +1,82 @@
+"""Applies an encoding and its error feedback to long rows, a piece at a time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from random import Random
+from typing import Protocol
+
+import torch
+from torch import Tensor
+
+from distsgd.algorithms.compression.number_types import plus
+from distsgd.algorithms.compression.pieces import Room, Sliced, pieces_on, staged
+from distsgd.algorithms.worker import Worker
+
+Reader = Callable[[slice], Tensor]  # returns some columns of a matrix
+
+
+class Codec(Protocol):
+    """What a `Coder` needs of an `Encoding`, which documents it."""
+
+    block: int
+
+    @property
+    def is_blockwise(self) -> bool: ...
+    @property
+    def works_in_pieces(self) -> bool: ...
+    def encode(self, rows: Tensor, stream: Random) -> tuple[Tensor, ...]: ...
+    def decode(self, sent: Sequence[Tensor], like: Tensor, stream: Random) -> Tensor: ...
+    def part(self, sent: Sequence[Tensor], columns: slice) -> Sequence[Tensor]: ...
+    def take_from(self, rows: Tensor) -> Sequence[Tensor]: ...
+
+
+class Coder:
+    """Encodes and decodes `count` rows with the type and device of `like`, a piece at a time if the encoding can."""
+
+    def __init__(self, encoding: Codec, worker: Worker, like: Sliced, count: int) -> None:
+        self.encoding, self.dtype, self.device, self.count = encoding, like.dtype, like.device, count
+        self._like, self._stream = like, partial(worker.random, "compression", worker.progress)
+        self._old: Tensor | None = None  # the error of the last message
+        self._new: Tensor | None = None
+
+    def feed_back(self, old: Tensor | None, length: int, room: Room) -> Tensor:
+        """Add an earlier error to the rows. Return the tensor that gets the new error."""
+        self._old, self._new = old, room.instead_of(None if room.may_retry else old, (self.count, length), self._like)
+        return self._new
+
+    def cut(self, columns: slice) -> list[slice]:
+        if not self.encoding.works_in_pieces or self.dtype.is_complex:
+            return [columns]
+        return pieces_on(self.device, columns, self.count, self.encoding.block)
+
+    def encoded(self, read: Reader, columns: slice) -> Sequence[Tensor]:
+        """Return the message for some columns of the rows."""
+        pieces = self.cut(columns)
+        if len(pieces) == 1:
+            return self._encoded_piece(read, columns)
+        if self.encoding.is_blockwise:
+            return [torch.cat(parts, 1) for parts in zip(*map(partial(self._encoded_piece, read), pieces), strict=True)]
+        shape = self.count, columns.stop
+        rows = torch.empty(shape, dtype=self.dtype, device=self.device) if self._new is None else self._new
+        for piece in pieces:
+            rows[:, piece] = self._with_error(read, piece)
+        return [staged(each, self.device) for each in self.encoding.take_from(rows)]
+
+    def decoded(self, sent: Sequence[Tensor], columns: slice, piece: slice) -> Tensor:
+        """Return a piece of the columns that were sent."""
+        if piece != columns:
+            sent = self.encoding.part(sent, slice(piece.start - columns.start, piece.stop - columns.start))
+        like = torch.empty((), dtype=self.dtype, device=sent[0].device).expand(len(sent[0]), piece.stop - piece.start)
+        return self.encoding.decode(sent, like, self._stream())
+
+    def _with_error(self, read: Reader, piece: slice) -> Tensor:
+        return plus(read(piece), None if self._old is None else staged(self._old[:, piece], self.device))
+
+    def _encoded_piece(self, read: Reader, piece: slice) -> Sequence[Tensor]:
+        rows = self._with_error(read, piece)
+        sent = self.encoding.encode(rows, self._stream())
+        if self._new is not None:
+            self._new[:, piece] = rows - self.encoding.decode(sent, rows, self._stream())
+        return sent
