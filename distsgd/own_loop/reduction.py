@@ -100,7 +100,7 @@ class Buckets(Reducer):
         It must not see the gradients of the running pass. It would move them, and then round them differently.
         """
         fresh = {each: each.grad for each in self._hooked if each.grad is not None and each.grad not in in_buckets}
-        for parameter in fresh:
+        for parameter in (*fresh, self.last):  # even the empty gradient holds on to the old bucket
             parameter.grad = None
         with self.ddp.no_sync(), torch.enable_grad():
             self.ddp()

@@ -176,7 +176,8 @@ class ElasticLoop:
         """Get the state of the living workers, the newest checkpoint of those who begin, or the final model."""
         stepper, worker, final = self.stepper, self.worker, self.training / FINAL
         quorum = Quorum(self.peer, has_state=worker.step > 0, follows_another=self._earlier is not None)
-        make_room = partial(handover.make_room, stepper, self.shared) if quorum.has_state else None
+        is_filled = quorum.has_state or any(each.state for each in stepper.inner.optimizers)
+        make_room = partial(handover.make_room, stepper, self.shared) if is_filled else None
         joined = join(self.peer, lambda: 0, lambda: final.exists() or quorum.is_late(), quorum.holds, make_room)
         if joined is None:
             final = self.local.of_first(final if final.exists() or self._earlier is None else self._earlier / FINAL)
