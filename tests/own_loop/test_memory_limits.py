@@ -1,0 +1,58 @@
+"""No phase of a worker's life takes more memory than docs/memory.md says."""
+
+import re
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from live_bytes import can_count
+from rank_pool import Pool
+from worker_life import adamw, whole_life
+
+PAGE = (Path(__file__).parents[2] / "docs/memory.md").read_text()
+ROWS = re.findall(r"^\| `(\w+)` \| (?:`(.*)` )?\| ([\d.]+) \|$", PAGE, re.MULTILINE)
+PERIODS = {"local_sgd": 2, "diloco": 2, "streaming_diloco": 8}
+ELASTIC_BY_DEFAULT = [("allreduce", ""), ("sgp", "")]
+
+pytestmark = pytest.mark.multiproc
+
+
+def more(words):
+    """Return what the table adds for the row with these words."""
+    [sizes] = re.findall(rf"^\| .* \| .*{re.escape(words)}.* \| \+([\d.]+) \|$", PAGE, re.MULTILINE)
+    return float(sizes)
+
+
+def cases():
+    for method, settings, limit in ROWS:
+        name = f"{method} {settings}".strip()
+        yield pytest.param(method, settings, False, float(limit), id=name)
+        marks = () if (method, settings) in ELASTIC_BY_DEFAULT else pytest.mark.slow
+        yield pytest.param(method, settings, True, float(limit) + more("`elastic`"), id=f"{name} elastic", marks=marks)
+
+
+@pytest.fixture(scope="module")
+def ranks(tmp_path_factory):
+    """Two processes of their own, because counting changes malloc's settings."""
+    with closing(Pool(2)) as pool:
+        if not all(pool.run(can_count, ())):
+            pytest.skip("tensors are not allocated by glibc 2.33 or later")
+        pool.run(whole_life, (tmp_path_factory.mktemp("warm-up"), adamw, {"method": "allreduce"}))
+        yield pool
+
+
+def test_every_row_of_the_table_is_read():
+    table = re.search(r"^\| method \| settings \| limit \|\n.*\n((\|.*\n)+)", PAGE, re.MULTILINE)[1]
+    assert len(table.splitlines()) == len(ROWS) + 3
+
+
+@pytest.mark.parametrize(("method", "settings", "is_elastic", "limit"), [*cases()])
+def test_a_worker_stays_within_its_limit(method, settings, is_elastic, limit, ranks, tmp_path):
+    period = {"period": PERIODS[method]} if method in PERIODS else {}
+    limits = dict.fromkeys(("averaged", "save"), limit + more("`averaged()`"))
+    if (method, settings, is_elastic) == ("allreduce", "", False):  # DDP's buckets exist before the first gradient
+        limits |= dict.fromkeys(("load_state_dict", "load"), limit + more("loads a checkpoint"))
+    settings = eval(f"dict({settings})") | period | {"method": method, "elastic": is_elastic}
+    for peaks in ranks.run(whole_life, (tmp_path, adamw, settings)):
+        assert not {phase: round(peak, 2) for phase, peak in peaks.items() if peak > limits.get(phase, limit)}
+        assert peaks["steps"] >= 4  # the count has seen the training
