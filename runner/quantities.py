@@ -9,6 +9,8 @@ QUANTITY = re.compile(
     re.IGNORECASE,
 )
 
+SIZE = re.compile(r"(?P<number>[\d.,_]+)\s*((?P<prefix>[kmgt])(?P<binary>i)?b?)?", re.IGNORECASE)
+
 
 def parse(text: str) -> int | float | None:
     """Return the number that a text stands for, or None. A comma may only separate thousands.
@@ -24,6 +26,20 @@ def parse(text: str) -> int | float | None:
     if not math.isfinite(value):
         return None
     return int(value) if value.is_integer() else value
+
+
+def parse_bytes(text: str) -> float | None:
+    """Return the bytes that a size stands for, or None. A bare number is in gigabytes.
+
+    >>> [parse_bytes(text) for text in ("24", "24GB", "80 g", "500M", "1GiB", "2Mi", "24 Gbit", "7B", "-1")]
+    [24000000000.0, 24000000000.0, 80000000000.0, 500000000.0, 1073741824.0, 2097152.0, None, None, None]
+    """
+    found = SIZE.fullmatch(text.strip())
+    number = found and parse(found["number"])
+    if found is None or number is None:
+        return None
+    power = EXPONENTS[(found["prefix"] or "g").lower()] // 3
+    return float(number * (1024 if found["binary"] else 1000) ** power)
 
 
 def without_commas(text: str) -> str | None:

@@ -26,6 +26,7 @@ FIGURES = (".png", ".pdf", ".svg")
 Bandwidth = Annotated[str | None, Option(help="Link speed in bit/s: 1G, 100M. Default: the cluster's.")]
 Parameters = Annotated[str | None, Option(help="Model size: 30M, 7B. Or add model=... to measure it.")]
 Seconds = Annotated[float | None, Option(help="Time per step on one machine. Or add model=... to time it.")]
+GpuMemory = Annotated[str | None, Option(help="Memory of one GPU: 24, 80GB, 24GiB. Marks methods that need more.")]
 RESTART_S = 300.0
 FailuresPerHour = Annotated[float | None, Option(help="Failures per machine and hour: 0.1 is one in 10 hours.")]
 RestartSeconds = Annotated[
@@ -47,6 +48,22 @@ def quantity(text: str, option: str, example: str, unit: str = "") -> float:
     if not value:
         raise ConfigError(option, text, f"must be a number above 0{unit and f', in {unit}'}, such as {example}")
     return float(value)
+
+
+def gpu_bytes_of(text: str | None) -> float | None:
+    if text is None:
+        return None
+    nbytes = quantities.parse_bytes(text)
+    require(nbytes, "--gpu-memory", text, "must be a size above 0", "write it as 24 (gigabytes), 24GB, 24GiB or 500MB")
+    is_bare = quantities.parse_bytes(f"{text}G") is not None
+    require(
+        not (is_bare and nbytes and nbytes >= 1e12),
+        "--gpu-memory",
+        text,
+        "would be gigabytes",
+        "add a unit, such as MiB",
+    )
+    return nbytes
 
 
 def check_figure(figure: Path) -> None:
@@ -213,8 +230,9 @@ def plan(
     failures_per_hour: FailuresPerHour = None,
     restart_seconds: RestartSeconds = None,
     checkpoint_seconds: CheckpointSeconds = None,
+    gpu_memory: GpuMemory = None,
 ) -> None:
-    """Estimate each method's time per step, required bandwidth and total cost on a cluster.
+    """Estimate each method's time per step, memory, required bandwidth and total cost on a cluster.
 
     experiments plan --nodes 8 --bandwidth 1G --parameters 30M --seconds 0.1 --steps 100k --price-per-hour 2
     """
@@ -224,6 +242,7 @@ def plan(
 
         words, length = cluster_overrides(typed or (), nodes, bandwidth, methods), _length(steps, samples, batch)
         check_figure(figure)
+        gpu_bytes = gpu_bytes_of(gpu_memory)
         hazard = hazard_of(failures_per_hour, restart_seconds, checkpoint_seconds, words)
         for option, value in {"--seconds": seconds, "--price-per-hour": price_per_hour, "--watts": watts}.items():
             if value is not None:
@@ -238,7 +257,7 @@ def plan(
         words += cost_overrides(words, parameters, seconds)
         words += _layer_overrides(words)
         words = [word for word in words if key_of(word).partition(".")[0] not in ("model", "dataset")]
-        ways = planning.ways(words, chosen, [*map(int, every)], left_out, hazard)
+        ways = planning.ways(words, chosen, [*map(int, every)], left_out, hazard, gpu_bytes)
         config = ways[0].asked.config
         if length is not None and samples is not None:
             length /= config.nodes  # the machines share the samples

@@ -54,6 +54,7 @@ def recommend(
     checkpoint_seconds: plan.CheckpointSeconds = None,
     table_format: Annotated[Format, Option("--format", help="Format of the answer.")] = Format.terminal,
     figure: Annotated[Path, Option(help="Where to save the plot of loss against time.")] = Path("race.png"),
+    gpu_memory: plan.GpuMemory = None,
 ) -> None:
     """Race methods on your data and your network, and recommend the one that learns fastest.
 
@@ -65,6 +66,7 @@ def recommend(
         for name, value in numbers.items():
             require(value is None or 0 < value < math.inf, f"--{name}", value, "must be a number above 0")
         plan.check_figure(figure)
+        gpu_bytes = plan.gpu_bytes_of(gpu_memory)
         hazard = plan.hazard_of(failures_per_hour, restart_seconds, checkpoint_seconds, typed or ())
         words = plan.cluster_overrides(_checked(typed or ()), nodes, bandwidth, None, "recommend")
         words, raced = _checked(in_full(words, lambda line: [line])), _checked(settings(race or ()))
@@ -94,7 +96,9 @@ def recommend(
         limits = Limits(target, hours and 3600 * hours, composed(words).steps, gigabytes and 1e9 * gigabytes)
         steps = race_steps or length.fitting(task, minutes)
         local.warm_up([task.config])
-        contest = Race(Track(task, end_s - time.monotonic(), hazard), steps, limits, chosen)
+        contest = Race(Track(task, end_s - time.monotonic(), hazard, gpu_bytes), steps, limits, chosen)
+        if warning := contest.track.none_fits:
+            say(warning)
         say(f"Racing for at most {minutes:g} minute{'s' * (minutes != 1)}. If you stop it, the same command continues.")
         try:
             with _progress(contest):
@@ -141,7 +145,8 @@ def _print(answer: "Answer", table_format: Format) -> None:
     task, limits, reached = answer.task, answer.race.limits, answer.means.get(answer.winner)
     steps = limits.real_steps(reached) if reached and (limits.seconds or not task.is_stand_in) else None
     outlook = answer.race.track.outlook(answer.winner)
-    command, own_loop = usage.command(task, answer.winner, steps, outlook), usage.own_loop(task, answer.winner, outlook)
+    winner = answer.winner.but({"offload": True}) if answer.needs_offload else answer.winner
+    command, own_loop = usage.command(task, winner, steps, outlook), usage.own_loop(task, winner, outlook)
     table = text_of(answer.table(), table_format)
     if table_format == Format.json:
         parts = {"recommendation": answer.sentence(), "command": command, "own_loop": own_loop}

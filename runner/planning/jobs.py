@@ -29,7 +29,7 @@ def job_of(asked: Asked, step_s_at: Callable[[float | None], float] | None = Non
     algorithm, compression = asked.algorithm, make_compression(config, asked.algorithm)
     step_s, nbytes = step_s_at(None), config.cost["message_bytes"]
     fragments, overlaps = getattr(algorithm, "fragments", 1), "early changes" in getattr(algorithm, "sends", ())
-    vectors = _vectors(asked) + overlaps / fragments  # with the value of a pending mean
+    vectors = state_vectors(asked) + overlaps / fragments  # with the value of a pending mean
     private = OPTIMIZER_VECTORS + bool(compression and compression.feedback)
     saved = (vectors + private) * nbytes * config.gpus_per_node  # each process writes its own copy
     job = Job(config.nodes, interval, step_s, interval * max(0.0, step_s - asked.gradient_s), None, saved)
@@ -55,8 +55,8 @@ def _can_survive(algorithm: object, is_compressed: bool) -> bool:
     return True
 
 
-def _vectors(asked: Asked) -> float:
-    """Count the vectors in a worker's state after its first meeting."""
+def state_vectors(asked: Asked, meetings: int = 1) -> float:
+    """Count the vectors in a worker's state, up to this many meetings."""
     config, steps = asked.config, asked.steps_between or 1
     if asked.interval is not None:
         steps = min(steps, getattr(asked.algorithm, "busy_steps", 0) or 1)
@@ -67,7 +67,7 @@ def _vectors(asked: Asked) -> float:
         vectors = instances_in(worker.state, Tensor | StandIn)
         counts.append(sum(each.share if isinstance(each, StandIn) else each.numel() / x.numel() for each in vectors))
 
-    with closing(Simulation(config, torch.device("cpu"), steps)) as simulation:
+    with closing(Simulation(config, torch.device("cpu"), meetings * steps)) as simulation:
         if not config.timing_only:
             simulation.learn_from(Lesson([], []))
         simulation.run(count)

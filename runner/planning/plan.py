@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from distsgd.core.conf.build import targets
@@ -15,6 +15,7 @@ from distsgd.runner.cluster.codecs import described
 from distsgd.runner.cluster.doubling import vectors_sent
 from distsgd.runner.configuration.code_fingerprint import own_targets
 from distsgd.runner.configuration.factories import make_algorithm
+from distsgd.runner.planning import memory
 from distsgd.runner.planning.clock import GRID, Asked, can_meet_every, has_interval, try_algorithm
 from distsgd.runner.planning.jobs import job_of
 from distsgd.runner.planning.methods import on_cluster
@@ -51,6 +52,20 @@ class Way:
     fixed: list[str] = field(default_factory=list)  # the methods whose interval `--intervals` does not change
     outlook: Outlook | None = None  # under failures, if the plan has any
     restart: Outlook | None = None  # the same with checkpoints alone
+    footprints: dict[str, memory.Footprint] = field(default_factory=dict)  # by name
+    gpu_bytes: float | None = None  # the memory that they may take
+
+    @property
+    def fitting(self) -> list[str]:
+        """The methods that fit into a GPU. Those that need offload come last."""
+        names = [name for name in self.names if name not in self.footprints or self._fit(name) != memory.DOES_NOT_FIT]
+        return sorted(names, key=self.needs_offload)
+
+    def needs_offload(self, name: str) -> bool:
+        return name in self.footprints and self._fit(name) == memory.WITH_OFFLOAD
+
+    def _fit(self, name: str) -> str:
+        return self.footprints[name].fit(self.gpu_bytes)
 
     @property
     def interval(self) -> int | None:
@@ -74,7 +89,7 @@ class Way:
     def title(self) -> str:
         more = f" and {len(self.names) - 3} more" if len(self.names) > 3 else ""
         every = "" if self.interval is None else f", every {self.interval} steps"
-        return ", ".join(self.names[:3]) + more + every
+        return ", ".join(self.names[:3]) + more + every + ("" if self.fitting else " (does not fit)")
 
 
 def ways(
@@ -83,6 +98,7 @@ def ways(
     intervals: Sequence[int],
     left_out: dict[str, list[str]] | None = None,
     hazard: Hazard | None = None,
+    gpu_bytes: float | None = None,
 ) -> list[Way]:
     """Time the `chosen` methods at each interval, and return the rows of the plan, fastest first.
 
@@ -103,7 +119,7 @@ def ways(
     for name, config in on_cluster(typed, chosen, leave_out, max(intervals, default=None)):
         if not (is_wanted(config) or _is_users_method(config)):
             continue
-        period_key = "algorithm.period"
+        period_key, whole = "algorithm.period", config
         if part := getattr(make_algorithm(config), "final_part", None):  # this part takes most of the steps
             name, period_key = f"{name} after its switch", f"algorithm.{part}.period"
             config = config | {"algorithm": {"worker": config.algorithm.get("worker"), **config.algorithm[part]}}
@@ -112,13 +128,17 @@ def ways(
                 refusals.setdefault(f"--intervals {interval}", []).append(name)
                 continue
             asked = Asked(config, interval)
-            new = Way([], asked)
+            asked.step_s()  # explains why a user's method fails, before its memory is simulated
+            new = Way([], asked, gpu_bytes=gpu_bytes)
+            footprint = memory.footprint(whole, interval, memory.planned_optimizer(whole))
             if hazard:
                 new.outlook, new.restart = better(job := job_of(asked), hazard), restarting(job, hazard)
+                new.outlook, footprint = memory.within(new.outlook, new.restart, footprint, gpu_bytes)
             alike = next((way for way in found if _share_a_row(way.asked, asked) and _fail_alike(way, new)), None)
             if alike is None:
                 found.append(alike := new)
             alike.names.append(name)
+            alike.footprints[name] = footprint
             if interval is None and asked.steps_between:
                 alike.fixed.append(name)
     if not found:
@@ -157,7 +177,14 @@ def smallest_interval(ways: Sequence[Way], computing: float) -> tuple[Way, int] 
 
 
 def advice(ways: Sequence[Way], nodes: int) -> str:
-    """Name the simplest way to keep the machines busy, or else the fastest one."""
+    """Name the simplest way to keep the machines busy, or else the fastest one. It must fit, unless none does."""
+    if fitting := [replace(way, names=way.fitting) for way in ways if way.fitting]:
+        return _fastest(fitting, nodes)
+    least = min(each.offloaded_bytes for way in ways for each in way.footprints.values())
+    return f"{memory.none_fits(least, ways[0].gpu_bytes)} With enough memory: {_fastest(ways, nodes)}"
+
+
+def _fastest(ways: Sequence[Way], nodes: int) -> str:
     steady = [way for way in ways if not way.asked.config.asynchronous] or ways  # others may be fast by not averaging
     usual = [way for way in steady if way.names[0] in WELL_KNOWN and way.useful >= ENOUGH]
     steady = usual or steady  # methods that hide more of the waiting apply late updates, and often learn less
@@ -166,8 +193,9 @@ def advice(ways: Sequence[Way], nodes: int) -> str:
     else:
         way = max(steady, key=lambda way: way.useful)
     name, gain = way.names[0] + (f" with an interval of {way.interval}" if way.interval else ""), nodes * way.useful
-    if way.outlook:
-        name += f" {'and' if way.interval else 'with'} {way.outlook.setting}"
+    settings = ["offload=true"] * way.needs_offload(way.names[0]) + ([way.outlook.setting] if way.outlook else [])
+    if settings:
+        name += f" {'and' if way.interval else 'with'} {' '.join(settings)}"
     if gain <= 1:
         return f"Use one machine, or longer --intervals: {name} has only {gain:.2f} times its throughput."
     restart = way.restart if way.restart != way.outlook else None
@@ -192,7 +220,8 @@ def table(
         Column("step_s", "step (ms)", "milliseconds"),
         Column("computing", "computing (%)", "share"),
         Column("gain", "gain", "number"),
-        *(Column(f"gbit_s_{share:.0%}", f"{share:.0%}", "number") for share in SHARES),
+        *(Column(f"gbit_s_{share:.0%}", f"{share:.0%}", "number", spare=3 * (share != TARGET)) for share in SHARES),
+        *memory.columns(gpu_bytes := ways[0].gpu_bytes),
     ]
     if hazard:
         columns += [Column("gain_with_failures", "gain with failures", "number"), Column("strategy", "strategy")]
@@ -200,10 +229,11 @@ def table(
     columns += [Column("price", "price", "number")] if budget.steps and budget.price else []
     columns += [Column("kwh", "kWh", "number")] if budget.steps and budget.watts else []
     rows = []
-    for way in ways:
+    for way, names in [(each, names) for each in ways for names in _by_memory(each)]:
         step_s = way.asked.step_s()
-        row: list[Any] = [", ".join(way.names), way.asked.steps_between, step_s, way.computing, nodes * way.computing]
+        row: list[Any] = [", ".join(names), way.asked.steps_between, step_s, way.computing, nodes * way.computing]
         row += [_gbits(way.asked.needed(share)) for share in SHARES]
+        row += memory.values(way.footprints[names[0]], gpu_bytes)
         row += [nodes * way.useful, way.outlook.setting] if way.outlook else []
         if budget.steps:
             hours = budget.steps * way.step_s / 3600
@@ -217,6 +247,9 @@ def table(
         "Gain is throughput relative to one machine. It ignores accuracy: longer intervals often learn less per step.",
         "Columns 50% to 99% give the bandwidth in Gbit/s needed to compute for that share of the time (–: impossible).",
     ]
+    notes += memory.notes([each for way in ways for each in way.footprints.items()], gpu_bytes)
+    if not memory.has_chosen_optimizer(ways[0].asked.config):
+        notes.append("Memory assumes AdamW, unless a method needs another optimizer. Change that with optimizer=.")
     if hazard:
         totals = ", and so do the totals" if budget.steps else ""
         notes.append(f"Gain with failures uses the best strategy{totals}. It compares with a machine that never fails.")
@@ -231,6 +264,14 @@ def table(
         notes.append(described(make.cost(ways[0].asked.config)))
     notes += [f"Cannot run with {setting}: {', '.join(names)}." for setting, names in (left_out or {}).items()]
     return Table(title, columns, rows, [*notes, *_assumptions(ways[0].asked.config)])
+
+
+def _by_memory(way: Way) -> list[list[str]]:
+    """Group the methods of a row by what the table shows of their memory."""
+    groups: dict[tuple[Any, ...], list[str]] = {}
+    for name in way.names:
+        groups.setdefault(memory.values(way.footprints[name], way.gpu_bytes), []).append(name)
+    return [*groups.values()]
 
 
 def _assumptions(config: Config) -> list[str]:

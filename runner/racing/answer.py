@@ -11,12 +11,14 @@ from distsgd.runner.cluster import make
 from distsgd.runner.cluster.caveats import caveats
 from distsgd.runner.cluster.codecs import described
 from distsgd.runner.identity import chosen
+from distsgd.runner.planning import memory
 from distsgd.runner.planning.plan import speed
 from distsgd.runner.racing.candidates import ALONE, SHARES, Candidate
 from distsgd.runner.racing.ladder import Point
-from distsgd.runner.racing.race import TOO_LARGE, TOO_SLOW, Final, Race
+from distsgd.runner.racing.race import TOO_BIG, TOO_LARGE, TOO_SLOW, Final, Race
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.report.looks import STYLE, Labels, add_legend, show_spent
+from distsgd.runner.runs.metrics import bytes_written
 
 CLEAR = 1.1  # a smaller lead is within the error of a race
 
@@ -28,7 +30,7 @@ class Answer:
         self.means = {each: _mean([*filter(None, points)]) for each, points in final.items() if all(points)}
         self.ranked = sorted(final, key=lambda each: fmean(self.seconds[each]))
         several = [each for each in self.ranked if each in self.means and each != race.alone]
-        self.eligible = [each for each in several if race.limits.allow(self.means[each])]
+        self.eligible = [each for each in several if race.limits.allow(self.means[each]) and race.track.fits(each)]
         self.winner = next((each for each in self.eligible if self.beats(each, race.alone)), race.alone)
         plain = race.allreduce
         if plain in self.eligible and self.beats(plain, race.alone) and fmean(self.ratios(self.winner, plain)) < CLEAR:
@@ -41,18 +43,29 @@ class Answer:
     def beats(self, one: Candidate, other: Candidate) -> bool:
         return min(ratios := self.ratios(one, other)) > 1 and fmean(ratios) >= CLEAR
 
+    @property
+    def needs_offload(self) -> bool:
+        """Whether the winner fits into a GPU only with offload."""
+        track = self.race.track
+        return track.gpu_bytes is not None and track.footprint(self.winner).fit(track.gpu_bytes) == memory.WITH_OFFLOAD
+
     def sentence(self) -> str:
+        advice = self._advice()
+        if warning := self.race.track.none_fits:
+            advice = f"{warning} With enough memory: {advice}"
         if untried := self.race.untried:
             missing = f"There was no time to try {', '.join(sorted(untried))}; repeat the command to continue."
-            return f"{missing} So far: {self._advice()}"
-        return self._advice()
+            return f"{missing} So far: {advice}"
+        return advice
 
     def _advice(self) -> str:
         alone, allreduce, nodes = self.race.alone, self.race.allreduce, self.task.config.nodes
         if self.winner != alone:
             others = [self._against(self.winner, each) for each in (alone, allreduce) if each != self.winner]
-            optimizer = "" if self.task.has_typed("optimizer") else f" with optimizer={self.winner.optimizer}"
-            return f"Use {self.winner.title}{optimizer}: it is {' and '.join(others)}."
+            settings = [] if self.task.has_typed("optimizer") else [f"optimizer={self.winner.optimizer}"]
+            settings += ["offload=true"] if self.needs_offload else []
+            used = f"{self.winner.title} with {' '.join(settings)}" if settings else self.winner.title
+            return f"Use {used}: it is {' and '.join(others)}."
         why = f"no method on {nodes} machines reached its loss within the limits"
         if best := next(iter(self.eligible), None):
             why = f"the best that raced on {nodes} machines, {best.title}, is only {self._against(best, alone)}"
@@ -90,21 +103,24 @@ class Answer:
         columns = [
             Column("method", "method"),
             Column("time_s", "time (s)", "seconds", measured=True),
-            Column("steps", "steps", "count"),
-            Column("bytes_sent", "sent per machine", "bytes"),
+            Column("steps", "steps", "count", spare=1),
+            Column("bytes_sent", "sent per machine", "bytes", spare=1),
             Column("lr", "learning rate", "count"),
+            *memory.columns(gpu_bytes := self.race.track.gpu_bytes),
         ]
         if self.race.track.hazard:
             columns += [Column("lost_to_failures", "lost to failures (%)", "share"), Column("strategy", "strategy")]
-        rows = []
+        rows, footprints = [], {each: self.race.track.footprint(each) for each in self.ranked}
         for each in self.ranked:
             mean, seconds = self.means.get(each), self.seconds[each]
             time = Cell(fmean(seconds), stdev(seconds) if mean and seconds[1:] else None, len(seconds))
             rest = (round(mean.steps), mean.bytes_sent) if mean else (None, None)
             rows.append([Cell(each.title), time, *map(Cell, rest), Cell(each.lr)])
+            rows[-1] += map(Cell, memory.values(footprints[each], gpu_bytes))
             if outlook := self.race.track.outlook(each):
                 rows[-1] += [Cell(1 - outlook.share), Cell(outlook.setting)]
-        return Table(self.title, columns, rows, [*self._grounds(), *self._omissions()])
+        on_memory = memory.notes([(each.title, footprint) for each, footprint in footprints.items()], gpu_bytes)
+        return Table(self.title, columns, rows, [*self._grounds(), *on_memory, *self._omissions()])
 
     def _grounds(self) -> list[str]:
         task, config, notes = self.task, self.task.config, []
@@ -164,6 +180,14 @@ class Answer:
             names = sorted({each.method for each, why in race.dropped.items() if why == reason} - methods)
             if names:
                 notes.append(f"These were not raced, because they {reason}: {', '.join(names)}.")
+        too_big = {
+            f"optimizer={each.optimizer}" if each.method == ALONE else each.title: track.footprint(each).offloaded_bytes
+            for each, why in race.dropped.items()
+            if why == TOO_BIG
+        }
+        if too_big:
+            listed = ", ".join(f"{name} {bytes_written(nbytes)}" for name, nbytes in sorted(too_big.items()))
+            notes.append(f"These were not raced, because they {TOO_BIG}: {listed}.")
         if over := [each.title for each, mean in self.means.items() if not race.limits.allow(mean)]:
             notes.append(f"These rows {TOO_LARGE}: {', '.join(over)}.")
         notes += [f"{name}: {why}" for name, why in {x.method: why for x, why in track.problems.items()}.items()]

@@ -17,6 +17,7 @@ from distsgd.runner.racing.track import Heat, Track
 
 ROUNDS_END = (0.3, 0.4, 0.55)  # when the early rounds start no more runs, as shares of the time after tuning
 TOO_SLOW, TOO_LARGE = "take longer per sample than one machine", "send more than --gigabytes"
+TOO_BIG = "need more than --gpu-memory"
 Final = dict[Candidate, list[Point | None]]  # where each reaches the target, by seed
 
 
@@ -95,7 +96,9 @@ class Race:
 
     def _tune_one_machine(self) -> None:
         """Double or halve each optimizer's learning rate until the loss stops falling."""
-        fresh = [each.times_lr(factor) for each in self.task.optimizers() for factor in (2, 4)]
+        optimizers = self.task.optimizers()
+        self.dropped |= {each: TOO_BIG for each in optimizers if not self.track.fits(each)}
+        fresh = [each.times_lr(factor) for each in optimizers if each not in self.dropped for factor in (2, 4)]
         losses: dict[Candidate, float] = {}
         while fresh and len(losses) < 20:
             losses |= zip(
@@ -144,6 +147,8 @@ class Race:
             self.dropped[candidate] = TOO_LARGE
         elif pace.seconds >= self.task.config.nodes * self.task.gradient_s:
             self.dropped[candidate] = TOO_SLOW
+        elif not self.track.fits(candidate):
+            self.dropped[candidate] = TOO_BIG
         return candidate not in self.dropped
 
     def _round(self, candidates: Sequence[Candidate], steps: int, share: float) -> list[Candidate]:

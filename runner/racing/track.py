@@ -6,6 +6,7 @@ import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
+from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
@@ -18,12 +19,13 @@ from distsgd.runner.errors import DistsgdError, InterruptedRunError
 from distsgd.runner.launchers.launch import Launch, Sweep, raising_on_signals
 from distsgd.runner.launchers.planned_runs import PlannedRun
 from distsgd.runner.launchers.progress import bars
+from distsgd.runner.planning import memory
 from distsgd.runner.planning.clock import Asked, with_bandwidth
 from distsgd.runner.planning.jobs import job_of
-from distsgd.runner.planning.surviving import Hazard, Outlook, better
+from distsgd.runner.planning.surviving import Hazard, Outlook, better, restarting
 from distsgd.runner.racing.candidates import PERIOD, Candidate
 from distsgd.runner.racing.ladder import Point
-from distsgd.runner.racing.task import Task
+from distsgd.runner.racing.task import Task, composed
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import own_scores
 from distsgd.runner.schema import Cell, Config
@@ -40,8 +42,12 @@ class Heat(NamedTuple):
 
 
 class Track:
-    def __init__(self, task: Task, seconds: float, hazard: Hazard | None = None) -> None:
+    def __init__(
+        self, task: Task, seconds: float, hazard: Hazard | None = None, gpu_bytes: float | None = None
+    ) -> None:
         self.task, self.begun_s, self.seconds, self.hazard = task, time.monotonic(), seconds, hazard
+        self.gpu_bytes = gpu_bytes
+        self._footprints: dict[tuple[str, ...], memory.Footprint] = {}
         self._outlooks: dict[tuple[str, ...], Outlook] = {}
         self.results: dict[Heat, Point] = {}
         self.problems: dict[Candidate, str] = {}  # why a candidate cannot run
@@ -66,13 +72,38 @@ class Track:
 
     def outlook(self, candidate: Candidate) -> Outlook | None:
         """Return the candidate's better strategy under failures, or None if the race has none."""
-        key = (candidate.method, *candidate.words)
+        key = _kind_of(candidate)
         if self.hazard and key not in self._outlooks:
             config = self._short_run(candidate)
             asked = Asked(config | {"cost": self.task.config.cost})  # with the size of the user's model
             job = job_of(asked, lambda bandwidth: _pace(config, bandwidth).seconds)
-            self._outlooks[key] = better(job, self.hazard)
+            strategies = better(job, self.hazard), restarting(job, self.hazard)
+            chosen = memory.within(*strategies, self._footprint(candidate), self.gpu_bytes)
+            self._outlooks[key], self._footprints[key] = chosen
         return self._outlooks.get(key)
+
+    def footprint(self, candidate: Candidate) -> memory.Footprint:
+        """Return the candidate's memory with the user's model, and with its strategy for failures."""
+        self.outlook(candidate)
+        return self._footprint(candidate)
+
+    def _footprint(self, candidate: Candidate) -> memory.Footprint:
+        if (key := _kind_of(candidate)) not in self._footprints:
+            real = {"cost": self.task.config.cost, "offload": composed(self.task.typed).offload}
+            self._footprints[key] = memory.footprint(self._short_run(candidate) | real)
+        return self._footprints[key]
+
+    def fits(self, candidate: Candidate) -> bool:
+        """Return whether the candidate fits into a GPU, if need be with offload. If nothing fits, all may race."""
+        return self.gpu_bytes is None or bool(self.none_fits) or self.footprint(candidate).fits(self.gpu_bytes)
+
+    @cached_property
+    def none_fits(self) -> str | None:
+        """A warning if even one machine's training is too large for a GPU."""
+        if self.gpu_bytes is None:
+            return None
+        least = min(self.footprint(each).offloaded_bytes for each in self.task.optimizers())
+        return memory.none_fits(least, self.gpu_bytes) if least > self.gpu_bytes else None
 
     def _short_run(self, candidate: Candidate) -> Config:
         [(config, _)] = self._cells([Heat(candidate, 2 * max(8, candidate.get(PERIOD) or 0))])
@@ -112,6 +143,11 @@ class Track:
         self.results[heat] = Point(heat.steps, seconds, sent, math.inf if loss is None else loss)
         self.on_result()
         return True
+
+
+def _kind_of(candidate: Candidate) -> tuple[str, ...]:
+    """Return all that describes a candidate, except its learning rate."""
+    return candidate.method, candidate.optimizer, *candidate.words
 
 
 def _pace(config: Config, bandwidth: float | None = None) -> Point:

@@ -169,3 +169,27 @@ def test_failures_change_no_candidate():
         track.hazard = each
         Race(track, 256, Limits()).run()
     assert tracks[0].results == tracks[1].results
+
+
+def answer_within(sizes, worth):
+    track = Formula(lambda each, seed: worth.get(each.method, 0.8))
+    track.gpu_bytes = sizes * 120e6
+    race = Race(track, 256, Limits(), ["noloco", "diloco"])
+    return Answer(race, race.run())
+
+
+def test_a_method_that_does_not_fit_is_named_but_not_raced():
+    found = answer_within(5, {"noloco": 4, "diloco": 2})
+    assert found.sentence().startswith(f"Use {found.winner.title} with offload=true:")
+    assert found.winner.method == "diloco"
+    table = found.table()
+    marks = {row[0].value.partition(" (")[0]: row[-1].value for row in table.rows}
+    assert marks == {"diloco": "with offload", "allreduce": "yes", ALONE: "yes"}
+    assert any("--gpu-memory: noloco" in note for note in table.notes)
+
+
+def test_if_nothing_fits_the_answer_says_so_first():
+    found = answer_within(3, {"noloco": 4})
+    assert found.sentence().startswith("No method fits into 360 MB")
+    assert found.winner.method == "noloco"
+    assert {row[-1].value for row in found.table().rows} == {"NO"}

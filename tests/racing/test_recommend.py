@@ -57,6 +57,17 @@ def test_a_command_for_emulated_hosts_does_not_ask_for_nccl():
     assert [word for word in words if word.startswith("cluster.reduction")] == ["cluster.reduction=gloo"]
 
 
+def test_offload_is_for_the_real_run_only():
+    winner = Candidate("diloco", "adamw", 0.01)
+    for task, each in (
+        (task_of("dataset=digits offload=true"), winner),
+        (task_of("dataset=digits"), winner.but({"offload": True})),
+    ):
+        assert "offload=true" in shlex.split(usage.command(task, each, None))
+        assert usage.own_loop(task, each).endswith('"diloco", offload=True)')
+        assert not task.config.offload
+
+
 def test_one_machine_is_not_the_slow_one():
     track = Track(task_of("dataset=digits cluster.compute.slow={0:3.0}"), 0)
     assert track.pace(ONE).seconds == pytest.approx(0.1)
@@ -107,6 +118,7 @@ def test_the_time_limit_interrupts_the_work():
         ("dataset=digits --hours -1", "--hours", "above 0"),
         ("dataset=digits --hours 1 steps=100", "--hours", "twice"),
         ("dataset=digits --gigabytes 1", "--gigabytes", "--hours"),
+        ("dataset=digits --gpu-memory big", "--gpu-memory big", "24GiB"),
         ("dataset=digits nodes=1", "nodes=1", "2 or more"),
         ("dataset=digits --minute 3", "--minute", "recommend --help"),
         ("dataset=text dataset.root=nothing.txt", "dataset.root", "nothing.txt"),

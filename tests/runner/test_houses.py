@@ -51,7 +51,7 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "launchers": "machine runs emulation configuration training",
     "studies": "runs configuration report",
     "claims": "runs report studies",
-    "planning": "data cluster configuration report runtimes training",
+    "planning": "data runs cluster configuration report runtimes training",
     "racing": "machine data runs cluster configuration report training launchers planning",
     "commands": "machine data runs cluster emulation configuration launchers report studies claims planning racing",
 }

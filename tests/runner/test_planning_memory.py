@@ -1,0 +1,166 @@
+"""Plans show each method's memory, as counted on real processes, and compare it with --gpu-memory."""
+
+import json
+from contextlib import closing
+from functools import partial
+
+import count_memory
+import pytest
+from harness import configure
+from live_bytes import can_count
+from matplotlib.figure import Figure
+from rank_pool import Pool
+from refusals import refused
+from typer.testing import CliRunner
+
+from distsgd.runner.commands.plan import gpu_bytes_of
+from distsgd.runner.config import conf_dir
+from distsgd.runner.experiments import app
+from distsgd.runner.identity import ledger
+from distsgd.runner.planning import memory
+from distsgd.runner.planning.methods import on_cluster
+from distsgd.runner.planning.plan import advice, ways
+from distsgd.runner.planning.surviving import Hazard
+
+GB = 1e9
+CLUSTER = (
+    "nodes=4",
+    "gpus_per_node=1",
+    "cluster=10gbe",
+    "cost.message_bytes=1000000000",
+    "cost.seconds_per_gradient=1",
+)
+
+
+def footprint(method, *typed):
+    [(_, config)] = on_cluster([*CLUSTER, *typed], [method])
+    return memory.footprint(config, optimizer=memory.planned_optimizer(config))
+
+
+def sizes(method, *typed):
+    return footprint(method, *typed).sizes
+
+
+def test_every_method_and_compression_was_counted():
+    for group, column in (("algorithm", "method"), ("compression", "compression")):
+        shipped = {path.stem for path in (conf_dir() / group).glob("*.yaml") if f"{group}/{path.stem}" in ledger()}
+        assert {getattr(row, column) for row in memory.counted()} >= shipped, "run scripts/count_memory.py"
+
+
+@pytest.mark.parametrize("compression", ["int4", pytest.param("top_k", marks=pytest.mark.slow)])
+def test_every_method_that_can_compress_has_a_counted_figure(compression):
+    for name, config in on_cluster([*CLUSTER, f"compression={compression}"]):
+        assert f"algorithm/{name}" not in ledger() or not memory.footprint(config).is_rough, name
+
+
+@pytest.mark.multiproc
+@pytest.mark.parametrize(
+    "typed",
+    [
+        "algorithm=diloco algorithm.period=2 algorithm.outer_beta2=0.9",
+        "algorithm=dpsgd",
+        *(
+            pytest.param(each, marks=pytest.mark.slow)
+            for each in (
+                "algorithm=local_sgd algorithm.period=2 compression=int8 compression.feedback=true",
+                "algorithm=allreduce compression=sign nodes=4",
+                "algorithm=sgp topology=complete nodes=4",
+                "algorithm=sgp algorithm.overlap=2 algorithm.merge=exact",
+                "algorithm=gradient_tracking topology=complete nodes=4",
+                "algorithm=choco topology=complete nodes=4",
+                "algorithm=decoupled_momentum nodes=4",
+                "algorithm=streaming_diloco algorithm.fragments=4 algorithm.overlap=5",
+                "algorithm=eager_diloco algorithm.period=2 compression=int8 nodes=4",
+            )
+        ),
+    ],
+)
+def test_an_estimate_agrees_with_a_new_count_even_for_other_settings(typed, tmp_path):
+    config = count_memory.configured(tuple(typed.split()), count_memory.PLANNED)
+    with closing(Pool(config.workers)) as pool:
+        if not all(pool.run(can_count, ())):
+            pytest.skip("tensors are not allocated by glibc 2.33 or later")
+        [(peak, _)] = max(pool.run(count_memory.count_all, (str(tmp_path), [(config, False)])))
+    assert memory.footprint(config).sizes == pytest.approx(peak, rel=0.07)
+
+
+@pytest.mark.parametrize(
+    ("typed", "expected"),
+    [
+        ("sgd", 1),
+        ("sgd optimizer.momentum=0 optimizer.nesterov=false", 0),
+        ("adamw", 2),
+        ("adam optimizer.amsgrad=true", 3),
+    ],
+)
+def test_the_optimizers_state_is_counted(typed, expected):
+    assert memory.optimizer_sizes(configure(*f"optimizer={typed}".split())) == expected
+
+
+def test_a_plan_assumes_adamw_unless_the_user_or_the_method_chooses():
+    assert (
+        sizes("local_sgd")
+        == sizes("local_sgd", "optimizer=adamw")
+        == pytest.approx(sizes("local_sgd", "optimizer=sgd") + 1)
+    )
+    assert sizes("qg_dsgdm") == sizes("qg_dsgdm", "optimizer=plain_sgd")
+
+
+def test_offload_moves_the_state_of_methods_that_allow_it():
+    moved = {name: footprint(name).movable for name in ("local_sgd", "diloco", "streaming_diloco", "noloco", "sgp")}
+    assert moved == pytest.approx({"local_sgd": 0, "diloco": 2, "streaming_diloco": 2, "noloco": 0, "sgp": 0})
+    assert footprint("allreduce", "compression=sign").movable == 1 + 1 / 4
+    assert footprint("diloco", "offload=true").nbytes == pytest.approx(footprint("diloco").offloaded_bytes)
+
+
+def test_a_users_class_gets_a_high_guess(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    (tmp_path / "uncounted.py").write_text("from distsgd.algorithms.diloco import DiLoCo as D\nclass DiLoCo(D): ...")
+    mine = footprint("uncounted:DiLoCo")
+    assert (mine.is_rough, mine.movable) == (True, 0)
+    assert mine.sizes > sizes("diloco")
+    assert "high guess" in memory.notes([("mine", mine)], None)[-1]
+
+
+def test_the_advice_names_only_what_fits():
+    def advised(gigabytes, *methods):
+        return advice(ways(CLUSTER, methods, [100], gpu_bytes=gigabytes * GB), 4)
+
+    assert "use diloco with an interval of 100:" in advised(7, "diloco", "noloco")
+    assert "use diloco with an interval of 100 and offload=true:" in advised(5, "diloco", "noloco")
+    assert "use qsr with an interval of 100:" in advised(5, "diloco", "qsr")
+    assert "noloco" not in advised(5, "noloco", "allreduce")
+    assert advised(3, "diloco", "noloco").startswith("No method fits into 3 GB")
+
+
+def test_a_run_restarts_from_checkpoints_if_surviving_does_not_fit():
+    planned = partial(ways, CLUSTER, ["noloco"], [100], hazard=Hazard(1, 300))
+    [roomy], plain = planned(), footprint("noloco").nbytes
+    assert roomy.outlook.survives
+    assert roomy.footprints["noloco"].nbytes > plain
+    [tight] = planned(gpu_bytes=plain)
+    assert (tight.outlook, tight.footprints["noloco"].nbytes) == (tight.restart, plain)
+
+
+def test_the_command_gives_each_method_its_figure_and_mark(tmp_path, monkeypatch):
+    monkeypatch.setattr("distsgd.runner.planning.plan.figure", lambda ways, title: Figure(figsize=(1, 1)))
+    typed = "plan --parameters 1B --seconds 1 --methods local_sgd,k_avg,diloco,bmuf --intervals 100 --gpu-memory 20GB"
+    done = CliRunner().invoke(app, [*typed.split(), "--format", "json", "--figure", str(tmp_path / "a.png")])
+    table = json.loads(done.stdout)
+    marks = {row["methods"]: row["fits"] for row in table["rows"]}
+    assert marks == {"local_sgd, k_avg": "yes", "diloco": "with offload", "bmuf": "NO"}
+    assert [row["memory_bytes"] for row in table["rows"]] == pytest.approx(
+        [4 * GB * sizes(name) for name in ("local_sgd", "diloco", "bmuf")]
+    )
+    assert any("Activations are not included" in note for note in table["notes"])
+
+
+def test_sizes_as_people_type_them():
+    typed = {"24": 24e9, "24GB": 24e9, "24 gb": 24e9, "24GiB": 24 * 2**30, "80G": 80e9, "24576MiB": 24 * 2**30}
+    assert {text: gpu_bytes_of(text) for text in typed} == typed
+
+
+@pytest.mark.parametrize("text", ["", "0", "-24", "lots", "24 Gbit", "2,5G", "24576", "nan"])
+def test_other_sizes_are_refused(text):
+    with refused("--gpu-memory", text):
+        gpu_bytes_of(text)
