@@ -7,7 +7,7 @@ from unittest import mock
 SMALL = {
     "algorithms.compression.pieces": {"CPU_PIECE": 1 << 12, "GPU_PIECE": 1 << 12},
     "algorithms.compression.encoding": {"MESSAGE_PIECE": 1 << 12},
-    "core.elastic.packing": {"PIECE_BYTES": 1 << 15},
+    "core.elastic.packing": {"PIECE_BYTES": 1 << 16},
     "core.real.means": {"MEAN_PIECE": 1 << 12},
     "core.real.transport": {"MOST_UNSENT_BYTES": 1 << 14},
     "runner.pieces": {"SMALLEST": 1 << 12},

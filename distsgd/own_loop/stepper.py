@@ -181,9 +181,7 @@ class Stepper:
             self._mark_boundary()
             worker.dropped_a_mean = False
             self._requests = self._run()
-            self._advance()
-            if self.request is not None and self.method.reuses_memory:
-                self.flat.adopt(self.request.x)
+            self._advance(adopts=self.method.reuses_memory)
 
     def step(self, is_empty: bool) -> None:
         """Give the method the model's gradients. In an empty step it still communicates, but has no gradient."""
@@ -211,12 +209,14 @@ class Stepper:
     def reads_gradients(self) -> bool:
         return self.method.reads_gradients and not self.method.reuses_memory
 
-    def _advance(self) -> None:
+    def _advance(self, adopts: bool = False) -> None:
         assert self._requests is not None
         self.request, self.before_loading = next(self._requests, None), None
         self._sent_early = self.worker.breakdown.bytes_sent - self._sent
         if self.request is not None:
             self.flat.show(self.request.x)
+            if adopts:  # this frees x before the gradients' buckets are made
+                self.flat.adopt(self.request.x)
             self.reduction.expect(self.request.mean_over)
 
     def _run(self) -> Generator[Backward, None, None]:

@@ -13,19 +13,22 @@ import torch
 import torch.distributed as dist
 from harness import SMALL, configure
 from live_bytes import can_count, counting
+from pretended_gpu import pretended_gpu
 from rank_pool import run_processes
+from second_device import CPU, DEVICE
 from small_pieces import small_pieces
 from torch import nn
 
 from distsgd import DistributedOptimizer
 from distsgd.core.elastic import joining, membership
+from distsgd.own_loop.flat_model import local
 from distsgd.runner import pieces
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.training.elastic import Incarnation, train_elastically
 
 pytestmark = pytest.mark.multiproc
-WIDTHS = [128, 127] * 16 + [128]  # each layer nearly fills its pages
-MODEL_BYTES = 4 * 32 * 128 * 127
+WIDTHS = [256, 254] * 8 + [256]  # each layer nearly fills its pages, and FSDP2 pads none
+MODEL_BYTES = 4 * 16 * 256 * 254
 METHODS = {  # settings, and the most model sizes with AdamW
     "allreduce": ({}, 5.3),
     "local_sgd": ({"period": 2}, 5.3),
@@ -35,9 +38,16 @@ METHODS = {  # settings, and the most model sizes with AdamW
 }
 
 
+FAILURES = ("excluded", "restarted", "restarted with a checkpoint")
+
+
+def meet_quickly():
+    os.environ["GLOO_SOCKET_IFNAME"], membership.LONGEST_BEAT_S, joining.SHORTEST_DEATH_S = "lo", 0.02, 0.1
+
+
 @contextmanager
 def counted():
-    os.environ["GLOO_SOCKET_IFNAME"], membership.LONGEST_BEAT_S, joining.SHORTEST_DEATH_S = "lo", 0.02, 0.1
+    meet_quickly()
     gc.collect()
     gc.freeze()  # later collections are quick
     gc.disable()  # so that garbage in cycles counts
@@ -54,11 +64,13 @@ def wait_for_newcomer(members):
 
 
 class Loop:
-    """One start of a script. Of two workers, the second one fails."""
+    """One start of a script."""
 
-    def __init__(self, folder, method, rank, is_sharded, checkpoint=None):
+    def __init__(self, folder, checkpoint=None, *, method, rank, is_sharded=False, device=CPU):
+        torch.manual_seed(rank)
+        self.model = nn.Sequential(*(nn.Linear(*shape, bias=False) for shape in pairwise(WIDTHS))).to(device)
+        self.inputs = torch.randn(1, WIDTHS[0]).to(device)
         group = dist.group.WORLD if dist.get_world_size() > 1 else None
-        self.model = nn.Sequential(*(nn.Linear(*shape, bias=False) for shape in pairwise(WIDTHS)))
         if is_sharded:
             from torch.distributed.fsdp import fully_shard
 
@@ -67,9 +79,10 @@ class Loop:
                 fully_shard(module, mesh=group)
         place = {"elastic": folder, "rank": rank, "workers": 2, "worker": group}
         inner = torch.optim.AdamW(self.model.parameters(), fused=True)
-        self.optimizer = DistributedOptimizer(inner, self.model, method, **METHODS[method][0], **place, timeout_s=60)
+        settings = METHODS[method][0] | {"offload": device != CPU, "timeout_s": 60}
+        self.optimizer = DistributedOptimizer(inner, self.model, method, **settings, **place)
         if checkpoint:
-            self.optimizer.load_state_dict(torch.load(checkpoint))
+            self.optimizer.load_state_dict(torch.load(checkpoint, "cpu"))
 
     @property
     def members(self):
@@ -81,59 +94,81 @@ class Loop:
         for step in self.optimizer.steps(total):
             steps.append(step)
             self.optimizer.zero_grad()
-            self.model(torch.ones(1, WIDTHS[0])).sum().backward()
+            self.model(self.inputs).sum().backward()
             self.optimizer.step()
         return steps[0]
 
 
-def peaks_of_a_loop(folder, method, rank, is_sharded):
-    peaks, file, fails = {}, folder / f"{rank}-{dist.get_rank()}.pt", rank == 1
+def life(folder, failures=FAILURES, end=lambda phase: None, **settings):
+    """Let the second of two workers fail in each way. Then both resume from checkpoints of different steps."""
+    fails, file, total = settings["rank"] == 1, folder / f"{settings['rank']}-{dist.get_rank()}.pt", 4
+    loop = Loop(folder / "first", **settings)
+    loop.train(total)
+    torch.save(loop.optimizer.state_dict(), file)
+    end("start")
+    for failure in failures:
+        if not fails:
+            wait_for_newcomer(loop.members)
+        elif failure == "excluded":
+            loop.members.close()
+        else:
+            loop.optimizer._stepper.close()
+            del loop
+            gc.collect()
+            loop = Loop(folder / "first", "checkpoint" in failure and file, **settings)
+        assert loop.train(total + 4) >= total
+        total += 4
+        end(failure)
+    if fails:
+        torch.save(loop.optimizer.state_dict(), file)
+    loop.optimizer.finish()
+    end("finish")
+    del loop
+    gc.collect()
+    loop = Loop(folder / "second", file, **settings)
+    assert loop.train(total + 1) == total
+    end("common start")
+    loop.optimizer.finish()
+    return torch.cat([local(each).cpu().flatten() for each in loop.model.parameters()])
+
+
+def take_place(folder):
+    """Give each of two workers its own process group, as one torchrun on each machine does. Return its rank."""
+    rank, local_rank = divmod(dist.get_rank(), size := dist.get_world_size() // 2)
+    dist.destroy_process_group()
+    dist.init_process_group("gloo", init_method=f"file://{folder}/store-{rank}", rank=local_rank, world_size=size)
+    return rank
+
+
+def peaks_of_a_loop(folder, failures=FAILURES, **settings):
+    peaks = {}
 
     def end(phase):
-        peaks[phase] = count.peak / MODEL_BYTES * (2 if is_sharded else 1)
+        peaks[phase] = count.peak / MODEL_BYTES * (2 if settings["is_sharded"] else 1)
         count.reset_peak()
 
     with counted() as count:
-        loop = Loop(folder / "first", method, rank, is_sharded)
-        loop.train(4)
-        torch.save(loop.optimizer.state_dict(), file)
-        end("start")
-        for total, phase in [(8, "excluded"), (12, "restarted"), (16, "restarted with a checkpoint")]:
-            if not fails:
-                wait_for_newcomer(loop.members)
-            elif phase == "excluded":
-                loop.members.close()
-            else:
-                loop.optimizer._stepper.close()
-                del loop
-                gc.collect()
-                loop = Loop(folder / "first", method, rank, is_sharded, "checkpoint" in phase and file)
-            assert loop.train(total) >= total - 4
-            end(phase)
-        if fails:
-            torch.save(loop.optimizer.state_dict(), file)
-        loop.optimizer.finish()
-        end("finish")
-        del loop
-        gc.collect()
-        loop = Loop(folder / "second", method, rank, is_sharded, file)
-        assert loop.train(17) == 16
-        end("common start")
-        loop.optimizer.finish()
+        life(folder, failures, end, **settings)
     return peaks
 
 
 def peaks_of_loops(folder, methods, inside):
     if not can_count():
         return None
-    size, peaks = dist.get_world_size() // 2, {}
-    rank, local_rank = divmod(dist.get_rank(), size)
-    dist.destroy_process_group()  # each worker gets its own, as with one torchrun on each machine
-    dist.init_process_group("gloo", init_method=f"file://{folder}/store-{rank}", rank=local_rank, world_size=size)
-    for number, method in enumerate([methods[0], *methods]):  # libraries allocate buffers on first use
-        (folder / str(number)).mkdir(exist_ok=True)
-        peaks[method] = peaks_of_a_loop(folder / str(number), method, rank, inside == "fsdp")
-    return peaks
+    settings = {"rank": take_place(folder), "is_sharded": inside == "fsdp"}
+    peaks_of_a_loop(folder / "warm-up", FAILURES[:1], method=methods[0], **settings)  # libraries allocate on first use
+    return {method: peaks_of_a_loop(folder / method, method=method, **settings) for method in methods}
+
+
+def offloaded(folder):
+    """Return whether the result is that of a CPU, and the GPU's peak."""
+    meet_quickly()
+    settings = {"method": "diloco", "rank": take_place(folder)}
+    with small_pieces():
+        expected = life(folder / "host", **settings)
+        with pretended_gpu() as gpu:
+            found = life(folder / "device", **settings, device=DEVICE)
+    return torch.equal(found, expected), gpu.peak / MODEL_BYTES
 
 
 def peaks_of_a_run(folder, config):
@@ -148,7 +183,7 @@ def peaks_of_a_run(folder, config):
 
     with counted() as count, mock.patch.object(Incarnation, "_between_steps", failing):
         for phase in ("excluded", "common start"):
-            train_elastically(config, folder, torch.device("cpu"), rank)
+            train_elastically(config, folder, CPU, rank)
             peaks[phase] = count.peak / MODEL_BYTES
             dist.barrier()
             if rank == 0:
@@ -168,13 +203,13 @@ def peaks_of_runs(folder, configs):
     return peaks
 
 
-def check(results, more=0):
+def check(results):
     if None in results:
         pytest.skip("tensors are not allocated by glibc 2.33 or later")
     for rank, peaks in enumerate(results):
         for method, phases in peaks.items():
             print(rank, method, {phase: round(peak, 2) for phase, peak in phases.items()})  # for pytest -s
-            assert max(phases.values()) <= METHODS[method][1] + more
+            assert max(phases.values()) <= METHODS[method][1]
 
 
 def test_in_a_loop(tmp_path):
@@ -184,8 +219,14 @@ def test_in_a_loop(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("inside", ["replicas", "fsdp"])
 def test_with_two_processes_in_each_worker(tmp_path, inside):
-    """FSDP2 counts in shards. It needs one more, because its parameters cannot live in the flat model."""
-    check(run_processes(peaks_of_loops, 4, tmp_path, ["diloco"], inside, fresh=True), more=inside == "fsdp")
+    """FSDP2 counts in shards."""
+    check(run_processes(peaks_of_loops, 4, tmp_path, ["diloco"], inside, fresh=True))
+
+
+def test_an_offloaded_state_never_passes_through_the_gpu(tmp_path):
+    for is_equal, peak in run_processes(offloaded, 2, tmp_path, fresh=True):
+        assert is_equal
+        assert 4 <= peak <= 4.5
 
 
 def test_in_a_run(tmp_path):
