@@ -43,6 +43,7 @@ TRAINED = (
     *("dataset.train_samples=400", "dataset.test_samples=10", f"model.hidden={WIDTHS[1:]}".replace(" ", "")),
 )
 SHORTER = {"period": 2, "tau": 2, "K1": 1, "K2": 2, "T": 2, "after_steps": 1, "growth": 1e-6}
+ALIKE = {"int8": "bfloat16", "int4": "bfloat16", "top_k": "sign", "random_k": "sign"}
 Words = tuple[str, ...]
 
 
@@ -160,10 +161,9 @@ def rows_of(wanted: Sequence[Words]) -> list[memory.Counted]:
 
 
 def _proxy(words: Words) -> Words:
-    """Return the case that shows what surviving adds. That depends only on whether there is error feedback."""
+    """Return the case that shows what surviving adds. Compressions that work alike share one."""
     name = words[-1].partition("=")[2]
-    node = read_option("compression", name)[0]
-    return *words[:-1], f"compression={'sign' if node.get('feedback') else 'bfloat16' if node else name}"
+    return *words[:-1], f"compression={ALIKE.get(name, name)}"
 
 
 def main() -> None:

@@ -167,6 +167,7 @@ class LoopWorker(RealWorker):
         self, outgoing: Mapping[int, Payload], incoming: Collection[int], like: Payload | None = None
     ) -> Request[dict[int, Payload]]:
         self._before_sending()
+        self._exchanges = [each for each in self._exchanges if each.is_open]  # the others would hold their messages
         self._exchanges.append(super().exchange(outgoing, incoming, like))
         return self._exchanges[-1]
 
