@@ -58,7 +58,7 @@ def test_every_method_that_can_compress_has_a_counted_figure(compression):
     "typed",
     [
         "algorithm=diloco algorithm.period=2 algorithm.outer_beta2=0.9",
-        "algorithm=dpsgd",
+        "algorithm=bmuf algorithm.period=2",
         *(
             pytest.param(each, marks=pytest.mark.slow)
             for each in (
@@ -81,7 +81,8 @@ def test_an_estimate_agrees_with_a_new_count_even_for_other_settings(typed, tmp_
         if not all(pool.run(can_count, ())):
             pytest.skip("tensors are not allocated by glibc 2.33 or later")
         [(peak, _)] = max(pool.run(count_memory.count_all, (str(tmp_path), [(config, False)])))
-    assert memory.footprint(config).sizes == pytest.approx(peak, rel=0.07)
+    allowed = 1.1 if "topology" in typed else 0.4  # gloo may or may not still hold the last message to a neighbour
+    assert memory.footprint(config).sizes == pytest.approx(peak, rel=0.07, abs=allowed)
 
 
 @pytest.mark.parametrize(
