@@ -5,9 +5,11 @@ from __future__ import annotations
 import itertools
 import re
 from collections.abc import Sequence
+from typing import Any
 
 import torch
 
+from distsgd.algorithms.compression.scattered import Scattered
 from distsgd.algorithms.worker import Layer, Vector
 
 BLOCK = re.compile(r"(.*?\.)?([^.]*_)?\d+(?=\.|$)|.*(?=\.)|.*")
@@ -17,6 +19,11 @@ BLOCK = re.compile(r"(.*?\.)?([^.]*_)?\d+(?=\.|$)|.*(?=\.)|.*")
 def part(x: Vector, places: Sequence[Sequence[int]]) -> Vector:
     """Concatenate the given [start, stop] ranges of x."""
     return torch.cat([x[first:last] for first, last in places])
+
+
+def scattered(x: Vector, places: Sequence[Sequence[int]]) -> Any:
+    """Return the same without a copy, for a worker that `reuses_memory` to read in `update`."""
+    return Scattered([x[first:last] for first, last in places])
 
 
 def cut(layers: Sequence[Layer], fragments: int) -> list[list[list[int]]]:

@@ -17,13 +17,14 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, ClassVar
 
 import torch
 
 from distsgd.algorithms.blocks import refuse_blocks
 from distsgd.algorithms.diloco import nesterov_step
-from distsgd.algorithms.fragments import cut, part
+from distsgd.algorithms.fragments import cut, part, scattered
 from distsgd.algorithms.stepwise import LocalSteps, Stepwise
 from distsgd.algorithms.worker import Handle, Symbols, Vector, Worker
 from distsgd.errors import ConfigError
@@ -124,10 +125,11 @@ class StreamingDiLoCo(Stepwise):
     async def take(self, s: State, fragment: Fragment, keep: float, worker: Worker | None = None) -> None:
         assert fragment.mean is not None
         update = worker.update if worker else lambda rule, *vectors: rule(*vectors)
-        fragment.x, fragment.m = update(self._outer, fragment.x, fragment.m, await fragment.mean)
-        fragment.mean, merged, x = None, fragment.x, self.base.mass(s.inner)
-        if keep:
-            merged = update(lambda own, theta: torch.lerp(theta, own.to(theta), keep), part(x, fragment.places), merged)
+        mean, fragment.mean, x = await fragment.mean, None, self.base.mass(s.inner)
+        fragment.x, fragment.m = update(self._outer, fragment.x, fragment.m, mean)
+        merged, part_of = fragment.x, scattered if worker else part
+        if keep:  # the result takes the place of the mean
+            merged = update(partial(_merge, keep), mean, part_of(x, fragment.places), fragment.x)
         x, begin = worker.kept(x, over=x) if worker else torch.clone(x), 0
         for first, last in fragment.places:
             x[first:last] = merged[begin : begin + last - first]
@@ -170,3 +172,7 @@ class StreamingDiLoCo(Stepwise):
         self.base.move(s.inner, x)
         for fragment in s.fragments:
             fragment.x = part(x, fragment.places)
+
+
+def _merge(keep: float, _: Vector, own: Vector, theta: Vector) -> Vector:
+    return torch.lerp(theta, own.to(theta), keep)

@@ -67,9 +67,9 @@ def test_the_other_examples_run_together(tmp_path: Path) -> None:
 
 
 @pytest.mark.multiproc
-def test_a_late_mean_and_a_compression_run_as_they_are_typed(tmp_path: Path) -> None:
+def test_a_late_mean_a_compression_and_a_method_in_place_run_as_they_are_typed(tmp_path: Path) -> None:
     files = {file[1]: code for code in blocks("python", EXTENDING) if (file := re.match(r'"""(\w+\.py)"""', code))}
-    for name in ("late_layer.LateLayer", "half.Half"):
+    for name in ("late_layer.LateLayer", "half.Half", "outer_sgd.OuterSGD"):
         (tmp_path / name).mkdir()
         (tmp_path / name / f"{name.partition('.')[0]}.py").write_text(files[f"{name.partition('.')[0]}.py"])
         [typed] = re.findall(rf"`(run-experiment .*{name.replace('.', ':')}.*?)`", EXTENDING)
