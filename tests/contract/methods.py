@@ -179,6 +179,8 @@ class Watched:
         self.has_work = True
         for name in ("exchange", "all_reduce", "send", "gradient", "descend"):
             setattr(worker, name, self.noting(name, getattr(worker, name)))
+        may_overwrite = worker.memory.may_overwrite
+        worker.memory.may_overwrite = lambda x: may_overwrite(x) and self.given_up(x)
         asked = worker.has_work
         worker.has_work = lambda: Told(asked(), self.tell)
 
@@ -194,6 +196,13 @@ class Watched:
 
     def note(self, value: Any) -> None:
         self.left.extend((v, v._version, v.clone()) for v in vectors_in(value))
+
+    def given_up(self, x: Tensor) -> bool:
+        """The worker is about to overwrite x, as the method has asked. It must have been unchanged until now."""
+        for place, (v, version, copy) in enumerate(self.left):
+            if v is x and v._version == version and torch.equal(v, copy):
+                self.left[place] = copy, copy._version, copy
+        return True
 
     def tell(self, has_work: bool) -> None:
         self.has_work = has_work
