@@ -87,10 +87,13 @@ class Rows:
         """Cut x into consecutive rows."""
         return cls(x, [(row * length, min((row + 1) * length, len(x))) for row in range(count)], length)
 
-    def read(self, columns: slice, padding: int = 0) -> Tensor:
-        """Return a copy of some columns, followed by `padding` columns of zeros."""
+    def read(self, columns: slice, padding: int = 0, spare: Tensor | None = None) -> Tensor:
+        """Return a copy of some columns, followed by `padding` columns of zeros. It uses a `spare` vector that fits."""
         shape = len(self.places), columns.stop - columns.start + padding
-        matrix = torch.empty(shape, dtype=self.x.dtype, device=self.x.device)
+        if spare is not None and spare.dtype == self.x.dtype and len(spare) >= math.prod(shape):
+            matrix = spare[: math.prod(shape)].view(shape)
+        else:
+            matrix = torch.empty(shape, dtype=self.x.dtype, device=self.x.device)
         for row, place in self._rows_of(matrix, columns):
             length = place.stop - place.start
             row[:length] = self.x[place]

@@ -264,7 +264,7 @@ class Member(ABC):
                     "compression: worker.all_reduce(x, group) sends all of x; write since=... with the last x that all "
                     "workers shared, or since=0.0 for a sum such as a gradient"
                 )
-        return self.mean_in_place(x, group) if in_place else self.mean_of(x, group)
+        return self.mean_in_place(x, group, since) if in_place else self.mean_of(x, group)
 
     @abstractmethod
     def gradient_at(self, x: Vector, mean_over: Group | None) -> Handle[Vector]:
@@ -274,7 +274,7 @@ class Member(ABC):
     def mean_of(self, x: Vector, group: Group) -> Handle[Vector]:
         """Start a mean without compression."""
 
-    def mean_in_place(self, x: Vector, group: Group) -> Handle[Vector]:
+    def mean_in_place(self, x: Vector, group: Group, since: Since) -> Handle[Vector]:
         """Do the same, and use the memory of x."""
         return self.mean_of(x, group)
 

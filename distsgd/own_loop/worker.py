@@ -200,8 +200,8 @@ class LoopWorker(RealWorker):
         mean = super().start_mean(change, group, 0.0, of, in_place)
         return then(mean, lambda change: self.update(lambda own, then: own.float() + then, change, start))
 
-    def mean_in_place(self, x: Vector, group: Group) -> Handle[Vector]:
-        return Ready(x) if self.mesh.ranks == 1 else self._noted(super().mean_in_place(x, group))
+    def mean_in_place(self, x: Vector, group: Group, since: Since) -> Handle[Vector]:
+        return Ready(x) if self.mesh.ranks == 1 else self._noted(super().mean_in_place(x, group, since))
 
     def mean_of(self, x: Vector, group: Group) -> Any:
         return Ready(x.clone()) if self.mesh.ranks == 1 else self._noted(super().mean_of(x, group))

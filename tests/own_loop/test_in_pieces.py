@@ -17,6 +17,7 @@ from distsgd.algorithms.diloco import DiLoCo
 from distsgd.algorithms.streaming_diloco import StreamingDiLoCo
 from distsgd.core.handles import Ready
 from distsgd.core.real import means
+from distsgd.core.real.exchange import wait_for
 from distsgd.errors import LoopError
 
 CASES = [
@@ -163,12 +164,25 @@ def test_a_mean_that_fails_halfway_leaves_each_weight_as_it_was_or_averaged():
     def failing(self):
         if next(count) == 3:
             raise LoopError("lost contact")
-        finish(self)
+        return finish(self)
 
     loss_of(model, 1).backward()
     with small_pieces(), mock.patch.object(means.MeansInPieces, "_finish_oldest", failing), pytest.raises(LoopError):
         optimizer.step()
     assert {*vector(model).tolist()} == {2, 1 + 2 * dist.get_rank()}
+
+
+@on_ranks(2)
+def test_or_it_leaves_the_start_of_the_block():
+    def failing(works):
+        wait_for(works)  # the model holds the sum
+        raise LoopError("lost contact")
+
+    model, optimizer = wrapped("diloco", period=2)
+    start = train(model, optimizer, 2)
+    with mock.patch("distsgd.core.real.transport.wait_for", failing), pytest.raises(LoopError):
+        train(model, optimizer, 2)
+    assert torch.equal(vector(model), start)
 
 
 @on_ranks(2)

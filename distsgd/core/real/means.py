@@ -34,14 +34,16 @@ class MeansInPieces:
         self.start, self.members, self.processes = start, members, processes
         self.wait: Callable[[Handle[Tensor]], Tensor] = drive
         self._piece = max(MEAN_PIECE, -(-length // MEAN_PIECES))
-        self._under_way: deque[tuple[Rows, slice, Handle[Tensor]]] = deque()
+        self._under_way: deque[tuple[Rows, slice, Tensor, Handle[Tensor]]] = deque()
 
     def add(self, x: Sliced) -> None:
         """Start on a vector. This waits while too much is under way."""
         for rows, columns, padding in self._pieces_of(x):
+            spare = None
             while self._under_way and self._values_under_way() > (UNDER_WAY - 1) * self._piece:
-                self._finish_oldest()
-            self._under_way.append((rows, columns, self.start(rows.read(columns, padding).view(-1))))
+                spare = self._finish_oldest()
+            piece = rows.read(columns, padding, spare).view(-1)
+            self._under_way.append((rows, columns, piece, self.start(piece)))
 
     def end(self) -> None:
         """Wait until all vectors hold their means."""
@@ -49,11 +51,13 @@ class MeansInPieces:
             self._finish_oldest()
 
     def _values_under_way(self) -> int:
-        return sum(len(rows.places) * (columns.stop - columns.start) for rows, columns, _ in self._under_way)
+        return sum(len(rows.places) * (columns.stop - columns.start) for rows, columns, *_ in self._under_way)
 
-    def _finish_oldest(self) -> None:
-        rows, columns, mean = self._under_way.popleft()
-        rows.write(columns, self.wait(mean).view(len(rows.places), -1))
+    def _finish_oldest(self) -> Tensor | None:
+        """Return the piece if it can be used again. Fresh memory would cost as much time as copying to it."""
+        rows, columns, piece, handle = self._under_way.popleft()
+        rows.write(columns, (mean := self.wait(handle)).view(len(rows.places), -1))
+        return piece if mean is piece else None
 
     def _pieces_of(self, x: Sliced) -> Iterator[tuple[Rows, slice, int]]:
         """Yield the columns of each piece, and how many zeros make gloo cut it between its rows."""

@@ -17,6 +17,7 @@ from distsgd.algorithms.compression.encoding import Memory
 from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Handle, Layer, Payload, Vector
 from distsgd.core.clock import TrainingClock
+from distsgd.core.compressing import Since
 from distsgd.core.layers import placed
 from distsgd.core.member import Attempt, BatchQueue, Member, S
 from distsgd.core.memory import VectorMemory
@@ -138,12 +139,24 @@ class RealWorker(Member):
     def mean_of(self, x: Vector, group: Group) -> Handle[Vector]:
         return self.transport.mean(x, group)
 
-    def mean_in_place(self, x: Vector, group: Group) -> Handle[Vector]:
-        """NCCL gets the whole vector, because its order of adding depends on the length."""
+    def mean_in_place(self, x: Vector, group: Group, since: Since) -> Handle[Vector]:
+        """A mean that fails must not leave half-made sums in x, which may be the model that a script then saves.
+
+        NCCL always gets the whole vector, because its order of adding depends on the length.
+        """
         if self.overlaps_means or not self.mesh.host_staged:
             return self.transport.mean(x, group, reuse=Reuse.GIVEN_UP)
+        if isinstance(since, torch.Tensor) and not self.may_lose_workers and x.is_cpu:  # faster than pieces
+            return Request(partial(self._mean_or_start, x, group, since))
         start = partial(self.transport.mean, group=group, reuse=Reuse.SCRATCH)
         return Request(partial(average_in_place, x, start, len(group.ranks), self.mesh.per_worker))
+
+    def _mean_or_start(self, x: Vector, group: Group, since: Vector) -> Vector:
+        try:
+            return drive(self.transport.mean(x, group, reuse=Reuse.GIVEN_UP))
+        except BaseException:
+            x.copy_(since)
+            raise
 
     def gather(self, payload: Payload, group: Group) -> Handle[dict[int, Payload]]:
         return self.transport.gather(payload, group)
