@@ -5,7 +5,17 @@ import zlib
 import torch
 from torch import Tensor, nn
 
+from distsgd.algorithms.compression.pieces import pieces_on
+
 ROW, ROWS = 1024, 4096  # a large tensor on a GPU is summed in blocks of so many words
+
+
+def same_bits(a: Tensor, b: Tensor) -> bool:
+    """Compare a tensor with a flat vector, on whose device that needs little memory."""
+    if (a.dtype, a.shape, a.stride()) != (b.dtype, b.shape, (1,)):
+        return False
+    pieces = pieces_on(b.device, slice(0, len(b)))
+    return all(torch.equal(a[piece].to(b.device).view(torch.uint8), b[piece].view(torch.uint8)) for piece in pieces)
 
 
 def checksum(tensor: Tensor) -> int:

@@ -12,13 +12,13 @@ import torch.distributed as dist
 from torch import Tensor
 from torch.utils._pytree import tree_leaves, tree_map_only
 
-from distsgd.algorithms.compression.pieces import pieces_on
 from distsgd.core.handles import Composed
 from distsgd.core.real.driver import Request
 from distsgd.core.serialization import decode, encode, instances_in
 from distsgd.errors import ConfigError, LoopError, require
 from distsgd.own_loop.averaging import Weights
 from distsgd.own_loop.checks import check_agreement, describe, differences
+from distsgd.own_loop.fingerprints import same_bits
 from distsgd.own_loop.flat_model import is_sharded
 from distsgd.own_loop.stepper import Boundary, Stepper
 
@@ -42,7 +42,7 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
     x, statistics, hidden = own or Weights(flat.read(), flat.statistics())
     private = {name for name, each in flat.model.named_parameters() if name in flat.private and each.requires_grad}
     vectors = [each for each in instances_in(boundary.state, Tensor) if each.device == x.device]
-    x = next((each for each in reversed(vectors) if _equal(each, x)), x)  # store it only once
+    x = next((each for each in reversed(vectors) if same_bits(each, x)), x)  # store it only once
     first, *others = map(_state_of, stepper.inner.optimizers)
     ours = {
         "format": FORMAT,
@@ -151,7 +151,7 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         )
         # The memory of these methods describes a worker's neighbours, so it would be wrong on another worker.
         boundary = Boundary(None if method.declares("needs_every_message") else boundary.state, None, boundary.steps)
-    if method.keeps_workers_equal and stepper.was_loaded and not _equal(weights.x, flat.read()):
+    if method.keeps_workers_equal and stepper.was_loaded and not same_bits(weights.x, flat.read()):
         _warn(stepper, "the state holds other weights than you have loaded; to keep yours, load them after the state")
     if ours["rank"] == layout.rank:
         weights = weights._replace(others=ours.get("own_parameters", {}))
@@ -221,13 +221,6 @@ def _shard(stepper: Stepper) -> str | None:
 def _warn(stepper: Stepper, text: str) -> None:
     if stepper.worker.mesh.rank == 0:
         warnings.warn(text, stacklevel=4)
-
-
-def _equal(a: Tensor, b: Tensor) -> bool:
-    if (a.dtype, a.shape) != (b.dtype, b.shape):
-        return False
-    pieces = pieces_on(b.device, slice(0, len(b)))
-    return all(torch.equal(a[piece].to(b.device), b[piece]) for piece in pieces)
 
 
 def _copied(value: Any, device: torch.device | str, copies: dict[int, Tensor]) -> Any:

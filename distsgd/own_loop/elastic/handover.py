@@ -15,6 +15,7 @@ from distsgd.core.elastic.packing import State
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.serialization import instances_in
 from distsgd.own_loop.averaging import Weights, own_weights
+from distsgd.own_loop.fingerprints import same_bits
 from distsgd.own_loop.flat_model import is_sharded, local
 from distsgd.own_loop.stepper import Boundary, Stepper
 
@@ -39,7 +40,7 @@ def pack(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statefu
     boundary, (x, statistics, _) = stepper.boundary("steps()"), own_weights(stepper)
     state = snapshot.capture(transport, stepper.method.algorithm, boundary.state, boundary.steps, stepper.exchanges)
     vectors = reversed(instances_in(boundary.state, Tensor))  # the iterate comes after the anchor, which may equal it
-    x = next((each for each in vectors if _same_bits(each, x)), x)  # send it only once
+    x = next((each for each in vectors if each.device == x.device and same_bits(each, x)), x)  # send it only once
     states = [each.state_dict() for each in (*stepper.inner.optimizers, *shared)]
     return state | {
         "weights": (x, statistics),
@@ -87,11 +88,6 @@ def states_of(stepper: Stepper, shared: Sequence[Stateful]) -> list[Any]:
 def load_states(stepper: Stepper, shared: Sequence[Stateful], states: Sequence[Any]) -> None:
     for each, own in zip((*stepper.inner.optimizers, *shared), states, strict=True):
         each.load_state_dict(own if isinstance(each, Optimizer | nn.Module) else copy.deepcopy(own))  # it may change it
-
-
-def _same_bits(a: Tensor, b: Tensor) -> bool:
-    is_alike = (a.device, a.dtype, a.shape, a.stride()) == (b.device, b.dtype, b.shape, (1,))
-    return is_alike and torch.equal(a.view(torch.uint8), b.view(torch.uint8))
 
 
 def _without_mesh(states: Any) -> Any:
