@@ -27,7 +27,7 @@ class VectorMemory:
     is_frozen: bool = False  # for now, the worker may still go back to the method's last state
 
     def may_overwrite(self, x: Tensor) -> bool:
-        """A vector that shares its memory may be part of a `state_dict` that somebody holds."""
+        """A vector that shares its memory may be part of a loaded state that the script still holds."""
         return self.reuses and not self.is_frozen and (self.is_model(x) or not shares_memory(x))
 
     @property
@@ -73,9 +73,9 @@ class VectorMemory:
 
         def move(x: Tensor) -> Tensor:
             if id(x) not in moved and self.offloads and not any(x is each for each in iterates):
-                moved[id(x)] = x.detach() if x.is_cpu and x.is_pinned() else self.stored(x, None)
+                moved[id(x)] = x.data if x.is_cpu and x.is_pinned() else self.stored(x, None)
             elif id(x) not in moved:
-                moved[id(x)] = x.detach().to(self.device)
+                moved[id(x)] = x.data.to(self.device)  # unlike `detach`, it counts its own changes
             return moved[id(x)]
 
         return decode(tree_map_only(Tensor, move, encode(state)))

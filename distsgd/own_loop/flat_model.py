@@ -88,6 +88,7 @@ class FlatModel:
         self._loan: Callable[[], Vector | None] = lambda: None
         self._loaned_memory: Callable[[], object] = lambda: None
         self._shown: tuple[Callable[[], Vector | None], int] = lambda: None, 0
+        self._have_left = False  # a parameter was found outside its slot, as after `model.cpu()` and back
         self._move_home()
 
     def _move_home(self) -> None:
@@ -99,10 +100,20 @@ class FlatModel:
             slot.copy_(local(parameter))
             is_aligned = slot.is_cpu or slot.data_ptr() % ALIGNMENT == 0
             if fits := is_aligned and may_move and parameter.dtype == self.dtype:
-                self._move(parameter, _alias(slot).as_strided_(slot.shape, slot.stride()))  # torch 2.8 changes strides
+                self._move(parameter, slot)
             self._addresses.append(slot.data_ptr() if fits else None)
 
-    def _move(self, parameter: Tensor, memory: Tensor) -> None:
+    def _bring_back(self) -> None:
+        """Free the other memory of parameters that have left their slots. Their slots must be up to date."""
+        self._have_left = False
+        for parameter, slot, address in zip(self.parameters, self._slots, self._addresses, strict=True):
+            fits = (parameter.dtype, parameter.device, parameter.stride()) == (slot.dtype, slot.device, slot.stride())
+            has_left = address is not None and not is_sharded(parameter) and parameter.data_ptr() != address
+            if fits and has_left and not shares_memory(parameter):
+                self._move(parameter, slot)
+
+    def _move(self, parameter: Tensor, slot: Tensor) -> None:
+        memory = _alias(slot).as_strided_(slot.shape, slot.stride())  # torch 2.8 changes some strides
         if parameter in self._shards:
             shards.move(self._shards[parameter], memory)
         else:
@@ -112,6 +123,7 @@ class FlatModel:
         """Yield the parameters that do not live in their slots, also because the script has replaced their `.data`."""
         for index, (parameter, address) in enumerate(zip(self.parameters, self._addresses, strict=True)):
             if address is None or getattr(parameter, "_local_tensor", parameter).data_ptr() != address:
+                self._have_left |= address is not None
                 piece, layer = local(parameter), self.layers[index]
                 if piece.shape != layer.shape:
                     raise LoopError(
@@ -156,14 +168,13 @@ class FlatModel:
     def lend(self) -> Vector:
         """Return the model's parameters, which stay valid until the next optimizer step in place."""
         self.read()
+        if self._have_left:
+            self._bring_back()
         if (x := self._loan()) is None:
             x = _alias(self.home)
             self._loan, self._loaned_memory = weakref.ref(x), weakref.ref(x.untyped_storage())
         self._shown = weakref.ref(x), version(x)
         return x
-
-    def is_loan(self, x: Vector) -> bool:
-        return x is self._loan()
 
     def adopt(self, x: Vector) -> None:
         """Make x the loan and free its own memory, if the model shows it."""

@@ -5,7 +5,7 @@ The result is the first optimizer's own `state_dict` with one more key, so a pla
 """
 
 import warnings
-from typing import Any, cast
+from typing import Any
 
 import torch
 import torch.distributed as dist
@@ -66,20 +66,7 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
         ours["own_parameters"] = own_parameters
     if not stepper.method.keeps_workers_equal and first.get("param_groups"):
         first = first | {"param_groups": [first["param_groups"][0] | {MARK: True}, *first["param_groups"][1:]]}
-    if stepper.method.reuses_memory:
-        ours |= _protected({key: ours[key] for key in ("state", "left_out", "x")}, stepper, own)
     return first | {KEY: ours}
-
-
-def _protected(parts: Saved, stepper: Stepper, own: Weights | None) -> Saved:
-    """Return new tensors on the same memory. While they exist, the method does not overwrite its own vectors."""
-    aliases: dict[int, Tensor] = {}
-
-    def protected(x: Tensor) -> Tensor:
-        is_model = stepper.flat.is_loan(x) or (own is not None and x is own.x)  # it changes anyway
-        return x if is_model else aliases.setdefault(id(x), x.detach())
-
-    return cast("Saved", tree_map_only(Tensor, protected, parts))
 
 
 def _state_of(optimizer: torch.optim.Optimizer) -> Saved:

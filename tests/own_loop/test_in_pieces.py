@@ -2,6 +2,7 @@
 
 import contextlib
 import copy
+import functools
 from unittest import mock
 
 import pytest
@@ -114,20 +115,41 @@ def test_elastic_pieces_get_the_same_bits(settings, tmp_path):
 
 
 @on_ranks(2)
-def test_a_state_that_the_script_holds_keeps_its_anchor_momentum_and_feedback():
+def test_a_saved_state_follows_the_training_and_a_loaded_one_stays_as_it_is():
     def held(state):
         fields = state["distsgd"]["state"]["fields"]
         return torch.cat([fields["x"], fields["m"], state["distsgd"]["left_out"]["changes"]["vectors"].flatten()])
 
     model, optimizer = wrapped("diloco", period=2, compression="sign")
     train(model, optimizer, 3)
-    state = optimizer.state_dict()
+    state = optimizer.state_dict()  # nanoGPT keeps it, which must take no memory
     loaded, before = copy.deepcopy(state), held(state)
     train(model, optimizer, 4)
+    assert torch.equal(held(state), held(optimizer.state_dict()))
     optimizer.load_state_dict(loaded)
     train(model, optimizer, 4)
-    assert torch.equal(held(state), before)
     assert torch.equal(held(loaded), before)
+
+
+@on_ranks(2)
+def test_two_optimizers_go_on_from_one_state_independently():
+    plain = functools.partial(wrapped, "diloco", make=lambda model: torch.optim.SGD(model.parameters(), 0.05), period=2)
+    first, second = plain(), plain()
+    train(*first, 3)
+    second[1].load_state_dict(first[1].state_dict())
+    expected = train(*first, range(3, 8))
+    second[1].state_dict()
+    assert torch.equal(train(*second, range(3, 8)), expected)
+
+
+@on_ranks(2)
+def test_parameters_that_were_converted_and_back_return_to_the_flat_vector():
+    expected = train(*wrapped("diloco", period=2), 5)
+    model, optimizer = wrapped("diloco", period=2)
+    train(model, optimizer, 1)
+    model.double().float()
+    assert torch.equal(train(model, optimizer, range(1, 5)), expected)
+    assert model[0].weight.data_ptr() == optimizer._stepper.flat.home.data_ptr()
 
 
 class ReadsTheOldVectors(DiLoCo):
