@@ -84,7 +84,7 @@ class Switch(Stepwise):
             x = self.first.iterate(s.inner)
             if self.average:
                 x = await worker.all_reduce(x, worker.everyone)
-            s.inner, s.switched = self.then.begin(worker, x), True
+            s.inner, s.switched = self.then.begin(worker, worker.kept(x)), True  # a checkpoint may need x
             if self.momentum == "reset":
                 worker.forget()
         await self.at_work(s).step(worker, s.inner)

@@ -13,7 +13,7 @@ from torch.autograd.graph import get_gradient_edge
 from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.nn.parallel import DistributedDataParallel
 
-from distsgd.algorithms.compression.scattered import Scattered
+from distsgd.algorithms.compression.scattered import Scattered, overlapping
 from distsgd.models.layers import dropout_layers
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.layered import Layer
@@ -143,14 +143,16 @@ class Problem:
 
     def take_gradient(self) -> Scattered:
         """Remove the gradient that `backward` left in the parameters, and return it without a copy."""
-        gradients, addresses = [], set()
+        gradients = []
         for name, parameter in zip(self.names, self.parameters, strict=True):
             g, parameter.grad = parameter.grad, None
             if g is None:
                 raise RunFailedError(f"the model's parameter {name} was not used in this step; use it in every step")
-            gradients.append(g.clone() if g.data_ptr() in addresses else g)  # the terms of a sum may share one
-            addresses.add(g.data_ptr())
-        return Scattered(self._each_flat(gradients))
+            gradients.append(g)
+        gradients = self._each_flat(gradients)
+        for index in overlapping(gradients):
+            gradients[index] = gradients[index].clone()
+        return Scattered(gradients)
 
     def views(self, x: Tensor) -> list[Tensor]:
         """Return one view of a flat vector for each parameter. This is the inverse of `flatten`."""

@@ -42,3 +42,17 @@ class Scattered:
             first, end = self._starts[index], min(stop, self._starts[index + 1])
             yield self.tensors[index], slice(start - first, end - first)
             start, index = end, index + 1
+
+
+def overlapping(tensors: Sequence[Tensor]) -> list[int]:
+    """Return the indices of dense tensors that need a copy before all can be written to.
+
+    Autograd gives the terms of a sum, and the parts of a concatenation, views of one gradient.
+    """
+    found, end = [], 0
+    for start, index in sorted((each.data_ptr(), index) for index, each in enumerate(tensors) if each.numel()):
+        if start < end:
+            found.append(index)
+        else:
+            end = start + tensors[index].nbytes
+    return found

@@ -19,7 +19,7 @@ import torch
 from torch import Tensor, nn
 from torch.utils import dlpack
 
-from distsgd.algorithms.compression.scattered import Scattered
+from distsgd.algorithms.compression.scattered import Scattered, overlapping
 from distsgd.algorithms.worker import Vector
 from distsgd.core.layers import Layer
 from distsgd.core.torch_shortcuts import shares_memory, version
@@ -50,6 +50,13 @@ def reshard(model: nn.Module) -> None:
 def _alias(tensor: Tensor) -> Tensor:
     """Return the same memory with a storage of its own. Savers such as safetensors drop tensors that share one."""
     return dlpack.from_dlpack(dlpack.to_dlpack(tensor))  # type: ignore[attr-defined]
+
+
+def _renew_gradient(parameter: Tensor) -> None:
+    """Give a parameter a gradient in its own layout and memory, with the same values."""
+    old, parameter.grad = parameter.grad, torch.zeros_like(parameter)
+    if old is not None:
+        local(parameter.grad).copy_(local(old).to_dense())
 
 
 def best_offset(sizes: Sequence[int], itemsize: int) -> int:
@@ -176,6 +183,9 @@ class FlatModel:
         self._shown = weakref.ref(x), version(x)
         return x
 
+    def is_loan(self, x: Vector) -> bool:
+        return x is self._loan()
+
     def adopt(self, x: Vector) -> None:
         """Make x the loan and free its own memory, if the model shows it."""
         if self.shows(x) and self._loan() is None and (x.dtype, x.device) == (self.dtype, self.device):
@@ -209,15 +219,15 @@ class FlatModel:
 
     def scattered_gradient(self) -> Scattered:
         """Return the parameters' own gradients as one vector. Those that do not fit are replaced first."""
-        pieces = []
         for parameter, strides in zip(self.parameters, self._strides, strict=True):
-            if (old := parameter.grad) is None or old.is_sparse or local(old).stride() != strides:
-                parameter.grad = torch.zeros_like(parameter)
-                if old is not None:
-                    local(parameter.grad).copy_(local(old).to_dense())
-            piece = local(cast("Tensor", parameter.grad))
-            pieces.append(piece.as_strided([piece.numel()], [1]))
-        return Scattered(pieces)
+            if (g := parameter.grad) is None or g.is_sparse or local(g).stride() != strides:
+                _renew_gradient(parameter)
+        for index in overlapping(self._gradients()):
+            _renew_gradient(self.parameters[index])
+        return Scattered([each.as_strided([each.numel()], [1]) for each in self._gradients()])
+
+    def _gradients(self) -> list[Tensor]:
+        return [local(cast("Tensor", each.grad)) for each in self.parameters]
 
     def as_gradients(self, g: Vector, copy: bool) -> list[Tensor]:
         """Return g as one gradient per parameter. Without `copy`, these are views where possible."""

@@ -100,6 +100,14 @@ class LoopWorker(RealWorker):
     def initial(self) -> Vector:
         return self.inner.flat.lend() if self.memory.reuses else super().initial()
 
+    def kept(self, x: Vector, over: Vector | None = None) -> Vector:
+        """Between two steps, the boundary needs the model's old vector. So that becomes the copy, which saves one."""
+        flat = self.inner.flat
+        if over is None and self.memory.reuses and self.memory.is_frozen and flat.is_loan(x):
+            flat.end_loan()
+            return flat.lend()
+        return super().kept(x, over)
+
     @property
     def needs_since(self) -> bool:
         return super().needs_since or self.inner.flat.dtype.itemsize <= 2

@@ -101,6 +101,8 @@ def footprint(config: Config, interval: int | None = None, optimizer: float | No
     own, in_flight = variable_sizes(config, interval, row.message)
     sizes = row.fixed + own + in_flight + (optimizer_sizes(config) if optimizer is None else optimizer)
     movable = own if reuses_memory(algorithm) else 0.0
+    if hasattr(algorithm, "final_part"):  # at the switch, a user's loop keeps a copy of the model on the GPU
+        movable = max(0.0, movable - 1)
     if config.offload:
         sizes, movable = sizes - movable, 0.0
     return Footprint(

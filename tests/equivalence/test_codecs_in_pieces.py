@@ -14,7 +14,7 @@ from small_pieces import small_pieces
 from distsgd.algorithms.compression import sparsification
 from distsgd.algorithms.compression.largest import largest_places
 from distsgd.algorithms.compression.quantization import BFloat16, Quantized, Sign
-from distsgd.algorithms.compression.scattered import Scattered
+from distsgd.algorithms.compression.scattered import Scattered, overlapping
 from distsgd.algorithms.compression.sparsification import TopK
 from distsgd.algorithms.worker import Group
 
@@ -115,3 +115,14 @@ def test_scattered_tensors_are_sliced_like_their_concatenation(shapes, data):
     assert torch.equal(scattered[place], flat[place])
     scattered[place] = flat[place] = torch.randn(len(flat[place]))
     assert torch.equal(torch.cat([each.flatten() for each in tensors]), flat)
+
+
+@QUICK
+@given(st.lists(st.tuples(st.integers(0, 12), st.integers(0, 5)), max_size=6))
+def test_after_copying_the_overlapping_views_each_can_be_written_alone(places):
+    memory = torch.zeros(20)
+    views = [memory[start : start + length] for start, length in places]
+    copied = overlapping(views)
+    views = [each.clone() if index in copied else each for index, each in enumerate(views)]
+    assert all(each.add_(1).eq(1).all() for each in views)
+    assert not overlapping(memory.split(3))

@@ -16,6 +16,7 @@ from torch.distributed.fsdp import fully_shard
 
 from distsgd.algorithms.diloco import DiLoCo
 from distsgd.algorithms.streaming_diloco import StreamingDiLoCo
+from distsgd.core.elastic import buckets
 from distsgd.core.handles import Ready
 from distsgd.core.real import means
 from distsgd.core.real.exchange import wait_for
@@ -150,6 +151,52 @@ def test_parameters_that_were_converted_and_back_return_to_the_flat_vector():
     model.double().float()
     assert torch.equal(train(model, optimizer, range(1, 5)), expected)
     assert model[0].weight.data_ptr() == optimizer._stepper.flat.home.data_ptr()
+
+
+class SharesGradients(nn.Module):
+    """Autograd gives `a`, `b` and `c` views of the gradient that also goes on to the first layer."""
+
+    def __init__(self):
+        super().__init__()
+        torch.manual_seed(0)
+        self.first = nn.Linear(6, 2000)
+        self.a, self.b, self.c = (nn.Parameter(torch.randn(length)) for length in (16_000, 7000, 9000))
+
+    def forward(self, x):
+        terms = self.a.view(8, -1) + torch.cat([self.b, self.c]).view(8, -1)
+        return (self.first(x) + terms).tanh().mean(1, keepdim=True)
+
+
+@pytest.mark.parametrize("compression", ["random_k", "int8"])
+@on_ranks(2)
+def test_gradients_that_share_memory_get_their_own_compressed_means(compression):
+    with new_vectors():
+        expected = train(*wrapped("allreduce", SharesGradients(), compression=compression), 3)
+    with small_pieces():
+        assert torch.equal(train(*wrapped("allreduce", SharesGradients(), compression=compression), 3), expected)
+
+
+@on_ranks(2)
+def test_an_elastic_mean_does_not_overwrite_a_gradient_that_the_backward_pass_needs(tmp_path):
+    expected = train(*wrapped("allreduce", SharesGradients()), 3)
+    with small_pieces(), mock.patch.multiple(buckets, FIRST_BUCKET_BYTES=1, BUCKET_BYTES=1):
+        model, optimizer = wrapped("allreduce", SharesGradients(), elastic=tmp_path)
+        assert torch.equal(train(model, optimizer, optimizer.steps(3)), expected)
+        optimizer.finish()
+
+
+@on_ranks(2)
+def test_a_loop_that_edits_its_weights_resumes_exactly_at_a_switch():
+    def clamped(model, optimizer, steps):
+        for step in steps:
+            train(model, optimizer, [step])
+            model[0].weight.data.clamp_(-0.1, 0.1)
+        return vector(model)
+
+    whole, resumed = (wrapped("allreduce_then_diloco", after_steps=2, then={"period": 2}) for _ in range(2))
+    clamped(*whole, range(2))
+    resumed[1].load_state_dict(stored(whole[1].state_dict()))
+    assert torch.equal(clamped(*resumed, range(2, 5)), clamped(*whole, range(2, 5)))
 
 
 class ReadsTheOldVectors(DiLoCo):

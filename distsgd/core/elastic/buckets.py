@@ -19,6 +19,7 @@ from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.real.driver import Request, drive
 from distsgd.core.real.means import MeansInPieces
 from distsgd.core.real.transport import Reuse
+from distsgd.core.torch_shortcuts import shares_memory
 
 FIRST_BUCKET_BYTES, BUCKET_BYTES = 1 << 20, 25 << 20
 
@@ -85,6 +86,8 @@ class SurvivingBuckets:
     def _gradient(self, parameter: Tensor) -> Tensor:
         if parameter.grad is None:
             parameter.grad = torch.zeros_like(parameter)
+        elif not self.transport.local.is_sharded and shares_memory(parameter.grad):  # the pass may still need it
+            parameter.grad = parameter.grad.clone()
         return self.local(parameter.grad)
 
 
