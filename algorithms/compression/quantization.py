@@ -22,6 +22,8 @@ from distsgd.errors import ConfigError
 SUITS = Encoding.suits | {"early changes"}
 NO_NUMBER = -128
 """The exponent that marks a block with NaN or infinite values."""
+UPPER_HALVES = 0xF0F0 - (1 << 16)
+"""A mask for the upper halves of two bytes, as a signed integer."""
 GATHER = sum(1 << 56 - 7 * i for i in range(8))
 """Multiplying by this packs the lowest bits of 8 bytes into the highest byte."""
 COPIES = sum(1 << 8 * i for i in range(8))
@@ -87,16 +89,16 @@ class Quantized(Encoding):
         numbers = (blocks * power_of_two(-exponent, rows)).round_().to(torch.int8).flatten(1)
         if self.bits == 4:  # two in a byte, the first in its lower half
             pairs = numbers.view(torch.int16)
-            numbers = ((pairs & 15) | ((pairs >> 4) & 240)).to(torch.uint8)
+            numbers = (pairs >> 4).bitwise_and_(240).bitwise_or_(pairs.bitwise_and_(15)).to(torch.uint8)
         return numbers[:, : -(-rows.shape[1] * self.bits // 8)], exponent.to(torch.int8)
 
     def decode(self, sent: Sequence[Tensor], like: Tensor, stream: Random) -> Tensor:
         numbers, exponent = in_blocks(sent[0], self.block * self.bits // 8), sent[1]
-        if self.bits == 4:  # move each half of a byte to the top of a byte of its own, where it has its sign
-            pairs = numbers.to(torch.int16)
-            numbers = ((pairs << 4) | (pairs << 8)).view(torch.int8) >> 4
         real = as_real(like)
         scales = power_of_two(exponent, real)
+        if self.bits == 4:  # each half of a byte moves to the top of a byte of its own, and is then 16 times its value
+            pairs = numbers.to(torch.int16).mul_(16)
+            numbers, scales = pairs.bitwise_or_(pairs * 16).bitwise_and_(UPPER_HALVES).view(torch.int8), scales / 16
         blocks = numbers.view(len(numbers), -1, self.block).to(scales.dtype).mul_(scales)
         return in_type_of(like, blocks.flatten(1)[:, : real.shape[1]])
 
