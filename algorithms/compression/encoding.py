@@ -34,7 +34,7 @@ Memory = dict[str, Vector]
 Replace them instead of changing them in place: if a worker fails during a mean, the old ones are used again.
 """
 Swap = Callable[[], Awaitable[list[Tensor]]]
-MESSAGE_PIECE, MESSAGE_PIECES = 1 << 19, 64  # a piece has at least so many values, and a mean at most so many pieces
+MESSAGE_PIECE, MESSAGE_PIECES = 1 << 19, 32  # a piece has at least so many values, and a mean at most so many pieces
 MOST_ROWS = 16  # in a larger group, pieces grow instead of the messages getting smaller
 UNDER_WAY = 1 / 16  # each phase sends ahead until its messages have this share of the vector's size
 

@@ -70,7 +70,11 @@ class Change:
         return self._since(place) - self.x[place]
 
     def __setitem__(self, place: slice, values: Tensor) -> None:
-        self.x[place] = self._since(place) - values
+        since = self._since(place)
+        if isinstance(self.x, Tensor) and isinstance(since, Tensor):  # this saves a pass
+            torch.sub(since, values, out=self.x[place])
+        else:
+            self.x[place] = since - values
 
     def _since(self, place: slice) -> Tensor | float:
         return staged(self.since[place], self.device) if isinstance(self.since, Tensor) else self.since
