@@ -20,6 +20,7 @@ from distsgd.core.elastic import buckets
 from distsgd.core.handles import Ready
 from distsgd.core.real import means
 from distsgd.core.real.exchange import wait_for
+from distsgd.core.real.transport import MOST_UNSENT
 from distsgd.errors import LoopError
 
 CASES = [
@@ -267,6 +268,17 @@ def test_unpadded_shards_live_in_the_flat_vector_unless_a_state_dict_refers_to_t
         optimizer.finish()
         assert torch.equal(*of_all(vector(model)))
         assert earlier is None or torch.equal(earlier["0.weight"].to_local(), model[0].weight.to_local())
+
+
+@on_ranks(2)
+def test_a_worker_that_only_sends_and_never_awaits_holds_few_messages():
+    worker, x = wrapped("sgp")[1]._stepper.worker, torch.ones(3)
+    for _ in range(20):
+        if worker.rank == 0:
+            worker.exchange({1: (x,)}, [])
+        else:
+            worker.exchange({}, [0], like=(x,)).wait()
+        assert len(worker.transport.outbox) <= MOST_UNSENT
 
 
 def test_offload_is_refused_for_a_method_that_computes_with_its_state():

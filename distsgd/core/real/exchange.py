@@ -25,7 +25,7 @@ class Unsent:
 
     works: Works
     nbytes: int
-    is_over: bool = False  # the exchange has been awaited
+    is_over: bool  # the exchange has been awaited, or has nothing to receive
 
 
 def wait_for(works: Works) -> None:
@@ -81,7 +81,8 @@ class Exchange(Request[dict[int, Payload]]):
         ]
         assert all(len(parts) < MOST_PARTS for parts in self.received.values()), "tags of two exchanges would collide"
         self.receives, self.sends, self.batch = _post(operations, wire.mesh)
-        self.unsent = Unsent(self.sends, sum(part.nbytes for parts in packed.values() for part in parts))
+        held = sum(part.nbytes for parts in packed.values() for part in parts)
+        self.unsent = Unsent(self.sends, held, is_over=not incoming)
         wire.breakdown.bytes_sent += sum(part.nbytes for parts in self.sent.values() for part in [*parts, *padding])
 
     def _pack(self, payload: Payload) -> list[Tensor]:
