@@ -29,6 +29,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from distsgd import algorithms
 from distsgd.algorithms.worker import Layer
 from distsgd.core.conf.build import locate
+from distsgd.core.memory import VectorMemory
 from distsgd.errors import as_typed
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.compose import compose
@@ -40,6 +41,7 @@ from distsgd.runner.training.simulation import Simulation
 
 ROOT = Path(__file__).resolve().parent.parent
 ALGORITHMS = str(Path(algorithms.__file__).parent)
+UPDATES = VirtualWorker.update.__code__, VectorMemory.update.__code__  # these only call a method's rule
 PAGE = ROOT / "docs/methods.md"
 BEGIN, END = "<!-- the table of methods: scripts/method_table.py --write -->", "<!-- the end of the table -->"
 DIMENSION = 64 * 64
@@ -90,7 +92,7 @@ def caller() -> int | None:
     while frame is not None and "/torch/" in frame.f_code.co_filename:
         frame = frame.f_back
     task = None
-    while frame is not None and frame.f_code.co_filename.startswith(ALGORITHMS):
+    while frame is not None and (frame.f_code.co_filename.startswith(ALGORITHMS) or frame.f_code in UPDATES):
         frame, task = frame.f_back, frame
     worker = None if task is None else task.f_locals.get("worker")  # a compression may have no worker
     return None if worker is None else int(worker.rank)

@@ -251,7 +251,7 @@ class Member(ABC):
     def average(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
         if self.memory.may_overwrite(x):
             return self.start_mean(x, group, since, of, in_place=True)
-        return self.all_reduce(x, group, since, of)
+        return self.all_reduce(x, group, since=since, of=of)
 
     def start_mean(self, x: Vector, group: Group, since: Since, of: str, in_place: bool) -> Handle[Vector]:
         if self.compression is not None and len(group.ranks) > 1:
