@@ -22,7 +22,7 @@ def part(x: Vector, places: Sequence[Sequence[int]]) -> Vector:
 
 
 def scattered(x: Vector, places: Sequence[Sequence[int]]) -> Any:
-    """Return the same without a copy, for a worker that `reuses_memory` to read in `update`."""
+    """Return the given ranges of x as one vector, without copying them. Only `worker.update` can read it."""
     return Scattered([x[first:last] for first, last in places])
 
 

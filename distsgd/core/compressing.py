@@ -1,4 +1,4 @@
-"""A worker's compressed means: it keeps the error feedback, and chooses the memory that they work in."""
+"""Takes a worker's compressed means, in pieces if the compression can, and in the vector's own memory if allowed."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -17,7 +17,7 @@ Since = Vector | float | None  # the last value that all members shared; None: s
 async def compressed_mean(
     compression: Compression, worker: Worker, x: Any, since: Since, group: Group, memory: Memory, room: Room, out: Any
 ) -> Any:
-    """Return the mean of x, of which the change `since` then is sent. Use `out` for it, unless that is None."""
+    """Return the mean of x, in `out` if that is given and fits. With `since`, only the change is sent."""
     if not compression.works_in_pieces or not hasattr(type(x), "__len__"):  # a timing-only run has no real vectors
         return await _whole_mean(compression, worker, x, since, group, memory)
     sent: Sliced = x if since is None else Change(since, x)

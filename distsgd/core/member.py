@@ -275,7 +275,7 @@ class Member(ABC):
         """Start a mean without compression."""
 
     def mean_in_place(self, x: Vector, group: Group, since: Since) -> Handle[Vector]:
-        """Do the same, and use the memory of x."""
+        """Start a mean without compression, which may overwrite x."""
         return self.mean_of(x, group)
 
     @abstractmethod
@@ -305,7 +305,7 @@ class Member(ABC):
     async def _compressed_mean(
         self, kind: str, x: Any, group: Group, since: Since = None, in_place: bool = False
     ) -> Vector:
-        """X is a vector, or the `Scattered` gradients of a model."""
+        """Return the compressed mean of a vector, or of a model's `Scattered` gradients."""
         compression, self._uses_compression = self.compression, True
         assert compression is not None
         memory: dict[str, Any] = self.error_feedback.setdefault(kind, {})

@@ -49,9 +49,8 @@ class VectorMemory:
             return rule(*vectors)
         assert self.device is not None
         length = next(len(each) for each in vectors if each is not None)
-        is_free = [
-            isinstance(each, Tensor) and self.may_overwrite(each) for each in vectors
-        ]  # before there are views of them
+        # Ask now, because the pieces below are views and would count as sharing the memory.
+        is_free = [isinstance(each, Tensor) and self.may_overwrite(each) for each in vectors]
         results: list[Tensor] = []
         for piece in pieces_on(self.device, slice(0, length), rows=len(vectors) + 1):
             values = rule(*[None if each is None else staged(each[piece], self.device) for each in vectors])

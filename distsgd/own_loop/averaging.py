@@ -25,7 +25,7 @@ class Weights(NamedTuple):
 
     @classmethod
     def of(cls, flat: FlatModel, others: Collection[str] = (), x: Vector | None = None) -> "Weights":
-        """Return a copy of the model's weights. x is a copy of its vector, if there is one."""
+        """Return a copy of the model's weights. Pass x if you have already copied the flat vector."""
         statistics = [buffer.clone() for buffer in flat.statistics()]
         named = {name: each.clone() for name, each in flat.named(others).items()}
         return cls(flat.read().clone() if x is None else x, statistics, named)
@@ -53,7 +53,7 @@ def average(stepper: Stepper) -> Weights:
 
 
 def put_average(stepper: Stepper, hidden: list[Weights] | None = None) -> Weights:
-    """Do the same in the model itself. Append this worker's weights to `hidden`, unless the training is over."""
+    """Put the workers' mean into the model. If `hidden` is given, first append this worker's weights to it."""
     flat, reuses = stepper.flat, stepper.method.reuses_memory
     mean, differs = _compared(stepper)
     if hidden is not None:
