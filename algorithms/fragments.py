@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import torch
@@ -23,7 +23,29 @@ def part(x: Vector, places: Sequence[Sequence[int]]) -> Vector:
 
 def scattered(x: Vector, places: Sequence[Sequence[int]]) -> Any:
     """Return the given ranges of x as one vector, without copying them. Only `worker.update` can read it."""
-    return Scattered([x[first:last] for first, last in places])
+    return Scattered([x[first:last] for first, last in places]) if isinstance(x, torch.Tensor) else part(x, places)
+
+
+def with_part(x: Vector, places: Sequence[Sequence[int]], values: Vector) -> Vector:
+    """Overwrite the given ranges of x, and return it."""
+    begin = 0
+    for first, last in places:
+        x[first:last] = values[begin : begin + last - first]
+        begin += last - first
+    return x
+
+
+class Copying:
+    """Has a worker's `update` and `kept`, but always makes new vectors. It serves callers that have no worker."""
+
+    def update(self, rule: Callable[..., Any], *vectors: Any) -> Any:
+        return rule(*[each[:] if isinstance(each, Scattered) else each for each in vectors])
+
+    def kept(self, x: Vector, over: Vector) -> Vector:
+        return torch.clone(x)
+
+
+COPYING = Copying()
 
 
 def cut(layers: Sequence[Layer], fragments: int) -> list[list[list[int]]]:

@@ -24,7 +24,7 @@ import torch
 
 from distsgd.algorithms.blocks import refuse_blocks
 from distsgd.algorithms.diloco import nesterov_step
-from distsgd.algorithms.fragments import cut, part, scattered
+from distsgd.algorithms.fragments import COPYING, Copying, cut, part, scattered, with_part
 from distsgd.algorithms.stepwise import LocalSteps, Stepwise
 from distsgd.algorithms.worker import Handle, Symbols, Vector, Worker
 from distsgd.errors import ConfigError
@@ -122,19 +122,14 @@ class StreamingDiLoCo(Stepwise):
         x = part(self.base.mass(s.inner), fragment.places)
         fragment.mean = worker.average(x, worker.everyone, since=fragment.x, of=f"fragment {p}")
 
-    async def take(self, s: State, fragment: Fragment, keep: float, worker: Worker | None = None) -> None:
+    async def take(self, s: State, fragment: Fragment, keep: float, worker: Worker | Copying = COPYING) -> None:
         assert fragment.mean is not None
-        update = worker.update if worker else lambda rule, *vectors: rule(*vectors)
         mean, fragment.mean, x = await fragment.mean, None, self.base.mass(s.inner)
-        fragment.x, fragment.m = update(self._outer, fragment.x, fragment.m, mean)
-        merged, part_of = fragment.x, scattered if worker else part
+        fragment.x, fragment.m = worker.update(self._outer, fragment.x, fragment.m, mean)
+        merged = fragment.x
         if keep:  # the result takes the place of the mean
-            merged = update(partial(_merge, keep), mean, part_of(x, fragment.places), fragment.x)
-        x, begin = worker.kept(x, over=x) if worker else torch.clone(x), 0
-        for first, last in fragment.places:
-            x[first:last] = merged[begin : begin + last - first]
-            begin += last - first
-        self.base.move(s.inner, x)
+            merged = worker.update(partial(_merge, keep), mean, scattered(x, fragment.places), fragment.x)
+        self.base.move(s.inner, with_part(worker.kept(x, over=x), fragment.places, merged))
 
     def _outer(self, x: Vector, m: Vector | None, mean: Vector) -> tuple[Vector, Vector]:
         return nesterov_step(x, x - mean, m, self.outer_lr, self.outer_momentum, self.nesterov)

@@ -10,6 +10,7 @@ from distsgd.algorithms.compression.coder import Coder
 from distsgd.algorithms.compression.encoding import Compression, Encoding, Memory
 from distsgd.algorithms.compression.pieces import Change, Room, Sliced, pieces_on, staged
 from distsgd.algorithms.worker import Group, Payload, Vector, Worker
+from distsgd.core.stand_in import StandIn
 
 Since = Vector | float | None  # the last value that all members shared; None: send x itself
 
@@ -18,7 +19,7 @@ async def compressed_mean(
     compression: Compression, worker: Worker, x: Any, since: Since, group: Group, memory: Memory, room: Room, out: Any
 ) -> Any:
     """Return the mean of x, in `out` if that is given and fits. With `since`, only the change is sent."""
-    if not compression.works_in_pieces or not hasattr(type(x), "__len__"):  # a timing-only run has no real vectors
+    if not compression.works_in_pieces or isinstance(x, StandIn):
         return await _whole_mean(compression, worker, x, since, group, memory)
     sent: Sliced = x if since is None else Change(since, x)
     out = _for_result(sent, out)
@@ -27,7 +28,7 @@ async def compressed_mean(
 
 
 async def _whole_mean(compression: Compression, worker: Worker, x: Any, since: Since, group: Group, memory: Any) -> Any:
-    if hasattr(type(x), "__len__"):
+    if not isinstance(x, StandIn):
         x, since = x[:], staged(since, x.device) if isinstance(since, Tensor) else since
         memory |= {name: each.to(x.device) for name, each in memory.items() if isinstance(each, Tensor)}
     mean = await compression.mean(worker, x if since is None else since - x, group, memory)
