@@ -94,7 +94,7 @@ class Sums:
             return torch.cat(swap("part", [own] * count))
         if count <= 2:  # one round is enough
             parts = swap("part", [own] * count)
-            return parts[0] + parts[1] if count == 2 else own
+            return torch.add(parts[0], parts[1], out=parts[1 - index]) if count == 2 else own
         parts = swap("part", own.tensor_split(_borders(own, count)))
         order = range(count) if kind == "exact" else [(index - shift) % count for shift in range(1, count + 1)]
         chunk = parts[order[0]] + parts[order[1]]
