@@ -107,18 +107,18 @@ def whole_life(folder: Path, make: Make, settings: dict[str, Any]) -> dict[str, 
 def _started(team: Path, make: Make, settings: dict[str, Any], is_filled: bool) -> tuple[nn.Module, Any]:
     inner = make(model := network())
     if is_filled:
-        _step(model, inner, 0)
+        _step(model, inner, seed=0)  # the same on all workers, as after a checkpoint
     elastic = {"elastic": team} if settings.get("elastic") else {}
     return model, DistributedOptimizer(inner, model, **settings | elastic, timeout_s=60)
 
 
 def _train(model: nn.Module, optimizer: DistributedOptimizer, total: int) -> None:
     for step in optimizer.steps(total):
-        _step(model, optimizer, step)
+        _step(model, optimizer, seed=100 * step + dist.get_rank())
 
 
-def _step(model: nn.Module, optimizer: Any, step: int) -> None:
-    x = torch.randn(2, WIDTHS[0], generator=torch.Generator().manual_seed(100 * step + dist.get_rank()))
+def _step(model: nn.Module, optimizer: Any, seed: int) -> None:
+    x = torch.randn(2, WIDTHS[0], generator=torch.Generator().manual_seed(seed))
     loss = (model(x) - x).square().mean()
     loss.backward()
     optimizer.step(**{"loss": loss} if isinstance(optimizer, DistributedOptimizer) else {})

@@ -13,6 +13,7 @@ from torch.utils._pytree import tree_map_only
 
 from distsgd.algorithms.compression.pieces import Room, pieces_on, staged
 from distsgd.algorithms.worker import Vector
+from distsgd.core.mapped_files import MappedFiles
 from distsgd.core.serialization import decode, encode
 from distsgd.core.torch_shortcuts import shares_memory
 from distsgd.core.vectors import as_it_is
@@ -35,13 +36,13 @@ class VectorMemory:
         return Room(self.may_overwrite, self.offloads, splits_messages=self.device is not None)
 
     def kept(self, x: Vector, over: Vector | None) -> Vector:
-        if self._fits(x, over) and over is not None and over.device == self.device:
-            return over.copy_(x) if over is not x else x
+        if over is not None and self._fits(x, over) and over.device == self.device:
+            return _written(x, over)
         return x.to(self.device) if self.offloads and x.is_cpu else as_it_is(x)
 
     def stored(self, x: Vector, over: Vector | None) -> Vector:
-        if self._fits(x, over) and over is not None and over.is_cpu >= self.offloads:
-            return over.copy_(x) if over is not x else x
+        if over is not None and self._fits(x, over) and (over.is_cpu or not self.offloads):
+            return _written(x, over)
         return self.room.new(x.shape, x.dtype, x.device).copy_(x) if self.offloads else as_it_is(x)
 
     def update(self, rule: Callable[..., Any], vectors: Sequence[Vector | None]) -> Any:
@@ -64,26 +65,34 @@ class VectorMemory:
         return tuple(results) if isinstance(values, tuple) else results[0]
 
     def placed(self, state: Any, algorithm: Any = None) -> Any:
-        """Return a loaded state with each vector where it belongs. Those that are there share their memory with it."""
+        """Return a loaded state with each vector where it belongs. Those that are there share their memory with it.
+
+        A vector from `torch.load(mmap=True)` is copied, because the next checkpoint may overwrite its file.
+        """
         if self.device is None:
             return state
         iterates = [algorithm.iterate(state), algorithm.mass(state)] if self.offloads and algorithm and state else []
         moved: dict[int, Tensor] = {}
+        files = MappedFiles()
 
         def move(x: Tensor) -> Tensor:
             if id(x) not in moved and self.offloads and not any(x is each for each in iterates):
                 moved[id(x)] = x.data if x.is_cpu and x.is_pinned() else self.stored(x, None)
             elif id(x) not in moved:
-                moved[id(x)] = x.data.to(self.device)  # unlike `detach`, it counts its own changes
+                moved[id(x)] = x.data.to(self.device, copy=files.hold(x))  # unlike `detach`, it counts its own changes
             return moved[id(x)]
 
         return decode(tree_map_only(Tensor, move, encode(state)))
 
-    def _fits(self, x: Vector, over: Vector | None) -> bool:
-        return self.reuses and over is not None and over.dtype == x.dtype and self.may_overwrite(over)
+    def _fits(self, x: Vector, over: Vector) -> bool:
+        return self.reuses and over.dtype == x.dtype and self.may_overwrite(over)
 
     def _instead_of(self, old: Tensor | None, is_free: bool, length: int, like: Tensor) -> Tensor:
         if old is not None and is_free and old.dtype == like.dtype:
             return old
         is_stored = old is None or old.device != like.device
         return self.room.new([length], like.dtype, like.device) if is_stored else like.new_empty(length)
+
+
+def _written(x: Vector, over: Vector) -> Vector:
+    return x if over is x else over.copy_(x)

@@ -52,12 +52,16 @@ def average(stepper: Stepper) -> Weights:
     return mean._replace(x=_average(stepper, mean.x.clone())) if differs else mean
 
 
-def put_average(stepper: Stepper, hidden: list[Weights] | None = None) -> Weights:
-    """Put the workers' mean into the model. If `hidden` is given, first append this worker's weights to it."""
+def put_average(stepper: Stepper, hidden: list[Weights] | None = None, only_reads: bool = False) -> Weights:
+    """Put the workers' mean into the model. If `hidden` is given, first append this worker's weights to it.
+
+    They need no copy if they are the mean already, and the caller `only_reads` the model.
+    """
     flat, reuses = stepper.flat, stepper.method.reuses_memory
     mean, differs = _compared(stepper)
     if hidden is not None:
-        hidden.append(Weights.of(flat, mean.others, flat.set_aside() if reuses else None))
+        stays = only_reads and reuses and not differs and mean.x is flat.home
+        hidden.append(Weights.of(flat, mean.others, flat.home) if stays else put_aside(stepper, mean.others))
     if not reuses:
         flat.end_loan()
     mean.put_into(flat, with_loan=True)
@@ -66,9 +70,17 @@ def put_average(stepper: Stepper, hidden: list[Weights] | None = None) -> Weight
     return mean._replace(x=flat.home)
 
 
+def put_aside(stepper: Stepper, others: Collection[str] = ()) -> Weights:
+    """Return a copy of this worker's weights. The model may then change, and the method does not notice."""
+    flat = stepper.flat
+    own = Weights.of(flat, others, flat.set_aside() if stepper.method.reuses_memory else None)
+    flat.end_loan()
+    return own
+
+
 def put_back(stepper: Stepper, own: Weights) -> None:
-    """Undo `put_average`."""
-    own.put_into(stepper.flat)
+    """Undo `put_aside` or `put_average`."""
+    own.put_into(stepper.flat, with_loan=own.x is stepper.flat.home)
     if stepper.method.reuses_memory:
         stepper.flat.adopt(own.x)
 

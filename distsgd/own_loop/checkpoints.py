@@ -53,7 +53,7 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
     offers = _gather(optimizer, (max(used, worker.step), uuid.uuid4().hex))
     number, label = max(offers)
 
-    with optimizer.averaged():
+    with optimizer._averaged_model(only_reads=True):
         weights = _renamed(model.state_dict(), _wrappers(model))
         state = {"format": FORMAT, "label": label, "optimizer": plain_numbers(optimizer.state_dict())}
         state["model"] = _untrained(weights, model, stepper.flat.parameters)

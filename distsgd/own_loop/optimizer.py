@@ -268,7 +268,7 @@ class DistributedOptimizer(Optimizer):
                         tensor.copy_(own)
 
     @contextmanager
-    def _averaged_model(self) -> Iterator[None]:
+    def _averaged_model(self, only_reads: bool = False) -> Iterator[None]:
         stepper, flat = self._stepper, self._stepper.flat
         if stepper.worker.is_over or self._hidden:  # it is the average already
             yield
@@ -276,7 +276,7 @@ class DistributedOptimizer(Optimizer):
         self._training("averaged()").watch.meet("averaged()")
         try:
             with plain_arithmetic(flat.device), stepper.turn:
-                put_average(stepper, self._hidden)
+                put_average(stepper, self._hidden, only_reads)
             stepper.reduction.is_paused = True
             yield
         finally:

@@ -25,6 +25,7 @@ from distsgd.core.torch_shortcuts import after_backward, running_node, version
 from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.buffers import SharedBuffers
 from distsgd.own_loop.flat_model import NEW_OPTIMIZER, is_sharded, local
+from distsgd.own_loop.idle_buckets import IdleBuckets
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.uneven import Event
 from distsgd.own_loop.watch import Watch
@@ -61,6 +62,8 @@ class Buckets(Reducer):
         self.ddp = DistributedDataParallel(
             held, process_group=group, gradient_as_bucket_view=True, init_sync=False, **OWN_BUFFERS
         )
+        self._idle = IdleBuckets()  # leaves room for loading a checkpoint
+        self._idle.free(self.ddp)
         self._hooked = {  # the node that holds DDP's hook, and what DDP knows of the parameter
             each: (get_gradient_edge(each).node, index, each.dtype, each.device)
             for index, each in enumerate(parameters, start=1)
@@ -68,6 +71,7 @@ class Buckets(Reducer):
 
     def begin(self) -> None:
         """Do only what we need of DDP's forward pass. All of it takes 300 us."""
+        self._idle.restore()
         if self._first_means is not None:
             self._rearrange(self._first_means)
         self.ddp.reducer.prepare_for_forward()
@@ -325,6 +329,11 @@ class Reduction:
             self.is_done = False
             for parameter in self.parameters:
                 parameter.grad = None
+
+    def forget_order(self) -> None:
+        """Drop buckets that were used. Unused ones stay, because making new ones takes a model's memory."""
+        if self.first_order or self._ready is not None:
+            self.reset()
 
     def reset(self) -> None:
         for hook in self._hooks:

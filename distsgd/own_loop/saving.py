@@ -41,8 +41,6 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
     worker.breakdown.wait_s = counted["wait_s"]
     x, statistics, hidden = own or Weights(flat.read(), flat.statistics())
     private = {name for name, each in flat.model.named_parameters() if name in flat.private and each.requires_grad}
-    vectors = [each for each in instances_in(boundary.state, Tensor) if each.device == x.device]
-    x = next((each for each in reversed(vectors) if same_bits(each, x)), x)  # store it only once
     first, *others = map(_state_of, stepper.inner.optimizers)
     ours = {
         "format": FORMAT,
@@ -55,7 +53,7 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
         "steps": boundary.steps,
         "state": state,
         "left_out": boundary.left_out,
-        "x": x,
+        "x": boundary.equal_to(x),
         "iterate": None if stepper.iterate is None or flat.shows(stepper.iterate) else stepper.iterate,
         "statistics": statistics,
         "first_order": stepper.reduction.first_order,
@@ -126,7 +124,7 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         ours = _copied(ours, flat.device, {})
         ours["x"] = ours["x"].clone()
     stepper.release()
-    stepper.reduction.reset()
+    stepper.reduction.forget_order()
     boundary = Boundary(worker.placed(decode(ours["state"])), worker.memory.placed(ours["left_out"]), ours["steps"])
     weights = Weights(ours["x"], ours["statistics"])
     if not is_own and not stands_for_all and not method.keeps_workers_equal:
@@ -146,7 +144,7 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
     stepper.prepare(boundary)
     if is_own:
         weights.put_into(flat, method.reuses_memory)  # again: the loop may have edited the model after the last step
-        stepper.iterate = None if ours["iterate"] is None else ours["iterate"].to(flat.device)
+        stepper.iterate = None if ours["iterate"] is None else ours["iterate"].to(flat.device, copy=True)
     stepper.reduction.replay(ours["first_order"])
     worker.breakdown.load(ours["counted"])
 

@@ -17,10 +17,10 @@ from torch import Tensor, nn
 
 from distsgd.algorithms.compression.encoding import Memory
 from distsgd.algorithms.worker import Vector
-from distsgd.core.serialization import state_of
+from distsgd.core.serialization import instances_in, state_of
 from distsgd.core.torch_shortcuts import version
 from distsgd.errors import LoopError
-from distsgd.own_loop.fingerprints import checksum
+from distsgd.own_loop.fingerprints import checksum, same_bits
 from distsgd.own_loop.method import Method
 from distsgd.own_loop.nans import Cause
 from distsgd.own_loop.reduction import Reduction
@@ -38,6 +38,11 @@ class Boundary(NamedTuple):
     state: Any = None  # None: start from the model's parameters
     left_out: dict[str, Memory] | None = None
     steps: int = 0
+
+    def equal_to(self, x: Vector) -> Vector:
+        """Return the state's vector that equals x, or else x. So a checkpoint or a handover holds it only once."""
+        vectors = reversed(instances_in(self.state, Tensor))  # the iterate comes after the anchor, which may equal it
+        return next((each for each in vectors if each.device == x.device and same_bits(each, x)), x)
 
 
 def _without_copying_vectors(value: Any, vectors: list[tuple[Tensor, int]]) -> Any:

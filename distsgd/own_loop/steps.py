@@ -12,7 +12,7 @@ from torch import Tensor
 from distsgd.errors import LoopError
 from distsgd.own_loop import checks, saving
 from distsgd.own_loop.audit import Audit
-from distsgd.own_loop.averaging import Weights
+from distsgd.own_loop.averaging import put_aside, put_back
 from distsgd.own_loop.closures import Closure
 from distsgd.own_loop.flat_model import local
 from distsgd.own_loop.parameters import Roster
@@ -161,13 +161,11 @@ class Steps:
     @contextmanager
     def _keeping_weights(self) -> Iterator[None]:
         """Undo a new wrapper's broadcast in a running training. nanoGPT, for one, wraps its model after resuming."""
-        own = Weights.of(self.flat) if self.stepper.worker.step else None
-        if own is not None:
-            self.flat.end_loan()
+        own = put_aside(self.stepper) if self.stepper.worker.step else None
         yield
         if own is not None:
             with plain_arithmetic(self.flat.device), self.stepper.turn:
-                own.put_into(self.flat)
+                put_back(self.stepper, own)
 
     def _shadow(self, event: Event, source: int) -> None:
         """Do what the ranks that still have data do. `source` is one of them."""

@@ -16,12 +16,18 @@ import torch.distributed as dist
 from torch import Tensor, nn
 from torch.nn.modules.module import register_module_module_registration_hook
 from torch.nn.parallel import DistributedDataParallel
+from torch.utils._pytree import tree_map_only
 
-from distsgd.errors import ConfigError, require
+from distsgd.errors import ConfigError, LoopError, require
 from distsgd.own_loop import uneven
+from distsgd.own_loop.idle_buckets import IdleBuckets
 
 REPLACED = {"_pre_forward": "before", "_post_forward": "after", "join_hook": "join_hook"}
 """The wrapper's methods, and those of `Gate` that replace them. Hooks would miss `forward(x)` and `replicate`."""
+MISCOUNTED = (
+    "this DDP wrapper has static_graph=True and was switched off in its first steps, so it cannot average gradients "
+    "again; delete it, and wrap its module in a new DistributedDataParallel"
+)
 LIVING: "weakref.WeakSet[Wrappers]" = weakref.WeakSet()
 
 
@@ -66,6 +72,9 @@ class Gate:
         self.users: list[Wrappers] = []
         self.accumulates = False  # the last training pass ran under the wrapper's `no_sync()`
         self.join: uneven.Shadow | None = None
+        earlier = getattr(vars(wrapper).get("_post_forward"), "__self__", None)  # see `leave`
+        self.buckets: IdleBuckets = getattr(earlier, "buckets", IdleBuckets())
+        self.has_miscounted: bool = getattr(earlier, "has_miscounted", False)
         for theirs, ours in REPLACED.items():
             setattr(wrapper, theirs, getattr(self, ours))
 
@@ -93,6 +102,10 @@ class Gate:
 
     @torch.compiler.disable  # type: ignore[untyped-decorator]
     def after(self, output: Any) -> Any:
+        if self.is_open and torch.is_grad_enabled():
+            self.buckets.restore()
+        elif torch.is_grad_enabled() and self.wrapper.static_graph and not self.wrapper._has_rebuilt_buckets:
+            self.has_miscounted = True  # DDP takes all gradients from now on for those of its first step
         with self._switched():
             return type(self.wrapper)._post_forward(self.wrapper, output)
 
@@ -116,9 +129,23 @@ class Gate:
         return self.join
 
     def leave(self, user: "Wrappers") -> None:
+        """Without users, the wrapper works as before. It gets its buckets back once it trains again."""
         self.users.remove(user)
-        for name in REPLACED if not self.users and self.wrapper is not None else ():
+        if self.users or self.wrapper is None:
+            return
+        for name in REPLACED:
             delattr(self.wrapper, name)
+        if self.buckets.are_freed or self.has_miscounted:
+            self.wrapper._post_forward = self.after_leaving
+
+    @torch.compiler.disable  # type: ignore[untyped-decorator]
+    def after_leaving(self, output: Any) -> Any:
+        if torch.is_grad_enabled() and self.has_miscounted:  # an evaluation without no_grad() is still fine
+            return tree_map_only(Tensor, _refusing_backward, output)
+        if torch.is_grad_enabled():
+            self.buckets.restore()
+            del self.wrapper._post_forward
+        return type(self.wrapper)._post_forward(self.wrapper, output)
 
     def __getstate__(self) -> tuple[Any, list[int]]:
         """A copy of the wrapper, such as a moving average, stays switched off."""
@@ -127,6 +154,16 @@ class Gate:
     def __setstate__(self, state: tuple[Any, list[int]]) -> None:
         self._wrapper, self.ranks = weakref.ref(state[0]), state[1]
         self.users, self.accumulates, self.join = [], False, None
+        self.buckets, self.has_miscounted = IdleBuckets(), False
+
+
+def _refusing_backward(output: Tensor) -> Tensor:
+    def refuse(_: Tensor) -> None:
+        raise LoopError(MISCOUNTED)
+
+    if output.grad_fn is not None:
+        output.register_hook(refuse)
+    return output
 
 
 class Wrappers:
@@ -177,6 +214,7 @@ class Wrappers:
         self._covered |= {each: name for name, each in module.named_parameters() if name not in ignored}
         self._gates.append(gate := Gate.of(wrapper))
         gate.users.append(self)
+        gate.buckets.free(wrapper)
         self.choose(self._stays_inside)
         for user in gate.users:
             user.on_change()
@@ -184,7 +222,8 @@ class Wrappers:
     def choose(self, stays_inside: bool) -> None:
         """Switch the wrappers on only if they do all that this worker needs: average all its gradients inside it."""
         gates, before = self.gates, self.lets_through
-        fit = all(gate.ranks == self._row for gate in gates) and {*self.parameters} <= {*self._covered}
+        fit = all(gate.ranks == self._row and not gate.has_miscounted for gate in gates)
+        fit &= {*self.parameters} <= {*self._covered}
         self._stays_inside, self.lets_through = stays_inside, stays_inside and fit
         for user in {user for gate in gates for user in gate.users} - {self} if self.lets_through != before else ():
             user.on_change()
@@ -241,6 +280,7 @@ def _during_broadcast(wrapper: Any, context: AbstractContextManager[None]) -> No
         vars(wrapper).pop("_ddp_init_helper", None)
         stack.close()
         rest(*arguments)
+        Gate.of(wrapper).buckets.free(wrapper, is_new=True)
 
     wrapper._ddp_init_helper = helper
 

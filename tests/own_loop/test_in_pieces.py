@@ -134,6 +134,18 @@ def test_a_saved_state_follows_the_training_and_a_loaded_one_stays_as_it_is():
 
 
 @on_ranks(2)
+def test_a_checkpoint_may_overwrite_the_mapped_file_that_was_loaded(tmp_path):
+    file = tmp_path / f"{dist.get_rank()}.pt"
+    settings = {"make": lambda model: torch.optim.SGD(model.parameters(), 0.05), "period": 2, "compression": "top_k"}
+    train(*(first := wrapped("diloco", **settings)), 3)
+    torch.save(first[1].state_dict(), file)
+    model, optimizer = wrapped("diloco", **settings)
+    optimizer.load_state_dict(torch.load(file, mmap=True))
+    torch.save(optimizer.state_dict(), file)
+    assert torch.equal(train(model, optimizer, range(3, 7)), train(*first, range(3, 7)))
+
+
+@on_ranks(2)
 def test_two_optimizers_go_on_from_one_state_independently():
     plain = functools.partial(wrapped, "diloco", make=lambda model: torch.optim.SGD(model.parameters(), 0.05), period=2)
     first, second = plain(), plain()

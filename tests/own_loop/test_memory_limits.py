@@ -5,9 +5,13 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+import torch
 from live_bytes import can_count
 from rank_pool import Pool
-from worker_life import adamw, whole_life
+from torch.nn.parallel import DistributedDataParallel
+from worker_life import WIDTHS, adamw, network, phases, whole_life
+
+from distsgd import DistributedOptimizer
 
 PAGE = (Path(__file__).parents[2] / "docs/memory.md").read_text()
 ROWS = re.findall(r"^\| `(\w+)` \| (?:`(.*)` )?\| ([\d.]+) \|$", PAGE, re.MULTILINE)
@@ -43,16 +47,36 @@ def ranks(tmp_path_factory):
 
 def test_every_row_of_the_table_is_read():
     table = re.search(r"^\| method \| settings \| limit \|\n.*\n((\|.*\n)+)", PAGE, re.MULTILINE)[1]
-    assert len(table.splitlines()) == len(ROWS) + 3
+    assert len(table.splitlines()) == len(ROWS) + 2
 
 
 @pytest.mark.parametrize(("method", "settings", "is_elastic", "limit"), [*cases()])
 def test_a_worker_stays_within_its_limit(method, settings, is_elastic, limit, ranks, tmp_path):
     period = {"period": PERIODS[method]} if method in PERIODS else {}
-    limits = dict.fromkeys(("averaged", "save"), limit + more("`averaged()`"))
-    if (method, settings, is_elastic) == ("allreduce", "", False):  # DDP's buckets exist before the first gradient
-        limits |= dict.fromkeys(("load_state_dict", "load"), limit + more("loads a checkpoint"))
+    limits = {"averaged": limit + more("`averaged()`")}
     settings = eval(f"dict({settings})") | period | {"method": method, "elastic": is_elastic}
     for peaks in ranks.run(whole_life, (tmp_path, adamw, settings)):
         assert not {phase: round(peak, 2) for phase, peak in peaks.items() if peak > limits.get(phase, limit)}
         assert peaks["steps"] >= 4  # the count has seen the training
+
+
+def beside_ddp(method, settings, comes_first):
+    """Return the peak of a loop that keeps its wrapper, and its last gradients."""
+    with phases() as (peaks, end):
+        model = DistributedDataParallel(network()) if comes_first else network()
+        optimizer = DistributedOptimizer(adamw(model), model, method, **settings)
+        model = model if comes_first else DistributedDataParallel(model)
+        for _ in range(3):
+            optimizer.zero_grad()
+            model(torch.rand(2, WIDTHS[0]) + optimizer.rank).sum().backward()
+            optimizer.step()
+        optimizer.finish()
+        end("all")
+    return peaks["all"]
+
+
+@pytest.mark.parametrize(("method", "comes_first"), [("allreduce", True), ("local_sgd", True), ("diloco", False)])
+def test_a_switched_off_wrapper_takes_no_memory(method, comes_first, ranks):
+    [limit] = [float(limit) for *row, limit in ROWS if row == [method, ""]]
+    settings = {"period": PERIODS[method]} if method in PERIODS else {}
+    assert 4 <= max(ranks.run(beside_ddp, (method, settings, comes_first))) <= limit

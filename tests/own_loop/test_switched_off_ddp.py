@@ -14,6 +14,7 @@ from torch.nn.parallel import DistributedDataParallel
 
 from distsgd import DistributedOptimizer
 from distsgd.errors import LoopError
+from distsgd.own_loop.wrappers import REPLACED, Gate
 
 
 class Codebook(nn.Module):
@@ -100,6 +101,43 @@ def test_two_optimizers_share_a_wrapper_and_give_it_back():
     for each in parts:
         each.finish()
     assert torch.equal(train(ddp, sgd(ddp), 2), train(reference, sgd(reference), 2))
+
+
+@pytest.mark.parametrize("before", ["nothing", "gradients", "forward", "compiled forward"])
+@on_ranks(2)
+def test_a_wrapper_gets_its_buckets_back_when_it_trains_again(before):
+    for options in ({}, {"gradient_as_bucket_view": True}):
+        model = network()
+        if before == "gradients":
+            loss_of(model, 0).backward()
+        ddp = DistributedDataParallel(model, **options)
+        if "forward" in before:  # it now expects a backward pass
+            loss_of(torch.compile(ddp, backend="eager") if "compiled" in before else ddp, 0)
+        for method in ("local_sgd", "diloco"):
+            _, optimizer = wrapped(method, ddp)
+            assert Gate.of(ddp).buckets.are_freed <= ("forward" not in before)
+            if "forward" not in before:
+                train(ddp, optimizer, 3)
+                optimizer.finish()
+        optimizer._stepper.close()
+        twin, reference = copy.deepcopy(ddp), DistributedDataParallel(copy.deepcopy(model))
+        expected = train(reference, sgd(reference), 3)
+        assert all(torch.equal(train(each, sgd(each), 3), expected) for each in (ddp, twin))
+        assert vars(ddp).keys().isdisjoint(REPLACED)
+
+
+@on_ranks(2)
+def test_a_static_graph_that_was_switched_off_does_not_average_again():
+    ddp, optimizer = wrapped("diloco", DistributedDataParallel(network(), static_graph=True))
+    train(ddp, optimizer, 3)
+    optimizer.finish()
+    reference = DistributedDataParallel(copy.deepcopy(ddp.module))
+    _, optimizer = wrapped("local_sgd", ddp, worker=dist.group.WORLD)  # this would switch the wrapper on
+    assert torch.equal(train(ddp, optimizer, 3), train(reference, sgd(reference), 3))
+    optimizer.finish()
+    loss = loss_of(ddp, 0)
+    with pytest.raises(LoopError, match="static_graph"):
+        loss.backward()
 
 
 @on_ranks(2)

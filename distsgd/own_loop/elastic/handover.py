@@ -13,9 +13,7 @@ from torch.utils._pytree import tree_map_only
 from distsgd.core.elastic import snapshot
 from distsgd.core.elastic.packing import State
 from distsgd.core.elastic.transport import ElasticTransport
-from distsgd.core.serialization import instances_in
 from distsgd.own_loop.averaging import Weights, own_weights
-from distsgd.own_loop.fingerprints import same_bits
 from distsgd.own_loop.flat_model import is_sharded, local
 from distsgd.own_loop.stepper import Boundary, Stepper
 
@@ -39,11 +37,9 @@ def pack(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statefu
     """Return this worker's state without copying it. It includes the optimizers, which AllReduce needs equal."""
     boundary, (x, statistics, _) = stepper.boundary("steps()"), own_weights(stepper)
     state = snapshot.capture(transport, stepper.method.algorithm, boundary.state, boundary.steps, stepper.exchanges)
-    vectors = reversed(instances_in(boundary.state, Tensor))  # the iterate comes after the anchor, which may equal it
-    x = next((each for each in vectors if each.device == x.device and same_bits(each, x)), x)  # send it only once
     states = [each.state_dict() for each in (*stepper.inner.optimizers, *shared)]
     return state | {
-        "weights": (x, statistics),
+        "weights": (boundary.equal_to(x), statistics),
         "states": _without_mesh(plain_numbers(states)),
         "strays": [each.detach() for each in stepper.reduction.wrappers.strays()],  # DDP would keep them equal
         "buffers_are_due": stepper.reduction.buffers.are_due,

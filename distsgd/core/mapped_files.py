@@ -1,0 +1,25 @@
+"""Tells whether a tensor lies in a file that is mapped into memory. Torch does not know that of a loaded tensor."""
+
+from functools import cached_property
+from pathlib import Path
+
+from torch import Tensor
+
+
+class MappedFiles:
+    """Reads Linux's list of mapped files once, when it is first needed."""
+
+    def hold(self, x: Tensor) -> bool:
+        if not x.is_cpu or x.untyped_storage().resizable():
+            return False
+        address = x.data_ptr()
+        return self._ranges is None or any(address in each for each in self._ranges)
+
+    @cached_property
+    def _ranges(self) -> list[range] | None:
+        """None means that the system does not tell, so any tensor may be in a file."""
+        try:
+            rows = [line.split() for line in Path("/proc/self/maps").read_bytes().split(b"\n") if line]
+        except OSError:
+            return None
+        return [range(*(int(end, 16) for end in span.split(b"-"))) for span, _, _, _, inode, *_ in rows if int(inode)]
