@@ -86,6 +86,9 @@ def whole_life(folder: Path, make: Make, settings: dict[str, Any]) -> dict[str, 
         end("averaged")
         optimizer.save(folder / "checkpoint")
         end("save")
+        if not settings.get("elastic"):
+            assert optimizer.load(folder / "checkpoint")
+            end("going back")
         optimizer.finish()
         end("finish")
         for way in ("load_state_dict", "load"):

@@ -58,6 +58,6 @@ class EarlyChange:
         mean = self._like.new_empty(len(self._like))
         messages = [[part[None] for part in payloads[rank]] for rank in sorted(payloads)]
         for piece in self._coder.cut(self._whole):
-            first, *others = (self._coder.decoded(each, self._whole, piece)[0] for each in messages)
-            Change(self._since, mean)[piece] = sum(others, first) / len(messages)
+            changes = (self._coder.decoded(each, self._whole, piece)[0] for each in messages)
+            Change(self._since, mean)[piece] = sum(changes, next(changes)) / len(messages)
         return mean

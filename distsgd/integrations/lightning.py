@@ -19,6 +19,7 @@ from lightning.pytorch.plugins.io import TorchCheckpointIO
 from lightning.pytorch.strategies import DDPStrategy
 
 from distsgd.algorithms.worker import Algorithm
+from distsgd.core.files import replacing
 from distsgd.integrations import checks, rank_files
 from distsgd.integrations.parts import all_averaged, trained_by
 from distsgd.own_loop.optimizer import DistributedOptimizer
@@ -42,6 +43,7 @@ class DistributedStrategy(DDPStrategy):
         super().__init__(**ddp or {})
         self.method, self.settings = method, settings
         self._hooks = _Hooks()
+        self._writes_at_once = False  # the model shows the average until its checkpoint is written
 
     def setup_optimizers(self, trainer: Trainer) -> None:
         super().setup_optimizers(trainer)
@@ -59,7 +61,11 @@ class DistributedStrategy(DDPStrategy):
     def _save_the_average(self, trainer: Trainer, *args: Any, **kwargs: Any) -> None:
         """Callbacks may put their own weights into a checkpoint, so they too must see the average."""
         with all_averaged(self._hooks.optimizers, *_copies(trainer), call="save_checkpoint()"):
-            type(trainer).save_checkpoint(trainer, *args, **kwargs)
+            self._writes_at_once = type(self.checkpoint_io) is TorchCheckpointIO
+            try:
+                type(trainer).save_checkpoint(trainer, *args, **kwargs)
+            finally:
+                self._writes_at_once = False
 
     def on_validation_end(self) -> None:
         self._hooks.averaging.close()  # after all callbacks and the module
@@ -70,7 +76,8 @@ class DistributedStrategy(DDPStrategy):
 
     def lightning_module_state_dict(self) -> dict[str, Any]:
         with all_averaged(self._hooks.optimizers):
-            return deepcopy(super().lightning_module_state_dict())
+            state = super().lightning_module_state_dict()
+            return state if self._writes_at_once else deepcopy(state)
 
     def save_checkpoint(self, checkpoint: dict[str, Any], filepath: Any, storage_options: Any = None) -> None:
         optimizers, label = self._hooks.optimizers, None
@@ -82,7 +89,12 @@ class DistributedStrategy(DDPStrategy):
                 rank_files.save(optimizers[0], Path(filepath).parent / FOLDER / label, own)
             else:
                 checkpoint["optimizer_states"] = [each.state_dict(all_ranks=True) for each in optimizers]
-        super().save_checkpoint(checkpoint, filepath, storage_options)
+        if label is None or storage_options is not None:
+            super().save_checkpoint(checkpoint, filepath, storage_options)
+        elif self.is_global_zero:  # Lightning would first build the whole file in memory
+            (path := Path(filepath).expanduser()).parent.mkdir(parents=True, exist_ok=True)
+            with replacing(path) as draft, draft.open("wb") as file:
+                torch.save(checkpoint, file)
         self.barrier()
         self._remove_states(filepath, keep=label)
 
@@ -97,7 +109,8 @@ class DistributedStrategy(DDPStrategy):
         weights_only = kwargs.get("weights_only", False)  # Lightning 2.5 has no such option, and loads everything
         checkpoint = torch.load(path, map_location="cpu", mmap=True, weights_only=weights_only)
         states = checkpoint.pop("optimizer_states", None)
-        checkpoint = deepcopy(checkpoint)  # a mapped tensor would break when its file is overwritten
+        # A mapped tensor would break when its file is overwritten. The module copies its weights by itself.
+        checkpoint = {key: each if key == "state_dict" else deepcopy(each) for key, each in checkpoint.items()}
         assert self.lightning_module is not None
         if states is None or self.lightning_module.trainer.state.fn != "fit":
             return dict(checkpoint)

@@ -19,10 +19,13 @@ def trained_by(optimizer: Optimizer, modules: Iterable[nn.Module]) -> nn.Module 
 
 
 def all_averaged(optimizers: Iterable[DistributedOptimizer], *copies: nn.Module, call: str = "") -> ExitStack:
-    """Enter `averaged()` of each optimizer. Closing the result leaves them all. Errors name the user's `call`."""
+    """Enter `averaged()` of each optimizer. Closing the result leaves them all.
+
+    `call` is the user's call that saves, for error messages. Saving only reads the model.
+    """
     with ExitStack() as stack:
         for number, optimizer in enumerate(optimizers):
             if call and not optimizer._stepper.is_closed:
                 optimizer._stepper.watch.meet(call)
-            stack.enter_context(optimizer.averaged(*copies if number == 0 else ()))
+            stack.enter_context(optimizer._averaged(*copies if number == 0 else (), only_reads=bool(call)))
         return stack.pop_all()

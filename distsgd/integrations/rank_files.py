@@ -8,8 +8,7 @@ from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
-import torch
-
+from distsgd.own_loop import checkpoints
 from distsgd.own_loop.checkpoints import together, write
 from distsgd.own_loop.elastic.handover import plain_numbers
 from distsgd.own_loop.optimizer import DistributedOptimizer
@@ -35,7 +34,7 @@ def load(optimizer: DistributedOptimizer, folder: Path) -> State:
 
 def read(folder: Path, rank: int) -> State:
     file = folder / NAME.format(rank)
-    return torch.load(file, map_location="cpu", weights_only=True) if file.exists() else {}
+    return checkpoints.read(file) if file.exists() else {}
 
 
 def own_part(state: State, rank: int) -> State:

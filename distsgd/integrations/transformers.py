@@ -51,7 +51,7 @@ class Distribution(TrainerCallback):
             "create_optimizer": self._create_optimizer,
             "evaluate": self._on_the_average,
             "predict": self._on_the_average,
-            "save_model": self._on_the_average,
+            "save_model": self._saving,
             # There is no hook before loading, and on_save comes after the older checkpoints are deleted.
             "_save_optimizer_and_scheduler": self._save,
             "_load_optimizer_and_scheduler": self._load,
@@ -60,7 +60,7 @@ class Distribution(TrainerCallback):
             original = getattr(trainer, name)
             setattr(trainer, name, wraps(original)(partial(around, original)))
         handler = trainer.callback_handler  # some callbacks save the model by themselves
-        handler.on_save = partial(self._on_the_average, handler.on_save)
+        handler.on_save = partial(self._saving, handler.on_save)
 
     def on_train_begin(self, *_: Any, **__: Any) -> None:
         if self._scaler_state and (scaler := self.trainer.accelerator.scaler):  # Trainer has loaded that of rank 0
@@ -85,6 +85,10 @@ class Distribution(TrainerCallback):
 
     def _on_the_average(self, call: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         with nullcontext() if self.optimizer is None else self.optimizer.averaged():
+            return call(*args, **kwargs)
+
+    def _saving(self, call: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        with nullcontext() if self.optimizer is None else self.optimizer._averaged(only_reads=True):
             return call(*args, **kwargs)
 
     def _load_best_model(self, load: Callable[[], None]) -> None:

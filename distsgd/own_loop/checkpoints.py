@@ -20,6 +20,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn.parallel import DistributedDataParallel
 
+from distsgd.core.mapped_files import detach_from_files
 from distsgd.errors import ConfigError, LoopError, require
 from distsgd.own_loop import random_states
 from distsgd.own_loop.elastic.handover import Stateful, plain_numbers
@@ -53,7 +54,7 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
     offers = _gather(optimizer, (max(used, worker.step), uuid.uuid4().hex))
     number, label = max(offers)
 
-    with optimizer._averaged_model(only_reads=True):
+    with optimizer._averaged(only_reads=True):
         weights = _renamed(model.state_dict(), _wrappers(model))
         state = {"format": FORMAT, "label": label, "optimizer": plain_numbers(optimizer.state_dict())}
         state["model"] = _untrained(weights, model, stepper.flat.parameters)
@@ -90,7 +91,7 @@ def load(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
         file = _choose(folder, [each for each in files if each.number == number], number, optimizer)
         state: dict[str, Any] = {}
         with suppress(FileNotFoundError) if is_elastic else nullcontext():  # a living worker has just replaced it
-            state = torch.load(file.path, map_location="cpu", weights_only=True)
+            state = read(file.path, may_map=not is_elastic)  # on NFS, that would break a mapped file
     if not all(_gather(optimizer, bool(state))):
         return load(optimizer, folder, objects)
     with together(optimizer, f"load from {folder}"):
@@ -105,13 +106,13 @@ def load(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
     optimizer.load_state_dict(state["optimizer"])
     with together(optimizer, f"load from {folder}"):
         is_own = file.rank == mesh.rank  # with another rank's random numbers, both would draw the same batches
-        for each, saved in zip(objects, state["objects"], strict=True):
+        for each, saved in zip(objects, detach_from_files(state["objects"]), strict=True):
             if not isinstance(each, torch.Generator):
                 each.load_state_dict(saved)
             elif is_own:
                 each.set_state(saved)
         if is_own:
-            random_states.restore(state["random"], stepper.flat.device)
+            random_states.restore(detach_from_files(state["random"]), stepper.flat.device)
     return True
 
 
@@ -128,6 +129,14 @@ def together(optimizer: "DistributedOptimizer", task: str) -> Iterator[None]:
         raise LoopError(text) from error
     if texts := [*filter(None, _gather(optimizer, None))]:
         raise LoopError(texts[0])
+
+
+def read(path: Path, may_map: bool = True) -> Any:
+    """Load what `write` has written. A mapped file takes no memory beside the state that it replaces."""
+    if may_map:
+        with suppress(RuntimeError):  # some file systems cannot map; any other error comes again below
+            return torch.load(path, map_location="cpu", weights_only=True, mmap=True)
+    return torch.load(path, map_location="cpu", weights_only=True)
 
 
 def write(content: Any, path: Path, rank: int) -> None:

@@ -10,19 +10,15 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 
 class IdleBuckets:
-    """Takes the memory away from the buckets' tensors, as FSDP2 does with its gathered layers."""
+    """Takes the memory away from the buckets' tensors, as FSDP2 does with its gathered layers.
 
-    def __init__(self) -> None:
+    A DDP that has had a forward pass keeps them, because it could write to them in any backward pass.
+    """
+
+    def __init__(self, ddp: Any, is_new: bool) -> None:
         self._sizes: list[tuple[torch.UntypedStorage, int]] = []
-
-    @property
-    def are_freed(self) -> bool:
-        return bool(self._sizes)
-
-    def free(self, ddp: Any, is_new: bool = False) -> None:
-        """Free the buckets, unless DDP has had a forward pass. Then it could write to them in any backward pass."""
-        ask = getattr(getattr(ddp, "reducer", None), "_get_zeros_like_grad_buckets", None)
-        if self.are_freed or ask is None or getattr(ddp, "_lazy_init_ran", not is_new):
+        ask = getattr(ddp.reducer, "_get_zeros_like_grad_buckets", None)
+        if ask is None or getattr(ddp, "_lazy_init_ran", not is_new):
             return
         if ddp.gradient_as_bucket_view and any(each.grad is not None for each in ddp.parameters()):
             return  # these gradients are in the buckets

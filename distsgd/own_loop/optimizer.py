@@ -5,7 +5,7 @@ import sys
 import warnings
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any
 
 import torch
@@ -19,7 +19,7 @@ from distsgd.core.accounting import all_reduce_bytes
 from distsgd.core.conf.checks import check_offload
 from distsgd.errors import LoopError, require
 from distsgd.own_loop import checkpoints, checks, passing_on, saving, wrappers
-from distsgd.own_loop.averaging import Copy, Weights, average, average_copies, put_average, put_back
+from distsgd.own_loop.averaging import Copy, Weights, average, average_copies, put_average
 from distsgd.own_loop.elastic import checks as elastic_checks
 from distsgd.own_loop.elastic.handover import Stateful
 from distsgd.own_loop.elastic.membership import ElasticLoop
@@ -29,6 +29,7 @@ from distsgd.own_loop.inner import Inner
 from distsgd.own_loop.layout import Layout, Processes, Solo
 from distsgd.own_loop.method import Option, make_method
 from distsgd.own_loop.probe import holds_a_copy
+from distsgd.own_loop.showing import averaged_copies, averaged_model
 from distsgd.own_loop.stepper import STEPPERS, Boundary, Stepper
 from distsgd.own_loop.steps import Scaling, Steps, plain_arithmetic
 from distsgd.own_loop.worker import LoopWorker
@@ -256,34 +257,15 @@ class DistributedOptimizer(Optimizer):
 
         `copies` of the model are averaged too, such as a moving average. Each is a module or a list of tensors.
         """
-        stepper = self._stepper
-        with self._averaged_model():
-            with plain_arithmetic(stepper.flat.device):
-                changed = [] if stepper.is_closed else average_copies(stepper, copies)
-            try:
-                yield
-            finally:
-                with plain_arithmetic(stepper.flat.device):
-                    for tensor, own in changed:
-                        tensor.copy_(own)
+        with self._averaged(*copies, only_reads=False):
+            yield
 
     @contextmanager
-    def _averaged_model(self, only_reads: bool = False) -> Iterator[None]:
-        stepper, flat = self._stepper, self._stepper.flat
-        if stepper.worker.is_over or self._hidden:  # it is the average already
+    def _averaged(self, *copies: Copy, only_reads: bool) -> Iterator[None]:
+        is_average = self._stepper.worker.is_over or self._hidden
+        model = nullcontext() if is_average else averaged_model(self._training("averaged()"), self._hidden, only_reads)
+        with model, averaged_copies(self._stepper, copies):
             yield
-            return
-        self._training("averaged()").watch.meet("averaged()")
-        try:
-            with plain_arithmetic(flat.device), stepper.turn:
-                put_average(stepper, self._hidden, only_reads)
-            stepper.reduction.is_paused = True
-            yield
-        finally:
-            stepper.reduction.is_paused = False
-            with plain_arithmetic(flat.device), stepper.turn:
-                while self._hidden:
-                    put_back(stepper, self._hidden.pop())
 
     def finish(self, *copies: Copy) -> None:
         """End the training: complete the method's last block, and leave the average in every worker's model.

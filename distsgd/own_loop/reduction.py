@@ -62,8 +62,7 @@ class Buckets(Reducer):
         self.ddp = DistributedDataParallel(
             held, process_group=group, gradient_as_bucket_view=True, init_sync=False, **OWN_BUFFERS
         )
-        self._idle = IdleBuckets()  # leaves room for loading a checkpoint
-        self._idle.free(self.ddp)
+        self._idle = IdleBuckets(self.ddp, is_new=True)  # leaves room for loading a checkpoint
         self._hooked = {  # the node that holds DDP's hook, and what DDP knows of the parameter
             each: (get_gradient_edge(each).node, index, each.dtype, each.device)
             for index, each in enumerate(parameters, start=1)
@@ -326,7 +325,7 @@ class Reduction:
             self._ready = {}
             self._reducer.begin()
             self._end(first_order)
-            self.is_done = False
+            self.is_done, self._mean = False, (None, 0)  # a gradient would hold on to the first buckets
             for parameter in self.parameters:
                 parameter.grad = None
 

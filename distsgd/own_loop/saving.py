@@ -13,6 +13,7 @@ from torch import Tensor
 from torch.utils._pytree import tree_leaves, tree_map_only
 
 from distsgd.core.handles import Composed
+from distsgd.core.mapped_files import detach_from_files
 from distsgd.core.real.driver import Request
 from distsgd.core.serialization import decode, encode, instances_in
 from distsgd.errors import ConfigError, LoopError, require
@@ -110,6 +111,7 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
     for optimizer, state in zip(stepper.inner.optimizers, states, strict=True):
         optimizer.load_state_dict(state)
         optimizer.param_groups[0].pop(MARK, None)
+        detach_from_files([*optimizer.state.values()])  # the next checkpoint may overwrite the file
     if not ours and not method.keeps_workers_equal:
         _warn(stepper, f"the state comes from a plain optimizer, so {method.name} starts without its own memory")
     if not ours or (method.synchronous and not ours["steps"]):
@@ -120,11 +122,11 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
 
     is_own = all(layout.gather((ours["rank"], ours["workers"]) == (layout.rank, [*map(list, layout.rows)])))
     ours = {key: ours[key] for key in ours.keys() - {"optimizers", "other_ranks"}}
+    stepper.release()
+    stepper.reduction.forget_order()
     if not method.reuses_memory:  # it may change any of its vectors in place
         ours = _copied(ours, flat.device, {})
         ours["x"] = ours["x"].clone()
-    stepper.release()
-    stepper.reduction.forget_order()
     boundary = Boundary(worker.placed(decode(ours["state"])), worker.memory.placed(ours["left_out"]), ours["steps"])
     weights = Weights(ours["x"], ours["statistics"])
     if not is_own and not stands_for_all and not method.keeps_workers_equal:

@@ -16,18 +16,13 @@ import torch.distributed as dist
 from torch import Tensor, nn
 from torch.nn.modules.module import register_module_module_registration_hook
 from torch.nn.parallel import DistributedDataParallel
-from torch.utils._pytree import tree_map_only
 
-from distsgd.errors import ConfigError, LoopError, require
+from distsgd.errors import ConfigError, require
 from distsgd.own_loop import uneven
-from distsgd.own_loop.idle_buckets import IdleBuckets
+from distsgd.own_loop.guarded_reducer import GuardedReducer
 
 REPLACED = {"_pre_forward": "before", "_post_forward": "after", "join_hook": "join_hook"}
 """The wrapper's methods, and those of `Gate` that replace them. Hooks would miss `forward(x)` and `replicate`."""
-MISCOUNTED = (
-    "this DDP wrapper has static_graph=True and was switched off in its first steps, so it cannot average gradients "
-    "again; delete it, and wrap its module in a new DistributedDataParallel"
-)
 LIVING: "weakref.WeakSet[Wrappers]" = weakref.WeakSet()
 
 
@@ -72,9 +67,6 @@ class Gate:
         self.users: list[Wrappers] = []
         self.accumulates = False  # the last training pass ran under the wrapper's `no_sync()`
         self.join: uneven.Shadow | None = None
-        earlier = getattr(vars(wrapper).get("_post_forward"), "__self__", None)  # see `leave`
-        self.buckets: IdleBuckets = getattr(earlier, "buckets", IdleBuckets())
-        self.has_miscounted: bool = getattr(earlier, "has_miscounted", False)
         for theirs, ours in REPLACED.items():
             setattr(wrapper, theirs, getattr(self, ours))
 
@@ -87,14 +79,33 @@ class Gate:
         return self._wrapper()
 
     @property
+    def reducer(self) -> GuardedReducer | None:
+        found = getattr(self.wrapper, "reducer", None)
+        return found if isinstance(found, GuardedReducer) else None
+
+    @property
+    def can_open(self) -> bool:
+        return self.reducer is None or not self.reducer.has_miscounted
+
+    @property
     def is_open(self) -> bool:
         return bool(self.users) and all(user.lets_through for user in self.users)
+
+    def guard_reducer(self, is_new: bool) -> None:
+        self.wrapper.reducer = reducer = self.reducer or GuardedReducer(self.wrapper, is_new)
+        reducer.may_average = self._may_average
+
+    def _may_average(self) -> bool:
+        self.accumulates = False  # the script wants a mean in the next backward pass, from DDP or from us
+        return self.is_open
 
     @torch.compiler.disable  # type: ignore[untyped-decorator]
     def before(self, *inputs: Any, **keywords: Any) -> Any:
         wrapper, has_grad = self.wrapper, torch.is_grad_enabled()
         if has_grad:
             self.accumulates = not wrapper.require_backward_grad_sync
+            if wrapper.static_graph and not (self.is_open or wrapper._has_rebuilt_buckets) and self.reducer:
+                self.reducer.has_miscounted = True
         for user in self.users:
             user.before_forward(has_grad, wrapper.training, wrapper.require_backward_grad_sync)
         with self._switched():
@@ -102,10 +113,6 @@ class Gate:
 
     @torch.compiler.disable  # type: ignore[untyped-decorator]
     def after(self, output: Any) -> Any:
-        if self.is_open and torch.is_grad_enabled():
-            self.buckets.restore()
-        elif torch.is_grad_enabled() and self.wrapper.static_graph and not self.wrapper._has_rebuilt_buckets:
-            self.has_miscounted = True  # DDP takes all gradients from now on for those of its first step
         with self._switched():
             return type(self.wrapper)._post_forward(self.wrapper, output)
 
@@ -129,23 +136,11 @@ class Gate:
         return self.join
 
     def leave(self, user: "Wrappers") -> None:
-        """Without users, the wrapper works as before. It gets its buckets back once it trains again."""
         self.users.remove(user)
-        if self.users or self.wrapper is None:
-            return
-        for name in REPLACED:
+        for name in REPLACED if not self.users and self.wrapper is not None else ():
             delattr(self.wrapper, name)
-        if self.buckets.are_freed or self.has_miscounted:
-            self.wrapper._post_forward = self.after_leaving
-
-    @torch.compiler.disable  # type: ignore[untyped-decorator]
-    def after_leaving(self, output: Any) -> Any:
-        if torch.is_grad_enabled() and self.has_miscounted:  # an evaluation without no_grad() is still fine
-            return tree_map_only(Tensor, _refusing_backward, output)
-        if torch.is_grad_enabled():
-            self.buckets.restore()
-            del self.wrapper._post_forward
-        return type(self.wrapper)._post_forward(self.wrapper, output)
+        if not self.users and self.reducer:  # its buckets stay freed, so that finish() needs no room for them
+            self.reducer.may_average = None
 
     def __getstate__(self) -> tuple[Any, list[int]]:
         """A copy of the wrapper, such as a moving average, stays switched off."""
@@ -154,16 +149,6 @@ class Gate:
     def __setstate__(self, state: tuple[Any, list[int]]) -> None:
         self._wrapper, self.ranks = weakref.ref(state[0]), state[1]
         self.users, self.accumulates, self.join = [], False, None
-        self.buckets, self.has_miscounted = IdleBuckets(), False
-
-
-def _refusing_backward(output: Tensor) -> Tensor:
-    def refuse(_: Tensor) -> None:
-        raise LoopError(MISCOUNTED)
-
-    if output.grad_fn is not None:
-        output.register_hook(refuse)
-    return output
 
 
 class Wrappers:
@@ -209,12 +194,13 @@ class Wrappers:
             problem = f"DDP leaves {name} out of its averaging, but DistributedOptimizer averages it"
             remedy = "name it in model._ddp_params_and_buffers_to_ignore before you create DistributedOptimizer"
             raise ConfigError("model", ..., problem, remedy)
-        if not hasattr(wrapper, "reducer"):
+        if hasattr(wrapper, "reducer"):
+            Gate.of(wrapper).guard_reducer(is_new=False)
+        else:
             _during_broadcast(wrapper, self.keeping_weights())
         self._covered |= {each: name for name, each in module.named_parameters() if name not in ignored}
         self._gates.append(gate := Gate.of(wrapper))
         gate.users.append(self)
-        gate.buckets.free(wrapper)
         self.choose(self._stays_inside)
         for user in gate.users:
             user.on_change()
@@ -222,7 +208,7 @@ class Wrappers:
     def choose(self, stays_inside: bool) -> None:
         """Switch the wrappers on only if they do all that this worker needs: average all its gradients inside it."""
         gates, before = self.gates, self.lets_through
-        fit = all(gate.ranks == self._row and not gate.has_miscounted for gate in gates)
+        fit = all(gate.ranks == self._row and gate.can_open for gate in gates)
         fit &= {*self.parameters} <= {*self._covered}
         self._stays_inside, self.lets_through = stays_inside, stays_inside and fit
         for user in {user for gate in gates for user in gate.users} - {self} if self.lets_through != before else ():
@@ -280,7 +266,7 @@ def _during_broadcast(wrapper: Any, context: AbstractContextManager[None]) -> No
         vars(wrapper).pop("_ddp_init_helper", None)
         stack.close()
         rest(*arguments)
-        Gate.of(wrapper).buckets.free(wrapper, is_new=True)
+        Gate.of(wrapper).guard_reducer(is_new=True)
 
     wrapper._ddp_init_helper = helper
 

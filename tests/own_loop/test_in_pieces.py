@@ -136,7 +136,7 @@ def test_a_saved_state_follows_the_training_and_a_loaded_one_stays_as_it_is():
 @on_ranks(2)
 def test_a_checkpoint_may_overwrite_the_mapped_file_that_was_loaded(tmp_path):
     file = tmp_path / f"{dist.get_rank()}.pt"
-    settings = {"make": lambda model: torch.optim.SGD(model.parameters(), 0.05), "period": 2, "compression": "top_k"}
+    settings = {"make": lambda model: torch.optim.AdamW(model.parameters()), "period": 2, "compression": "top_k"}
     train(*(first := wrapped("diloco", **settings)), 3)
     torch.save(first[1].state_dict(), file)
     model, optimizer = wrapped("diloco", **settings)

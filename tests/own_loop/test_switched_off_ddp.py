@@ -10,11 +10,11 @@ import torch.distributed as dist
 from loops import average_by_hand, loss_of, network, of_all, on_ranks, sgd, stored, train, vector, wrapped
 from refusals import refused
 from torch import nn
+from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import allreduce_hook
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd import DistributedOptimizer
 from distsgd.errors import LoopError
-from distsgd.own_loop.wrappers import REPLACED, Gate
 
 
 class Codebook(nn.Module):
@@ -115,15 +115,16 @@ def test_a_wrapper_gets_its_buckets_back_when_it_trains_again(before):
             loss_of(torch.compile(ddp, backend="eager") if "compiled" in before else ddp, 0)
         for method in ("local_sgd", "diloco"):
             _, optimizer = wrapped(method, ddp)
-            assert Gate.of(ddp).buckets.are_freed <= ("forward" not in before)
+            assert "forward" not in before or not ddp.reducer.buckets._sizes
             if "forward" not in before:
                 train(ddp, optimizer, 3)
                 optimizer.finish()
         optimizer._stepper.close()
         twin, reference = copy.deepcopy(ddp), DistributedDataParallel(copy.deepcopy(model))
+        ddp.register_comm_hook(None, allreduce_hook)
         expected = train(reference, sgd(reference), 3)
         assert all(torch.equal(train(each, sgd(each), 3), expected) for each in (ddp, twin))
-        assert vars(ddp).keys().isdisjoint(REPLACED)
+        assert type(ddp.reducer) is dist.Reducer
 
 
 @on_ranks(2)
@@ -135,9 +136,24 @@ def test_a_static_graph_that_was_switched_off_does_not_average_again():
     _, optimizer = wrapped("local_sgd", ddp, worker=dist.group.WORLD)  # this would switch the wrapper on
     assert torch.equal(train(ddp, optimizer, 3), train(reference, sgd(reference), 3))
     optimizer.finish()
-    loss = loss_of(ddp, 0)
     with pytest.raises(LoopError, match="static_graph"):
+        loss_of(ddp, 0)
+
+
+@pytest.mark.parametrize(("method", "is_one_worker"), [("allreduce", False), ("diloco", False), ("diloco", True)])
+@on_ranks(2)
+def test_a_framework_may_prepare_the_reducer_by_itself(method, is_one_worker):
+    """Lightning's manual optimization does, and Accelerate's `trigger_sync_in_backward`."""
+    worker = dist.group.WORLD if is_one_worker else None
+    ddp, optimizer = wrapped(method, DistributedDataParallel(network()), worker=worker)
+    for step in range(3):
+        with ddp.no_sync():
+            loss = loss_of(ddp, step)
+        ddp.reducer.prepare_for_backward([])
         loss.backward()
+        assert torch.equal(*of_all(ddp.module[0].weight.grad)) == (is_one_worker or method == "allreduce")
+        optimizer.step(), optimizer.zero_grad()
+    assert torch.equal(vector(ddp), train(*wrapped(method, worker=worker), 3))
 
 
 @on_ranks(2)
