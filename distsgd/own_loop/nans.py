@@ -1,6 +1,7 @@
 """Reports on which rank and in which step the weights became NaN or infinite. A method spreads that to all workers.
 
-It sums the weights in each backward pass, and before the method sends them.
+It sums the weights in each backward pass, and before the method sends them. For a large model on a CPU, that would slow
+down every step. There, a backward pass sums them only if its gradient is not finite.
 """
 
 import cmath
@@ -15,6 +16,7 @@ from torch import Tensor
 from distsgd.own_loop.flat_model import FlatModel, local
 
 LAG = 64  # a GPU's sums are read so many at a time, because the host has to wait for them
+LARGE = 1 << 20  # parameters
 REMEDY = "to drop a batch whose loss or gradient is not finite, call optimizer.skip() instead of step()"
 
 
@@ -46,8 +48,12 @@ class Nans:
         self._bad_gradient = -1
         self._has_told = False
 
-    def look(self, step: int, cause: Cause) -> None:
-        self._add(step, cause, self.flat.home)
+    def look(self, step: int, cause: Cause, sign: Tensor | None = None) -> None:
+        """`sign` is a smaller tensor that comes from the weights. If it is finite, a large model counts as finite."""
+        home = self.flat.home
+        may_trust = home.is_cpu and len(home) > LARGE and self.onset is None and step > 0
+        if sign is None or not may_trust or not cmath.isfinite(sum_of(sign).item()):
+            self._add(step, cause, home)
 
     def look_at_gradient(self, step: int, gradient: Tensor) -> None:
         self.gradient_sum = self._add(step, Cause.GRADIENT, local(gradient))

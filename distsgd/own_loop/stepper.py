@@ -21,8 +21,9 @@ from distsgd.core.serialization import instances_in, state_of
 from distsgd.core.torch_shortcuts import version
 from distsgd.errors import LoopError
 from distsgd.own_loop.fingerprints import checksum, same_bits
+from distsgd.own_loop.flat_model import local
 from distsgd.own_loop.method import Method
-from distsgd.own_loop.nans import Cause
+from distsgd.own_loop.nans import Cause, sum_of
 from distsgd.own_loop.reduction import Reduction
 from distsgd.own_loop.watch import NoWatch, Watch, log
 from distsgd.own_loop.worker import Backward, LoopWorker
@@ -132,17 +133,18 @@ class Stepper:
 
     def _on_last_gradient(self, parameter: Tensor) -> None:
         """The first parameter gets its gradient last, so a NaN anywhere in the backward pass tends to reach it."""
-        self._look_for_nans()
+        total = None if parameter.grad is None else sum_of(local(parameter.grad))
+        self._look_for_nans(total)
         self._gradient_at = self.worker.step
-        if parameter.grad is not None:
-            self.worker.nans.look_at_gradient(self.worker.step + 1, parameter.grad)
+        if total is not None:
+            self.worker.nans.look_at_gradient(self.worker.step + 1, total)
 
-    def _look_for_nans(self) -> None:
+    def _look_for_nans(self, sign: Tensor | None = None) -> None:
         worker, (step, sent) = self.worker, self._looked_at
         if step != worker.step:
             self._looked_at = worker.step, worker.breakdown.bytes_sent
             is_alone = sent == worker.breakdown.bytes_sent and self.method.synchronous and len(worker.mesh.row) == 1
-            worker.nans.look(worker.step, Cause.OWN_STEP if is_alone else Cause.OTHERS)
+            worker.nans.look(worker.step, Cause.OWN_STEP if is_alone else Cause.OTHERS, sign)
 
     def report_nans(self) -> None:
         """Name the rank that had the first NaN. All processes must call this."""

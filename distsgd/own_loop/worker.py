@@ -184,15 +184,15 @@ class LoopWorker(RealWorker):
             self._before_sending()
         super().send(to, channel, payload)
 
-    def _before_sending(self) -> None:
+    def _before_sending(self, sent: Vector | None = None) -> None:
         if self.inner.descents > self.nans.descents:
             self.nans.descents = self.inner.descents
-            self.nans.look(self.step, Cause.OWN_STEP if len(self.mesh.row) == 1 else Cause.OTHERS)
+            self.nans.look(self.step, Cause.OWN_STEP if len(self.mesh.row) == 1 else Cause.OTHERS, sent)
 
     def start_mean(self, x: Vector, group: Group, since: Since, of: str, in_place: bool) -> Handle[Vector]:
         """With 16-bit weights, a sum would round away small changes. So this sends the change, and returns float32."""
         home, self.means = self.inner.flat.home, self.means + 1
-        self._before_sending()
+        self._before_sending(x)
         if len(group.ranks) == self.size and x.numel() == home.numel():
             self.met_at = self.step
         if home.dtype.itemsize > 2:

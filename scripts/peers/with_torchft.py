@@ -10,6 +10,8 @@ import torch.distributed as dist
 from torch import nn
 from torch._C._distributed_c10d import TCPStore
 
+from distsgd.algorithms.fragments import cut
+from distsgd.core.layers import Layer, placed
 from peers.loop import OUTER_LR, OUTER_MOMENTUM, WORKERS, Local, Loop
 
 HOST, TIMEOUT = "127.0.0.1", timedelta(seconds=300)
@@ -44,11 +46,13 @@ def diloco(local: Local, fragments: int = 1) -> Loop:
 
 
 def _split(model: nn.Module, fragments: int) -> list[nn.ParameterList]:
-    """Give each tensor, from the largest down, to the fragment that is smallest so far."""
-    parts = [nn.ParameterList() for _ in range(fragments)]
-    for parameter in sorted(model.parameters(), key=torch.numel, reverse=True):
-        min(parts, key=lambda part: sum(map(torch.numel, part))).append(parameter)
-    return parts
+    """Return distsgd's fragments. torchft leaves them to its user, and the largest one decides the memory."""
+    named = dict(model.named_parameters())
+    layers = placed([Layer(name, each.shape, embeds=False) for name, each in named.items()])
+    return [
+        nn.ParameterList(named[each.name] for each in layers if any(a <= each.place.start < b for a, b in places))
+        for places in cut(layers, fragments)
+    ]
 
 
 def _manager(local: Local) -> Any:

@@ -12,7 +12,7 @@ from torch import nn
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.errors import LoopError
-from distsgd.own_loop import watch
+from distsgd.own_loop import nans, watch
 
 
 def whole_script(method):
@@ -126,11 +126,12 @@ def test_skipping_before_the_backward_pass_is_refused_where_the_others_need_it()
 
 @pytest.mark.parametrize("method", ["allreduce", "diloco", "sgp"])
 @pytest.mark.parametrize("bad_step", [3, 8])
+@pytest.mark.parametrize("large", [nans.LARGE, 0])
 @on_ranks(2)
-def test_a_nan_is_reported_on_all_ranks_with_its_rank_and_step(method, bad_step):
+def test_a_nan_is_reported_on_all_ranks_with_its_rank_and_step(method, bad_step, large):
     model, optimizer = wrapped(method)
     train(model, optimizer, bad_step - 1)
-    with warnings.catch_warnings(record=True, action="always") as said:
+    with warnings.catch_warnings(record=True, action="always") as said, mock.patch.object(nans, "LARGE", large):
         (loss_of(model, 0) * (math.nan if dist.get_rank() else 1)).backward()
         optimizer.step()
         optimizer.zero_grad()

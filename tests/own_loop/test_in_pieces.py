@@ -18,7 +18,7 @@ from distsgd.algorithms.diloco import DiLoCo
 from distsgd.algorithms.streaming_diloco import StreamingDiLoCo
 from distsgd.core.elastic import buckets
 from distsgd.core.handles import Ready
-from distsgd.core.real import means
+from distsgd.core.real import means, pair_mean
 from distsgd.core.real.exchange import wait_for
 from distsgd.core.real.transport import MOST_UNSENT
 from distsgd.errors import LoopError
@@ -236,6 +236,30 @@ def test_a_subclass_keeps_its_vectors_and_gets_the_same_bits():
 
 
 @on_ranks(2)
+def test_two_workers_swap_pieces_with_the_bits_and_bytes_of_a_ring():
+    found = []
+    for way in (new_vectors, small_pieces):
+        with way(), mock.patch("distsgd.core.real.worker.average_pair", wraps=pair_mean.average_pair) as swap:
+            model, optimizer = wrapped("local_sgd", wide(), period=2)
+            found.append((train(model, optimizer, 4).tolist(), optimizer.stats()["bytes_sent"]))
+        assert swap.called == (way is small_pieces)
+    assert found[0] == found[1]
+
+
+@on_ranks(2)
+def test_two_workers_never_wait_with_a_half_made_mean():
+    x, seen = torch.full([50_001], own := 1.0 + 2 * dist.get_rank()), set()
+
+    def looking(works):
+        wait_for(works)
+        seen.update(x.tolist())
+
+    with small_pieces(), mock.patch.object(pair_mean, "wait_for", looking):
+        pair_mean.average_pair(x, dist.group.WORLD)
+    assert (seen, {*x.tolist()}) == ({own, 2}, {2})
+
+
+@on_ranks(3)
 def test_a_mean_that_fails_halfway_leaves_each_weight_as_it_was_or_averaged():
     model, optimizer = wrapped("local_sgd", wide(), lambda model: torch.optim.SGD(model.parameters(), 0.0), period=2)
     train(model, optimizer, 1)
@@ -251,7 +275,7 @@ def test_a_mean_that_fails_halfway_leaves_each_weight_as_it_was_or_averaged():
     loss_of(model, 1).backward()
     with small_pieces(), mock.patch.object(means.MeansInPieces, "_finish_oldest", failing), pytest.raises(LoopError):
         optimizer.step()
-    assert {*vector(model).tolist()} == {2, 1 + 2 * dist.get_rank()}
+    assert {*vector(model).tolist()} == {3, 1 + 2 * dist.get_rank()}
 
 
 @on_ranks(2)

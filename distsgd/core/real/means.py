@@ -18,6 +18,10 @@ UNDER_WAY = 2  # pieces
 SEGMENT_BYTES = 1 << 20  # of gloo's ring
 
 
+def piece_of(length: int) -> int:
+    return max(MEAN_PIECE, -(-length // MEAN_PIECES))
+
+
 def ring_chunk(length: int, itemsize: int, members: int) -> int:
     """Return how many values of a vector gloo's ring gives to each member. The last ones may get fewer."""
     segments = max(2, -(-length * itemsize // (SEGMENT_BYTES * members)))
@@ -33,7 +37,7 @@ class MeansInPieces:
     def __init__(self, start: Callable[[Tensor], Handle[Tensor]], members: int, processes: int, length: int) -> None:
         self.start, self.members, self.processes = start, members, processes
         self.wait: Callable[[Handle[Tensor]], Tensor] = drive
-        self._piece = max(MEAN_PIECE, -(-length // MEAN_PIECES))
+        self._piece = piece_of(length)
         self._under_way: deque[tuple[Rows, slice, Tensor, Handle[Tensor]]] = deque()
 
     def add(self, x: Sliced) -> None:

@@ -22,9 +22,10 @@ from distsgd.core.layers import placed
 from distsgd.core.member import Attempt, BatchQueue, Member, S
 from distsgd.core.memory import VectorMemory
 from distsgd.core.real.driver import Request, drive
-from distsgd.core.real.means import average_in_place
+from distsgd.core.real.means import average_in_place, piece_of
 from distsgd.core.real.mesh import Mesh
 from distsgd.core.real.messages import Letters, Post, Receipt
+from distsgd.core.real.pair_mean import average_pair
 from distsgd.core.real.transport import GroupTransport, Reuse, Transport
 from distsgd.core.real.wire import Wire
 from distsgd.core.survival import reuses_memory
@@ -146,8 +147,13 @@ class RealWorker(Member):
         """
         if self.overlaps_means or not self.mesh.host_staged:
             return self.transport.mean(x, group, reuse=Reuse.GIVEN_UP)
-        if isinstance(since, torch.Tensor) and not self.may_lose_workers and x.is_cpu:  # faster than pieces
-            return Request(partial(self._mean_or_start, x, group, since))
+        if x.is_cpu and not self.may_lose_workers:  # these two ways copy nothing
+            if isinstance(since, torch.Tensor):
+                return Request(partial(self._mean_or_start, x, group, since))
+            is_pair = len(group.ranks) == 2 and self.mesh.per_worker == 1 and self.wire.modelled is None
+            if is_pair and x.is_floating_point() and x.is_contiguous() and len(x) > piece_of(len(x)):
+                self.breakdown.bytes_sent += x.nbytes
+                return Request(partial(self.wire.timed, partial(average_pair, x, self.mesh.across(group))))
         start = partial(self.transport.mean, group=group, reuse=Reuse.SCRATCH)
         return Request(partial(average_in_place, x, start, len(group.ranks), self.mesh.per_worker))
 
