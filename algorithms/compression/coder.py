@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.number_types import plus
-from distsgd.algorithms.compression.pieces import Room, Sliced, pieces_on, staged
+from distsgd.algorithms.compression.pieces import Room, Rows, Sliced, pieces_on, staged
 from distsgd.algorithms.worker import Worker
 
 Reader = Callable[[slice], Tensor]  # returns some columns of a matrix
@@ -80,3 +80,36 @@ class Coder:
         if self._new is not None:
             self._new[:, piece] = rows - self.encoding.decode(sent, rows, self._stream())
         return sent
+
+
+class Phases(Protocol):
+    """What a worker computes in a compressed mean. Its vector is a matrix, with one row for each member."""
+
+    def slices(self, columns: slice) -> Sequence[Tensor]:
+        """Encode these columns of all rows."""
+
+    def mean(self, columns: slice, received: Sequence[Tensor]) -> Sequence[Tensor]:
+        """Encode the mean of the rows that the members have sent to this worker."""
+
+    def take(self, columns: slice, received: Sequence[Tensor]) -> None:
+        """Decode the members' means into the result."""
+
+
+class CodedPhases(NamedTuple):
+    """The `Phases` of any encoding."""
+
+    rows: Rows
+    means: Rows
+    first: Coder
+    second: Coder
+
+    def slices(self, columns: slice) -> Sequence[Tensor]:
+        return self.first.encoded(self.rows.read, columns)
+
+    def mean(self, columns: slice, received: Sequence[Tensor]) -> Sequence[Tensor]:
+        decoded = partial(self.first.decoded, received, columns)
+        return self.second.encoded(lambda some: decoded(some).mean(0, keepdim=True), columns)
+
+    def take(self, columns: slice, received: Sequence[Tensor]) -> None:
+        for some in self.first.cut(columns):
+            self.means.write(some, self.first.decoded(received, columns, some))

@@ -24,7 +24,7 @@ from typing import ClassVar
 import torch
 from torch import Tensor
 
-from distsgd.algorithms.compression.coder import Coder
+from distsgd.algorithms.compression.coder import CodedPhases, Coder, Phases
 from distsgd.algorithms.compression.pieces import Room, Rows, Sliced, cut
 from distsgd.algorithms.worker import Group, Handle, Payload, Vector, Worker
 
@@ -100,6 +100,10 @@ class Encoding(Compression):
         """Encode long rows, and leave the error in them. A `piecewise` encoding needs this or `is_blockwise`."""
         raise NotImplementedError
 
+    def faster(self, phases: CodedPhases) -> Phases:
+        """Return a faster way to the same bits, if the encoding has one for this vector."""
+        return phases
+
     def regroup(self, memory: Memory) -> None:
         memory.pop("means", None)  # the slices move. What this worker has not sent of its own vector stays
 
@@ -121,20 +125,16 @@ class Encoding(Compression):
         first, second = Coder(self, worker, x, count), Coder(self, worker, x, 1)
         for coder, name in ((first, "vectors"), (second, "means")) if self.feedback else ():
             memory[name] = coder.feed_back(memory.get(name), length, room)
-        rows, means = Rows.of(x, count, length), Rows.of(out, count, length)
+        phases = self.faster(CodedPhases(Rows.of(x, count, length), Rows.of(out, count, length), first, second))
         pieces, ahead = self._messages(x, count, length) if room.splits_messages else ([slice(0, length)], 0)
 
         def send_slices(columns: slice) -> Swap:
-            sent = first.encoded(rows.read, columns)
+            sent = phases.slices(columns)
             return swap(worker, {j: tuple(each[i] for each in sent) for i, j in enumerate(ranks)}, at_once=ahead > 0)
 
         def send_mean(columns: slice, received: Sequence[Tensor]) -> Swap:
-            sent = second.encoded(lambda some: first.decoded(received, columns, some).mean(0, keepdim=True), columns)
+            sent = phases.mean(columns, received)
             return swap(worker, dict.fromkeys(ranks, tuple(each[0] for each in sent)), at_once=ahead > 0)
-
-        def take_means(columns: slice, received: Sequence[Tensor]) -> None:
-            for some in first.cut(columns):
-                means.write(some, first.decoded(received, columns, some))
 
         slices_due, means_due = deque[Swap](), deque[Swap]()
         for turn in range(len(pieces) + 2 * ahead):
@@ -143,7 +143,7 @@ class Encoding(Compression):
             if slices_due and turn >= ahead:
                 means_due.append(send_mean(pieces[turn - ahead], await slices_due.popleft()()))
             if turn >= 2 * ahead:
-                take_means(pieces[turn - 2 * ahead], await means_due.popleft()())
+                phases.take(pieces[turn - 2 * ahead], await means_due.popleft()())
 
     def _messages(self, x: Sliced, count: int, length: int) -> tuple[list[slice], int]:
         """Return the columns of each message, and how many are sent ahead. That must not depend on the device."""

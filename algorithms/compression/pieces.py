@@ -76,6 +76,9 @@ class Change:
         else:
             self.x[place] = since - values
 
+    def read_into(self, out: Tensor, place: slice) -> Tensor:
+        return torch.sub(self._since(place), self.x[place], out=out)
+
     def _since(self, place: slice) -> Tensor | float:
         return staged(self.since[place], self.device) if isinstance(self.since, Tensor) else self.since
 
@@ -109,12 +112,26 @@ class Rows:
         for row, place in self._rows_of(matrix, columns):
             self.x[place] = row[: place.stop - place.start]
 
+    def of_row(self, row: int, columns: slice, spare: Tensor) -> Tensor:
+        """Return some columns of one row, to read them. If they have to be computed, they may go into `spare`."""
+        place = self._place(row, columns)
+        missing = columns.stop - columns.start - (place.stop - place.start)
+        if missing:
+            return torch.nn.functional.pad(self.x[place], (0, missing))
+        return self.x.read_into(spare, place) if isinstance(self.x, Change) else self.x[place]
+
+    def set_row(self, row: int, columns: slice, values: Tensor) -> None:
+        place = self._place(row, columns)
+        self.x[place] = values[: place.stop - place.start]
+
+    def _place(self, row: int, columns: slice) -> slice:
+        start, stop = self.places[row]
+        return slice(min(start + columns.start, stop), min(start + columns.stop, stop))
+
     def _rows_of(self, matrix: Tensor, columns: slice) -> list[tuple[Tensor, slice]]:
         if matrix.shape[1] == self.length and self.places[-1][0] == (len(matrix) - 1) * self.length:
             return [(matrix.reshape(-1), slice(0, len(self.x)))]  # whole rows that follow each other
-        starts = (min(start + columns.start, stop) for start, stop in self.places)
-        stops = (min(start + columns.stop, stop) for start, stop in self.places)
-        return [*zip(matrix, map(slice, starts, stops), strict=True)]
+        return [(values, self._place(row, columns)) for row, values in enumerate(matrix)]
 
 
 class Room(NamedTuple):

@@ -14,16 +14,15 @@ from random import Random
 import torch
 from torch import Tensor
 
+from distsgd.algorithms.compression.coder import CodedPhases, Phases
 from distsgd.algorithms.compression.encoding import Encoding, in_blocks
+from distsgd.algorithms.compression.integer_phases import IntegerPhases
+from distsgd.algorithms.compression.integers import NO_NUMBER, pack, power_of_two, unpack
 from distsgd.algorithms.compression.number_types import as_real, in_type_of, widened
 from distsgd.algorithms.compression.pieces import pieces_on
 from distsgd.errors import ConfigError
 
 SUITS = Encoding.suits | {"early changes"}
-NO_NUMBER = -128
-"""The exponent that marks a block with NaN or infinite values."""
-UPPER_HALVES = 0xF0F0 - (1 << 16)
-"""A mask for the upper halves of two bytes, as a signed integer."""
 GATHER = sum(1 << 56 - 7 * i for i in range(8))
 """Multiplying by this packs the lowest bits of 8 bytes into the highest byte."""
 COPIES = sum(1 << 8 * i for i in range(8))
@@ -87,35 +86,28 @@ class Quantized(Encoding):
         fraction, exponent = torch.frexp(size / largest)
         exponent = (exponent - (fraction == 0.5).int()).clamp_(-126, 126).masked_fill_(~size.isfinite(), NO_NUMBER)
         numbers = (blocks * power_of_two(-exponent, rows)).round_().to(torch.int8).flatten(1)
-        if self.bits == 4:  # two in a byte, the first in its lower half
-            pairs = numbers.view(torch.int16)
-            numbers = (pairs >> 4).bitwise_and_(240).bitwise_or_(pairs.bitwise_and_(15)).to(torch.uint8)
-        return numbers[:, : -(-rows.shape[1] * self.bits // 8)], exponent.to(torch.int8)
+        return pack(numbers, self.bits)[:, : -(-rows.shape[1] * self.bits // 8)], exponent.to(torch.int8)
 
     def decode(self, sent: Sequence[Tensor], like: Tensor, stream: Random) -> Tensor:
         numbers, exponent = in_blocks(sent[0], self.block * self.bits // 8), sent[1]
         real = as_real(like)
-        scales = power_of_two(exponent, real)
-        if self.bits == 4:  # each half of a byte moves to the top of a byte of its own, and is then 16 times its value
-            pairs = numbers.to(torch.int16).mul_(16)
-            numbers, scales = pairs.bitwise_or_(pairs * 16).bitwise_and_(UPPER_HALVES).view(torch.int8), scales / 16
+        numbers, scales = unpack(numbers, power_of_two(exponent, real), self.bits)
         blocks = numbers.view(len(numbers), -1, self.block).to(scales.dtype).mul_(scales)
         return in_type_of(like, blocks.flatten(1)[:, : real.shape[1]])
 
     def part(self, sent: Sequence[Tensor], columns: slice) -> Sequence[Tensor]:
         return _codes(sent[0], columns, 8 // self.bits), _codes(sent[1], columns, self.block)
 
+    def faster(self, phases: CodedPhases) -> Phases:
+        x, length = phases.rows.x, phases.rows.length
+        fits = (x.device.type, x.dtype) == ("cpu", torch.float32) and not self.feedback and length % self.block == 0
+        is_long = len(phases.first.cut(slice(0, length))) > 1  # never for a subclass, which may encode differently
+        return IntegerPhases(phases.rows, phases.means, self.bits, self.block) if fits and is_long else phases
+
 
 def _codes(sent: Tensor, columns: slice, each: int) -> Tensor:
     """Return the codes of some columns, if `each` of them share one."""
     return sent[:, columns.start // each : -(-columns.stop // each)]
-
-
-def power_of_two(exponent: Tensor, like: Tensor) -> Tensor:
-    """Return each block's scale, or NaN for a block that is marked with NO_NUMBER."""
-    exponent = exponent.int()
-    powers = torch.ldexp(widened(like.new_ones(exponent.shape)), exponent)
-    return powers.masked_fill_(exponent.abs() == -NO_NUMBER, torch.nan)[..., None]
 
 
 @dataclass

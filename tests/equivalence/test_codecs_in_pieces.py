@@ -29,6 +29,10 @@ CODECS = {
 }
 
 
+class Plain(Quantized):
+    """A subclass gets whole vectors in `encode` and `decode`."""
+
+
 class Peer:
     """Its messages leave when they are started, as on real processes."""
 
@@ -66,6 +70,21 @@ def two_means(codec, xs):
         return (await asyncio.gather(*(work(Peer(rank, mail)) for rank in range(len(xs)))))[0]
 
     return asyncio.run(everyone())
+
+
+@QUICK
+@given(st.integers(2, 7), st.integers(60_000, 70_000), st.sampled_from([4, 8]), st.sampled_from([6, 256]))
+def test_the_fast_integer_phases_give_the_same_bits_for_any_float(workers, length, bits, block):
+    stream, largest = torch.Generator().manual_seed(length), 2 ** (bits - 1) - 1
+    sizes = 2 ** torch.randint(-155, 128, [length // 768 + 1], generator=stream).double()
+    xs = torch.randn(workers, length, generator=stream).mul(largest / 2).clamp(-largest, largest)  # on a scale's limit
+    xs = (xs * sizes.repeat_interleave(768)[:length]).float()
+    xs[:, :768], xs[0, 1000], xs[1, 2000], xs[1, 3000], xs[:, 4000] = 0, torch.nan, -torch.nan, -torch.inf, 3.4e38
+    whole, expected = two_means(Plain(bits, block), xs)
+    with small_pieces(shrink=1 / 4), mock.patch.object(Quantized, "encode", None):
+        fast, found = two_means(Quantized(bits, block), xs)
+    torch.testing.assert_close(found, expected, rtol=0, atol=0, equal_nan=True)
+    assert fast.bytes_sent == whole.bytes_sent
 
 
 @pytest.mark.parametrize("name", CODECS)
