@@ -6,13 +6,16 @@ Two hosts on 1 Gbit/s train model=gpt_30m as `run-experiment` does, and average 
 A mean is timed from when both workers begin it until both have the result, so it includes encoding and decoding.
 CPU is the time of all threads of a worker, with the sockets' work. The result needs a free core for each worker.
 
-Nothing is fitted. The simulator gets the link's rate, the 95.6 % that TCP's headers leave, and cost.compress_on=cpu.
-On another machine, first run `benchmark_codecs.py --write`, which measures the times that this setting charges.
+Nothing is fitted. The simulator gets the link's rate, the 95.6 % that TCP's headers leave, and this machine's
+cost.compress_bandwidth. That comes from the same mean without a network, which takes its turn too, and from the CPU
+time per byte of the uncompressed mean, which stands for the sockets. The last column uses the kept speeds of
+cost.compress_on=cpu instead.
 """
 
 import argparse
 import statistics
 import time
+from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
@@ -20,6 +23,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 from benchmarking import machine, require_emulated_hosts
+from codec_seconds import Echo
 from configuring import configure
 from gloo_processes import run_in_group
 from real_runs import FLOAT_BYTES, REAL, vector_length
@@ -28,6 +32,7 @@ from simulating import summary_of
 from distsgd.algorithms.worker import Vector
 from distsgd.core.handles import Composed
 from distsgd.core.member import Member
+from distsgd.core.real.driver import drive
 from distsgd.runner.cluster.links import Link
 from distsgd.runner.emulation.switch import connected
 from distsgd.runner.schema import Config
@@ -56,12 +61,21 @@ def time_means(worker: Member) -> Seconds:
     return seconds
 
 
-def take_turns(configs: list[Config], turns: int) -> list[Seconds]:
-    """Return this rank's seconds for each run and turn."""
+def without_network(worker: Echo, length: int) -> Iterator[Vector]:
+    since, x = torch.randn(length), torch.randn(length)
+    while True:
+        yield drive(worker.average(x, worker.everyone, since))
+
+
+def take_turns(configs: list[Config], codecs: list[str], length: int, turns: int) -> list[Seconds]:
+    """Return this rank's seconds in each turn: for each run, and then for each codec without a network."""
     with ExitStack() as stack:
         runs = [assemble(config, torch.device("cpu")) for config in configs]
         seconds = [time_means(stack.enter_context(closing(run.worker))) for run in runs]
-        steps = [run.iterates() for run in runs]
+        steps: list[Iterator[Vector]] = [run.iterates() for run in runs]
+        for worker in (Echo(HOSTS, codec) for codec in codecs):
+            seconds.append(time_means(worker))
+            steps.append(without_network(worker, length))
         for _ in range(SETTLE + turns):
             for each in steps:
                 next(each)
@@ -93,20 +107,28 @@ def main() -> None:
     configs = [configure(*method, *TRAINED, *REAL) for method in methods]
     length = vector_length(configs[0])
     with connected(HOSTS, Link(0.0, rate), {}, range(HOSTS)) as hosts:
-        found = run_in_group(take_turns, HOSTS, configs, arguments.turns, hosts=hosts)
+        found = run_in_group(take_turns, HOSTS, configs, arguments.compression, length, arguments.turns, hosts=hosts)
     slowest, busiest = torch.tensor(found).amax(0).movedim(-1, 0).tolist()
 
     lines = [
         f"One mean of {arguments.algorithm} with {length / 1e6:.1f} M parameters, between {HOSTS} hosts on "
         f"{arguments.mbit:g} Mbit/s; medians of {arguments.turns}.\n{described}.\n",
-        "| compression | measured (ms) | range (ms) | CPU (ms) | / uncompressed | predicted (ms) | / measured |",
-        "|---|--:|--:|--:|--:|--:|--:|",
+        "| compression | measured (ms) | range (ms) | CPU (ms) | / uncompressed | predicted (ms) | / measured |"
+        " with the kept speeds |",
+        "|---|--:|--:|--:|--:|--:|--:|--:|",
     ]
-    for name, method, seconds, cpu in zip(names, methods, slowest, busiest, strict=True):
-        real_s, simulated_s = statistics.median(seconds), predicted_s(method, FLOAT_BYTES * length, rate)
+    nbytes, alone = FLOAT_BYTES * length, dict(zip(arguments.compression, slowest[len(names) :], strict=True))
+    for name, method, seconds, cpu in zip(names, methods, slowest, busiest, strict=False):
+        real_s = statistics.median(seconds)
+        simulated_s = kept_s = predicted_s(method, nbytes, rate)
+        if name in alone:
+            sockets_s = getattr(Echo(HOSTS, name).compression, "share", 0) * statistics.median(busiest[0])
+            speed = f"cost.compress_bandwidth={nbytes / (statistics.median(alone[name]) + sockets_s)}"
+            simulated_s = predicted_s([*method, speed], nbytes, rate)
         cells = [name, f"{1e3 * real_s:.0f}", f"{1e3 * min(seconds):.0f} to {1e3 * max(seconds):.0f}"]
         cells += [f"{1e3 * statistics.median(cpu):.0f}", f"{real_s / statistics.median(slowest[0]):.2f}"]
-        lines.append(f"| {' | '.join(cells)} | {1e3 * simulated_s:.0f} | {simulated_s / real_s:.2f} |")
+        cells += [f"{1e3 * simulated_s:.0f}", f"{simulated_s / real_s:.2f}", f"{kept_s / real_s:.2f}"]
+        lines.append(f"| {' | '.join(cells)} |")
     print(text := "\n".join(lines))
     if arguments.write:
         OUTPUT.write_text(text + "\n")
