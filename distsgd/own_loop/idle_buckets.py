@@ -24,7 +24,7 @@ class IdleBuckets:
             return  # these gradients are in the buckets
         if any(getattr(each, "sparse", False) is True for each in ddp.modules()):
             return  # torch cannot list the bucket of a sparse gradient
-        with _WithoutZeros():
+        with _WithoutZeros():  # type: ignore[no-untyped-call]
             storages = [bucket.buffer().untyped_storage() for bucket in ask()]
         self._sizes = [(each, each.nbytes()) for each in storages if each.resizable()]
         for storage, _ in self._sizes:
