@@ -35,6 +35,6 @@ def detach_from_files(state: T) -> T:
     files = MappedFiles()
     for leaf in tree_leaves(state):
         x = getattr(leaf, "_local_tensor", leaf)  # a shard of FSDP2
-        if type(x) is Tensor and files.hold(x):
+        if type(x) in (Tensor, torch.nn.Parameter) and files.hold(x):
             x.data = x.detach().clone()
     return state

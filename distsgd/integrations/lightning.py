@@ -109,9 +109,11 @@ class DistributedStrategy(DDPStrategy):
         weights_only = kwargs.get("weights_only", False)  # Lightning 2.5 has no such option, and loads everything
         checkpoint = torch.load(path, map_location="cpu", mmap=True, weights_only=weights_only)
         states = checkpoint.pop("optimizer_states", None)
-        # A mapped tensor would break when its file is overwritten. The module copies its weights by itself.
-        checkpoint = {key: each if key == "state_dict" else deepcopy(each) for key, each in checkpoint.items()}
         assert self.lightning_module is not None
+        # A mapped tensor would break when its file is overwritten. The module copies its parameters by itself.
+        names = dict(self.lightning_module.named_parameters())
+        uncopied = {id(each): each for name, each in checkpoint.get("state_dict", {}).items() if name in names}
+        checkpoint = deepcopy(checkpoint, uncopied)
         if states is None or self.lightning_module.trainer.state.fn != "fit":
             return dict(checkpoint)
         own = rank_files.read(path.parent / FOLDER / checkpoint[KEY], rank) if KEY in checkpoint else {}

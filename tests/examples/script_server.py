@@ -2,7 +2,7 @@
 
 It reads one JSON list [folder, script, arguments...] per line, and answers with the two exit statuses.
 Each rank writes its output to rankN.log, and a checksum of its weights before every step to rankN.weights.
-rankN.read lists the files that `torch.load` has read completely, instead of mapping them into memory.
+rankN.read lists the files that `torch.load` has read completely, and the ranks' own files even if it has mapped them.
 """
 
 import atexit
@@ -41,7 +41,7 @@ def record_weights(optimizer, *_):
 
 
 def load_and_record(file, *args, real_load=torch.load, **options):
-    if not options.get("mmap"):
+    if not options.get("mmap") or Path(file).name.startswith("distsgd_rank"):
         with Path(f"rank{os.environ['RANK']}.read").open("a") as names:
             print(Path(getattr(file, "name", None) or getattr(file, "path", str(file))).name, file=names)
     return real_load(file, *args, **options)

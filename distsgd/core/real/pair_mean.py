@@ -1,4 +1,4 @@
-"""The mean of two CPU processes, in place. They swap pieces, and each adds the other's to its own.
+"""The mean of two processes over gloo, in place. They swap pieces, and each adds the other's to its own.
 
 That sends the bytes of gloo's ring and gives its bits. The ring needs a copy of each piece, because it leaves half-made
 sums if the other process fails.
@@ -17,6 +17,8 @@ TAG = TAGS - 1
 
 
 def average_pair(x: Tensor, pair: dist.ProcessGroup) -> Tensor:
+    if not (x.is_cpu and x.is_contiguous()):
+        return x.copy_(average_pair(x.cpu().contiguous(), pair))
     other, pieces = 1 - pair.rank(), [x[each] for each in cut(slice(0, len(x)), means.piece_of(len(x)))]
     buffers = x.new_empty(means.UNDER_WAY, max(map(len, pieces)))
     theirs = [buffers[number % len(buffers), : len(own)] for number, own in enumerate(pieces)]

@@ -147,11 +147,11 @@ class RealWorker(Member):
         """
         if self.overlaps_means or not self.mesh.host_staged:
             return self.transport.mean(x, group, reuse=Reuse.GIVEN_UP)
-        if x.is_cpu and not self.may_lose_workers:  # these two ways copy nothing
+        if not self.may_lose_workers:  # faster than pieces. The device must not decide, because others may differ
             if isinstance(since, torch.Tensor):
                 return Request(partial(self._mean_or_start, x, group, since))
             is_pair = len(group.ranks) == 2 and self.mesh.per_worker == 1 and self.wire.modelled is None
-            if is_pair and x.is_floating_point() and x.is_contiguous() and len(x) > piece_of(len(x)):
+            if is_pair and x.is_floating_point() and len(x) > piece_of(len(x)):
                 self.breakdown.bytes_sent += x.nbytes
                 return Request(partial(self.wire.timed, partial(average_pair, x, self.mesh.across(group))))
         start = partial(self.transport.mean, group=group, reuse=Reuse.SCRATCH)
