@@ -101,7 +101,7 @@ class Encoding(Compression):
         raise NotImplementedError
 
     def faster(self, phases: CodedPhases) -> Phases:
-        """Return a faster way to the same bits, if the encoding has one for this vector."""
+        """Return an optimized replacement for `phases` with identical results, or `phases` if there is none."""
         return phases
 
     def regroup(self, memory: Memory) -> None:

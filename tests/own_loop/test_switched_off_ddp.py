@@ -143,7 +143,7 @@ def test_a_static_graph_that_was_switched_off_does_not_average_again():
 @pytest.mark.parametrize(("method", "is_one_worker"), [("allreduce", False), ("diloco", False), ("diloco", True)])
 @on_ranks(2)
 def test_a_framework_may_prepare_the_reducer_by_itself(method, is_one_worker):
-    """Lightning's manual optimization does, and Accelerate's `trigger_sync_in_backward`."""
+    """Lightning's manual optimization and Accelerate's `trigger_sync_in_backward` call DDP's reducer directly."""
     worker = dist.group.WORLD if is_one_worker else None
     ddp, optimizer = wrapped(method, DistributedDataParallel(network()), worker=worker)
     for step in range(3):
