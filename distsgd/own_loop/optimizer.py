@@ -53,7 +53,8 @@ class DistributedOptimizer(Optimizer):
         steps_per_epoch: only for methods and topologies that change at a given epoch.
         seed: for the method's random choices. It must be the same on all processes.
         timeout_s: the longest wait for another process.
-        elastic: go on when workers fail. They meet in this shared folder; True is ./elastic-team. Loop over `steps()`.
+        elastic: go on when workers fail. They meet at "tcp://HOST:PORT", in a bucket such as "s3://NAME/run", or in a
+            shared folder; True is ./elastic-team. Loop over `steps()`.
         rank: with `elastic`, this worker's number. By default it comes from the process group, RANK or a SLURM array.
         workers: with `elastic`, the number of all workers. Pass it together with `rank`.
         detection_s: with `elastic`, a worker is left out after so long a silence. None is 10.

@@ -94,7 +94,7 @@ class Stepper:
         self.turn: Any = contextlib.nullcontext() if worker.post is None else worker.post.turn.lock
         self.iterate: Vector | None = None  # the model that the method wants evaluated
         self.request: Backward | None = None
-        self.is_closed = False
+        self.is_closed, self.on_close = False, contextlib.ExitStack()
         self.before_loading: int | None = None  # the model's checksum, if weights were loaded since the last step
         self._requests: Generator[Backward, None, None] | None = None
         self._boundary: Boundary | None = Boundary()
@@ -303,4 +303,5 @@ class Stepper:
             with contextlib.suppress(RuntimeError, ValueError):  # the other processes or the groups may be gone
                 self.worker.drain()
                 self.worker.close()
+        self.on_close.close()
         self.watch.close(tell_others=not self.worker.is_over)

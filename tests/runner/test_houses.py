@@ -34,6 +34,7 @@ LIBRARY = {  # the packages of distsgd/ that work without the runner, and what e
     "own_loop": ("core",),
     "integrations": ("core", "own_loop", "transformers", "accelerate", "lightning"),
 }
+ON_DEMAND = {"tls.py": "cryptography", "bucket.py": "obstore"}  # the one file of the library that may import each
 FLOORS = {*MAY_IMPORT, "tests", "harness"}
 ROOMS = {  # the packages of runner/ and those that each may import; all may import runner/*.py
     "machine": "",
@@ -116,7 +117,7 @@ def test_nothing_below_the_python_interfaces_imports_them():
 def test_the_library_needs_only_torch_numpy_and_yaml(folder):
     allowed = {"torch", "numpy", "yaml", "algorithms", "errors", folder, *LIBRARY[folder]}
     for path in (ROOT / "distsgd" / folder).rglob("*.py"):
-        assert not imported(path) - allowed, path
+        assert not imported(path) - allowed - {ON_DEMAND.get(path.name)}, path
 
 
 def test_each_framework_is_imported_only_by_its_own_integration():

@@ -1,13 +1,11 @@
-"""TCP connections between workers that may die. Unlike with gloo, a wait can be given up at any time.
+"""Messages between workers that may die. Unlike with gloo, a wait can be given up at any time.
 
-A message is a JSON header and the bytes of its tensors. A connection begins with the name of the receiver, which only
-those know who can read the run's folder.
+A message is a JSON header and the bytes of its tensors.
 """
 
 import contextlib
-import json
+import os
 import queue
-import socket
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -17,10 +15,15 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from distsgd.core.network.dialling import Dialler, Link, Relay
+from distsgd.core.network.sockets import Address
+from distsgd.core.network.streams import ProtocolError, Stream, framed_json, in_background, interrupt, read_json
+
 Key = tuple[Any, ...]  # identifies a message; it holds only text and numbers
 Padding = Callable[[list[Tensor]], list[Tensor]]  # returns the zeros that give a message its modelled size
-CONNECT_S, RETRY_S = 2.0, 0.2
 SMALL = 1 << 16  # a shorter message is sent in one piece
+MOST_BYTES = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") // 2
+DTYPES = {name: each for name, each in vars(torch).items() if isinstance(each, torch.dtype) and name[0] != "q"}
 
 
 @dataclass(eq=False)
@@ -33,32 +36,38 @@ class Peer:
     status: dict[str, Any] = field(default_factory=dict)  # from its last heartbeat
     heard_s: float = field(default_factory=time.monotonic)
     is_dialled: bool = False
-    is_lost: bool = False  # a connection has broken
-    sockets: list[socket.socket] = field(default_factory=list)
+    is_lost: bool = False  # its connection has broken
+    sockets: list[Stream] = field(default_factory=list)
+    link: Link = field(default_factory=Link)
 
 
 class Connections:
     """Connects one life of this worker to the others. `received` is called for each message, holding `changed`."""
 
     def __init__(
-        self, name: str, host: str, received: Callable[[Peer, Key, list[Any]], None], lost: Callable[[], None]
+        self,
+        name: str,
+        host: str,
+        received: Callable[[Peer, Key, list[Any]], None],
+        lost: Callable[[], None],
+        port: int = 0,
+        relay: Relay | None = None,
     ) -> None:
         self.name, self._received, self._lost = name, received, lost
         self.peers: dict[str, Peer] = {}
         self.changed = threading.Condition()
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        self._listener = socket.create_server((host, 0), family=family, backlog=1024)
-        self.port: int = self._listener.getsockname()[1]
-        _start(self._accept)
+        self._dialler, self._is_closed = Dialler(name, Address(host, port), relay, self._talk), False
+        self.port = self._dialler.port
+        self._dialler.start()
 
     def peer(self, name: str) -> Peer:
-        return self.peers.get(name) or self.peers.setdefault(name, Peer(name))
+        return self.peers.get(name) or self.peers.setdefault(name, Peer(name, link=self._dialler.link(name)))
 
-    def dial(self, name: str, host: str, port: int) -> None:
+    def dial(self, name: str, host: str, port: int, other_hosts: Sequence[str] = ()) -> None:
         """Start connecting to a worker, unless that has begun."""
         if not (peer := self.peer(name)).is_dialled:
             peer.is_dialled = True
-            _start(self._send_all, peer, (host, port))
+            self._dialler.dial(name, [Address(each, port) for each in (host, *other_hosts)])
 
     def send(self, name: str, key: Key, parts: Sequence[Any] = ()) -> None:
         """Queue a message of flat CPU tensors and JSON values. The tensors must not change afterwards."""
@@ -66,92 +75,69 @@ class Connections:
             peer.outbox.put(_encoded(key, parts))
 
     def drop(self, peer: Peer) -> None:
-        """Close the connections to a worker. Its messages that have arrived stay readable."""
-        peer.is_lost = True
+        """Close the connection to a worker. Its messages that have arrived stay readable."""
+        peer.is_lost, peer.link.is_wanted = True, False
+        with contextlib.suppress(queue.Empty):
+            while True:  # frees what was never sent
+                peer.outbox.get_nowait()
         peer.outbox.put(None)
-        for each in peer.sockets:
-            with contextlib.suppress(OSError):
-                each.shutdown(socket.SHUT_RDWR)
+        for each in [*peer.sockets]:
+            interrupt(each)
 
     def close(self) -> None:
-        with contextlib.suppress(OSError):
-            self._listener.shutdown(socket.SHUT_RDWR)
+        self._is_closed = True
+        self._dialler.close()
         for peer in [*self.peers.values()]:
             self.drop(peer)
 
-    def _accept(self) -> None:
-        with self._listener, contextlib.suppress(OSError):
-            while True:
-                _start(self._receive_all, self._listener.accept()[0])
+    def _talk(self, name: str, stream: Stream) -> None:
+        (peer := self.peer(name)).sockets.append(stream)
+        sender = in_background(self._send_all, peer, stream)
+        try:
+            with contextlib.suppress(OSError):
+                while not (peer.is_lost or self._is_closed):
+                    key, parts = _read(stream, peer)
+                    with self.changed:
+                        self._received(peer, key, parts)
+                        del parts  # or they would live until the next message is complete
+        finally:
+            self.drop(peer)
+            self._lost()
+            sender.join()
+            peer.sockets.clear()
 
-    def _send_all(self, peer: Peer, address: tuple[str, int]) -> None:
-        while not peer.is_lost:
-            try:
-                connection = socket.create_connection(address, CONNECT_S)
-            except OSError:
-                time.sleep(RETRY_S)
-                continue
-            with connection, contextlib.suppress(OSError):
-                peer.sockets.append(connection)
-                connection.settimeout(None)
-                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                buffers: list[Any] | None = [f"{peer.name}{self.name}".encode()]
-                while buffers is not None and not peer.is_lost:
-                    while buffers:  # each is freed once it is sent
-                        connection.sendall(buffers.pop(0))
-                    buffers = peer.outbox.get()
-            self._break(peer)
-        peer.outbox = queue.SimpleQueue()  # frees what was never sent
-
-    def _receive_all(self, connection: socket.socket) -> None:
-        peer = Peer("a stranger")
-        with connection, contextlib.suppress(OSError):
-            connection.settimeout(10 * CONNECT_S)
-            names = bytes(_filled(connection, peer, bytearray(2 * len(self.name)))).decode(errors="replace")
-            if not names.startswith(self.name):  # the port may have belonged to an earlier worker
-                return
-            (peer := self.peer(names[len(self.name) :])).sockets.append(connection)
-            connection.settimeout(None)
-            while not peer.is_lost:
-                key, parts = _read(connection, peer)
-                with self.changed:
-                    self._received(peer, key, parts)
-                    del parts  # or they would live until the next message is complete
-        if peer.name in self.peers:
-            self._break(peer)
-
-    def _break(self, peer: Peer) -> None:
-        self.drop(peer)
-        self._lost()
-
-
-def _start(function: Callable[..., None], *arguments: Any) -> None:
-    threading.Thread(target=function, args=arguments, name="links", daemon=True).start()
+    def _send_all(self, peer: Peer, stream: Stream) -> None:
+        with contextlib.suppress(OSError):
+            while not peer.is_lost and (buffers := peer.outbox.get()) is not None:
+                while buffers:  # each is freed once it is sent
+                    stream.sendall(buffers.pop(0))
+        interrupt(stream)
 
 
 def _encoded(key: Key, parts: Sequence[Any]) -> list[Any]:
     layout = [[str(x.dtype)[len("torch.") :], len(x)] if isinstance(x, Tensor) else [None, x] for x in parts]
-    header = json.dumps([key, layout]).encode()
     tensors = [x.view(torch.uint8).numpy() for x in parts if isinstance(x, Tensor) and len(x)]
-    buffers: list[Any] = [len(header).to_bytes(4, "big") + header, *tensors]
+    buffers: list[Any] = [framed_json([key, layout]), *tensors]
     return [b"".join(buffers)] if sum(map(len, buffers)) < SMALL else buffers
 
 
-def _read(connection: socket.socket, peer: Peer) -> tuple[Key, list[Any]]:
-    length = int.from_bytes(_filled(connection, peer, bytearray(4)), "big")
-    key, layout = json.loads(_filled(connection, peer, bytearray(length)))
-    parts = [each if dtype is None else torch.empty(each, dtype=getattr(torch, dtype)) for dtype, each in layout]
+def _read(stream: Stream, peer: Peer) -> tuple[Key, list[Any]]:
+    key, parts = _allocated(read_json(stream))
+    peer.heard_s = time.monotonic()
     for x in parts:
-        if isinstance(x, Tensor) and len(x):
-            _filled(connection, peer, x.view(torch.uint8).numpy())
-    return tuple(key), parts
+        rest = x.view(torch.uint8).numpy().data if isinstance(x, Tensor) and len(x) else b""
+        while len(rest):  # any byte counts as a sign of life, because heartbeats wait behind a large message
+            if not (count := stream.recv_into(rest)):
+                raise ConnectionResetError
+            rest, peer.heard_s = rest[count:], time.monotonic()
+    return key, parts
 
 
-def _filled(connection: socket.socket, peer: Peer, buffer: Any) -> Any:
-    """Fill the buffer. Any byte counts as a sign of life, because heartbeats wait behind a large message."""
-    rest = memoryview(buffer)
-    while len(rest):
-        if not (count := connection.recv_into(rest)):
-            raise ConnectionResetError
-        rest, peer.heard_s = rest[count:], time.monotonic()
-    return buffer
+def _allocated(header: Any) -> tuple[Key, list[Any]]:
+    try:
+        key, layout = header
+        if sum(abs(each) * DTYPES[dtype].itemsize for dtype, each in layout if dtype) > MOST_BYTES:
+            raise ProtocolError("a message is larger than half of this machine's memory")
+        return tuple(key), [torch.empty(each, dtype=DTYPES[dtype]) if dtype else each for dtype, each in layout]
+    except (TypeError, ValueError, KeyError, RuntimeError) as error:
+        raise ProtocolError("a message has no valid header") from error

@@ -2,19 +2,23 @@
 
 import time
 from collections.abc import Callable
+from dataclasses import dataclass, field
 
 from distsgd.core.elastic.connections import Padding, Peer
 from distsgd.core.elastic.membership import Membership, PeerSettings, named
 from distsgd.core.elastic.packing import State as State
 from distsgd.core.elastic.packing import packed
-from distsgd.core.elastic.rendezvous import NO_VIEW
+from distsgd.core.elastic.rendezvous import NO_VIEW, View
 from distsgd.core.elastic.spool import Spool
 from distsgd.core.elastic.transfer import BrokenTransferError, MakeRoom, Transfer, collected, opened
+from distsgd.core.files import Row
+from distsgd.core.network.streams import reason
 from distsgd.errors import RunFailedError
 
 START_S = 60.0  # a run starts without the workers that have not appeared by then; they join later
 DEAD_AFTER = 3  # all workers count as dead if no record has changed for this many times detection_s
 SHORTEST_DEATH_S = 4.0  # even if their records are gone, because reading a record may fail once
+SHORT_WAIT_S = 3.0  # a worker does not report such a wait
 
 
 def join(
@@ -23,22 +27,27 @@ def join(
     is_over: Callable[[], bool],
     are_enough: Callable[[int], bool] = lambda _: True,
     make_room: MakeRoom = None,
+    offered: int = 0,
+    check: Callable[[Row], None] = lambda _: None,
 ) -> tuple[Membership, State | int] | None:
     """Return this worker's membership and a living worker's state, or the step of the checkpoint at which all begin.
 
     `checkpoint` returns the step of the newest checkpoint. If `is_over` becomes true first, this returns None.
     If no living worker has a state, `are_enough` says whether so many workers may begin without the others.
     `make_room` drops this worker's own state. It is only called once the whole of another has arrived.
+    `offered` is the step of that state. If the living workers are behind it, they leave and join this worker.
+    `check` gets the record of each living member, and raises an error if this worker does not fit.
+    `checkpoint`, `is_over` and `are_enough` may raise `OSError` while the meeting place is away.
     All processes of the worker must call this. The first one decides.
     """
-    signs, local = _SignsOfLife(seat), seat.local
-    while not local.of_first(is_over()):
+    wait, local = _Wait(seat, _SignsOfLife(seat), checkpoint, is_over, are_enough, offered, check), seat.local
+    while not local.of_first(wait.has_ended()):
         membership = Membership(seat)
         try:
-            is_admitted = _is_admitted(membership, signs, checkpoint, is_over, are_enough)
-            start = _first_state(membership, make_room) if is_admitted else None
+            start = _first_state(membership, make_room) if wait.is_admitted(membership) else None
             if local.all(start is not None):
                 membership.has_state = True
+                wait.report_start(membership, has_joined=not isinstance(start, int))
                 return membership, opened(start, local, make_room) if isinstance(start, dict | Spool) else start or 0
         except BaseException:
             membership.close()
@@ -63,17 +72,29 @@ def admit(
 
     decides = local.rank == 0 and view.members.get(team.rank) == team.name
     mine = {rank: name for rank, name in team.waiting().items() if donor(rank) == team.rank} if decides else {}
+    if _gives_way(team, view, mine, lead=team.settings.size if from_neighbour else 1):
+        mine = {}
     if local.all(not mine):
         return []
     pieces = packed(local.to_send(state()))
     local.all(True)  # no process has a pending mean any more, which would wait for the new members
     is_accepted = decides and team.change(view, view.members | mine, f"{named([*mine])} joined")
-    mine = local.of_first(mine if is_accepted else {})
-    team.refresh()
+    mine, stored = local.of_first((mine if is_accepted else {}, team.stored))
+    team.adopt(stored)
     transfer = Transfer(team, ("state",), lambda peer: peer.is_lost or not team.are_members(team.name, peer.name))
     transfer.send(pieces, [*mine.values()], padding)
     local.all(True)  # the other processes wait here, and not in the next step's NCCL, whose timeout may be shorter
     return [*mine]
+
+
+def _gives_way(team: Membership, view: View, waiting: dict[int, str], lead: int) -> bool:
+    """Hand the training to a waiting worker whose state is newer. A member may be ahead by `lead` steps anyway."""
+    offers = ((team.links.peer(name).status["offered"], rank) for rank, name in waiting.items())
+    step, rank = max(offers, default=(0, 0))
+    if step <= team.step + lead:
+        return False
+    team.change(view, {rank: waiting[rank]}, f"worker {rank} has a newer state, of step {step}", step)
+    return True
 
 
 class _SignsOfLife:
@@ -92,57 +113,143 @@ class _SignsOfLife:
         return time.monotonic() - self.changed_s - patience_s
 
 
-def _is_admitted(
-    membership: Membership,
-    signs: _SignsOfLife,
-    checkpoint: Callable[[], int | None],
-    is_over: Callable[[], bool],
-    are_enough: Callable[[int], bool],
-) -> bool:
-    """Wait until this worker is a member. Return False if it must try again with a new name."""
-    settings, begun_s, local = membership.settings, time.monotonic(), membership.local
-    connected_s, is_in_vain = begun_s, False
-    while True:
-        is_member, must_retry = local.of_first((membership.is_member, is_in_vain))  # often, so that no wait times out
-        if is_member or must_retry:
-            return is_member
-        if local.rank > 0:
-            continue
-        view, reachable = membership.view, membership.reachable()
-        if membership.failure is not None:
-            raise membership.failure
-        may_begin = reachable and signs.dead_for_s(view.members, reachable) > 0  # others may be counting on this name
-        if may_begin or {*view.members.values()} <= {*reachable.values()}:
-            connected_s = time.monotonic()
-        if is_in_vain := is_over() or time.monotonic() - connected_s > 2 * DEAD_AFTER * settings.detection_s:
-            continue
-        everyone = reachable | {membership.rank: membership.name}
-        for_the_rest_s = settings.detection_s if len(everyone) < settings.size else 0.0
-        if view is NO_VIEW:
-            is_time = len(everyone) == settings.size or time.monotonic() - begun_s > min(START_S, settings.timeout_s)
-            if is_time and are_enough(len(everyone)) and membership.refresh() is NO_VIEW:
-                membership.change(view, everyone, f"{named(sorted(everyone))} started", checkpoint() or 0)
-        elif signs.dead_for_s(view.members, reachable) > for_the_rest_s and are_enough(len(everyone)):
-            if is_over() or membership.refresh() is not view:
+@dataclass
+class _Wait:
+    """A worker's wait to become a member. It may take several attempts, each with a new name."""
+
+    settings: PeerSettings
+    signs: _SignsOfLife
+    checkpoint: Callable[[], int | None]
+    is_over: Callable[[], bool]
+    are_enough: Callable[[int], bool]
+    offered: int
+    check: Callable[[Row], None]
+    begun_s: float = field(default_factory=time.monotonic)
+    connected_s: float = field(default_factory=time.monotonic)  # when it last reached all living members
+    said: str = ""
+
+    def has_ended(self) -> bool:
+        try:
+            return self.is_over()
+        except OSError:
+            return False
+
+    def is_admitted(self, membership: Membership) -> bool:
+        """Wait until this worker is a member. Return False if it must try again with a new name."""
+        local, attempt_s, is_in_vain = membership.local, time.monotonic(), False
+        while True:
+            is_member, must_retry = local.of_first((membership.is_member, is_in_vain))  # often, so no wait times out
+            if is_member or must_retry:
+                return is_member
+            if local.rank > 0:
                 continue
-            if (step := checkpoint()) is None:
-                raise RunFailedError(
-                    "all workers that had the current state are gone, and there is no checkpoint, so the same command "
-                    "starts from step 0. With checkpoint_every, a run survives this from its first average on"
-                )
-            why = f"{named(sorted(everyone))} resumed{f' from step {step}' * bool(step)}"
-            membership.change(view, everyone, why, step)
-        with membership.changed:
-            membership.changed.wait(membership.beat_s)
+            if membership.failure is not None:
+                raise membership.failure
+            if membership.outage.seconds > self.settings.timeout_s:
+                raise self._timed_out(str(membership.outage.problem))
+            try:
+                is_in_vain = self.is_over() or not self._goes_on(membership, attempt_s)
+            except OSError as error:
+                membership.outage.begin(reason(error))
+            if not (is_in_vain or membership.is_member):
+                membership.pause()
+
+    def report_start(self, membership: Membership, *, has_joined: bool) -> None:
+        settings, members = self.settings, membership.view.members
+        count = f"{len(members)} of {settings.size} workers"
+        if has_joined:
+            settings.say(f"has joined with the state of the others, and trains with {count}")
+        elif missing := [rank for rank in range(settings.size) if rank not in members]:
+            advice = "same meeting place" if settings.rendezvous.store.relays else "same folder, on a shared disk"
+            settings.say(
+                f"BEGINS WITH ONLY {count}, without {named(missing)}. All need the {advice}: {settings.rendezvous}"
+            )
+        elif self.said:
+            settings.say(f"begins with all {settings.size} workers")
+
+    def _goes_on(self, membership: Membership, attempt_s: float) -> bool:
+        """Look at the others once, and begin with them if it is time. Return False if a new name may help."""
+        settings, view, reachable, now_s = self.settings, membership.view, membership.reachable(), time.monotonic()
+        directory = membership.directory
+        for entry in directory.living().values():
+            if entry.peer.name in view.members.values():
+                self.check(entry.record)
+                membership.offered = self.offered
+        if membership.outage.problem:  # the members could not rewrite their records
+            self.signs.changed_s = self.connected_s = now_s
+            return True
+        dead_for_s, cut_off = self.signs.dead_for_s(view.members, reachable), directory.cut_off()
+        if dead_for_s > 0 or {*view.members.values()} <= {*reachable.values()}:
+            self.connected_s = now_s
+        elif cut_off and now_s - self.connected_s > settings.timeout_s:
+            raise self._timed_out(directory.why_cut_off(min(cut_off)))
+        is_stuck = now_s - max(self.connected_s, attempt_s) > 2 * DEAD_AFTER * settings.detection_s
+        if (is_stuck and not cut_off) or any(each.peer.is_lost for each in cut_off.values()):
+            return False
+        if membership.stored.members.get(settings.rank) == membership.name and not membership.is_member:
+            return False
+        self._report(view, reachable)
+        ready = _connected_to_each_other(membership)
+        is_whole = len(ready) == settings.size
+        if view is NO_VIEW:
+            is_time = is_whole or now_s - self.begun_s > min(START_S, settings.timeout_s)
+        else:
+            is_time = dead_for_s > (0.0 if is_whole else settings.detection_s)
+        if is_time and self.are_enough(len(ready)) and not self.is_over() and membership.refresh() is view:
+            self._begin(membership, view, ready)
+        return True
+
+    def _begin(self, membership: Membership, view: View, ready: dict[int, str]) -> None:
+        step, who = self.checkpoint(), named(sorted(ready))
+        if view is NO_VIEW:
+            membership.change(view, ready, f"{who} started", step or 0)
+        elif step is not None:
+            membership.change(view, ready, f"{who} resumed{f' from step {step}' * bool(step)}", step)
+        else:
+            raise RunFailedError(
+                "all workers that had the current state are gone, and there is no checkpoint, so the same command "
+                "starts from step 0. With checkpoint_every, a run survives this from its first average on"
+            )
+
+    def _report(self, view: View, reachable: dict[int, str]) -> None:
+        settings = self.settings
+        if members := [rank for rank, name in view.members.items() if reachable.get(rank) == name]:
+            text = f"waits for the next average of {named(members)}, to get their state"
+        elif missing := [rank for rank in range(settings.size) if rank not in {*reachable, settings.rank}]:
+            text = f"waits for {named(missing)} at {settings.rendezvous}"
+        else:
+            return
+        if text != self.said and time.monotonic() - self.begun_s > SHORT_WAIT_S:
+            settings.say(text)
+            self.said = text
+
+    def _timed_out(self, problem: str) -> RunFailedError:
+        return RunFailedError(
+            f"after timeout_s={self.settings.timeout_s:g}, worker {self.settings.rank} still {problem}"
+        )
+
+
+def _connected_to_each_other(membership: Membership) -> dict[int, str]:
+    """Return this worker, and others that wait at the same view and can all hear each other."""
+    ready = {membership.rank: membership.name}
+    for rank, name in sorted(membership.reachable().items()):
+        status = membership.links.peer(name).status
+        if status["view"]["number"] <= membership.view.number and {*ready.values()} <= {*status["hears"]}:
+            ready[rank] = name
+    return ready
 
 
 def _first_state(membership: Membership, make_room: MakeRoom) -> State | Spool | int | None:
     """Return what a new member begins with, or None if it is excluded again or its donor fails."""
-    rendezvous, entered, own = membership.settings.rendezvous, membership.refresh(), membership.name
-    if own not in entered.members.values():
+    rendezvous, own = membership.settings.rendezvous, membership.name
+    if not membership.is_member and own not in membership.refresh().members.values():
         return None
-    while entered.number and own in (before := rendezvous.view(entered.number - 1)).members.values():
-        entered = before
+    entered, outside = membership.entry
+    try:  # it may have missed the view that let it in
+        while entered.number > outside + 1 and own in (before := rendezvous.view(entered.number - 1)).members.values():
+            entered = before
+    except OSError:
+        return None
     if entered.start is not None:
         return entered.start
     assert entered.by is not None

@@ -1,42 +1,37 @@
-"""Tracks which workers take part. A thread sends heartbeats, and proposes a view without those that are silent."""
+"""Tracks which workers take part. One thread sends heartbeats, and another talks to the meeting place.
 
-import platform
+The place decides who leaves and who joins. While it is away, a majority may still leave workers out. Names are never
+used twice, so the members agree on that by passing on all names that are gone.
+"""
+
+import contextlib
 import threading
 import time
 import uuid
-from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, TypeVar
+from collections.abc import Callable, Collection, Sequence
+from typing import Any, TypeVar
 
 from distsgd.core.aliases import alias
 from distsgd.core.elastic.connections import Connections, Key, Peer
-from distsgd.core.elastic.local_group import LocalGroup
-from distsgd.core.elastic.rendezvous import NO_VIEW, Rendezvous, View
-from distsgd.errors import RunFailedError
+from distsgd.core.elastic.directory import Directory
+from distsgd.core.elastic.endpoint import PORT, endpoint
+from distsgd.core.elastic.outage import Outage
+from distsgd.core.elastic.rendezvous import NO_VIEW, View
+from distsgd.core.elastic.settings import PeerSettings as PeerSettings
+from distsgd.core.elastic.settings import named as named
+from distsgd.core.network.streams import in_background, reason
+from distsgd.errors import ConfigError, RunFailedError
 
 T = TypeVar("T")
 LONGEST_BEAT_S = 0.5
 BEATS_PER_RECORD = 4
 MAJORITY_FIRST = 0.6  # those who hear most members act after this share of detection_s, so the cut-off side loses
+CLOSING_S = 3.0  # the longest wait for the place to remove this worker's record
+LONG_WAIT_S = 20.0  # a worker reports such a wait, and then each that is twice as long
 
 
 class ExcludedError(Exception):
     """The others have gone on without this worker, so it has to join again."""
-
-
-class PeerSettings(NamedTuple):
-    """Where and how one worker takes part."""
-
-    rendezvous: Rendezvous
-    rank: int
-    size: int  # the number of all workers
-    host: str | None  # the address to listen on; None: all, and the others use this machine's name
-    detection_s: float
-    timeout_s: float
-    local: LocalGroup = LocalGroup()
-
-    @property
-    def board(self) -> Rendezvous:  # the released name
-        return self.rendezvous
 
 
 class Membership:
@@ -58,12 +53,26 @@ class Membership:
         self.on_message: Callable[[Peer, Key], None] = lambda *_: None
         self.failure: BaseException | None = None
         self.beat_s = min(LONGEST_BEAT_S, seat.detection_s / 10)
-        self._names: dict[int, str] = {}  # from the records
-        self._wake, self._is_closed = threading.Event(), False
-        self.links = Connections(self.name, seat.host or "", self._received, self._wake.set)
+        self.offered = 0  # the step of the state that this worker has while it waits to join
+        self.is_ending = False  # others are now expected to leave
+        self.stored, self.outage = NO_VIEW, Outage(seat)  # `view` is the stored one without those who are gone
+        self.entry = NO_VIEW, -1  # the first view seen with this worker, and the number of the last one without it
+        self._gone: dict[str, str] = {}  # name -> why
+        self._suspects: set[str] = set()  # only the heartbeats' thread knows whether this process was frozen
+        self._beat_now, self._look_now, self._is_closed = threading.Event(), threading.Event(), False
+        self._long_wait_s, self._slow_beat_s = LONG_WAIT_S, 0.0
+        store = seat.rendezvous.store
+        own, relay = endpoint(seat.host, store), store.relay if store.relays else None
+        try:
+            self.links = Connections(self.name, own.listens.host, self._received, self._wake, own.listens.port, relay)
+        except OSError as error:
+            if not own.listens.port:
+                raise
+            raise ConfigError(PORT, own.listens.port, reason(error), "give each worker a free port") from None
         self.changed = self.links.changed
-        self._thread = threading.Thread(target=self._watch, name="heartbeats", daemon=True)
-        self._thread.start()
+        self.directory = Directory(seat, self.links, own, (BEATS_PER_RECORD - 0.5) * self.beat_s)
+        self._beater = in_background(self._guarded, self._keep_beating, name="heartbeats")
+        self._looker = in_background(self._guarded, self._keep_looking, name="meeting place")
 
     @property
     def is_member(self) -> bool:
@@ -79,8 +88,10 @@ class Membership:
 
     def must_write(self, is_written: Callable[[], bool], what: str) -> bool:
         """Wait until the result is written, or this worker leads and has to write it. All its processes call this."""
-        if self.local.rank == 0:
-            self.wait(lambda: is_written() or (self.refresh() and self.leads) or None, what)
+        self.is_ending, begun_s = True, time.monotonic()
+        while self.local.rank == 0 and not (is_written() or (self.refresh() and self.leads)):
+            self._check_wait(time.monotonic() - begun_s, what)
+            self.pause()
         return self.local.of_first(not is_written())
 
     def current(self) -> View:
@@ -93,22 +104,25 @@ class Membership:
 
     def wait(self, find: Callable[[], T | None], what: str) -> T:
         """Call `find` whenever something has changed, until it returns a value."""
-        deadline_s = time.monotonic() + self.settings.timeout_s
+        begun_s = time.monotonic()
         with self.changed:
             while (found := find()) is None:
-                if self.failure is not None:
-                    raise self.failure
-                if time.monotonic() > deadline_s:
-                    raise RunFailedError(
-                        f"worker {self.rank} waited for {what} longer than timeout_s={self.settings.timeout_s:g}; "
-                        "if another worker is only slow, raise that"
-                    )
+                self._check_wait(time.monotonic() - begun_s, what)
                 self.changed.wait(self.beat_s)
         return found
 
+    def pause(self) -> None:
+        """Wait until it is worth looking at the meeting place again."""
+        view, poll_s = self.view, self.settings.rendezvous.store.poll_s
+        with self.changed:
+            if poll_s:
+                self.changed.wait_for(lambda: self.view is not view, poll_s)
+            else:
+                self.changed.wait(self.beat_s)
+
     def reachable(self) -> dict[int, str]:
         """Return the other workers that this one has heard from lately, members or not."""
-        peers = {rank: self.links.peer(name) for rank, name in self._names.copy().items()}
+        peers = {rank: entry.peer for rank, entry in self.directory.entries.items()}
         return {rank: peer.name for rank, peer in peers.items() if peer.status and not self.is_silent(peer, 0.5)}
 
     def hears_anew(self, names: Sequence[str]) -> bool:
@@ -125,114 +139,229 @@ class Membership:
     def waiting(self) -> dict[int, str]:
         """Return the workers that are connected to all members, and wait to be admitted."""
         view = self.view
-        if len(view.members) == self.settings.size:
+        if len(view.members) == self.settings.size or self.outage.problem:
             return {}
         outside = {rank: name for rank, name in self.reachable().items() if rank not in view.members}
         members = {*view.members.values()}
         return {rank: name for rank, name in outside.items() if members <= {*self.links.peer(name).status["hears"]}}
 
+    def is_silent(self, peer: Peer, share: float = 1.0) -> bool:
+        """Return whether a peer is lost, or has sent nothing for this share of detection_s."""
+        return peer.is_lost or time.monotonic() - peer.heard_s > share * self.settings.detection_s
+
     def change(self, after: View, members: dict[int, str], why: str, start: int | None = None) -> bool:
         """Propose the view that follows `after`. Return whether it was accepted."""
-        is_accepted = self.settings.rendezvous.propose(View(after.number + 1, members, why, start, self.rank))
-        self.refresh()
-        self._wake.set()  # tell the others
+        view = View(after.number + 1, dict(sorted(members.items())), why, start, self.rank)
+        try:
+            is_accepted = self.settings.rendezvous.propose(view)
+        except OSError as error:
+            self.outage.begin(reason(error))
+            if start is None:  # it may have been stored after all, but the new members will get no state
+                self.leave_out({*members.values()} - {*after.members.values()}, "could not join")
+            return False
+        if is_accepted:
+            self.adopt(view)
+        else:
+            self.refresh()
         return is_accepted
 
-    def refresh(self) -> View:
-        newest = self.settings.rendezvous.newest(self.view)
+    def leave_out(self, names: Collection[str], why: str = "left") -> None:
+        """Go on without these workers at once. The other members and the meeting place learn of it afterwards."""
         with self.changed:
-            if newest.number > self.view.number:
-                before, self.view = {*self.view.members.values()}, newest
-                for name in {*newest.members.values()} - before - {self.name}:
-                    self.links.peer(name).heard_s = time.monotonic()
-                for name in before - {*newest.members.values(), self.name}:
-                    self.links.drop(peer := self.links.peer(name))
-                    peer.inbox.clear()
-                self.changed.notify_all()
-            return self.view
+            for name in {*names} - {*self._gone}:
+                self._gone[name] = why
+                self.links.drop(self.links.peer(name))
+            self._update()
+
+    def adopt(self, view: View, instead_of: View | None = None) -> None:
+        """Take a stored view if it is newer. It may also replace one of its number, if the place was emptied."""
+        with self.changed:
+            if not self._is_closed and (view.number > self.stored.number or self.stored is instead_of):
+                if self.entry[0] is NO_VIEW and self.name in view.members.values():
+                    self.entry = view, self.stored.number
+                self.stored = view
+                self._update()
+
+    def refresh(self) -> View:
+        """Return the newest view, or the known one while the meeting place is away."""
+        self._succeeds(self._read_view)
+        return self.view
 
     def close(self) -> None:
         if self._is_closed:
             return
         self._is_closed = True
-        self._wake.set()
-        self._thread.join()
+        self._wake()
         self.links.close()
+        for thread in {self._beater, self._looker} - {threading.current_thread()}:
+            thread.join(CLOSING_S)
         with self.changed:
             self.view = NO_VIEW
             for peer in [*self.links.peers.values()]:
                 peer.inbox.clear()
             self.changed.notify_all()
-        if self.local.rank == 0 and self.settings.rendezvous.record(self.rank).get("name") == self.name:
-            self.settings.rendezvous.withdraw(self.rank)
+
+    def _update(self) -> None:
+        view, before = self.stored, self.view.members
+        if gone := {rank: self._gone[name] for rank, name in view.members.items() if name in self._gone}:
+            members = {rank: name for rank, name in view.members.items() if rank not in gone}
+            view = View(view.number, members, f"{named([*gone])} {max(gone.values())}")
+        if view == self.view or self._is_closed:
+            return
+        if self.has_state and self.is_member and view.members != before and not self.is_ending:
+            if self.name in view.members.values():
+                self.settings.say(f"trains on with {len(view.members)} of {self.settings.size} workers: {view.why}")
+            else:
+                self.settings.say(f"was left out at step {self.step} ({view.why}), and joins again")
+        self.view = view
+        for name in {*view.members.values()} - {*before.values(), self.name}:
+            self.links.peer(name).heard_s = time.monotonic()
+        for name in {*before.values()} - {*view.members.values()}:
+            self._gone.setdefault(name, "left")
+            self.links.drop(peer := self.links.peer(name))
+            peer.inbox.clear()
+        self._slow_beat_s = 0.0
+        self.changed.notify_all()
+        self._wake()
+
+    def _check_wait(self, waited_s: float, what: str) -> None:
+        if self.failure is not None:
+            raise self.failure
+        if waited_s > self.settings.timeout_s:
+            remedy = (
+                f"it {self.outage.problem}" if self.outage.problem else "if another worker is only slow, raise that"
+            )
+            raise RunFailedError(
+                f"worker {self.rank} waited for {what} longer than timeout_s={self.settings.timeout_s:g}; {remedy}. "
+                f"It is at step {self.step}{self._others()}"
+            )
+        if waited_s > self._long_wait_s:
+            self._long_wait_s *= 2
+            self.settings.say(f"has waited {waited_s:.0f} s for {what} at step {self.step}{self._others()}")
+
+    def _others(self) -> str:
+        """Describe the few members who are furthest behind."""
+        entries = {rank: each for rank, each in self.directory.entries.items() if self.are_members(each.peer.name)}
+        steps = {rank: -1 if self.is_silent(e.peer) else e.peer.status.get("step", -1) for rank, e in entries.items()}
+        return "".join(
+            f"; worker {rank} on {entries[rank].record.get('machine')} is {'silent' if step < 0 else f'at step {step}'}"
+            for rank, step in sorted(steps.items(), key=lambda each: each[1])[:3]
+        )
+
+    def _wake(self) -> None:
+        self._beat_now.set()
+        self._look_now.set()
+
+    def _guarded(self, task: Callable[[], None]) -> None:
+        try:
+            task()
+        except BaseException as error:  # the worker's next wait raises it
+            self.failure = error
+
+    # -- heartbeats. They never wait for the meeting place -----------------------------------------------------------
 
     def _received(self, peer: Peer, key: Key, parts: list[Any]) -> None:
         if key == ("beat",):
+            if not peer.status:
+                self._beat_now.set()  # the others wait to learn whom this worker hears
             [peer.status] = parts
-            if peer.status["view"] > self.view.number:
-                self._wake.set()
+            if self.are_members(peer.name):
+                self.adopt(View.of(peer.status["view"]))
+                for name, why in peer.status["gone"].items():
+                    self.leave_out([name], why)
+            elif peer.status["view"]["number"] > self.view.number:
+                self._look_now.set()
         else:
             peer.inbox[key] = parts
             self.on_message(peer, key)
         self.changed.notify_all()
 
-    def _watch(self) -> None:
-        beats, last_s = 0, time.monotonic()
-        try:
-            while not self._is_closed:
-                if beats % BEATS_PER_RECORD == 0:
-                    self._announce()
-                self._connect(self.refresh())
-                self._send_beats()
-                if (overslept_s := time.monotonic() - last_s - 2 * self.beat_s) > 0:  # the others are not to blame
-                    for peer in [*self.links.peers.values()]:
-                        peer.heard_s = min(time.monotonic(), peer.heard_s + overslept_s)
-                beats, last_s = beats + 1, time.monotonic()
-                self._exclude_the_silent()
-                self._wake.wait(self.beat_s)
-                self._wake.clear()
-        except BaseException as error:  # the worker's next wait raises it
-            self.failure = error
-
-    def _announce(self) -> None:
-        settings, local = self.settings, self.local
-        address = {"host": settings.host or platform.node(), "port": self.links.port}
-        sizes = {"size": settings.size, "processes": local.size}
-        settings.rendezvous.announce(self.rank, local.rank, name=self.name, step=self.step, **address, **sizes)
-
-    def _connect(self, view: View) -> None:
-        for rank in range(self.settings.size):
-            name = self._names.get(rank)
-            peer = None if name is None or name != view.members.get(rank) else self.links.peer(name)
-            if rank == self.rank or (peer is not None and peer.status and not peer.is_lost):  # a member that answers
-                continue
-            if record := self.settings.rendezvous.record(rank, self.local.rank):
-                if name not in (None, record["name"], view.members.get(rank)):
-                    self.links.drop(self.links.peer(str(name)))
-                self._names[rank] = record["name"]
-                self.links.dial(record["name"], record["host"], record["port"])
+    def _keep_beating(self) -> None:
+        last_s = time.monotonic()
+        while not self._is_closed:
+            self._send_beats()
+            passed_s, last_s = time.monotonic() - last_s, time.monotonic()
+            if (overslept_s := passed_s - 2 * self.beat_s) > 0:  # the others are not to blame
+                for peer in [*self.links.peers.values()]:
+                    peer.heard_s = min(last_s, peer.heard_s + overslept_s)
+            self.outage.tick(min(passed_s, self.beat_s))
+            self._suspects = silent = self._silent()
+            if silent and not self.outage.problem:
+                self._look_now.set()
+            elif silent and self._may_go_on_without(silent):
+                self.leave_out(silent)
+            self._beat_now.wait(self.beat_s)
+            self._beat_now.clear()
 
     def _send_beats(self) -> None:
-        status = {"view": self.view.number, "exchanges": self.exchanges, "hears": [*self.reachable().values()]}
-        for name in self._names.values():
-            if self.links.peer(name).outbox.empty():
-                self.links.send(name, ("beat",), [status])
+        stored, poll_s = self.stored, self.settings.rendezvous.store.poll_s
+        status = {"view": stored._asdict(), "exchanges": self.exchanges, "hears": [*self.reachable().values()]}
+        status["gone"] = {name: self._gone[name] for name in stored.members.values() if name in self._gone}
+        status |= {"step": self.step, "offered": self.offered}
+        if are_all_due := time.monotonic() >= self._slow_beat_s:  # a bucket charges for each
+            self._slow_beat_s = time.monotonic() + min(poll_s, self.settings.detection_s / 10)
+        for peer in [*self.links.peers.values()]:
+            is_known = peer.is_dialled or peer.sockets
+            if is_known and not peer.is_lost and peer.outbox.empty() and (are_all_due or not peer.link.is_relayed):
+                self.links.send(peer.name, ("beat",), [status])
 
-    def is_silent(self, peer: Peer, share: float = 1.0) -> bool:
-        """Return whether a peer is lost, or has sent nothing for this share of detection_s."""
-        return peer.is_lost or time.monotonic() - peer.heard_s > share * self.settings.detection_s
+    def _silent(self) -> set[str]:
+        """Return the members that this worker would leave out."""
+        names = {*self.view.members.values()}
+        if not self.has_state or self.name not in names:
+            return set()
+        others = [*map(self.links.peer, names - {self.name})]
+        quiet = sum(self.is_silent(peer, MAJORITY_FIRST / 2) for peer in others)
+        share = MAJORITY_FIRST if 2 * quiet < len(names) else 1 - self.beat_s / self.settings.detection_s
+        return {peer.name for peer in others if self.is_silent(peer, share)}
 
-    def _exclude_the_silent(self) -> None:
-        view = self.view
-        if not self.has_state or view.members.get(self.rank) != self.name:
-            return
-        others = {rank: self.links.peer(name) for rank, name in view.members.items() if rank != self.rank}
-        quiet = sum(self.is_silent(peer, MAJORITY_FIRST / 2) for peer in others.values())
-        share = MAJORITY_FIRST if 2 * quiet < len(view.members) else 1 - self.beat_s / self.settings.detection_s
-        if gone := [rank for rank, peer in others.items() if self.is_silent(peer, share)]:
-            staying = {rank: name for rank, name in view.members.items() if rank not in gone}
-            self.change(view, staying, f"{named(gone)} left")
+    def _may_go_on_without(self, silent: set[str]) -> bool:
+        """Without the place, that takes a majority. Half will do if the rest have hung up, or ran the server."""
+        others = [self.links.peer(name) for name in self.view.members.values() if name != self.name]
+        heard = 1 + sum(not (peer.link.is_relayed or self.is_silent(peer, MAJORITY_FIRST / 2)) for peer in others)
+        if 2 * heard != len(others) + 1:
+            return 2 * heard > len(others) + 1
+        servers = {each.peer.name for each in self.directory.entries.values() if each.record.get("is_server")}
+        return bool(servers & silent) or sum(peer.is_lost and not peer.link.is_relayed for peer in others) == heard
 
+    # -- the meeting place -------------------------------------------------------------------------------------------
 
-def named(ranks: Sequence[int]) -> str:
-    return f"worker{'s' * (len(ranks) > 1)} {', '.join(map(str, ranks))}"
+    def _keep_looking(self) -> None:
+        tasks = self._read_view, lambda: self.directory.announce(self.step), lambda: self.directory.connect(self.view)
+        while not self._is_closed:
+            if all([self._succeeds(task) for task in tasks if not self._is_closed]):  # noqa: C419
+                for peer in [*self.links.peers.values()] if self.outage.problem else ():
+                    if peer.link.is_relayed:  # it could not be heard
+                        peer.heard_s = time.monotonic()
+                if self._succeeds(self._store_who_left):
+                    self.outage.end()
+            self._look_now.wait(max(self.beat_s, self.settings.rendezvous.store.poll_s))
+            self._look_now.clear()
+        with contextlib.suppress(OSError):
+            self.directory.withdraw()
+
+    def _succeeds(self, task: Callable[[], None]) -> bool:
+        try:
+            task()
+        except OSError as error:
+            if not self._is_closed:
+                self.outage.begin(reason(error))
+            return False
+        return True
+
+    def _read_view(self) -> None:
+        known, found = self.stored, self.settings.rendezvous.newest()
+        if found.number < known.number:  # the place was emptied, or its server has restarted
+            self.settings.rendezvous.propose(known)
+        elif found != known:
+            self.adopt(found, instead_of=known)
+
+    def _store_who_left(self) -> None:
+        with self.changed:
+            view, stored, silent = self.view, self.stored, self._suspects & self._silent()
+        staying = {rank: name for rank, name in view.members.items() if name not in silent}
+        if self.has_state and self.name in staying.values() and staying != stored.members and not self._is_closed:
+            why = f"{named([rank for rank in stored.members if rank not in staying])} left" if silent else view.why
+            if self.settings.rendezvous.propose(view := View(view.number + 1, staying, why, None, self.rank)):
+                self.adopt(view)
+            self._look_now.set()

@@ -1,27 +1,31 @@
-"""The files through which the workers of a run with `failures.collective=continue` find each other.
+"""What the workers of a training that survives failures keep in their meeting place.
 
 team/worker-00003.json     a record: the worker's name, address and step. The worker rewrites it as long as it lives
 team/worker-00003-1.json   the record of its second process, if it has several
 team/view-00000012.json    who takes part. The view with the highest number counts
 
-A worker gets a new name whenever it starts or rejoins. Anyone may propose the next view, and the file system lets only
-one of them create it. So there is no coordinator whose failure could stop the run.
+A worker gets a new name whenever it starts or rejoins. Anyone may propose the next view, and the place lets only one
+of them create it. So there is no coordinator whose failure could stop the run.
 """
 
 import contextlib
-import json
 import os
 import platform
+import re
 import time
-import uuid
-from pathlib import Path
+import zlib
+from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
 
-from distsgd.core.files import Row, read_json, write_json, writing
+from distsgd.core.files import Row
+from distsgd.core.meeting.folder import Folder
+from distsgd.core.meeting.store import Store, as_json, get_json
 
 DETECTION_S = 10.0
 FRESH_S = 30.0  # for readers outside the run, a worker is there if its record is younger than this
 REWRITTEN_S = 3.0  # a living worker rewrites its record within this time
+HALF_WRITTEN_S = 1.0  # a view that stays unreadable for so long is damaged
+VIEW = re.compile(r"view-(\d{8})\.json")
 
 
 class View(NamedTuple):
@@ -31,83 +35,119 @@ class View(NamedTuple):
     start: int | None = None  # if set, all members begin at this checkpoint, or at 0
     by: int | None = None  # the rank that created it. It sends its state to the workers that it admits
 
+    @property
+    def label(self) -> int:
+        """Tells views apart. While the meeting place is away, members leave although the number stays."""
+        return self.number << 32 | zlib.crc32("".join(self.members.values()).encode())
+
+    @classmethod
+    def of(cls, row: Row) -> "View":
+        members = {int(rank): name for rank, name in row["members"].items()}
+        return cls(row["number"], members, row["why"], row["start"], row.get("by"))
+
 
 NO_VIEW = View(-1, {})
 
 
 class Rendezvous:
-    def __init__(self, folder: Path) -> None:
-        self.path = folder / "team"
+    """`folder` is a path on this machine, or a folder inside `store`. Methods raise `OSError` as a `Store` does."""
+
+    def __init__(self, folder: Path | str, store: Store | None = None) -> None:
+        self.store: Store = store or Folder(Path(folder))
+        self._team = PurePosixPath(folder if store else "") / "team"
+        self.path = self.store.path / self._team if isinstance(self.store, Folder) else Path(self._team)
+        self._damaged: set[int] = set()
+
+    def __str__(self) -> str:
+        return str(self.store)
 
     def announce(self, rank: int, local_rank: int = 0, **record: Any) -> None:
-        self._create()
-        process = {"machine": platform.node(), "pid": os.getpid(), "time": time.time()}
-        write_json(self._record_file(rank, local_rank), {"rank": rank, **process, **record})
+        process = {"machine": platform.node(), "pids": _pid_space(), "pid": os.getpid(), "time": time.time()}
+        self.store.put(self._record_key(rank, local_rank), as_json({"rank": rank, **process, **record}))
 
     def record(self, rank: int, local_rank: int = 0) -> Row:
-        return read_json(self._record_file(rank, local_rank)) or {}
+        return get_json(self.store, self._record_key(rank, local_rank))
 
     def withdraw(self, rank: int) -> None:
-        for file in (*self.path.glob(f"worker-{rank:05d}-*.json"), self._record_file(rank, 0)):
-            file.unlink(missing_ok=True)
+        """Remove a worker's records, if the place allows it. That only lets the others go on sooner."""
+        with contextlib.suppress(OSError):
+            for name in sorted(self.store.names(str(self._team))):
+                if name.startswith(f"worker-{rank:05d}"):
+                    self.store.delete(f"{self._team}/{name}")
 
     def newest(self, known: View = NO_VIEW) -> View:
         """Return the current view. Passing an earlier one saves reading it again."""
-        number = known.number
-        with contextlib.suppress(OSError), os.scandir(self.path) as entries:  # this also refreshes NFS's cache
-            if known is NO_VIEW:
-                number = max((int(each.name[5:-5]) for each in entries if each.name.startswith("view-")), default=-1)
-        while self._view_file(number + 1).exists():
-            number += 1
-        return known if number == known.number else self.view(number)
+        found = map(VIEW.fullmatch, self.store.names(str(self._team)))
+        number = max((int(each[1]) for each in found if each), default=-1)
+        return known if number <= known.number else self.view(number)
 
     def view(self, number: int) -> View:
-        found = json.loads(self._view_file(number).read_bytes())
-        members = {int(rank): name for rank, name in found["members"].items()}
-        return View(number, members, found["why"], found["start"], found.get("by"))
+        """A view that was damaged, as by a power failure, has the members of the one before."""
+        if number < 0:
+            return NO_VIEW
+        key, deadline_s = self._view_key(number), time.monotonic() + HALF_WRITTEN_S
+        while "members" not in (found := get_json(self.store, key)):
+            if self.store.get(key) is None:
+                raise FileNotFoundError(f"{key} is gone")
+            if number in self._damaged or time.monotonic() > deadline_s:
+                self._damaged.add(number)
+                with contextlib.suppress(FileNotFoundError):
+                    return View(number, self.view(number - 1).members)
+                return View(number, {})
+            time.sleep(HALF_WRITTEN_S / 20)
+        return View.of(found | {"number": number})
 
     def propose(self, view: View) -> bool:
         """Create a view, unless another worker has just used its number. Return whether it was created."""
-        self._create()  # a lone worker may be faster than its first record
-        draft = self.path / f".draft-{uuid.uuid4().hex}"
-        write_json(draft, view._replace(members=dict(sorted(view.members.items())))._asdict() | {"time": time.time()})
-        try:
-            with contextlib.suppress(FileExistsError):
-                os.link(draft, self._view_file(view.number))
-            return draft.stat().st_nlink == 2  # on NFS, the answer to `link` may be lost
-        finally:
-            draft.unlink()
+        content = view._replace(members=dict(sorted(view.members.items())))._asdict() | {"time": time.time()}
+        return self.store.create(self._view_key(view.number), as_json(content))
+
+    def records_of_members(self) -> dict[int, Row]:
+        """For readers outside the training. It is empty if the place cannot be read, as for another user."""
+        with contextlib.suppress(OSError):
+            found = {rank: (name, self.record(rank)) for rank, name in self.newest().members.items()}
+            return {rank: record for rank, (name, record) in found.items() if record.get("name") == name}
+        return {}
 
     def present(self) -> list[int]:
         """Return the ranks that take part and whose records are fresh."""
-        records = {rank: (name, self.record(rank)) for rank, name in self.newest().members.items()}
-        return [rank for rank, (name, record) in records.items() if record.get("name") == name and is_fresh(record)]
+        return [rank for rank, record in self.records_of_members().items() if is_fresh(record)]
 
     def is_alive(self) -> bool:
         """Return whether any worker takes part. This may take seconds, because it trusts no other machine's clock."""
-        if self.present():
+        before = self.records_of_members()
+        if any(map(is_fresh, before.values())):
             return True
-        before = {rank: self.record(rank) for rank in self.newest().members}
-        if all(record.get("machine") in (None, platform.node()) for record in before.values()):
+        if all(map(_is_here, before.values())):
             return False
         time.sleep(REWRITTEN_S)
-        return any(self.record(rank) not in (record, {}) for rank, record in before.items())
+        return any(record != before.get(rank) for rank, record in self.records_of_members().items())
 
     write_card, card = announce, record  # the released names
 
-    def _create(self) -> None:
-        with writing(self.path):
-            self.path.mkdir(parents=True, exist_ok=True)
+    def _record_key(self, rank: int, local_rank: int) -> str:
+        return f"{self._team}/worker-{rank:05d}{f'-{local_rank}' * bool(local_rank)}.json"
 
-    def _record_file(self, rank: int, local_rank: int) -> Path:
-        return self.path / f"worker-{rank:05d}{f'-{local_rank}' * bool(local_rank)}.json"
-
-    def _view_file(self, number: int) -> Path:
-        return self.path / f"view-{number:08d}.json"
+    def _view_key(self, number: int) -> str:
+        return f"{self._team}/view-{number:08d}.json"
 
 
 def is_fresh(card: Row) -> bool:
     """Return whether a worker's record is young, and its process not known to be dead."""
-    if card.get("machine") == platform.node() and not Path(f"/proc/{card['pid']}").exists():
-        return False
-    return bool(time.time() - card.get("time", 0) < FRESH_S)
+    return not is_dead(card) and bool(time.time() - card.get("time", 0) < FRESH_S)
+
+
+def is_dead(record: Row) -> bool:
+    """Return whether a record's process was on this machine, and has ended."""
+    return _is_here(record) and not Path(f"/proc/{record['pid']}").exists()
+
+
+def _is_here(record: Row) -> bool:
+    return record.get("machine") == platform.node() and record.get("pids") in (None, _pid_space())
+
+
+def _pid_space() -> str | None:
+    """Cloned machines and containers may have the same name, but their pids mean nothing to each other."""
+    with contextlib.suppress(OSError):
+        return Path("/proc/sys/kernel/random/boot_id").read_text()[:8] + str(Path("/proc/self/ns/pid").readlink())
+    return None

@@ -59,7 +59,7 @@ class Sums:
             present = [rank for rank in ranks if rank in view.members]
             own = x * (1 / len(present)) if kind == "gradient" else x
             try:
-                result = Sum(place, self._attempt(own, present, view, (group, *place, view.number), kind), present)
+                result = Sum(place, self._attempt(own, present, view, (group, *place, view.label), kind), present)
             except _ViewChangedError:
                 continue
             except _AnsweredError as answered:  # it is empty if this worker joined after the group had gone on
@@ -109,7 +109,7 @@ class Sums:
         for peer in peers:
             if (answer := peer.inbox.pop(("answer", *key), None)) is not None:
                 raise _AnsweredError(answer)
-        if self.membership.view.number != key[-1]:
+        if self.membership.view.label != key[-1]:
             raise _ViewChangedError
         return None
 

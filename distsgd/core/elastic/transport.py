@@ -59,7 +59,7 @@ class ElasticTransport:
         self.has_synchronized = False  # a mean over all workers has ended; whoever reads this resets it
         self.gradient_order: list[int] | None = None  # see `SurvivingBuckets`
         self._replicas = LocalGroup() if self.local.is_sharded else self.local  # these must get the same results
-        self._in_order, self._view = InOrder(), membership.view.number
+        self._in_order, self._view = InOrder(), membership.view.label
         self._is_whole: bool | None = None  # during a compressed mean: no message was missing so far
         worker.transport = self
         worker.may_lose_workers = membership.may_be_alone = True
@@ -197,8 +197,8 @@ class ElasticTransport:
         """Call `wait`. If it is the first to end since a worker left or joined, its time is lost to that failure."""
         start_s = self.worker.clock.host_s()
         value = wait()
-        if self._view != self.membership.view.number:
-            self._view = self.membership.view.number
+        if self._view != self.membership.view.label:
+            self._view = self.membership.view.label
             self.worker.missed.time_s += self.worker.clock.host_s() - start_s
         return value
 

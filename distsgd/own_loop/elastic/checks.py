@@ -15,6 +15,8 @@ from distsgd.own_loop.fingerprints import checksum
 from distsgd.own_loop.flat_model import FlatModel, local
 from distsgd.own_loop.method import Method
 
+KERNEL_SWITCHES = {"foreach", "fused", "capturable", "differentiable"}  # they may differ between machines
+
 
 def check_fit(method: Method) -> None:
     name = f"method={method.name}(...)" if method.name == type(method.algorithm).__name__ else f'method="{method.name}"'
@@ -27,8 +29,31 @@ def not_handed_over(flat: FlatModel, optimizers: Sequence[Optimizer]) -> dict[st
     sums = [checksum(local(each)) for name, each in named if each not in trained and name not in flat.private]
     return {
         "optimizer": ", ".join(type(each).__name__ for each in optimizers),
+        **_optimizer_settings(optimizers),
         "frozen parameters": f"values with the checksum {zlib.crc32(repr(sums).encode()):08x}",
     }
+
+
+def _optimizer_settings(optimizers: Sequence[Optimizer]) -> dict[str, str]:
+    """A schedule may have changed the groups of an optimizer that has a state, so then only its defaults count."""
+    found = {}
+    for place, optimizer in enumerate(optimizers):
+        name = f"optimizer {place}" if len(optimizers) > 1 else "optimizer"
+        groups = {} if optimizer.state else dict(enumerate(optimizer.param_groups))
+        for group, values in {None: optimizer.defaults, **groups}.items():
+            for key in sorted(optimizer.defaults.keys() & values.keys() - KERNEL_SWITCHES):
+                if (text := _as_text(values.get(f"initial_{key}", values[key]))) is not None:
+                    found[f"{key} of the {name}" + ("" if group is None else f"'s group {group}")] = text
+    return found
+
+
+def _as_text(value: object) -> str | None:
+    if isinstance(value, tuple | list):
+        return f"({' '.join(str(_as_text(each)) for each in value)})"
+    if value is None or isinstance(value, bool | str):
+        return str(value)
+    is_number = isinstance(value, int | float) or (isinstance(value, torch.Tensor) and value.numel() == 1)
+    return f"{float(value):.6g}" if is_number else None  # type: ignore[arg-type]
 
 
 def check_shared(shared: Sequence[Any], optimizers: Sequence[Optimizer]) -> None:

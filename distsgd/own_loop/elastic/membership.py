@@ -2,43 +2,39 @@
 
 Workers join and hand over only at the top of the user's loop, in `steps()`. So a returning worker continues at the
 same line as the others, after their scheduler's step, evaluation and checkpoint.
-
-training-0/team/        the rendezvous, through which the workers find each other
-training-0/final.pt     the final model. Once it exists, the folder's next training is training-1
-training-0/final-1.pt   with FSDP2, the shard of each worker's second process. It is written before final.pt
 """
 
-import itertools
+import contextlib
 import time
 import warnings
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from functools import partial
-from pathlib import Path
-from typing import Any
-
-import torch
+from typing import Any, TypeVar
 
 from distsgd.core.elastic.joining import State, admit, join
-from distsgd.core.elastic.membership import BEATS_PER_RECORD, LONGEST_BEAT_S
 from distsgd.core.elastic.newest import newest_of_all
 from distsgd.core.elastic.peers import PresentPeers
-from distsgd.core.elastic.rendezvous import is_fresh
+from distsgd.core.elastic.settings import PeerSettings, named
 from distsgd.core.elastic.transport import ElasticTransport
-from distsgd.core.files import replacing
+from distsgd.core.meeting import places
+from distsgd.core.meeting.client import Client
+from distsgd.core.meeting.store import patiently
 from distsgd.core.missed import Missed
 from distsgd.core.survival import gossips
-from distsgd.errors import ConfigError
+from distsgd.errors import ConfigError, RunFailedError
 from distsgd.own_loop.averaging import Weights, put_average
-from distsgd.own_loop.checks import check_same
-from distsgd.own_loop.elastic import handover
+from distsgd.own_loop.elastic import fitting, handover
 from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.elastic.quorum import Quorum
+from distsgd.own_loop.elastic.trainings import FINAL as FINAL
+from distsgd.own_loop.elastic.trainings import Training, last_training, open_training
 from distsgd.own_loop.peers import NoPeers
 from distsgd.own_loop.stepper import Boundary, Stepper
 from distsgd.own_loop.watch import log
 
-FINAL = "final.pt"
+T = TypeVar("T")
+FINAL_PATIENCE = 3  # times detection_s. A training then ends without leaving its model in the meeting place
 
 
 class ElasticLoop:
@@ -52,14 +48,15 @@ class ElasticLoop:
         self.share(())
         self._received: Sequence[Any] | None = None  # the states of the last join, while the script skips epochs
         self._is_gossip = gossips(stepper.method.algorithm)
-        self._earlier: Path | None = None  # the last training in this folder that has finished
-        for number in itertools.count():
-            self.training = place.folder / f"training-{number}"
-            if not (self.training / FINAL).exists():
-                break
-            self._earlier = self.training
-        self.training, self._earlier = self.local.of_first((self.training, self._earlier))
-        self.peer = place.seat(self.training)
+        self._last_step: int | None = None  # the last that it began as a member
+        self.training = Training(place.store, -1)
+        stepper.on_close.callback(place.store.close)
+        if place.worker == 0 or not isinstance(place.store, Client):  # the others wait for the server in `steps()`
+            self._find_training()
+
+    @property
+    def peer(self) -> PeerSettings:
+        return self.place.seat(self.training.folder)._replace(compared=self.settings)
 
     @property
     def takes_part(self) -> bool:
@@ -89,6 +86,7 @@ class ElasticLoop:
                 self._received = None if transport is None else handover.states_of(stepper, self.shared)
             return
         worker.peers, transport.membership.step, self._received = PresentPeers(transport), worker.step, None
+        self._last_step = worker.step
         # A newcomer could not repeat a mean that the method has already begun for the next step.
         may_admit = self._is_gossip or (transport.has_synchronized and stepper.means == worker.means)
         transport.has_synchronized = False
@@ -99,41 +97,63 @@ class ElasticLoop:
 
     def finish(self) -> None:
         """Complete the last block among those who are present. All take the model that the first of them writes."""
-        if self._write_final(file := self.training / FINAL):
-            self._end_with(file)
-
-    def _write_final(self, file: Path) -> bool:
-        """Return once some worker has written the final model, or False if this one has only come to take it."""
         stepper, worker = self.stepper, self.worker
         loaded = Weights.of(stepper.flat) if stepper.was_loaded else None  # such as those of the best checkpoint
         if (transport := self.transport or self._enter()) is None:
-            return False
-        worker.peers, self._received = PresentPeers(transport), None
+            return
+        worker.peers, self._received, transport.membership.is_ending = PresentPeers(transport), None, True
         stepper.finish()
         mean = put_average(stepper)
         x, statistics, others = loaded or mean
         weights = (x, statistics, others) if others else (x, statistics)
         final = {"weights": weights, "steps": worker.step, "missed": asdict(worker.missed), "settings": self.settings}
-        if transport.membership.must_write(file.exists, "the final model"):
-            for is_my_turn in (self._own(file) != file, self.local.rank == 0):
-                if is_my_turn:
-                    with replacing(self._own(file)) as draft:
-                        torch.save(final, draft)
-                self.local.all(True)
-        return True
+        members = transport.membership.view.members
+        self._write_final(transport, final)
+        if missing := [rank for rank in range(worker.size) if rank not in members and worker.rank in members]:
+            share = worker.missed.summary(worker.size)["present_share"]
+            self.peer.say(f"ENDS WITHOUT {named(missing)}. The model has {100 * share:.0f} % of all workers' steps")
+        self._end_with(self.training, final)
 
-    def _own(self, final: Path) -> Path:
-        """Return the file with this process's part of a final model."""
-        return final.with_stem(f"final-{self.local.rank}") if self.local.is_sharded and self.local.rank else final
+    def _write_final(self, transport: ElasticTransport, final: State) -> None:
+        """Return once some worker has written the final model, or the meeting place has failed for too long."""
+        membership, patience_s = transport.membership, FINAL_PATIENCE * self.place.detection_s
+
+        def is_settled() -> bool:
+            with contextlib.suppress(OSError):
+                if self.training.has_finished():
+                    return True
+            return membership.is_member and membership.outage.seconds > patience_s
+
+        is_whole = membership.must_write(is_settled, "the final model")
+        for is_my_turn in (self._shard > 0, self.local.rank == 0):
+            try:
+                if is_whole and is_my_turn:
+                    patiently(self.place.store, partial(self.training.write_final, final, self._shard), patience_s)
+            except RunFailedError:
+                is_whole = False
+            is_whole = self.local.all(is_whole)
+
+    @property
+    def _shard(self) -> int:
+        return self.local.rank if self.local.is_sharded else 0
+
+    def _patiently(self, action: Callable[[], T]) -> T:
+        return patiently(self.place.store, action, self.place.timeout.total_seconds())
+
+    def _find_training(self) -> None:
+        store = self.place.store
+        places.reach(store, "elastic", self.place.timeout.total_seconds(), may_host=self.place.rank == 0)
+        self.training = Training(store, self.local.of_first(self._patiently(partial(open_training, store)).number))
 
     def _state(self, transport: ElasticTransport) -> State:
         return handover.pack(self.stepper, transport, self.shared) | {"settings": self.settings}
 
     def _enter(self) -> ElasticTransport | None:
         """Join, unless this worker is a member. Return None if the training is over."""
+        if self.training.number < 0:
+            self._find_training()
         if not self.has_begun and self.local.rank == 0:
-            self._check_size()
-            self._check_rank_is_free()
+            self._patiently(partial(fitting.check_before_joining, self.peer))
         while not (self.worker.is_over or (self.transport and self.local.all(self.transport.membership.is_member))):
             self._leave()
             self._join()
@@ -148,55 +168,33 @@ class ElasticLoop:
             self.worker.drain()
         self.transport, self.worker.peers = None, NoPeers()
 
-    def _check_size(self) -> None:
-        """Refuse at once to join living workers who count differently. They would never let this worker in."""
-        rendezvous, size = self.peer.rendezvous, self.peer.size
-        for rank in rendezvous.present():
-            record = rendezvous.record(rank)
-            if (theirs := record.get("processes", self.local.size)) != self.local.size:
-                problem = f"has {self.local.size} processes, but those in {self.place.folder} have {theirs}"
-                raise ConfigError("worker", ..., problem, "give all workers the same number of processes")
-            if (theirs := record.get("size", size)) != size:
-                problem = f"the training in {self.place.folder} has {theirs} workers"
-                raise ConfigError("workers", size, problem, f"pass rank= and workers={theirs}, or use another folder")
-
-    def _check_rank_is_free(self) -> None:
-        """Refuse a rank whose record another process still rewrites."""
-        rendezvous, rank = self.peer.rendezvous, self.peer.rank
-        if is_fresh(record := rendezvous.record(rank)):
-            deadline_s = time.monotonic() + 2 * BEATS_PER_RECORD * LONGEST_BEAT_S
-            while rendezvous.record(rank) == record and time.monotonic() < deadline_s:
-                time.sleep(LONGEST_BEAT_S / 10)
-            if rendezvous.record(rank) not in (record, {}):
-                problem = f"process {record['pid']} on {record['machine']} already has this rank in {self.place.folder}"
-                remedy = "give each worker its own rank and each training its folder, or end that process"
-                raise ConfigError("rank", rank, problem, remedy)
-
     def _join(self) -> None:
         """Get the state of the living workers, the newest checkpoint of those who begin, or the final model."""
-        stepper, worker, final = self.stepper, self.worker, self.training / FINAL
-        quorum = Quorum(self.peer, has_state=worker.step > 0, follows_another=self._earlier is not None)
+        stepper, worker, peer, training = self.stepper, self.worker, self.peer, self.training
+        follows_another = training.number > 0 and self._patiently(training.earlier.has_finished)
+        quorum = Quorum(peer, has_state=worker.step > 0, follows_another=follows_another)
         is_filled = quorum.has_state or any(each.state for each in stepper.inner.optimizers)
         make_room = partial(handover.make_room, stepper, self.shared) if is_filled else None
-        joined = join(self.peer, lambda: 0, lambda: final.exists() or quorum.is_late(), quorum.holds, make_room)
+
+        def is_over() -> bool:
+            is_superseded = last_training(training.store).number > training.number
+            return training.has_finished() or is_superseded or quorum.is_late()
+
+        offered = worker.step if self._last_step is None else self._last_step
+        joined = join(peer, lambda: 0, is_over, quorum.holds, make_room, offered, partial(fitting.check_member, peer))
         if joined is None:
-            final = self.local.of_first(final if final.exists() or self._earlier is None else self._earlier / FINAL)
-            self._end_with(final)
-            if not self.has_begun:
-                self._warn(
-                    f"the training in {final.parent} has finished, so rank {worker.rank} only takes its final model. "
-                    "To train again, start all workers together, or use another folder"
-                )
+            self._come_late()
             return
         membership, state = joined
         self.transport = stepper.reduction.transport = transport = ElasticTransport(worker, membership)
         if isinstance(state, int):
             state = newest_of_all(transport, partial(self._state, transport), make_room)
-            if not state["counters"][0] and self.local.of_first(self._has_restarted(membership.view.number)):
+            if not state["counters"][0] and self.local.of_first(self._has_restarted(transport)):
                 if not self.local.all(not transport.absent):  # the one with the checkpoint has just failed
                     self._leave()
                     return
                 self._warn(f"all workers in {self.training} were gone, and none has a checkpoint, so they begin again")
+            self._report_older_start(transport, state["counters"][0])
         self._check(state["settings"])
         if state["counters"][0] < worker.step - 1:  # an excluded worker may end one step alone
             text = "distsgd: rank %d goes back from step %d to step %d, because the others train on from there"
@@ -204,14 +202,53 @@ class ElasticLoop:
         stepper.reduction.reset()
         handover.adopt(stepper, transport, self.shared, state)
 
-    def _has_restarted(self, views: int) -> bool:
-        return any(view.start is not None for view in map(self.peer.rendezvous.view, range(views, 0, -1)))
+    def _come_late(self) -> None:
+        """Take the final model. If the place was emptied meanwhile, look for the training of the others instead."""
 
-    def _end_with(self, file: Path) -> None:
+        def finished() -> int | None:
+            is_last = last_training(self.place.store).number <= self.training.number
+            candidates = [self.training, self.training.earlier][: 1 + is_last]
+            return next((each.number for each in candidates if each.has_finished()), None)
+
+        if (number := self.local.of_first(self._patiently(finished))) is None:
+            self._find_training()
+            return
+        self._end_with(training := Training(self.place.store, number))
+        if not self.has_begun:
+            self._warn(
+                f"the training in {training} has finished, so rank {self.worker.rank} only takes its final model. "
+                "To train again, start all workers together, or use another folder",
+                depth=7,
+            )
+
+    def _has_restarted(self, transport: ElasticTransport) -> bool:
+        with contextlib.suppress(OSError):
+            views = map(self.peer.rendezvous.view, range(transport.membership.view.number, 0, -1))
+            return any(view.start is not None for view in views)
+        return False
+
+    def _report_older_start(self, transport: ElasticTransport, step: int) -> None:
+        for rank, entry in transport.membership.directory.entries.items():
+            if rank not in transport.membership.view.members and (reached := entry.record.get("step", 0)) > step:
+                self.peer.say(
+                    f"begins at step {step}, although worker {rank} had reached step {reached}. "
+                    "If that one returns with a newer checkpoint, all go on from there"
+                )
+
+    def _end_with(self, training: Training, own: State | None = None) -> None:
+        """Take a training's final model. A member keeps its `own` if the meeting place has none."""
         stepper, worker = self.stepper, self.worker
+        fallback = own if self.transport and self.transport.membership.is_member else None
         self._leave()
         handover.drop_gradients(stepper)  # the final model needs their room
-        final = torch.load(self._own(file), map_location="cpu", weights_only=True)
+        read = partial(training.read_final, self._shard, own)
+        try:
+            final = self._patiently(read) if fallback is None else read()
+        except OSError:
+            assert fallback is not None
+            self.peer.say(f"has the final model, but {training} has not. A worker that returns later will not get it")
+            final = fallback
+        places.leave(self.place.store, f"{training.folder}/")
         self._check(final["settings"])
         Weights(*final["weights"]).put_into(stepper.flat, with_loan=stepper.method.reuses_memory)
         if not worker.is_over or worker.step != final["steps"]:  # the method's memory is out of date
@@ -221,13 +258,13 @@ class ElasticLoop:
 
     def _check(self, theirs: dict[str, object]) -> None:
         try:
-            check_same(f"the training in {self.place.folder}", theirs, f"rank {self.worker.rank}", self.settings)
+            fitting.check_settings(self.peer, theirs)
         except ConfigError:
             self.stepper.close()  # otherwise the others would wait for this worker
             raise
 
-    def _warn(self, text: str) -> None:
-        warnings.warn(text, stacklevel=6)
+    def _warn(self, text: str, depth: int = 6) -> None:
+        warnings.warn(text, stacklevel=depth)
 
 
 Membership = ElasticLoop  # the released name

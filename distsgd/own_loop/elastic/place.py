@@ -1,4 +1,4 @@
-"""A process's place among workers that share a folder instead of a process group."""
+"""A process's place among workers that share a meeting place instead of a process group."""
 
 import os
 from collections.abc import Sequence
@@ -9,9 +9,11 @@ from typing import Any, TypeVar
 import torch.distributed as dist
 
 from distsgd.algorithms.worker import Group
+from distsgd.core.elastic.endpoint import endpoint
 from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.elastic.membership import PeerSettings
 from distsgd.core.elastic.rendezvous import DETECTION_S, Rendezvous
+from distsgd.core.meeting.places import store_at
 from distsgd.core.real import interfaces
 from distsgd.errors import ConfigError, require
 from distsgd.own_loop.layout import Layout
@@ -19,6 +21,7 @@ from distsgd.own_loop.watch import log
 
 T = TypeVar("T")
 DEFAULT_FOLDER = "elastic-team"
+PLACES = "a folder that all workers share, tcp://HOST:PORT or a bucket such as s3://NAME/run"
 STALE_STORE = (
     "distsgd: when torchrun restarts this worker, init_process_group may find the old addresses and hang; "
     "start torchrun with TORCH_DISABLE_SHARE_RDZV_TCP_STORE=1"
@@ -38,8 +41,9 @@ class Place(Layout):
         self, folder: Any, rank: Any, workers: Any, detection_s: Any, timeout_s: float, given: Layout | None = None
     ) -> None:
         is_path = isinstance(folder, str | os.PathLike) and folder != ""
-        require(folder is True or is_path, "elastic", folder, "must be True, or a folder that all workers share")
-        self.folder = Path(DEFAULT_FOLDER if folder is True else folder).expanduser().absolute()
+        require(folder is True or is_path, "elastic", folder, f"must be True, {PLACES}")
+        self.store = store_at(DEFAULT_FOLDER if folder is True else os.fspath(folder), "elastic")
+        self.folder = getattr(self.store, "path", None)
         self.detection_s = DETECTION_S if detection_s is None else detection_s
         is_time = isinstance(self.detection_s, int | float) and self.detection_s > 0
         require(is_time, "detection_s", detection_s, "must be a positive number")
@@ -59,13 +63,14 @@ class Place(Layout):
         per_node = max(1, int(os.environ.get("LOCAL_WORLD_SIZE", 1)) // size)  # torchrun sets it
         self.node = Group(tuple(each for each in range(workers) if each // per_node == rank // per_node))
         self.host = _address(on_one_machine=per_node >= workers)
+        endpoint(self.host, self.store)  # it checks the environment
         restarts = os.environ.get("TORCHELASTIC_MAX_RESTARTS", "0") != "0"
         if size > 1 and self.local_rank == 0 and restarts and os.environ.get("TORCHELASTIC_USE_AGENT_STORE") == "True":
             log.warning(STALE_STORE)
 
-    def seat(self, training: Path) -> PeerSettings:
+    def seat(self, training: Path | str) -> PeerSettings:
         times = self.detection_s, self.timeout.total_seconds()
-        return PeerSettings(Rendezvous(training), self.worker, self.workers, self.host, *times, self.local)
+        return PeerSettings(Rendezvous(training, self.store), self.worker, self.workers, self.host, *times, self.local)
 
     def gather(self, value: T) -> list[T]:
         """Assume that the other workers have the same values as this one. They compare settings when they join."""

@@ -37,7 +37,7 @@ class Quorum:
             return False
         if self.has_state:
             return True
-        problem = f"all workers in {seat.rendezvous.path.parent} are gone, and rank {seat.rank} has no checkpoint"
+        problem = f"all workers in {seat.rendezvous} are gone, and rank {seat.rank} has no checkpoint"
         if waited_s > seat.timeout_s:
             raise LoopError(f"{problem}; load one before steps(), or start all {seat.size} workers to begin again")
         if not self._has_said:

@@ -1,0 +1,34 @@
+"""Notices when the meeting place is full, slow or away, and says so once."""
+
+import time
+
+from distsgd.core.elastic.settings import PeerSettings
+
+
+class Outage:
+    def __init__(self, settings: PeerSettings) -> None:
+        self.settings = settings
+        self.problem: str | None = None
+        self._begun_s = self._waited_s = 0.0
+
+    @property
+    def seconds(self) -> float:
+        """How long the current outage has lasted, or 0."""
+        return time.monotonic() - self._begun_s if self.problem else 0.0
+
+    def tick(self, seconds: float) -> None:
+        """Count time without an answer. A clock would also count the time in which this process was frozen."""
+        self._waited_s += seconds
+        if self._waited_s > max(self.settings.detection_s / 2, 2 + 2 * self.settings.rendezvous.store.poll_s):
+            self.begin("it does not answer")
+
+    def begin(self, why: str) -> None:
+        if self.problem is None:
+            self._begun_s = time.monotonic()
+            self.problem = f"cannot use the meeting place {self.settings.rendezvous} ({why})"
+            self.settings.say(f"{self.problem}, and keeps trying. Workers that are connected directly train on")
+
+    def end(self) -> None:
+        if self.problem is not None:
+            self.settings.say(f"can use the meeting place again, after {self.seconds:.0f} s")
+        self.problem, self._waited_s = None, 0.0

@@ -1,0 +1,34 @@
+"""Where and how one worker takes part."""
+
+import logging
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from distsgd.core.elastic.local_group import LocalGroup
+from distsgd.core.elastic.rendezvous import Rendezvous
+
+log = logging.getLogger("distsgd")
+
+
+class PeerSettings(NamedTuple):
+    rendezvous: Rendezvous
+    rank: int
+    size: int  # the number of all workers
+    host: str | None  # the address to listen on; None: all
+    detection_s: float
+    timeout_s: float
+    local: LocalGroup = LocalGroup()
+    compared: Mapping[str, object] = {}  # what must be the same on all workers. It goes into the record
+
+    @property
+    def board(self) -> Rendezvous:  # the released name
+        return self.rendezvous
+
+    def say(self, text: str) -> None:
+        """Print a sentence whose subject is this worker, once for all its processes."""
+        if self.local.rank == 0:
+            log.warning("distsgd: worker %d %s", self.rank, text)
+
+
+def named(ranks: Sequence[int]) -> str:
+    return f"worker{'s' * (len(ranks) > 1)} {', '.join(map(str, ranks))}"

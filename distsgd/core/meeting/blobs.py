@@ -1,0 +1,64 @@
+"""Values of any length in a `Store`. The key holds a small index, which is written after all parts."""
+
+import contextlib
+import errno
+import uuid
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any, TypeVar
+
+from distsgd.core.meeting.store import Store, as_json, get_json
+
+T = TypeVar("T")
+UNDER_WAY = 4  # parts
+
+
+def write_blob(store: Store, key: str, parts: Iterable[bytes], **about: Any) -> None:
+    """Replace a value. Each part may have `MOST_BYTES`. `get_json(store, key)` returns `about` without the parts."""
+    version = uuid.uuid4().hex
+    count = len([*_in_parallel(lambda each: store.put(_part(key, version, each[0]), each[1]), enumerate(parts))])
+    old = get_json(store, key)
+    store.put(key, as_json(about | {"version": version, "parts": count}))
+    with contextlib.suppress(OSError):
+        _delete_parts(store, key, old)
+
+
+def read_blob(store: Store, key: str) -> Iterator[bytes]:
+    """Yield the parts. Raise `FileNotFoundError` if the value is missing, or is replaced meanwhile."""
+    index = get_json(store, key)
+    parts = _in_parallel(store.get, _parts(key, index)) if index else [None]
+    for part in parts:
+        if part is None:
+            raise FileNotFoundError(errno.ENOENT, f"{key} is missing or incomplete")
+        yield part
+
+
+def delete_blob(store: Store, key: str) -> None:
+    index = get_json(store, key)
+    store.delete(key)
+    _delete_parts(store, key, index)
+
+
+def _delete_parts(store: Store, key: str, index: dict[str, Any]) -> None:
+    deque(_in_parallel(store.delete, _parts(key, index)), maxlen=0)
+
+
+def _parts(key: str, index: dict[str, Any]) -> Iterator[str]:
+    return (_part(key, index["version"], number) for number in range(index.get("parts", 0)))
+
+
+def _part(key: str, version: str, number: int) -> str:
+    return f"{key}.parts/{version}-{number}"
+
+
+def _in_parallel(function: Callable[[Any], T], items: Iterable[Any]) -> Iterator[T]:
+    """Like `Executor.map`, but it takes only a few items ahead."""
+    with ThreadPoolExecutor(UNDER_WAY) as pool:
+        under_way = deque[Future[T]]()
+        for item in items:
+            under_way.append(pool.submit(function, item))
+            if len(under_way) == UNDER_WAY:
+                yield under_way.popleft().result()
+        while under_way:
+            yield under_way.popleft().result()

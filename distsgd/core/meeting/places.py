@@ -1,0 +1,55 @@
+"""Turns what the user has typed into a meeting place."""
+
+from pathlib import Path
+
+from distsgd.core.meeting.client import Client
+from distsgd.core.meeting.folder import Folder
+from distsgd.core.meeting.server import KEY
+from distsgd.core.meeting.store import Store, patiently
+from distsgd.core.network import tls
+from distsgd.core.network.sockets import parse_address
+from distsgd.core.network.streams import ProtocolError, reason
+from distsgd.errors import ConfigError, require
+
+BUCKETS = "s3", "gs", "az"
+
+
+def store_at(place: str | Path, setting: str) -> Store:
+    """Check a folder's path, tcp://HOST:PORT or a bucket's URL, without connecting. Errors name the `setting`."""
+    scheme, is_url, rest = str(place).strip().partition("://")
+    scheme = scheme.lower()
+    if not is_url:
+        is_mangled = scheme.startswith(tuple(f"{each}:/" for each in ("tcp", *BUCKETS)))  # `Path` drops a slash
+        require(not is_mangled, setting, place, "lacks a slash", "write :// and pass it as a string")
+        return Folder(Path(place).expanduser().absolute())
+    require(scheme == "tcp", setting, place, "must begin with tcp://, s3://, gs:// or az://")
+    host_and_port, _, folder = rest.partition("/")
+    if (address := parse_address(host_and_port)) is None or not KEY.fullmatch(folder):
+        raise ConfigError(setting, place, "must be tcp://HOST:PORT or tcp://HOST:PORT/NAME, with a port up to 65535")
+    require(tls.has_secret(), setting, place, f"needs the environment variable {tls.VARIABLE}", tls.NEW_SECRET)
+    return Client(address, folder.rstrip("/"))
+
+
+def reach(store: Store, setting: str, timeout_s: float, *, may_host: bool) -> None:
+    """Wait until the place answers. With `may_host`, run its server in this process unless there is one."""
+
+    def attempt() -> None:
+        try:
+            if may_host and isinstance(store, Client) and store.server is None:
+                store.host()
+            store.names("")
+        except tls.SecretError as error:
+            raise ConfigError(setting, store, reason(error), "export the same secret on all machines") from None
+        except ProtocolError as error:
+            raise ConfigError(setting, store, reason(error), "check the address, or choose another port") from None
+        except PermissionError as error:
+            raise ConfigError(setting, store, f"this machine may not use it ({reason(error)})") from None
+
+    patiently(store, attempt, timeout_s)
+
+
+def leave(store: Store, folder: str = "") -> None:
+    """Close a place after a training. A server in this process stays until the others are done with its folder."""
+    if isinstance(store, Client):
+        store.linger(folder)
+    store.close()

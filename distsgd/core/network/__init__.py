@@ -1,0 +1,1 @@
+"""Byte streams between machines: addresses, TLS, and several connections as one. Nothing here imports torch."""

@@ -1,0 +1,183 @@
+"""Gives each pair of workers one link, whichever of them can dial the other. If neither can, they use a relay.
+
+Both dial all addresses of the other. The one with the smaller name chooses the first link that is complete.
+A connection begins with the name of the receiver, which only those know who can read the meeting place.
+"""
+
+import contextlib
+import socket
+import threading
+import time
+import uuid
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from functools import partial
+
+from distsgd.core.network.sockets import HANDSHAKE_S, RETRY_S, Address, Listener, connect
+from distsgd.core.network.streams import (
+    ProtocolError,
+    Stream,
+    Striped,
+    framed_json,
+    in_background,
+    read,
+    read_json,
+    reason,
+)
+from distsgd.core.network.tls import Security
+
+Relay = Callable[[str, str, Callable[[], bool]], Stream | None]  # see `Store.relay`
+STREAM_S, MOST_STREAMS = 0.008, 16  # a link gets one stream for each so many seconds of its round trip
+HEAD_START_S = 0.25  # of each address before the next
+LONGEST_RETRY_S = 2.0
+MOST_HELLO_BYTES = 512
+
+
+@dataclass(eq=False)
+class Link:
+    """The way to one life of another worker."""
+
+    is_wanted: bool = True  # until it is made or given up
+    is_relayed: bool = False
+    errors: dict[Address, str] = field(default_factory=dict)  # why each address has failed
+
+
+class Dialler:
+    """`use` gets the name and the stream of each new link, in a thread of its own. The stream is closed afterwards."""
+
+    def __init__(self, name: str, address: Address, relay: Relay | None, use: Callable[[str, Stream], None]) -> None:
+        self.name, self._relay, self._use, self._security = name, relay, use, Security()
+        self._links: dict[str, Link] = {}
+        self._arrived: dict[tuple[str, int], Stream] = {}  # the further streams of links that others are dialling
+        self._changed, self._is_closed = threading.Condition(), False
+        self._listener = Listener(address, self._accept)
+        self.port, self.start = self._listener.port, self._listener.start
+
+    def link(self, name: str) -> Link:
+        return self._links.setdefault(name, Link())
+
+    def dial(self, name: str, addresses: Sequence[Address]) -> None:
+        for place, address in enumerate(addresses):
+            in_background(self._keep_dialling, name, address, place * HEAD_START_S)
+        if self._relay is not None:
+            in_background(self._fall_back, name, len({*addresses}))
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._listener.close()
+
+    def _wants(self, name: str) -> bool:
+        return self.link(name).is_wanted and not self._is_closed
+
+    def _attempts(self, name: str) -> Iterator[None]:
+        pause_s = RETRY_S
+        while self._wants(name):
+            yield
+            time.sleep(pause_s)
+            pause_s = min(LONGEST_RETRY_S, 1.5 * pause_s)
+
+    def _keep_dialling(self, name: str, address: Address, delay_s: float) -> None:
+        time.sleep(delay_s)
+        for _ in self._attempts(name):
+            try:
+                self._call(name, lambda _: connect(address), is_relayed=False)
+            except (OSError, UnicodeError) as error:
+                self.link(name).errors[address] = reason(error)
+
+    def _fall_back(self, name: str, addresses: int) -> None:
+        """A relay only forms when both sides ask for it, so after all their addresses have failed."""
+        while self._wants(name) and len(self.link(name).errors) < addresses:
+            time.sleep(RETRY_S / 4)
+        relayed = partial(self._relayed, name)
+        for _ in self._attempts(name):
+            with contextlib.suppress(OSError):
+                if self.name < name:
+                    self._call(name, relayed, is_relayed=True)
+                else:
+                    self._answer(relayed(0), relayed)
+
+    def _relayed(self, name: str, index: int) -> Stream:
+        assert self._relay is not None
+        deadline_s = time.monotonic() + (HANDSHAKE_S if index else float("inf"))
+        ends = f"{self.name}-{index}", f"{name}-{index}"
+        stream = self._relay(*ends, lambda: self._wants(name) and time.monotonic() < deadline_s)
+        if stream is None:
+            raise TimeoutError
+        stream.settimeout(HANDSHAKE_S)
+        return stream
+
+    def _call(self, name: str, opened: Callable[[int], Stream], *, is_relayed: bool) -> None:
+        """Open all streams of a link. The first tells how many it needs."""
+        label = uuid.uuid4().hex
+        with contextlib.ExitStack() as stack:
+
+            def greeted(index: int) -> tuple[Stream, int]:
+                plain = stack.enter_context(contextlib.closing(opened(index)))
+                stream, sent_s = self._security.open(plain, is_server=False), time.monotonic()
+                stream.sendall(framed_json([name, self.name, label, index]))
+                read(stream, 1)
+                count = 1 + int((time.monotonic() - sent_s) / STREAM_S) if isinstance(plain, socket.socket) else 1
+                return stream, min(count, MOST_STREAMS)
+
+            first, count = greeted(0)
+            first.sendall(bytes([count]))
+            with ThreadPoolExecutor(count) as pool:
+                further = [stream for stream, _ in pool.map(greeted, range(1, count))]
+            self._settle(name, [first, *further], is_relayed)
+
+    def _accept(self, connection: Stream) -> None:
+        with contextlib.suppress(OSError):
+            self._answer(connection, None)
+
+    def _accept_relayed(self, relayed: Callable[[int], Stream], index: int) -> None:
+        with contextlib.suppress(OSError):
+            self._answer(relayed(index), relayed)
+
+    def _answer(self, plain: Stream, relayed: Callable[[int], Stream] | None) -> None:
+        with contextlib.ExitStack() as stack:
+            stream = self._security.open(stack.enter_context(contextlib.closing(plain)), is_server=True)
+            match read_json(stream, MOST_HELLO_BYTES):
+                case [self.name, str(name), str(label), int(index)]:
+                    self._listener.trust(plain)
+                    stream.sendall(b".")
+                case _:
+                    raise ProtocolError("it is meant for an earlier worker with this port")
+            if index:
+                if self._pass_on((label, index), stream):
+                    stack.pop_all()
+                return
+            indices = range(1, min(read(stream, 1)[0], MOST_STREAMS))
+            for each in indices if relayed else ():
+                in_background(self._accept_relayed, relayed, each)
+            further = [stack.enter_context(contextlib.closing(self._take((label, each)))) for each in indices]
+            self._settle(name, [stream, *further], relayed is not None)
+
+    def _pass_on(self, key: tuple[str, int], stream: Stream) -> bool:
+        """Return whether the thread of the link's first stream has taken this one."""
+        with self._changed:
+            self._arrived[key] = stream
+            self._changed.notify_all()
+            self._changed.wait_for(lambda: key not in self._arrived, HANDSHAKE_S)
+            return self._arrived.pop(key, None) is None
+
+    def _take(self, key: tuple[str, int]) -> Stream:
+        with self._changed:
+            if not self._changed.wait_for(lambda: key in self._arrived, HANDSHAKE_S):
+                raise TimeoutError
+            self._changed.notify_all()
+            return self._arrived.pop(key)
+
+    def _settle(self, name: str, streams: Sequence[Stream], is_relayed: bool) -> None:
+        stream, link = streams[0] if len(streams) == 1 else Striped(streams), self.link(name)
+        if self.name > name:
+            read(stream, 1)
+        with self._changed:
+            if not self._wants(name):
+                return
+            link.is_wanted, link.is_relayed = False, is_relayed
+        if self.name < name:
+            with contextlib.suppress(OSError):  # `use` finds it broken
+                stream.sendall(b".")
+        stream.settimeout(None)
+        self._use(name, stream)

@@ -1,0 +1,50 @@
+"""Refuses a worker that does not fit into a running training, before it can disturb the others."""
+
+import time
+from collections.abc import Mapping
+
+from distsgd.core.elastic.membership import BEATS_PER_RECORD, LONGEST_BEAT_S
+from distsgd.core.elastic.rendezvous import is_dead
+from distsgd.core.elastic.settings import PeerSettings
+from distsgd.core.files import Row
+from distsgd.errors import ConfigError
+from distsgd.own_loop.checks import check_same
+
+
+def check_before_joining(own: PeerSettings) -> None:
+    for rank in own.rendezvous.present():
+        _check_size(own, own.rendezvous.record(rank))
+    _check_rank_is_free(own)
+
+
+def check_member(own: PeerSettings, record: Row) -> None:
+    _check_size(own, record)
+    check_settings(own, record.get("compared", {}))
+
+
+def check_settings(own: PeerSettings, theirs: Mapping[str, object]) -> None:
+    known = {key: value for key, value in theirs.items() if key in own.compared}
+    check_same(f"the training in {own.rendezvous}", known, f"rank {own.rank}", own.compared)
+
+
+def _check_size(own: PeerSettings, record: Row) -> None:
+    """Living workers who count differently would never let this worker in."""
+    if (theirs := record.get("processes", own.local.size)) != own.local.size:
+        problem = f"has {own.local.size} processes, but those in {own.rendezvous} have {theirs}"
+        raise ConfigError("worker", ..., problem, "give all workers the same number of processes")
+    if (theirs := record.get("size", own.size)) != own.size:
+        problem = f"the training in {own.rendezvous} has {theirs} workers"
+        raise ConfigError("workers", own.size, problem, f"pass rank= and workers={theirs}, or use another folder")
+
+
+def _check_rank_is_free(own: PeerSettings) -> None:
+    """Refuse a rank whose record another process still rewrites. Its age says nothing, because clocks may differ."""
+    rendezvous, rank = own.rendezvous, own.rank
+    if (record := rendezvous.record(rank)) and not is_dead(record):
+        deadline_s = time.monotonic() + 2 * BEATS_PER_RECORD * LONGEST_BEAT_S
+        while rendezvous.record(rank) == record and time.monotonic() < deadline_s:
+            time.sleep(max(LONGEST_BEAT_S / 10, rendezvous.store.poll_s))
+        if rendezvous.record(rank) not in (record, {}):
+            problem = f"process {record['pid']} on {record['machine']} already has this rank in {rendezvous}"
+            remedy = "give each worker its own rank and each training its folder, or end that process"
+            raise ConfigError("rank", rank, problem, remedy)

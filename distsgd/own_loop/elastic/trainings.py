@@ -1,0 +1,83 @@
+"""The trainings in a meeting place, one after the other, and their final models.
+
+training-0/team/        the rendezvous, through which the workers find each other
+training-0/final.pt     the final model. Once it exists, the next training is training-1
+training-0/final-1.pt   with FSDP2, the shard of each worker's second process. It is written before final.pt
+
+A server or a bucket has the blobs `final` and `final-1` instead, which hold no pickle.
+"""
+
+import re
+from typing import NamedTuple
+
+import torch
+
+from distsgd.core.elastic.packing import State, packed, unpacked
+from distsgd.core.files import replacing
+from distsgd.core.meeting.blobs import read_blob, write_blob
+from distsgd.core.meeting.folder import Folder
+from distsgd.core.meeting.store import Store, get_json
+from distsgd.own_loop.fingerprints import checksum
+
+FINAL = "final.pt"
+
+
+class Training(NamedTuple):
+    store: Store
+    number: int
+
+    def __str__(self) -> str:
+        return f"{self.store}/{self.folder}"
+
+    @property
+    def folder(self) -> str:
+        return f"training-{self.number}"
+
+    @property
+    def earlier(self) -> "Training":
+        return Training(self.store, self.number - 1)
+
+    def has_finished(self) -> bool:
+        if isinstance(self.store, Folder):  # NFS remembers that a file was missing, unless its folder is listed
+            return FINAL in self.store.names(self.folder)
+        return self.store.get(self._key(0)) is not None
+
+    def write_final(self, final: State, shard: int) -> None:
+        if not isinstance(self.store, Folder):
+            about = {key: value for key, value in final.items() if key != "weights"}
+            parts = (piece.numpy().tobytes() for piece in packed(final))
+            write_blob(self.store, self._key(shard), parts, about=about, checksums=_checksums(final))
+            return
+        (self.store.path / self.folder).mkdir(parents=True, exist_ok=True)
+        with replacing(self.store.path / f"{self._key(shard)}.pt") as draft, draft.open("wb") as file:
+            try:
+                torch.save(final, file)
+            except RuntimeError as error:  # on a full disk, torch's own error hides the cause
+                raise error.__context__ or error from None
+
+    def read_final(self, shard: int, own: State | None) -> State:
+        """The weights are not downloaded if this worker has the same as its `own`."""
+        if isinstance(self.store, Folder):
+            return dict(torch.load(self.store.path / f"{self._key(shard)}.pt", map_location="cpu", weights_only=True))
+        if own and (index := get_json(self.store, self._key(shard))).get("checksums") == _checksums(own):
+            return own | dict(index["about"])
+        parts = read_blob(self.store, self._key(shard))
+        return unpacked(torch.frombuffer(bytearray(part), dtype=torch.uint8) for part in parts)
+
+    def _key(self, shard: int) -> str:
+        return f"{self.folder}/final{f'-{shard}' * bool(shard)}"
+
+
+def last_training(store: Store) -> Training:
+    found = (re.fullmatch(r"training-(\d+)", name) for name in store.names(""))
+    return Training(store, max((int(each[1]) for each in found if each), default=0))
+
+
+def open_training(store: Store) -> Training:
+    """Return the training that is under way, or else the next."""
+    last = last_training(store)
+    return Training(store, last.number + last.has_finished())
+
+
+def _checksums(final: State) -> list[int]:
+    return [*map(checksum, packed({"weights": final["weights"]}))]
