@@ -14,6 +14,7 @@ from distsgd.runner.commands.plan import plan
 from distsgd.runner.commands.plotting import plot
 from distsgd.runner.commands.recommend import recommend
 from distsgd.runner.commands.report import report
+from distsgd.runner.commands.serve import serve
 from distsgd.runner.config import conf_dir
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.machine import terminal, variables
@@ -198,6 +199,7 @@ app.command(context_settings={"ignore_unknown_options": True})(plan)
 app.command(context_settings={"ignore_unknown_options": True})(recommend)
 app.command()(report)
 app.command()(pack)
+app.command()(serve)
 following.register(app)
 
 

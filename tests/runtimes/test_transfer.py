@@ -2,6 +2,8 @@
 
 import collections
 import contextlib
+import dataclasses
+import enum
 import errno
 import io
 import shutil
@@ -14,11 +16,13 @@ from unittest import mock
 import pytest
 import torch
 from torch import nn
+from torch.testing._internal.two_tensor import TwoTensor
 
 from distsgd.core.elastic import joining, packing, spool, transfer
 from distsgd.core.elastic.membership import PeerSettings
 from distsgd.core.elastic.packing import packed, unpacked
 from distsgd.core.elastic.rendezvous import Rendezvous
+from distsgd.errors import ConfigError, RunFailedError
 
 PIECE = 1000
 X = torch.arange(10.0 * PIECE)  # 40 pieces
@@ -48,6 +52,36 @@ def test_all_that_a_checkpoint_holds_keeps_its_type():
     numbers = [None, True, 2**70, 0.1, -0.0, float("inf"), "text", b"bytes", 1j, torch.bfloat16, torch.Size([2])]
     containers = [(), [[]], {3}, {(1, 2): {}}, collections.OrderedDict(b=1, a=2), collections.Counter([30, 30, 80])]
     assert repr(unpacked(packed(state := {"all": numbers + containers}))) == repr(state)
+
+
+Phase = enum.Enum("Phase", "WARM COLD")
+
+
+@dataclasses.dataclass(frozen=True)
+class Plan:
+    phase: Phase
+
+
+class Marked(torch.Tensor):
+    pass
+
+
+def test_nothing_is_unpickled_and_only_allowed_classes_are_built(monkeypatch):
+    monkeypatch.setattr(torch, "load", None)
+    (marked := X[:3].as_subclass(Marked)).mark = b""
+    state = {"plan": Plan(Phase.COLD), "marked": marked, "pair": TwoTensor(X[:2], -X[:2]), "on": torch.device("cpu")}
+    with pytest.raises(ConfigError, match="add_safe_globals"):
+        unpacked(packed(state))
+    with torch.serialization.safe_globals([Plan, Phase, Marked, TwoTensor, getattr]):
+        found = unpacked(packed(state))
+    assert (repr(found), found["marked"].mark) == (repr(state), b"")
+
+
+@pytest.mark.parametrize("limit", ["MOST_DESCRIPTION_BYTES", "MEMORY_BYTES"])
+def test_a_state_that_cannot_fit_is_refused(limit, monkeypatch):
+    monkeypatch.setattr(packing, limit, 10)
+    with pytest.raises(RunFailedError, match="at most 10"):
+        unpacked(packed({"x": X}))
 
 
 def test_a_tensor_that_occurs_twice_is_sent_once():

@@ -22,7 +22,8 @@ from distsgd.core.network.streams import ProtocolError, Stream, framed_json, in_
 Key = tuple[Any, ...]  # identifies a message; it holds only text and numbers
 Padding = Callable[[list[Tensor]], list[Tensor]]  # returns the zeros that give a message its modelled size
 SMALL = 1 << 16  # a shorter message is sent in one piece
-MOST_BYTES = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") // 2
+MEMORY_BYTES = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+MOST_BYTES = MEMORY_BYTES // 2  # of one message
 DTYPES = {name: each for name, each in vars(torch).items() if isinstance(each, torch.dtype) and name[0] != "q"}
 
 

@@ -53,7 +53,7 @@ class Membership:
         self.on_message: Callable[[Peer, Key], None] = lambda *_: None
         self.failure: BaseException | None = None
         self.beat_s = min(LONGEST_BEAT_S, seat.detection_s / 10)
-        self.offered = 0  # the step of the state that this worker has while it waits to join
+        self.offered: int | None = None  # the step of a waiting worker's state, once it knows that it fits
         self.is_ending = False  # others are now expected to leave
         self.stored, self.outage = NO_VIEW, Outage(seat)  # `view` is the stored one without those who are gone
         self.entry = NO_VIEW, -1  # the first view seen with this worker, and the number of the last one without it
@@ -143,7 +143,8 @@ class Membership:
             return {}
         outside = {rank: name for rank, name in self.reachable().items() if rank not in view.members}
         members = {*view.members.values()}
-        return {rank: name for rank, name in outside.items() if members <= {*self.links.peer(name).status["hears"]}}
+        ready = {rank: name for rank, name in outside.items() if self.links.peer(name).status["offered"] is not None}
+        return {rank: name for rank, name in ready.items() if members <= {*self.links.peer(name).status["hears"]}}
 
     def is_silent(self, peer: Peer, share: float = 1.0) -> bool:
         """Return whether a peer is lost, or has sent nothing for this share of detection_s."""

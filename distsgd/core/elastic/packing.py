@@ -3,7 +3,6 @@
 The bytes are a JSON description, followed by the content of each tensor. A tensor that occurs twice is packed once.
 """
 
-import io
 import json
 from collections import Counter, OrderedDict
 from collections.abc import Iterable, Iterator
@@ -13,9 +12,14 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from distsgd.core.elastic.connections import DTYPES, MEMORY_BYTES
+from distsgd.core.elastic.rare_values import BUILDERS, taken_apart
+from distsgd.errors import RunFailedError
+
 State = dict[str, Any]  # tensors and plain containers
 Pieces = Iterator[Tensor]  # of bytes on the CPU; none is empty
 PIECE_BYTES = 2 << 20
+MOST_DESCRIPTION_BYTES = 256 << 20
 SEQUENCES: dict[str, Any] = {"list": list, "tuple": tuple, "set": set}
 MAPPINGS: dict[str, Any] = {"dict": dict, "OrderedDict": OrderedDict, "Counter": Counter}
 
@@ -33,14 +37,20 @@ def packed(state: State) -> Pieces:
 def unpacked(pieces: Pieces) -> State:
     """Undo `packed`. The tensors are on the CPU."""
     reader = _Reader(pieces)
-    tree, forms = json.loads(reader.text(int.from_bytes(reader.text(8), "big")))
-    tensors = [
-        reader.filled(torch.empty_strided(shape, strides, dtype=getattr(torch, dtype), device="cpu"))
-        for dtype, shape, strides in forms
-    ]
+    length = int.from_bytes(reader.text(8), "big")
+    _check_size("the description of a state", length, MOST_DESCRIPTION_BYTES)
+    tree, forms = json.loads(reader.text(length))
+    likes = [torch.empty_strided(shape, strides, dtype=DTYPES[dtype], device="meta") for dtype, shape, strides in forms]
+    _check_size("a state", sum(x.untyped_storage().nbytes() for x in likes), MEMORY_BYTES)
+    tensors = [reader.filled(torch.empty_strided(x.shape, x.stride(), dtype=x.dtype, device="cpu")) for x in likes]
     next(pieces, None)  # lets their source end
     state: State = _built(tree, tensors)
     return state
+
+
+def _check_size(what: str, nbytes: int, most: int) -> None:
+    if nbytes > most:
+        raise RunFailedError(f"{what} has {nbytes:,} bytes, but this machine takes at most {most:,}")
 
 
 def _described(value: Any, found: dict[object, tuple[int, Tensor]]) -> Any:
@@ -56,8 +66,7 @@ def _described(value: Any, found: dict[object, tuple[int, Tensor]]) -> Any:
         memory = id(value.untyped_storage()), value.storage_offset(), value.shape, value.stride(), value.dtype
         index, first = found.setdefault(memory, (len(found), value))
         return [kind.__name__, index, value is first, value.requires_grad]
-    torch.save(value, file := io.BytesIO())  # such as a sparse tensor, or a class from `add_safe_globals`
-    return ["saved", _described(torch.frombuffer(file.getbuffer(), dtype=torch.uint8), found)]
+    return [_described(each, found) for each in taken_apart(value)]
 
 
 def _built(tree: Any, tensors: list[Tensor]) -> Any:
@@ -68,8 +77,8 @@ def _built(tree: Any, tensors: list[Tensor]) -> Any:
         return SEQUENCES[kind](items)
     if kind in MAPPINGS:
         return MAPPINGS[kind](dict(items))
-    if kind == "saved":
-        return torch.load(io.BytesIO(items[0].numpy()), map_location="cpu", weights_only=True)
+    if kind in BUILDERS:
+        return BUILDERS[kind](*items)
     index, is_first, requires_grad = items
     if kind == "Parameter":
         return nn.Parameter(tensors[index], requires_grad)

@@ -108,6 +108,7 @@ class ElasticLoop:
         weights = (x, statistics, others) if others else (x, statistics)
         final = {"weights": weights, "steps": worker.step, "missed": asdict(worker.missed), "settings": self.settings}
         members = transport.membership.view.members
+        PresentPeers(transport).processes()  # nobody hangs up while its part of the last mean is on the way
         self._write_final(transport, final)
         if missing := [rank for rank in range(worker.size) if rank not in members and worker.rank in members]:
             share = worker.missed.summary(worker.size)["present_share"]

@@ -1,0 +1,255 @@
+"""Workers without a shared disk, meeting places that fail, and what the workers say about it."""
+
+import contextlib
+import errno
+import shutil
+import socket
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
+
+import pytest
+import torch
+from loops import loss_of, network, stored, vector, wrapped
+from refusals import refused
+
+from distsgd.core.elastic import joining
+from distsgd.core.meeting.folder import Folder
+from distsgd.core.meeting.server import Server
+from distsgd.core.network import dialling
+from distsgd.core.network.sockets import Address
+from distsgd.errors import LoopError
+from distsgd.own_loop.elastic import membership
+
+NEVER = 10**9
+
+
+@pytest.fixture(autouse=True)
+def _quick(monkeypatch):
+    monkeypatch.setattr("distsgd.core.elastic.membership.LONGEST_BEAT_S", 0.05)
+    monkeypatch.setattr(joining, "SHORTEST_DEATH_S", 0.1)
+    monkeypatch.setattr(joining, "SHORT_WAIT_S", 0)
+    monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
+    monkeypatch.setenv("DISTSGD_SECRET", "the secret of these tests")
+
+
+@pytest.fixture
+def address():
+    with socket.socket() as holder:  # a server may still take the port, but no other test gets it
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", 0))
+        yield Address(*holder.getsockname())
+
+
+def close_all_ports(monkeypatch):
+    monkeypatch.setattr(dialling, "connect", mock.Mock(side_effect=TimeoutError("timed out")))
+
+
+class Team:
+    """Workers in threads. They train until `finish`."""
+
+    def __init__(self, pool):
+        self.pool, self.place, self.size, self.last = pool, None, 3, NEVER
+        self.running, self.steps, self.doomed = {}, {}, set()
+
+    def start(self, *ranks, saved=None, **settings):
+        for rank in ranks:
+            place = {"elastic": self.place, "rank": rank, "workers": self.size, "timeout_s": 60, "detection_s": 20}
+            method = {"period": 4, "compression": "int4"}
+            model, optimizer = wrapped("streaming_diloco", network(seed=rank), **place | method | settings)
+            if saved:
+                optimizer.load_state_dict(saved)
+            self.steps[rank] = []
+            self.running[rank] = self.pool.submit(self._train, model, optimizer)
+
+    def _train(self, model, optimizer):
+        with contextlib.closing(optimizer._stepper):
+            for step in optimizer.steps(NEVER):
+                if optimizer.rank in self.doomed:
+                    return None
+                if step >= self.last:
+                    break
+                self.steps[optimizer.rank].append(step)
+                loss_of(model, step, [optimizer.rank]).backward()
+                optimizer.step()
+                optimizer.zero_grad()
+                time.sleep(0.005)
+            optimizer.finish()
+        return tuple(vector(model).tolist())
+
+    def kill(self, rank):
+        self.doomed.add(rank)
+        self.running.pop(rank).result(60)
+        self.doomed.remove(rank)
+
+    def until(self, holds):
+        deadline_s = time.monotonic() + 60
+        while not holds():
+            assert [each.result() for each in self.running.values() if each.done()] == []
+            assert time.monotonic() < deadline_s
+            time.sleep(0.01)
+
+    def furthest(self):
+        return max(max(steps, default=0) for steps in self.steps.values())
+
+    def train(self):
+        goal = self.furthest() + 12
+        self.until(lambda: all(max(self.steps[rank], default=0) >= goal for rank in self.running))
+
+    def finish(self):
+        self.last = self.furthest() + 20
+        [weights] = {each.result(60) for each in self.running.values()}
+        assert torch.tensor(weights).isfinite().all()
+        return weights
+
+
+@pytest.fixture
+def team(monkeypatch):
+    with ThreadPoolExecutor(8) as pool:
+        yield (team := Team(pool))
+        team.doomed.update(range(team.size))
+        monkeypatch.setattr(joining._Wait, "_goes_on", mock.Mock(side_effect=KeyboardInterrupt))
+
+
+@pytest.mark.parametrize("size", [2, 3])
+@pytest.mark.parametrize("ports", ["open", "closed"])
+def test_each_worker_may_die_even_that_with_the_server(team, address, size, ports, monkeypatch, caplog):
+    if ports == "closed":
+        close_all_ports(monkeypatch)
+    team.place, team.size = f"tcp://{address}", size
+    team.start(*reversed(range(size)))
+    team.train()
+    for rank in range(size):
+        reached = min(map(max, team.steps.values()))
+        team.kill(rank)
+        if (rank, size, ports) != (0, 3, "closed"):  # those two have no way to each other
+            team.train()
+        team.start(rank)
+        team.train()
+        assert team.steps[rank][0] >= reached
+    team.finish()
+    assert "worker 1 left" in caplog.text
+    assert "worker 1 joined" in caplog.text
+    assert ("through tcp://" in caplog.text) == (ports == "closed")
+
+
+def test_an_address_gives_the_bits_of_a_folder_in_each_training(address, tmp_path):
+    def three_trainings(rank):
+        for model, place in zip(models[rank], (tmp_path, *[f"tcp://{address}"] * 2), strict=True):
+            _, optimizer = wrapped("diloco", model, period=2, elastic=place, rank=rank, workers=2, timeout_s=60)
+            for step in optimizer.steps(5):
+                loss_of(model, step, [rank]).backward()
+                optimizer.step()
+            optimizer.finish()
+
+    models = [[network(seed=rank) for _ in range(3)] for rank in range(2)]
+    with ThreadPoolExecutor() as pool:
+        [*pool.map(three_trainings, range(2))]
+    assert len({tuple(vector(model).tolist()) for each in models for model in each}) == 1
+
+
+def test_a_server_may_restart_and_gives_a_late_worker_the_final_model(team, address, caplog, monkeypatch):
+    monkeypatch.setattr(torch, "load", None)
+    team.place = f"tcp://{address}"
+    with contextlib.closing(Server(address)):
+        team.start(0, 1, 2)
+        team.train()
+    team.kill(2)
+    team.train()
+    with contextlib.closing(Server(address)):
+        final = team.finish()
+        assert "ENDS WITHOUT worker 2" in caplog.text
+        with pytest.warns(UserWarning, match="has finished"):  # noqa: PT031
+            team.start(2, timeout_s=1)
+            assert team.finish() == final
+
+
+@pytest.mark.parametrize("fault", ["full", "stalled", "emptied"])
+def test_a_failing_folder_ends_no_training(team, tmp_path, fault, caplog):
+    team.place, recovered = tmp_path / "place", threading.Event()
+    team.start(0, 1, 2, detection_s=6)
+    team.train()
+
+    def failing(*_):
+        recovered.wait(60 * (fault == "stalled"))
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with contextlib.ExitStack() as outage:
+        if fault == "emptied":
+            shutil.rmtree(team.place, ignore_errors=True)
+        else:
+            outage.callback(recovered.set)
+            for method in ("put", "create"):
+                outage.enter_context(mock.patch.object(Folder, method, failing))
+        team.kill(0)
+        team.train()
+    reached = min(max(team.steps[rank]) for rank in (1, 2))
+    team.start(0)
+    team.train()
+    team.finish()
+    assert team.steps[0][0] >= reached
+    assert team.steps[1] == team.steps[2] == [*range(team.last)]
+    assert fault == "emptied" or "cannot use the meeting place" in caplog.text
+
+
+def test_a_training_ends_although_its_server_is_gone(team, address, monkeypatch, caplog):
+    monkeypatch.setattr(membership, "FINAL_PATIENCE", 0.01)
+    team.place = f"tcp://{address}"
+    team.start(0, 1, 2)
+    team.train()
+    team.kill(0)
+    team.finish()
+    assert caplog.text.count("has the final model, but") == 2
+
+
+def test_a_newer_checkpoint_wins_although_it_comes_last(team, tmp_path, monkeypatch, caplog):
+    settings = {"period": 4, "compression": "int4", "elastic": tmp_path / "old", "rank": 0, "workers": 2}
+    monkeypatch.setattr(joining, "START_S", 0)
+    model, optimizer = wrapped("streaming_diloco", **settings)
+    for step in optimizer.steps(60):
+        loss_of(model, step, [0]).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+    saved = stored(optimizer.state_dict())
+    optimizer.finish()
+
+    team.place, team.size = tmp_path / "new", 2
+    model, early = wrapped("streaming_diloco", **settings | {"elastic": team.place})
+    next(early.steps(1))
+    assert "BEGINS WITH ONLY 1 of 2 workers, without worker 1" in caplog.text
+    team.start(1, saved=saved)
+    team.until(early._membership.transport.membership.waiting)
+    team.steps[0] = []
+    team.running[0] = team.pool.submit(team._train, model, early)
+    team.until(lambda: team.steps[1])
+    team.train()
+    team.finish()
+    assert team.steps[1][0] == 60
+    assert not {*range(20, 60)} & {*team.steps[0]}
+
+
+def test_another_learning_rate_is_refused_and_disturbs_nobody(team, tmp_path):
+    team.place, team.size = tmp_path, 2
+    team.start(0, 1)
+    team.train()
+    team.kill(1)
+    place = {"period": 4, "compression": "int4", "elastic": tmp_path, "rank": 1, "workers": 2}
+    _, other = wrapped("streaming_diloco", network(), lambda model: torch.optim.SGD(model.parameters(), 0.123), **place)
+    with refused("lr of the optimizer", mentions="0.123"):
+        next(other.steps(1))
+    team.train()
+    team.finish()
+    assert team.steps[0] == [*range(team.last)]
+
+
+def test_a_worker_says_whom_it_cannot_reach(team, tmp_path, monkeypatch, caplog):
+    close_all_ports(monkeypatch)
+    monkeypatch.setattr(joining, "START_S", 0)
+    team.place, team.size = tmp_path, 2
+    team.start(0)
+    team.train()
+    team.start(1, timeout_s=1)
+    with pytest.raises(LoopError, match=r"cannot connect to worker 0 at 127.0.0.1:\d+ \(timed out\).*_PORT"):
+        team.running.pop(1).result(60)
+    assert f"worker 1 waits for worker 0 at {tmp_path}" in caplog.text
