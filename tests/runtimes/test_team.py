@@ -97,6 +97,43 @@ def test_all_who_stay_agree_whenever_a_member_dies(tmp_path, victim, number):
     assert first[-1].present == [rank for rank in range(4) if rank != victim]
 
 
+def overlapping(sums, size, count, ahead):
+    """Take `count` sums. Each starts before the `ahead` sums before it have finished."""
+    started, results = [], []
+    with contextlib.suppress(Dying):
+        for turn in range(count + ahead):
+            if turn < count:
+                started.append(sums.start(torch.full((9,), (turn + 1) * 10.0**sums.membership.rank), range(size), 0))
+            if turn >= ahead:
+                results.append(sums.finish(started[turn - ahead]))
+        return [(place, total.tolist(), present) for place, total, present in results]
+
+
+@pytest.mark.parametrize(("size", "number"), [(2, 2), *((3, n) for n in range(1, 20, 2)), (4, 10), (4, 17), (4, 29)])
+def test_sums_that_overlap_agree_whenever_a_member_dies(tmp_path, size, number):
+    with teams(tmp_path, size) as (pool, members):
+        die_before_message(members[1], number)
+        results = [*filter(None, pool.map(lambda team: overlapping(Sums(team), size, 6, 2), members))]
+    assert results == [results[0]] * (size - 1)
+    for turn, (place, total, present) in enumerate(results[0]):
+        assert (place, total) == ((0, turn), [(turn + 1) * sum(10.0**rank for rank in present)] * 9)
+    assert present == [0, *range(2, size)]
+
+
+def test_results_are_kept_until_a_member_that_is_several_sums_behind_has_them(tmp_path):
+    with teams(tmp_path, 3) as (pool, members):
+        send, sums = members[2].links.send, [*map(Sums, members)]
+        members[2].links.send = lambda name, key, parts: (
+            (name, key[0]) == (members[1].name, "sum") or send(name, key, parts)
+        )
+        ahead, behind, _ = (pool.submit(overlapping, each, 3, 4, 4) for each in sums)
+        assert [present for *_, present in ahead.result()] == [[0, 1, 2]] * 4
+        assert len(sums[0].kept("0-2")) == 4
+        members[2].close()
+        assert behind.result() == ahead.result()
+        members[0].wait(lambda: len(sums[0].kept("0-2")) == 1 or None, "the others to confirm")
+
+
 def test_the_one_who_is_cut_off_loses_and_not_the_others(tmp_path):
     with teams(tmp_path, 3, detection_s=3.0) as (pool, members):
         for team in members:

@@ -15,6 +15,7 @@ from distsgd.core.real.driver import drive
 
 MEAN_PIECE, MEAN_PIECES = 1 << 20, 20  # a piece has at least so many values, and a model at most so many pieces
 UNDER_WAY = 2  # pieces
+ELASTIC_UNDER_WAY = 6  # these fill a long link. Each takes up to three times its size, so 0.9 of a model in all
 SEGMENT_BYTES = 1 << 20  # of gloo's ring
 
 
@@ -34,17 +35,25 @@ class MeansInPieces:
     `start` begins the mean of a piece, which it may overwrite. `wait` returns the value of its handle.
     """
 
-    def __init__(self, start: Callable[[Tensor], Handle[Tensor]], members: int, processes: int, length: int) -> None:
+    def __init__(
+        self,
+        start: Callable[[Tensor], Handle[Tensor]],
+        members: int,
+        processes: int,
+        length: int,
+        is_elastic: bool = False,
+    ) -> None:
         self.start, self.members, self.processes = start, members, processes
         self.wait: Callable[[Handle[Tensor]], Tensor] = drive
         self._piece = piece_of(length)
+        self._ahead = ((ELASTIC_UNDER_WAY if is_elastic else UNDER_WAY) - 1) * self._piece
         self._under_way: deque[tuple[Rows, slice, Tensor, Handle[Tensor]]] = deque()
 
     def add(self, x: Sliced) -> None:
         """Start on a vector. This waits while too much is under way."""
         for rows, columns, padding in self._pieces_of(x):
             spare = None
-            while self._under_way and self._values_under_way() > (UNDER_WAY - 1) * self._piece:
+            while self._under_way and self._values_under_way() > self._ahead:
                 spare = self._finish_oldest()
             piece = rows.read(columns, padding, spare).view(-1)
             self._under_way.append((rows, columns, piece, self.start(piece)))
@@ -82,8 +91,10 @@ class MeansInPieces:
         return Rows(x, [(min(start, end), min(start + chunk, end)) for start, end in starts], chunk)
 
 
-def average_in_place(x: Tensor, start: Callable[[Tensor], Handle[Tensor]], members: int, processes: int) -> Tensor:
-    means = MeansInPieces(start, members, processes, len(x))
+def average_in_place(
+    x: Tensor, start: Callable[[Tensor], Handle[Tensor]], members: int, processes: int, is_elastic: bool = False
+) -> Tensor:
+    means = MeansInPieces(start, members, processes, len(x), is_elastic)
     means.add(x)
     means.end()
     return x
