@@ -234,7 +234,7 @@ def _connected_to_each_other(membership: Membership) -> dict[int, str]:
     ready = {membership.rank: membership.name}
     for rank, name in sorted(membership.reachable().items()):
         status = membership.links.peer(name).status
-        if status["view"]["number"] <= membership.view.number and {*ready.values()} <= {*status["hears"]}:
+        if status["view"] <= membership.view.number and {*ready.values()} <= {*status["hears"]}:
             ready[rank] = name
     return ready
 

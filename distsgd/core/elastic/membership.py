@@ -211,9 +211,11 @@ class Membership:
             return
         if self.has_state and self.is_member and view.members != before and not self.is_ending:
             if self.name in view.members.values():
-                self.settings.say(f"trains on with {len(view.members)} of {self.settings.size} workers: {view.why}")
+                self.settings.say_soon(
+                    f"trains on with {len(view.members)} of {self.settings.size} workers: {view.why}"
+                )
             else:
-                self.settings.say(f"was left out at step {self.step} ({view.why}), and joins again")
+                self.settings.say_soon(f"was left out at step {self.step} ({view.why}), and joins again")
         self.view = view
         for name in {*view.members.values()} - {*before.values(), self.name}:
             self.links.peer(name).heard_s = time.monotonic()
@@ -238,7 +240,7 @@ class Membership:
             )
         if waited_s > self._long_wait_s:
             self._long_wait_s *= 2
-            self.settings.say(f"has waited {waited_s:.0f} s for {what} at step {self.step}{self._others()}")
+            self.settings.say_soon(f"has waited {waited_s:.0f} s for {what} at step {self.step}{self._others()}")
 
     def _others(self) -> str:
         """Describe the few members who are furthest behind."""
@@ -265,12 +267,12 @@ class Membership:
         if key == ("beat",):
             if not peer.status:
                 self._beat_now.set()  # the others wait to learn whom this worker hears
-            [peer.status] = parts
+            peer.status, newer = parts
             if self.are_members(peer.name):
-                self.adopt(View.of(peer.status["view"]))
+                self.adopt(View.of(newer) if newer else NO_VIEW)
                 for name, why in peer.status["gone"].items():
                     self.leave_out([name], why)
-            elif peer.status["view"]["number"] > self.view.number:
+            elif peer.status["view"] > self.view.number:
                 self._look_now.set()
         else:
             peer.inbox[key] = parts
@@ -296,7 +298,11 @@ class Membership:
 
     def _send_beats(self) -> None:
         stored, poll_s = self.stored, self.settings.rendezvous.store.poll_s
-        status = {"view": stored._asdict(), "exchanges": self.exchanges, "hears": [*self.reachable().values()]}
+        status: dict[str, Any] = {
+            "view": stored.number,
+            "exchanges": self.exchanges,
+            "hears": [*self.reachable().values()],
+        }
         status["gone"] = {name: self._gone[name] for name in stored.members.values() if name in self._gone}
         status |= {"step": self.step, "offered": self.offered}
         if are_all_due := time.monotonic() >= self._slow_beat_s:  # a bucket charges for each
@@ -304,7 +310,8 @@ class Membership:
         for peer in [*self.links.peers.values()]:
             is_known = peer.is_dialled or peer.sockets
             if is_known and not peer.is_lost and peer.outbox.empty() and (are_all_due or not peer.link.is_relayed):
-                self.links.send(peer.name, ("beat",), [status])
+                newer = stored._asdict() if peer.status.get("view", -1) < stored.number else None
+                self.links.send(peer.name, ("beat",), [status, newer])
 
     def _silent(self) -> set[str]:
         """Return the members that this worker would leave out."""

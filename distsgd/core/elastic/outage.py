@@ -26,9 +26,9 @@ class Outage:
         if self.problem is None:
             self._begun_s = time.monotonic()
             self.problem = f"cannot use the meeting place {self.settings.rendezvous} ({why})"
-            self.settings.say(f"{self.problem}, and keeps trying. Workers that are connected directly train on")
+            self.settings.say_soon(f"{self.problem}, and keeps trying. Workers that are connected directly train on")
 
     def end(self) -> None:
         if self.problem is not None:
-            self.settings.say(f"can use the meeting place again, after {self.seconds:.0f} s")
+            self.settings.say_soon(f"can use the meeting place again, after {self.seconds:.0f} s")
         self.problem, self._waited_s = None, 0.0

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.elastic.rendezvous import Rendezvous
+from distsgd.core.network.streams import in_background
 
 log = logging.getLogger("distsgd")
 
@@ -28,6 +29,10 @@ class PeerSettings(NamedTuple):
         """Print a sentence whose subject is this worker, once for all its processes."""
         if self.local.rank == 0:
             log.warning("distsgd: worker %d %s", self.rank, text)
+
+    def say_soon(self, text: str) -> None:
+        """For threads that heartbeats depend on. The log may lie on the very disk that has stalled."""
+        in_background(self.say, text).join(0.1)
 
 
 def named(ranks: Sequence[int]) -> str:

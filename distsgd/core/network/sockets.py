@@ -12,7 +12,7 @@ from typing import NamedTuple
 from distsgd.core.network.streams import Stream, in_background, interrupt
 
 CONNECT_S, HANDSHAKE_S, RETRY_S = 2.0, 20.0, 0.2
-MOST_STRANGERS = 512  # connections that have not proved yet that they belong
+MOST_STRANGERS = 128  # connections that have not proved yet that they belong
 
 
 class Address(NamedTuple):
