@@ -48,7 +48,7 @@ class SurvivingBuckets:
         self._ready: dict[Tensor, None] = {}
         self._started, wire = 0, self.transport.wire
         length = sum(self.local(each).numel() for each in self.parameters)
-        self._means = MeansInPieces(self._start, len(self.group.ranks), wire.mesh.per_worker, length)
+        self._means = MeansInPieces(self._start, len(self.group.ranks), wire.mesh.per_worker, length, is_elastic=True)
         self._means.wait = lambda mean: wire.timed(partial(drive, mean))
         self._missing = {*self._buckets[0]}  # of the next bucket
 

@@ -21,11 +21,11 @@ def capture(transport: ElasticTransport, algorithm: Any, state: Any, step: int, 
     """Return a method's state without copying it. It holds the values of pending means, but no pending gossip."""
     encoded, worker = encode(without_messages(state, Tensor) if gossips(algorithm) else state), transport.worker
     transport.drain()
-    last = transport.sums.last.get(name_of(worker.everyone.ranks))
+    sums = transport.sums.kept(name_of(worker.everyone.ranks))
     return {
         "state": encoded,
         "counters": [step, exchanges],
-        "last_sum": last and tuple(last),  # another member may still ask for it
+        "last_sum": [*map(tuple, sums)],  # another member may still ask for them
         "gradient_order": transport.gradient_order,
         "missed": asdict(worker.missed),
     }
@@ -43,6 +43,7 @@ def restore(transport: ElasticTransport, algorithm: Any, saved: State, x: Tensor
     worker.step, worker.exchanges = saved["counters"]
     worker.missed, transport.membership.exchanges = Missed(**saved["missed"]), worker.exchanges
     transport.gradient_order = saved.get("gradient_order")  # checkpoints of commit e11851f4 have none
-    if saved["last_sum"]:
-        transport.sums.remember(name_of(worker.everyone.ranks), Sum(*saved["last_sum"]))
+    sums = saved.pop("last_sum") or []
+    for each in [sums] if isinstance(sums, tuple) else sums:  # older checkpoints have a single one
+        transport.sums.remember(name_of(worker.everyone.ranks), Sum(*each))
     return worker.placed(state)

@@ -147,7 +147,12 @@ class ElasticTransport:
 
     def sum_now(self, x: Tensor, kind: Kind = "vector", step: int | None = None) -> Sum:
         """Return a sum over all counterparts. It does not count as training. Pass a `step` if the workers' differ."""
-        return self._in_order.result(self._start(x.to("cpu", copy=True), self.worker.everyone.ranks, kind, step))[0]
+        return self.start_sum(x.to("cpu", copy=True), kind, step).wait()
+
+    def start_sum(self, x: Tensor, kind: Kind = "vector", step: int | None = None) -> Request[Sum]:
+        """Start what `sum_now` does. x must be on the CPU, and never change."""
+        future = self._start(x, self.worker.everyone.ranks, kind, step)
+        return Request(lambda: self._in_order.result(future)[0])
 
     def drain(self) -> None:
         self._in_order.result(self._in_order.start(lambda: None, in_background=False))
@@ -161,11 +166,10 @@ class ElasticTransport:
         return () if len(present) == size else [rank for rank in range(size) if rank not in present]
 
     def _start(self, own: Tensor, ranks: Sequence[int], kind: Kind, step: int | None = None) -> Future[tuple[Sum, int]]:
-        step = self.worker.step if step is None else step
+        started = self.sums.start(own, ranks, self.worker.step if step is None else step, kind)
 
         def job() -> tuple[Sum, int]:
-            sent = self.sums.bytes_sent
-            return self.sums.of(own, ranks, step, kind, is_copy=True), self.sums.bytes_sent - sent
+            return self.sums.finish(started), started.bytes_sent
 
         return self._in_order.start(job, in_background=kind == "gradient" or self.worker.overlaps_means)
 

@@ -155,7 +155,9 @@ class RealWorker(Member):
                 self.breakdown.bytes_sent += x.nbytes
                 return Request(partial(self.wire.timed, partial(average_pair, x, self.mesh.across(group))))
         start = partial(self.transport.mean, group=group, reuse=Reuse.SCRATCH)
-        return Request(partial(average_in_place, x, start, len(group.ranks), self.mesh.per_worker))
+        return Request(
+            partial(average_in_place, x, start, len(group.ranks), self.mesh.per_worker, self.may_lose_workers)
+        )
 
     def _mean_or_start(self, x: Vector, group: Group, since: Vector) -> Vector:
         try:
