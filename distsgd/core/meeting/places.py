@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.folder import Folder
 from distsgd.core.meeting.server import KEY
@@ -22,6 +23,8 @@ def store_at(place: str | Path, setting: str) -> Store:
         is_mangled = scheme.startswith(tuple(f"{each}:/" for each in ("tcp", *BUCKETS)))  # `Path` drops a slash
         require(not is_mangled, setting, place, "lacks a slash", "write :// and pass it as a string")
         return Folder(Path(place).expanduser().absolute())
+    if scheme in BUCKETS:
+        return Bucket(str(place), setting)
     require(scheme == "tcp", setting, place, "must begin with tcp://, s3://, gs:// or az://")
     host_and_port, _, folder = rest.partition("/")
     if (address := parse_address(host_and_port)) is None or not KEY.fullmatch(folder):
@@ -38,12 +41,14 @@ def reach(store: Store, setting: str, timeout_s: float, *, may_host: bool) -> No
             if may_host and isinstance(store, Client) and store.server is None:
                 store.host()
             store.names("")
+            if isinstance(store, Bucket):
+                store.check()
         except tls.SecretError as error:
             raise ConfigError(setting, store, reason(error), "export the same secret on all machines") from None
         except ProtocolError as error:
             raise ConfigError(setting, store, reason(error), "check the address, or choose another port") from None
         except PermissionError as error:
-            raise ConfigError(setting, store, f"this machine may not use it ({reason(error)})") from None
+            raise ConfigError(setting, store, f"this machine cannot use it: {reason(error)}") from None
 
     patiently(store, attempt, timeout_s)
 
