@@ -40,7 +40,7 @@ class Directory:
     def announce(self, step: int) -> None:
         if time.monotonic() >= self._due_s:
             rendezvous, rank, local_rank = self.settings.rendezvous, self.settings.rank, self.settings.local.rank
-            is_server = getattr(rendezvous.store, "server", None) is not None
+            is_server = getattr(rendezvous.store, "is_here", False)
             rendezvous.announce(rank, local_rank, step=step, is_server=is_server, **self._record)
             self._due_s = time.monotonic() + self._every_s
 

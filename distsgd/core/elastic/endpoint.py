@@ -51,5 +51,5 @@ def _own_hosts(store: Store) -> list[str]:
         own = map(ipaddress.ip_address, interfaces.addresses())
         hosts += [str(each) for each in own if not (each.is_loopback or each.is_link_local)]
         if isinstance(store, Client) and not store.address.is_loopback:
-            hosts.insert(0, store.address.host if store.server else interfaces.route(*store.address)[0])
+            hosts.insert(0, store.address.host if store.is_here else interfaces.route(*store.address)[0])
     return [*dict.fromkeys(hosts)][:MOST_HOSTS]

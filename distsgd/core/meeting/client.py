@@ -25,7 +25,8 @@ class Client:
     poll_s, relays = 0.0, True
 
     def __init__(self, address: Address, folder: str = "") -> None:
-        self.address = self._dialled = address
+        self.address = address
+        self.is_here = False  # the server runs on this machine, maybe in another process
         self.server: Server | None = None
         self._folder, self._security = folder, Security()
         self._idle: list[Stream] = []
@@ -46,8 +47,8 @@ class Client:
         host, port = self.address
         is_local = self.address.is_loopback  # any other address may be that of a router which forwards the port
         self.server = Server(Address(host if is_local else "", port))
+        self.is_here = True
         if not is_local:
-            self._dialled = Address("127.0.0.1", port)
             streams.in_background(self._give_way, self.server)
         log.warning("distsgd: nobody answers at %s, so this process listens on port %d", self.address, port)
 
@@ -69,7 +70,7 @@ class Client:
 
     def relay(self, own: str, other: str, is_wanted: Callable[[], bool]) -> Stream | None:
         with contextlib.ExitStack() as unless_paired:
-            connection, stream = self._connect(self._dialled)
+            connection, stream = self._dial()
             unless_paired.enter_context(connection)
             while is_wanted():
                 if _ask(stream, "relay", f"{own} {other}")[1]:
@@ -106,7 +107,7 @@ class Client:
         try:
             error, result, value = self._on(self._idle.pop(), request)
         except (IndexError, ConnectionError):  # the server may have restarted. Each operation can be repeated
-            error, result, value = self._on(self._connect(self._dialled)[1], request)
+            error, result, value = self._on(self._dial()[1], request)
         if error:
             raise OSError(f"on the server: {error}")
         return result, value
@@ -122,6 +123,12 @@ class Client:
         if self._is_closed.is_set():
             self._close_idle()
         return answer
+
+    def _dial(self) -> tuple[socket.socket, Stream]:
+        if self.is_here and not self.address.is_loopback:
+            with contextlib.suppress(OSError):  # the server has given way, or this machine has only IPv6
+                return self._connect(Address("127.0.0.1", self.address.port))
+        return self._connect(self.address)
 
     def _connect(self, address: Address) -> tuple[socket.socket, Stream]:
         connection = connect(address, ANSWER_S / 2)
@@ -143,7 +150,7 @@ class Client:
             with contextlib.suppress(OSError):
                 if self._identity() != server.identity:
                     log.warning("distsgd: a server answers at %s now, so this process stops listening", self.address)
-                    self.server, self._dialled = None, self.address
+                    self.server, self.is_here = None, False
                     server.close()
                 return
 

@@ -39,7 +39,7 @@ def _optimizer_settings(optimizers: Sequence[Optimizer]) -> dict[str, str]:
     found = {}
     for place, optimizer in enumerate(optimizers):
         name = f"optimizer {place}" if len(optimizers) > 1 else "optimizer"
-        groups = {} if optimizer.state else dict(enumerate(optimizer.param_groups))
+        groups: dict[int | None, Any] = {} if optimizer.state else dict(enumerate(optimizer.param_groups))
         for group, values in {None: optimizer.defaults, **groups}.items():
             for key in sorted(optimizer.defaults.keys() & values.keys() - KERNEL_SWITCHES):
                 if (text := _as_text(values.get(f"initial_{key}", values[key]))) is not None:
