@@ -30,6 +30,7 @@ Saved = dict[str, Any]
 Buffers = dict[str, torch.Tensor]
 Attempt = Callable[[Group], Awaitable[Vector]]  # takes a compressed mean among those who are present
 MEMBERS = "members"  # in a compression's memory: those of its last mean, if workers may be absent
+GRADIENTS = "gradients"  # the name of their compressed mean
 FEW = 2  # a vector with at most this many numbers per worker holds statistics, such as speeds, and is not compressed
 
 
@@ -254,6 +255,7 @@ class Member(ABC):
         return self.all_reduce(x, group, since=since, of=of)
 
     def start_mean(self, x: Vector, group: Group, since: Since, of: str, in_place: bool) -> Handle[Vector]:
+        self.check(x, group, since, of)
         if self.compression is not None and len(group.ranks) > 1:
             if since is not None and self.overlaps_means:
                 return self._overlapped_mean(since, x, group)
@@ -265,6 +267,9 @@ class Member(ABC):
                     "workers shared, or since=0.0 for a sum such as a gradient"
                 )
         return self.mean_in_place(x, group, since) if in_place else self.mean_of(x, group)
+
+    def check(self, x: Any, group: Group, since: Since, of: str) -> None:  # noqa: B027 - only real workers can leave
+        """Look for NaN and absurd values before a mean."""
 
     @abstractmethod
     def gradient_at(self, x: Vector, mean_over: Group | None) -> Handle[Vector]:
@@ -299,8 +304,9 @@ class Member(ABC):
 
     async def _compressed_gradient(self, gradient: Handle[Vector], group: Group) -> Vector:
         g = await gradient
+        self.check(g, group, 0.0, GRADIENTS)
         in_place = self.memory.reuses and (not isinstance(g, torch.Tensor) or self.memory.may_overwrite(g))
-        return await self._compressed_mean("gradients", g, group, None, in_place)
+        return await self._compressed_mean(GRADIENTS, g, group, None, in_place)
 
     async def _compressed_mean(
         self, kind: str, x: Any, group: Group, since: Since = None, in_place: bool = False

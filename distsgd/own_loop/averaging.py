@@ -7,6 +7,7 @@ import torch
 from torch import Tensor, nn
 
 from distsgd.algorithms.worker import Vector
+from distsgd.core.elastic.soundness import BUFFERS, COPIES, WEIGHTS
 from distsgd.core.handles import Ready
 from distsgd.core.real.means import average_in_place
 from distsgd.errors import require
@@ -89,6 +90,8 @@ def _compared(stepper: Stepper) -> tuple[Weights, bool]:
     """Return this worker's x with the mean of everything else, and whether the others have another x."""
     flat, (x, statistics, _) = stepper.flat, own_weights(stepper)
     with stepper.watch:
+        stepper.worker.peers.check(WEIGHTS, "average", [x])
+        stepper.worker.peers.check(BUFFERS, "average", statistics)
         stepper.report_nans()
         differs = (has_drifted(stepper) or not stepper.method.keeps_workers_equal) and stepper.worker.size > 1
         merged = dict(_merged(stepper, differing(stepper)))
@@ -118,6 +121,7 @@ def average_copies(stepper: Stepper, copies: Sequence[Copy]) -> list[tuple[Tenso
     own = {*stepper.flat.model.parameters(), *stepper.flat.model.buffers()}  # a moving average may hold the model
     named = {str(number): each for number, each in enumerate(dict.fromkeys(tensors)) if each not in own}
     with stepper.watch:
+        stepper.worker.peers.check(COPIES, "average", map(local, named.values()))
         entries = unequal(stepper, [Entry(name, Kind.FROZEN, each) for name, each in named.items()])
         require(all(each.kind is Kind.FROZEN for each in entries), "copies", ..., "have other shapes on other ranks")
         changed = []

@@ -13,6 +13,7 @@ from typing import NamedTuple
 import torch
 from torch import Tensor
 
+from distsgd.core.faults import Faults
 from distsgd.own_loop.flat_model import FlatModel, local
 
 LAG = 64  # a GPU's sums are read so many at a time, because the host has to wait for them
@@ -47,6 +48,7 @@ class Nans:
         self.gradient_sum: Tensor | None = None  # the latest
         self._bad_gradient = -1
         self._has_told = False
+        self.faults: Faults | None = None  # set if a worker with NaN is left out, so that only `report` has to warn
 
     def look(self, step: int, cause: Cause, sign: Tensor | None = None) -> None:
         """`sign` is a smaller tensor that comes from the weights. If it is finite, a large model counts as finite."""
@@ -75,11 +77,13 @@ class Nans:
                 self.onset, self._has_told = None, False  # the script may have gone back to a checkpoint
             elif self.onset is None:
                 self.onset = Onset(step, Cause.GRADIENT if step == self._bad_gradient else cause, self.rank)
-                if self.onset.cause != Cause.OTHERS:
+                if self.onset.cause != Cause.OTHERS and self.faults is None:
                     self._tell([self.onset])
 
     def report(self, onsets: Sequence[Onset | None]) -> None:
         """Name the first of all ranks' onsets, unless this rank has already told of its own."""
+        if self.faults is not None and self.faults.is_spoiled:
+            return
         if found := sorted({each for each in onsets if each is not None}):
             self._tell([each for each in found if each[:2] == found[0][:2]])
 

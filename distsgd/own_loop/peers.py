@@ -1,17 +1,22 @@
 """Means and comparisons that do not count as training, as in `averaged()`. All processes call each method together."""
 
+from collections.abc import Iterable
 from typing import Protocol
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from distsgd.core.elastic.soundness import Values
 from distsgd.own_loop.layout import Layout
 
 Checksums = dict[str, tuple[int, int]]  # of each tensor's shape and content, by name
 
 
 class Peers(Protocol):
+    def check(self, values: Values, part: str, tensors: Iterable[Tensor]) -> None:
+        """Leave the training if these values would ruin a mean, and the others can go on alone."""
+
     def mean(self, x: Tensor, of_processes: bool = False) -> Tensor:
         """Return the mean over all workers, or over all their processes."""
 
@@ -27,6 +32,9 @@ class AllPeers:
 
     def __init__(self, layout: Layout) -> None:
         self.layout = layout
+
+    def check(self, values: Values, part: str, tensors: Iterable[Tensor]) -> None:
+        """No worker can leave a process group."""
 
     def mean(self, x: Tensor, of_processes: bool = False) -> Tensor:
         group = self.layout.group_of(self._ranks(of_processes))
@@ -47,6 +55,9 @@ class AllPeers:
 
 class NoPeers:
     """The `Peers` of an elastic worker that is not at the same place in the loop as the others."""
+
+    def check(self, values: Values, part: str, tensors: Iterable[Tensor]) -> None:
+        """Its values reach nobody."""
 
     def mean(self, x: Tensor, of_processes: bool = False) -> Tensor:
         return x.to(torch.promote_types(x.dtype, torch.float32), copy=True)

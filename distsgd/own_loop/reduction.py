@@ -17,6 +17,7 @@ from distsgd.algorithms.worker import Group
 from distsgd.core.accounting import all_reduce_bytes
 from distsgd.core.elastic.buckets import SurvivingBuckets
 from distsgd.core.elastic.peers import PresentPeers
+from distsgd.core.elastic.soundness import BUFFERS
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.real.exchange import wait_for
 from distsgd.core.real.wire import Wire
@@ -236,6 +237,8 @@ class Reduction:
         self.broadcasts += 1
         with self.watch:
             source = self.wrappers.announce(Event.BUFFERS)
+            if self.transport is not None and self.averages_workers:
+                self.transport.guard.check(BUFFERS, f"pass {self.broadcasts}", buffers, self.transport.worker.step + 1)
             own = torch.cat([each.reshape(-1).view(torch.uint8).to(self._own[0].device) for each in buffers])
             first = self.wire.timed(lambda: self._of_first(own, source))
         for buffer, piece in zip(buffers, first.split([each.nbytes for each in buffers]), strict=True):

@@ -61,6 +61,8 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
         "counted": counted,
         "optimizers": others,
     }
+    if worker.faults.is_spoiled:
+        ours["is_spoiled"] = True
     if own_parameters := flat.named(private) | dict(hidden):
         ours["own_parameters"] = own_parameters
     if not stepper.method.keeps_workers_equal and first.get("param_groups"):
@@ -122,6 +124,7 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
 
     is_own = all(layout.gather((ours["rank"], ours["workers"]) == (layout.rank, [*map(list, layout.rows)])))
     ours = {key: ours[key] for key in ours.keys() - {"optimizers", "other_ranks"}}
+    worker.faults.is_spoiled = stands_for_all and ours.get("is_spoiled", False)
     stepper.release()
     stepper.reduction.forget_order()
     if not method.reuses_memory:  # it may change any of its vectors in place

@@ -14,6 +14,7 @@ import torch.distributed as dist
 from torch import Tensor
 
 from distsgd.core.elastic.peers import PresentPeers
+from distsgd.core.elastic.soundness import BUFFERS, WEIGHTS
 from distsgd.core.real.mesh import Mesh
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.pieces import pieces_of
@@ -79,6 +80,9 @@ class Evaluator:
         A worker that `is_away` is left out. Pass None in runs where workers never pretend to leave.
         """
         mesh, peers = self.mesh, self.peers or Everyone(self.mesh, is_away)
+        if self.peers is not None:
+            self.peers.check(WEIGHTS, "average", [x])
+            self.peers.check(BUFFERS, "average", self.problem.buffers().values())
         own = self._score(x if last or self.own_always else None, mesh.local_rank, mesh.per_worker)
         own_buffers = copied(self.problem.buffers())
         mean = torch.empty_like(x)

@@ -73,7 +73,10 @@ class SurvivingBuckets:
 
     @torch.no_grad()
     def _start_next(self) -> None:
-        self._means.add(Scattered([*map(self._gradient, self._buckets[self._started])]))
+        gradients, step = [*map(self._gradient, self._buckets[self._started])], self.transport.worker.step + self.ahead
+        weights = map(self.local, self.parameters)
+        self.transport.guard.check_gradient(f"bucket {self._started}", gradients, step, self.group.ranks, weights)
+        self._means.add(Scattered(gradients))
         self._started += 1
         if self._started < len(self._buckets):
             self._missing = {each for each in self._buckets[self._started] if each not in self._ready}

@@ -20,7 +20,7 @@ from distsgd.core.elastic.transport import ElasticTransport
 def newest_of_all(transport: ElasticTransport, state: Callable[[], State], make_room: MakeRoom) -> State:
     """Return the state with the most steps, or the first worker's among equals. All members must call this.
 
-    The worker that has it gets its own tensors back.
+    A spoiled state comes last. The worker that has the chosen one gets its own tensors back.
     """
     return opened(_agreed(transport, state(), make_room), transport.local, make_room)
 
@@ -32,7 +32,7 @@ def _agreed(transport: ElasticTransport, own: State, make_room: MakeRoom) -> Sta
         return transport.sum_now(torch.tensor([number]), "gather", step=0).rows()
 
     while True:
-        steps = of_all(own["counters"][0])
+        steps = of_all(-1 if transport.worker.faults.is_spoiled else own["counters"][0])
         chain = sorted(local.common(steps, transport.worker.everyone.ranks), key=lambda rank: -int(steps[rank]))
         arrived = _along(chain, transport.membership, next(attempts), local.to_send(own), make_room)
         if local.all(all(of_all(local.all(arrived is not None)).values())):

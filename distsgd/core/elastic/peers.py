@@ -1,10 +1,11 @@
 """Evaluations and comparisons among the workers that are present. They do not count as training."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import torch
 from torch import Tensor
 
+from distsgd.core.elastic.soundness import Values
 from distsgd.core.elastic.sums import Kind
 from distsgd.core.elastic.transport import ElasticTransport
 
@@ -16,6 +17,10 @@ class PresentPeers:
 
     def __init__(self, transport: ElasticTransport) -> None:
         self.transport, self.local = transport, transport.local
+
+    def check(self, values: Values, part: str, tensors: Iterable[Tensor]) -> None:
+        """Leave the training if these values would ruin a mean, and the others can go on alone."""
+        self.transport.guard.check(values, part, tensors, self.transport.worker.step)
 
     def processes(self) -> list[int]:
         """Return the ranks of the processes that are present."""

@@ -27,6 +27,7 @@ def capture(transport: ElasticTransport, algorithm: Any, state: Any, step: int, 
         "counters": [step, exchanges],
         "last_sum": [*map(tuple, sums)],  # another member may still ask for them
         "gradient_order": transport.gradient_order,
+        "usual_sizes": dict(transport.guard.usual),
         "missed": asdict(worker.missed),
     }
 
@@ -43,6 +44,7 @@ def restore(transport: ElasticTransport, algorithm: Any, saved: State, x: Tensor
     worker.step, worker.exchanges = saved["counters"]
     worker.missed, transport.membership.exchanges = Missed(**saved["missed"]), worker.exchanges
     transport.gradient_order = saved.get("gradient_order")  # checkpoints of commit e11851f4 have none
+    transport.guard.begin(worker.step, saved.get("usual_sizes", {}))
     sums = saved.pop("last_sum") or []
     for each in [sums] if isinstance(sums, tuple) else sums:  # older checkpoints have a single one
         transport.sums.remember(name_of(worker.everyone.ranks), Sum(*each))

@@ -6,6 +6,7 @@ fixes the members, and a vote after it decides whether it counts.
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
+from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 import torch
@@ -13,12 +14,15 @@ from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Memory
 from distsgd.algorithms.worker import Group, Payload, Vector
+from distsgd.core.compressing import Since
 from distsgd.core.elastic.exchange import Exchanges
+from distsgd.core.elastic.guard import Guard
 from distsgd.core.elastic.in_order import InOrder
 from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.elastic.membership import Membership
+from distsgd.core.elastic.soundness import GRADIENT, UPDATE, WEIGHTS
 from distsgd.core.elastic.sums import Kind, Sum, Sums
-from distsgd.core.member import MEMBERS, Attempt
+from distsgd.core.member import GRADIENTS, MEMBERS, Attempt
 from distsgd.core.real.driver import Request
 from distsgd.core.real.transport import Reuse
 from distsgd.core.real.worker import RealWorker
@@ -61,6 +65,7 @@ class ElasticTransport:
         self._replicas = LocalGroup() if self.local.is_sharded else self.local  # these must get the same results
         self._in_order, self._view = InOrder(), membership.view.label
         self._is_whole: bool | None = None  # during a compressed mean: no message was missing so far
+        self.guard = Guard(membership, worker.faults, partial(self._in_order.start, lambda: None))
         worker.transport = self
         worker.may_lose_workers = membership.may_be_alone = True
 
@@ -68,6 +73,12 @@ class ElasticTransport:
     def absent(self) -> Collection[int]:
         """The processes of a worker may learn of a new view at different steps, so they agree on this."""
         return self._missing(self._replicas.common(self.membership.view.members, self.worker.everyone.ranks))
+
+    def check(self, tensors: Sequence[Tensor], group: Group, since: Since, of: str) -> None:
+        if self._is_whole is None and len(group.ranks) > 1:  # a compressed mean is checked once, before it begins
+            values = GRADIENT if of == GRADIENTS else UPDATE if isinstance(since, int | float) else WEIGHTS
+            part = f"{of} {sum(map(Tensor.numel, tensors))} {len(group.ranks)}"
+            self.wire.timed(lambda: self.guard.check(values, part, tensors, self.worker.step, group.ranks))
 
     def mean(
         self, x: Vector, group: Group, kind: Kind = "vector", ahead: int = 0, *, reuse: Reuse = Reuse.NONE
@@ -103,6 +114,9 @@ class ElasticTransport:
         self, outgoing: Mapping[int, Payload], incoming: Collection[int], like: Payload | None
     ) -> Request[dict[int, Payload]]:
         number, layout = self.worker.exchanges, like if like is not None else next(iter(outgoing.values()))
+        if self._is_whole is None:
+            sent = {x for payload in outgoing.values() or [layout] for x in payload if isinstance(x, Tensor)}
+            self.wire.timed(lambda: self.guard.check(WEIGHTS, "gossip", sent, self.worker.step))
         self._exchanges.send(number, outgoing)
         if self._is_whole is None:
             self.worker.missed.count(self.worker.step, self._missing(self.membership.view.members))

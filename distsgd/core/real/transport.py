@@ -1,7 +1,7 @@
 """How the workers on real processes reach each other, and the way over torch's process groups."""
 
 from collections import deque
-from collections.abc import Collection, Generator, Mapping
+from collections.abc import Collection, Generator, Mapping, Sequence
 from enum import Enum
 from typing import Any, Protocol
 
@@ -10,6 +10,7 @@ import torch.distributed as dist
 from distsgd.algorithms.compression.encoding import Memory
 from distsgd.algorithms.worker import Group, Handle, Payload, Vector
 from distsgd.core.accounting import all_reduce_bytes
+from distsgd.core.compressing import Since
 from distsgd.core.member import Attempt, Member
 from distsgd.core.real.driver import Request
 from distsgd.core.real.exchange import Exchange, Unsent, wait_for
@@ -34,6 +35,9 @@ class Transport(Protocol):
     @property
     def absent(self) -> Collection[int]:
         """The workers that are known to be gone."""
+
+    def check(self, tensors: Sequence[Vector], group: Group, since: Since, of: str) -> None:
+        """Leave the training if a mean of these values would ruin the others, and they can go on alone."""
 
     def mean(self, x: Vector, group: Group, *, reuse: Reuse = Reuse.NONE) -> Request[Vector]:
         """Start a mean. It is the same on all who stay."""
@@ -97,6 +101,9 @@ class GroupTransport:
     def __init__(self, worker: Member, wire: Wire) -> None:
         self.worker, self.wire = worker, wire
         self.outbox: deque[Unsent] = deque()
+
+    def check(self, tensors: Sequence[Vector], group: Group, since: Since, of: str) -> None:
+        """No worker can leave a process group."""
 
     def mean(self, x: Vector, group: Group, *, reuse: Reuse = Reuse.NONE) -> MeanRequest:
         return MeanRequest(self.worker, x, group, reuse)

@@ -14,10 +14,12 @@ import torch.distributed as dist
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.algorithms.compression.encoding import Memory
+from distsgd.algorithms.compression.scattered import Scattered
 from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Handle, Layer, Payload, Vector
 from distsgd.core.clock import TrainingClock
 from distsgd.core.compressing import Since
+from distsgd.core.faults import Faults
 from distsgd.core.layers import placed
 from distsgd.core.member import Attempt, BatchQueue, Member, S
 from distsgd.core.memory import VectorMemory
@@ -86,6 +88,7 @@ class RealWorker(Member):
         self.post = Post(self, self.wire, problem.dtype, problem.device, timeout_s) if has_post else None
         self.is_over = False  # set to end training early
         self.loss = torch.zeros(())
+        self.faults = Faults()
         self.memory = VectorMemory(problem.device)
         self._algorithm: Any = None
 
@@ -136,6 +139,10 @@ class RealWorker(Member):
     @property
     def absent(self) -> Collection[int]:  # type: ignore[override]
         return self.transport.absent
+
+    def check(self, x: Any, group: Group, since: Since, of: str) -> None:
+        if of != "speeds":
+            self.transport.check(x.tensors if isinstance(x, Scattered) else [x], group, since, of)
 
     def mean_of(self, x: Vector, group: Group) -> Handle[Vector]:
         return self.transport.mean(x, group)
