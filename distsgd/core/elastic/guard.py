@@ -31,12 +31,13 @@ class Guard:
     def __init__(self, membership: Membership, faults: Faults, before_waiting: Callable[[], object]) -> None:
         self.membership, self.local, self.faults = membership, membership.local, faults
         self.usual: dict[str, float] = {}  # by check: the first size, or the others' when they were last asked
+        self.may_leave = membership.settings.size > 1  # a run that needs all its workers clears this
         self.has_scaler = False  # a GradScaler skips a step whose mean gradient is not finite
         self._latest: dict[str, tuple[int, Size | None]] = {}  # by check, with its step
         self._passed = -1  # no more checks will come for this step
         self._rounds = Counter[str]()
         self._questions = self._unanswered = 0
-        self._has_left = self._has_said = False
+        self._has_said = False
         self._gradient_at = self._overflow_at = -1
         self._before_waiting, self._pass_on = before_waiting, membership.on_message
         with membership.changed:
@@ -86,7 +87,7 @@ class Guard:
         x, buffers = model()
         self.check(WEIGHTS, HANDOVER, [x], step)
         self.check(BUFFERS, HANDOVER, buffers, step)
-        return self.local.all(not self._has_left and unanswered == self._unanswered)
+        return self.local.all(team.is_member and unanswered == self._unanswered)
 
     def doubts(self, x: Tensor) -> bool:
         """Return whether these weights look wrong, if there is no time to ask. They get one more factor of room."""
@@ -98,7 +99,7 @@ class Guard:
         self, values: Values, part: str, tensors: Iterable[Tensor], step: int, ranks: Collection[int] | None
     ) -> tuple[str | None, Size]:
         """The first process decides, by the largest size of all processes."""
-        if self._has_left or self.membership.settings.size == 1:
+        if not self.may_leave:
             return None, Size()
         name, size = f"{values.name} {part}", size_of(tensors)
         limit = soundness.limit_of(values, usual := self.usual.get(name, 0.0))
@@ -142,7 +143,7 @@ class Guard:
         return sizes
 
     def _leave(self, why: str) -> None:
-        team, self._has_left = self.membership, True
+        team, self.may_leave = self.membership, False
         pause_s = self.faults.count(had_recovered=max(self._rounds.values()) > SOUND_ROUNDS)
         pause = f" after {pause_s:g} s, because this keeps happening. Check its data and its hardware" * bool(pause_s)
         team.settings.say(f"{why}, so it is left out. It gets the state of the others{pause}")
