@@ -29,6 +29,7 @@ def join(
     make_room: MakeRoom = None,
     offered: int = 0,
     check: Callable[[Row], None] = lambda _: None,
+    not_before_s: float = 0.0,
 ) -> tuple[Membership, State | int] | None:
     """Return this worker's membership and a living worker's state, or the step of the checkpoint at which all begin.
 
@@ -37,10 +38,12 @@ def join(
     `make_room` drops this worker's own state. It is only called once the whole of another has arrived.
     `offered` is the step of that state. If the living workers are behind it, they leave and join this worker.
     `check` gets the record of each living member, and raises an error if this worker does not fit.
+    Living workers do not admit this one until `time.monotonic()` has reached `not_before_s`.
     `checkpoint`, `is_over` and `are_enough` may raise `OSError` while the meeting place is away.
     All processes of the worker must call this. The first one decides.
     """
-    wait, local = _Wait(seat, _SignsOfLife(seat), checkpoint, is_over, are_enough, offered, check), seat.local
+    wait = _Wait(seat, _SignsOfLife(seat), checkpoint, is_over, are_enough, offered, check, not_before_s)
+    local = seat.local
     while not local.of_first(wait.has_ended()):
         membership = Membership(seat)
         try:
@@ -124,6 +127,7 @@ class _Wait:
     are_enough: Callable[[int], bool]
     offered: int
     check: Callable[[Row], None]
+    not_before_s: float
     begun_s: float = field(default_factory=time.monotonic)
     connected_s: float = field(default_factory=time.monotonic)  # when it last reached all living members
     said: str = ""
@@ -174,7 +178,7 @@ class _Wait:
         for entry in directory.living().values():
             if entry.peer.name in view.members.values():
                 self.check(entry.record)
-                membership.offered = self.offered
+                membership.offered = self.offered if now_s >= self.not_before_s else None
         if membership.outage.problem:  # the members could not rewrite their records
             self.signs.changed_s = self.connected_s = now_s
             return True

@@ -12,10 +12,13 @@ from dataclasses import asdict
 from functools import partial
 from typing import Any, TypeVar
 
+import torch
+
 from distsgd.core.elastic.joining import State, admit, join
 from distsgd.core.elastic.newest import newest_of_all
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.settings import PeerSettings, named
+from distsgd.core.elastic.soundness import size_of
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.meeting import places
 from distsgd.core.meeting.client import Client
@@ -23,7 +26,7 @@ from distsgd.core.meeting.store import patiently
 from distsgd.core.missed import Missed
 from distsgd.core.survival import gossips
 from distsgd.errors import ConfigError, RunFailedError
-from distsgd.own_loop.averaging import Weights, put_average
+from distsgd.own_loop.averaging import Weights, own_weights, put_average
 from distsgd.own_loop.elastic import fitting, handover
 from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.elastic.quorum import Quorum
@@ -46,6 +49,7 @@ class ElasticLoop:
         self.transport: ElasticTransport | None = None  # while this worker is in the training
         self.shared: Sequence[handover.Stateful] = ()
         self.share(())
+        self.worker.nans.faults = self.worker.faults if place.workers > 1 else None
         self._received: Sequence[Any] | None = None  # the states of the last join, while the script skips epochs
         self._is_gossip = gossips(stepper.method.algorithm)
         self._last_step: int | None = None  # the last that it began as a member
@@ -90,7 +94,8 @@ class ElasticLoop:
         # A newcomer could not repeat a mean that the method has already begun for the next step.
         may_admit = self._is_gossip or (transport.has_synchronized and stepper.means == worker.means)
         transport.has_synchronized = False
-        if self.local.all(worker.step > 0 and may_admit):
+        model = (lambda: own_weights(stepper)[:2]) if self.local.all(worker.step > 0 and may_admit) else None
+        if transport.guard.may_hand_over(model, worker.step):
             start_s = time.monotonic()
             if admit(transport.membership, partial(self._state, transport), from_neighbour=self._is_gossip):
                 worker.missed.time_s += time.monotonic() - start_s
@@ -173,21 +178,27 @@ class ElasticLoop:
         """Get the state of the living workers, the newest checkpoint of those who begin, or the final model."""
         stepper, worker, peer, training = self.stepper, self.worker, self.peer, self.training
         follows_another = training.number > 0 and self._patiently(training.earlier.has_finished)
-        quorum = Quorum(peer, has_state=worker.step > 0, follows_another=follows_another)
-        is_filled = quorum.has_state or any(each.state for each in stepper.inner.optimizers)
+        faults, has_nan = worker.faults, worker.step > 0 and size_of([stepper.flat.read()]).has_nan
+        faults.is_spoiled = not self.local.all(not (faults.is_spoiled or has_nan))
+        if faults.is_spoiled and not self.has_begun:
+            peer.say(f"has loaded a state of step {worker.step} with NaN or absurd values, so any other state wins")
+        quorum = Quorum(peer, has_state=worker.step > 0 and not faults.is_spoiled, follows_another=follows_another)
+        is_filled = worker.step > 0 or any(each.state for each in stepper.inner.optimizers)
         make_room = partial(handover.make_room, stepper, self.shared) if is_filled else None
 
         def is_over() -> bool:
             is_superseded = last_training(training.store).number > training.number
             return training.has_finished() or is_superseded or quorum.is_late()
 
-        offered = worker.step if self._last_step is None else self._last_step
-        joined = join(peer, lambda: 0, is_over, quorum.holds, make_room, offered, partial(fitting.check_member, peer))
+        offered = 0 if faults.is_spoiled else worker.step if self._last_step is None else self._last_step
+        check = partial(fitting.check_member, peer)
+        joined = join(peer, lambda: 0, is_over, quorum.holds, make_room, offered, check, faults.returns_s)
         if joined is None:
             self._come_late()
             return
         membership, state = joined
         self.transport = stepper.reduction.transport = transport = ElasticTransport(worker, membership)
+        transport.guard.has_scaler = any(isinstance(x, torch.GradScaler) and x.is_enabled() for x in self.shared)
         if isinstance(state, int):
             state = newest_of_all(transport, partial(self._state, transport), make_room)
             if not state["counters"][0] and self.local.of_first(self._has_restarted(transport)):
@@ -255,6 +266,7 @@ class ElasticLoop:
         if not worker.is_over or worker.step != final["steps"]:  # the method's memory is out of date
             stepper.release()
             stepper.prepare(Boundary(steps=final["steps"]))
+        worker.faults.is_spoiled = False
         worker.is_over, worker.missed, stepper.iterate = True, Missed(**final["missed"]), None
 
     def _check(self, theirs: dict[str, object]) -> None:
