@@ -42,7 +42,7 @@ class Directory:
             rendezvous, rank, local_rank = self.settings.rendezvous, self.settings.rank, self.settings.local.rank
             is_server = getattr(rendezvous.store, "is_here", False)
             rendezvous.announce(rank, local_rank, step=step, is_server=is_server, **self._record)
-            self._due_s = time.monotonic() + self._every_s
+            self._due_s = time.monotonic() + max(self._every_s, rendezvous.store.poll_s)  # GCS allows no more
 
     def withdraw(self) -> None:
         rendezvous, rank = self.settings.rendezvous, self.settings.rank

@@ -5,7 +5,7 @@ The bytes are a JSON description, followed by the content of each tensor. A tens
 
 import json
 from collections import Counter, OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Any
 
@@ -34,15 +34,19 @@ def packed(state: State) -> Pieces:
     return _in_pieces(map(_bytes_of, chain([head], tensors)))
 
 
-def unpacked(pieces: Pieces) -> State:
-    """Undo `packed`. The tensors are on the CPU."""
+def in_memory(like: Tensor) -> Tensor:
+    return torch.empty_strided(like.shape, like.stride(), dtype=like.dtype, device="cpu")
+
+
+def unpacked(pieces: Pieces, empty: Callable[[Tensor], Tensor] = in_memory) -> State:
+    """Undo `packed`. The tensors are on the CPU, and `empty` makes each from its meta tensor."""
     reader = _Reader(pieces)
     length = int.from_bytes(reader.text(8), "big")
     _check_size("the description of a state", length, MOST_DESCRIPTION_BYTES)
     tree, forms = json.loads(reader.text(length))
     likes = [torch.empty_strided(shape, strides, dtype=DTYPES[dtype], device="meta") for dtype, shape, strides in forms]
     _check_size("a state", sum(x.untyped_storage().nbytes() for x in likes), MEMORY_BYTES)
-    tensors = [reader.filled(torch.empty_strided(x.shape, x.stride(), dtype=x.dtype, device="cpu")) for x in likes]
+    tensors = [reader.filled(empty(x)) for x in likes]
     next(pieces, None)  # lets their source end
     state: State = _built(tree, tensors)
     return state

@@ -21,6 +21,7 @@ from distsgd.core.elastic.settings import PeerSettings, named
 from distsgd.core.elastic.soundness import size_of
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.meeting import places
+from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.store import patiently
 from distsgd.core.missed import Missed
@@ -37,6 +38,8 @@ from distsgd.own_loop.stepper import Boundary, Stepper
 from distsgd.own_loop.watch import log
 
 T = TypeVar("T")
+UNSAVED_S = 600.0
+UNSAVED = "has not called optimizer.save() yet. Without that, the bucket cannot keep the training if all workers die"
 FINAL_PATIENCE = 3  # times detection_s. A training then ends without leaving its model in the meeting place
 
 
@@ -53,6 +56,8 @@ class ElasticLoop:
         self._received: Sequence[Any] | None = None  # the states of the last join, while the script skips epochs
         self._is_gossip = gossips(stepper.method.algorithm)
         self._last_step: int | None = None  # the last that it began as a member
+        self.has_led = False  # at the end of the training
+        self.save_by_s = time.monotonic() + UNSAVED_S if isinstance(place.store, Bucket) else None
         self.training = Training(place.store, -1)
         stepper.on_close.callback(place.store.close)
         if place.worker == 0 or not isinstance(place.store, Client):  # the others wait for the server in `steps()`
@@ -91,6 +96,9 @@ class ElasticLoop:
             return
         worker.peers, transport.membership.step, self._received = PresentPeers(transport), worker.step, None
         self._last_step = worker.step
+        if self.save_by_s is not None and time.monotonic() > self.save_by_s:
+            self.save_by_s = None
+            self.peer.say(UNSAVED)
         # A newcomer could not repeat a mean that the method has already begun for the next step.
         may_admit = self._is_gossip or (transport.has_synchronized and stepper.means == worker.means)
         transport.has_synchronized = False
@@ -114,6 +122,7 @@ class ElasticLoop:
         final = {"weights": weights, "steps": worker.step, "missed": asdict(worker.missed), "settings": self.settings}
         members = transport.membership.view.members
         PresentPeers(transport).processes()  # nobody hangs up while its part of the last mean is on the way
+        self.has_led = self.leads
         self._write_final(transport, final)
         if missing := [rank for rank in range(worker.size) if rank not in members and worker.rank in members]:
             share = worker.missed.summary(worker.size)["present_share"]
