@@ -54,7 +54,12 @@ def fit_compute(compute: np.ndarray) -> Spread:
 
 
 def cluster_file(
-    comment: list[str], inter: Link, compute: Spread, reduction: Link | None = None, gpus_per_node: int = 1
+    comment: list[str],
+    inter: Link,
+    compute: Spread,
+    reduction: Link | None = None,
+    gpus_per_node: int = 1,
+    protocol: str = "rendezvous",
 ) -> str:
     """Return the text of a cluster file that extends conf/cluster/10gbe.yaml."""
 
@@ -63,7 +68,7 @@ def cluster_file(
         return [f"{name}:", f"  latency_s: {link.latency_s:.3e}", bandwidth]
 
     lines = [f"# {line}" for line in comment]
-    lines += ["defaults:", "  - 10gbe", "", f"gpus_per_node: {gpus_per_node}", "protocol: rendezvous"]
+    lines += ["defaults:", "  - 10gbe", "", f"gpus_per_node: {gpus_per_node}", f"protocol: {protocol}"]
     lines += section("inter", inter)
     lines += [] if reduction is None else section("reduction_link", reduction)
     lines += ["compute:", f"  seconds: {compute.seconds:.4e}     # per iteration, without waiting"]

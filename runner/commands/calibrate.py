@@ -20,6 +20,8 @@ from distsgd.runner.configuration.typed import refuse_sweeps, settings, without_
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.runs.files import read_rows
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.meeting import apart
+from distsgd.runner.schema import Config
 
 PROBES = {"exchange": "Exchanges", "all-reduce": "Reductions"}
 LENGTHS = (1, 1_000_000, 4_000_000)  # float32 numbers per message: the first shows latency, the others bandwidth
@@ -51,10 +53,20 @@ def calibrate(
         machines = [word for word in words if _group(word) in HARDWARE]
         common = [f"steps={steps}", "record_every=1", "evaluation.own=end"]
         common += [f"--config-dir={folder}" for folder in folders]
-        nodes = _nodes([*words, *common])
+        planned = _planned([*words, *common])
+        nodes = planned.nodes
+        if planned.launcher.rendezvous:
+            common.append("rerun=true")  # the meeting place may hold an earlier measurement
+            machines = [word for word in machines if _group(word) != "failures"]
         results = directory / "measured" / f"{name}-{datetime.now():%Y-%m-%dT%H-%M-%S}"
+        probing = [*machines, *PROBE, *common]
+        if planned.launcher.node_rank:
+            for line in ([*words, *common], *(_sweep(kind, probing) for kind in PROBES)):
+                _call("main", *line, f"results_dir={results}")
+            typer.echo("Done. Machine 0 writes the cluster file")
+            return
         [run] = _run([*words, *common], results / "own")
-        links = {kind: _measure_link(kind, nodes, [*machines, *PROBE, *common], results / kind) for kind in PROBES}
+        links = {kind: _measure_link(kind, nodes, probing, results / kind) for kind in PROBES}
         config, compute = run.config(), fit_compute(_columns(run, "compute_s", "data_s"))
         typer.echo(f"compute: {1e3 * compute.seconds:.3f} ms per iteration, sigma {compute.sigma:.2f}")
         choices = config.choices
@@ -62,7 +74,8 @@ def calibrate(
             f"Measured by `experiments calibrate` on {nodes} nodes, launcher={config.launcher.kind}:",
             f"{choices['algorithm']}, {choices['model']} on {choices['dataset']}, batch {config.batch_size}.",
         ]
-        text = cluster_file(about, links["exchange"], compute, links["all-reduce"], config.gpus_per_node)
+        protocol = "eager" if _sends_at_once(run) else "rendezvous"
+        text = cluster_file(about, links["exchange"], compute, links["all-reduce"], config.gpus_per_node, protocol)
         path = directory / "cluster" / f"{name}.yaml"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")
@@ -73,31 +86,45 @@ def _measure_link(kind: str, nodes: int, words: list[str], results: Path) -> Lin
     """Time one kind of operation for several message sizes, then fit and print a link."""
     from distsgd.runner.cluster.calibration import fit_link, operation_s
 
-    probe = f"algorithm._target_=distsgd.runner.runtimes.probes.{PROBES[kind]}"
-    sweep = ["-m", probe, f"+algorithm.length={','.join(map(str, LENGTHS))}", *words]
     for attempt in range(TRIES):  # other programs may disturb a measurement
-        runs = _run(sweep, results / str(attempt))
-        # The shortest wait in a step is that of the last worker to arrive, which waits only for the operation.
-        seconds = {4 * run.config().algorithm["length"]: median(_columns(run, "wait_s").min(axis=0)) for run in runs}
+        runs = _run(_sweep(kind, words), results / str(attempt))
+        seconds = {4 * run.config().algorithm["length"]: _operation_s(run) for run in runs}
         try:
             link = fit_link(kind, nodes, seconds)
             break
         except RuntimeError as error:
-            if attempt == TRIES - 1:
+            if attempt == TRIES - 1 or runs[0].config().launcher.rendezvous:  # the other machines have gone on
                 raise LookupError(str(error)) from error
-    typer.echo(f"{kind}: latency {1e6 * link.latency_s:.0f} us, bandwidth {link.bandwidth / 1e6:.0f} MB/s")
+    rate = f"{link.bandwidth / 1e6:.{0 if link.bandwidth >= 1e7 else 2}f}"
+    typer.echo(f"{kind}: latency {1e6 * link.latency_s:.0f} us, bandwidth {rate} MB/s")
     for nbytes, measured_s in sorted(seconds.items()):
         fitted_s = operation_s(kind, nodes, nbytes, link)
         typer.echo(f"  {nbytes / 1e6:9.3f} MB   measured {1e3 * measured_s:8.3f} ms   fitted {1e3 * fitted_s:8.3f}")
     return link
 
 
+def _sweep(kind: str, words: list[str]) -> list[str]:
+    probe = f"algorithm._target_=distsgd.runner.runtimes.probes.{PROBES[kind]}"
+    return ["-m", probe, f"+algorithm.length={','.join(map(str, LENGTHS))}", *words]
+
+
+def _sends_at_once(run: RunFolder) -> bool:
+    """Distsgd's own connections do. gloo and NCCL wait until the receiver asks."""
+    return (own := apart(run.path)) is not None and not own.uses_torch
+
+
+def _operation_s(run: RunFolder) -> float:
+    """With gloo, the last worker to arrive waits only for the operation. Otherwise it gains what the others lose."""
+    waits = _columns(run, "wait_s")
+    return float(median(waits.mean(axis=0) if _sends_at_once(run) else waits.min(axis=0)))
+
+
 def _group(word: str) -> str:
     return word.lstrip("+-~").partition("=")[0].partition(".")[0]
 
 
-def _nodes(typed: list[str]) -> int:
-    """Return the number of nodes. Refuse a configuration whose links cannot be measured."""
+def _planned(typed: list[str]) -> Config:
+    """Resolve a configuration. Refuse one whose links cannot be measured."""
     from distsgd.runner.configuration.compose import compose
     from distsgd.runner.configuration.resolve import resolve
 
@@ -106,7 +133,7 @@ def _nodes(typed: list[str]) -> int:
     if config.nodes < 2 or config.gpus_per_worker != config.gpus_per_node:
         problem = "links are measured between two or more nodes that each act as one worker"
         raise ConfigError("nodes", config.nodes, problem, "use nodes=2 or more, and algorithm.worker=node")
-    return config.nodes
+    return config
 
 
 def _run(typed: Sequence[str], results: Path) -> list[RunFolder]:

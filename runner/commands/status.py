@@ -112,7 +112,9 @@ def _add_progress(row: Row, run: Run, judged_by: str) -> None:
         absent = shorten([rank for rank in range(workers) if rank not in present])
         row["present"] = f"{len(present)} of {workers}" + (f" (away: {absent})" if len(present) < workers else "")
     else:
-        first = min(Rendezvous(run.folder).newest().members, default=0)  # rank 0 may have left long before the others
+        first = 0
+        with suppress(OSError):  # only the run's owner may read team/
+            first = min(Rendezvous(run.folder).newest().members, default=0)  # rank 0 may have left long ago
     if evaluations := tail(files.evaluations_file):
         score = evaluations[-1].get(score_key(judged_by, run.values.get("evaluated_model")))
         row[judged_by] = math.nan if has_diverged(evaluations[-1]) else score

@@ -15,7 +15,7 @@ from distsgd.core.conf.build import renamed
 from distsgd.runner import data
 from distsgd.runner.cluster import make
 from distsgd.runner.config import iterations, scaled_lr, select
-from distsgd.runner.configuration import inherited, provenance, run_length, slurm_settings, speedups
+from distsgd.runner.configuration import inherited, protection, provenance, run_length, slurm_settings, speedups
 from distsgd.runner.configuration.factories import make_algorithm, make_sampler, make_span
 from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.configuration.method import resolve_method
@@ -25,6 +25,7 @@ from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.identity import PROVENANCE, UNKNOWN, VIRTUAL_GROUPS, chosen
 from distsgd.runner.machine.resources import cores, memory
 from distsgd.runner.runs.folder import check_writable, run_folder
+from distsgd.runner.runs.meeting import store_of
 from distsgd.runner.runs.permissions import exists
 from distsgd.runner.schema import Composed, Config, Settings
 
@@ -38,6 +39,7 @@ def resolve(composed: Composed) -> Config:
     colon_targets = composed.pop("colon_targets", [])
     config = _promoted(composed)
     launcher = _RULES.get(config.launcher.kind, _Local)()
+    protection.refuse_stored_secret(config)
     run_length.choose_unit(config, config.typed)
     inherited.drop_unused_settings(config)
     launcher.resolve_settings(config)
@@ -157,9 +159,11 @@ class _Local(_Rules):
             return
         if not isinstance(rank, int) or not 0 <= rank < config.nodes:
             raise ConfigError("launcher.node_rank", rank, f"must be between 0 and nodes - 1 = {config.nodes - 1}")
-        host, _, port = str(rendezvous).rpartition(":")
-        if not host or not port.isdigit() or not 0 < int(port) < 65536:
-            raise ConfigError("launcher.rendezvous", rendezvous, "must be host:port, e.g. 10.0.0.1:29500")
+        store_of(config).close()
+
+    def check_resolved(self, config: Config) -> None:
+        if config.launcher.rendezvous:
+            protection.check_connections(config)
 
 
 class _Slurm(_Rules):

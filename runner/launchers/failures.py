@@ -3,6 +3,7 @@
 import os
 import re
 import signal
+from collections.abc import Container
 from pathlib import Path
 from typing import NamedTuple
 
@@ -55,17 +56,17 @@ def killed(log: Path, rank: int, how: str) -> Failure:
     return Failure("\n".join([f"rank {rank} {how}", *lines]), rank)
 
 
-def first_failure(log: Path, rank: int, exit_code: int) -> Failure:
+def first_failure(log: Path, rank: int, exit_code: int, among: Container[int] | None = None) -> Failure:
     """Find the first failure. Elastic launch names any one failed `rank`, and stops the others with SIGTERM."""
     if exit_code < 0:
         return killed(log, rank, f"was killed by {signal.Signals(-exit_code).name}")
-    found, logs = reports(log), os.path.relpath(log)
+    found, logs = [each for each in reports(log) if among is None or each["rank"] in among], os.path.relpath(log)
     reported = {report["rank"] for report in found}
     if rank not in reported:
         return Failure(f"rank {rank} ended with exit code {exit_code}; see {logs}", rank)
     if not causes(found):
         ended = {int(path.stem[5:]) for path in log.glob("rank-*.log") if not _was_terminated(path)}
-        if silent := ended - reported:
+        if silent := {each for each in ended - reported if among is None or each in among}:
             return Failure(f"rank {min(silent)} ended without an exception, or was killed; see {logs}", min(silent))
     return raised((causes(found) or found)[0])
 

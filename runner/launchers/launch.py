@@ -5,6 +5,7 @@ import shlex
 import signal
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
+from dataclasses import replace
 from functools import partial
 from itertools import groupby
 from pathlib import Path
@@ -16,6 +17,7 @@ from distsgd.runner.config import freeze
 from distsgd.runner.errors import InterruptedRunError, RunFailedError
 from distsgd.runner.launchers import local, slurm
 from distsgd.runner.launchers.failures import NO_SUMMARY
+from distsgd.runner.launchers.machines import Machines, Part, own_folder
 from distsgd.runner.launchers.planned_runs import PlannedRun, beginning, finished_before, headings, open_folder, say
 from distsgd.runner.launchers.progress import View, bars, count, shown
 from distsgd.runner.launchers.virtual import SideBySide
@@ -23,7 +25,8 @@ from distsgd.runner.machine import locks
 from distsgd.runner.machine.resources import cores
 from distsgd.runner.runs import checkpoints, permissions, tracking
 from distsgd.runner.runs.files import Row, unwritable
-from distsgd.runner.runs.folder import run_folder
+from distsgd.runner.runs.folder import RunFolder, run_folder
+from distsgd.runner.runs.meeting import own_ranks
 from distsgd.runner.runs.metrics import EVALUATED, duration, late_share, score_key, score_written
 from distsgd.runner.runs.run import ACTIVE
 from distsgd.runner.runs.throughput import speed_so_far, speed_written
@@ -129,8 +132,10 @@ class Sweep:
         return [PlannedRun(Config.of(each), typed, next(self._headings), run_folder(each)) for each, typed in cells]
 
     def run_in_turn(self, cells: list[Cell]) -> None:
-        for run in self._plan(cells):
-            self._run(run, local.launch)
+        for place, group in groupby(self._plan(cells), lambda run: run.config.launcher.rendezvous):
+            with contextlib.closing(Machines(runs := [*group], partial(say, self.console))) as machines:
+                for run in runs:
+                    self._run(run, machines if place else local.launch)
 
     def run_together(self, cells: list[Cell]) -> None:
         """Run `launcher.at_once` simulations at a time, and divide the cores among them."""
@@ -154,7 +159,7 @@ class Sweep:
                     processes.stop(error.number)
                 raise
 
-    def _run(self, run: PlannedRun, launch: Launch) -> None:
+    def _run(self, run: PlannedRun, launch: Launch | Machines) -> None:
         """Run one configuration and print its result."""
         try:
             run.report(self.console, self._run_or_skip(run, launch))
@@ -171,13 +176,10 @@ class Sweep:
         self.over += 1
         count(self.progress, self.over)
 
-    def _run_or_skip(self, run: PlannedRun, launch: Launch) -> str:
+    def _run_or_skip(self, run: PlannedRun, launch: Launch | Machines) -> str:
         """Train a run unless it is finished or running. Return the result in a few words."""
-        if node := run.config.launcher.node_rank:  # node 0 owns the folder and its lock
-            if run.done:
-                return finished_before(run.folder, run.config)
-            launch(run.folder, run.config)
-            return f"node {node} has finished"
+        if isinstance(launch, Machines) and run.config.launcher.node_rank:  # node 0 owns the folder and its lock
+            return self._take_part(run, launch)
         with locks.lock(run.folder) as acquired:
             if not acquired:
                 return "is running in another process, skipped"
@@ -188,38 +190,79 @@ class Sweep:
                         [finished_before(run.folder, run.config) + copied, *tracking.problems(run.config, run.folder)]
                     )
                 run.report(self.console, "summary.json cannot be read, so the run is set aside and starts again")
-            return "; ".join([outcome(self._train(run, launch)), *tracking.problems(run.config, run.folder)])
+            if isinstance(launch, Machines):
+                part = Part(launch, run)
+                with _recording_failure(run.files):
+                    part.meet()
+                summary = self._train(run, part.launch, part.keeps_folder)
+            else:
+                summary = self._train(run, launch)
+            return "; ".join([outcome(summary), *tracking.problems(run.config, run.folder)])
 
-    def _train(self, run: PlannedRun, launch: Launch) -> Row:
+    def _take_part(self, run: PlannedRun, machines: Machines) -> str:
+        """Train on another machine than node 0."""
+        own = replace(run, folder=own_folder(run))
+        is_delivered = own.files.state().get("status") == "finished" and own.done
+        if run.done or is_delivered:
+            run.folder = run.folder if run.done else own.folder
+            return finished_before(run.folder, run.config)
+        part = Part(machines, run)
+        part.meet()
+        if part.is_left_behind:
+            return "node 0 has gone on to a later run, skipped"
+        if part.start.is_shared:
+            with _shown(run, self.progress):
+                part.launch(run.folder, run.config)
+        else:
+            run.folder = own.folder
+            with locks.lock(run.folder) as acquired:
+                if not acquired:
+                    return "is running in another process, skipped"
+                self._train(run, part.launch, part.keeps_folder)
+        return f"node {run.config.launcher.node_rank} has finished"
+
+    def _train(self, run: PlannedRun, launch: Launch, keep: bool | None = None) -> Row:
         """Launch the processes, write to state.json how they ended, and return the summary."""
         config, files = run.config, run.files
-        checkpoint = open_folder(run.folder, config, run.overrides)
-        try:
+        checkpoint = open_folder(run.folder, config, run.overrides, keep=keep)
+        with _recording_failure(files):
             if note := beginning(run.folder, config, checkpoint):
                 run.report(self.console, note)
-            judged_by, in_steps = config.judged_by or "top1", bool(config.steps or config.tokens)
-            view = View(config.epochs, config.evaluation.every, config.evaluated_model, judged_by, in_steps)
-            view.speed = partial(speed_so_far, files, config)
-            view.gpus_per_worker = config.gpus_per_worker
-            with shown(run.folder, run.heading, view, self.progress):
+            with _shown(run, self.progress):
                 launch(run.folder, config)
             summary, state = files.summary(), files.state()
             if summary is None and state.get("status") == "interrupted":  # the ranks stopped at a checkpoint
                 raise InterruptedRunError(signal.SIGUSR2, state["reason"])
             if summary is None:
                 raise RunFailedError(NO_SUMMARY)
-        except InterruptedRunError as error:
-            files.write_state("interrupted", str(error))
-            raise
-        except RunFailedError as error:
-            cause = unwritable(run.folder) or error  # on a full disk, a rank cannot even write its error
-            files.write_state("failed", str(cause), rank=cause.rank)
-            raise cause from None
-        except BaseException as error:  # a bug in distsgd
-            files.write_state("interrupted", f"{type(error).__name__}: {error}")
-            raise
         files.write_state("finished")
         return summary
+
+
+def _shown(run: PlannedRun, progress: Progress) -> contextlib.AbstractContextManager[None]:
+    config = run.config
+    judged_by, in_steps = config.judged_by or "top1", bool(config.steps or config.tokens)
+    view = View(config.epochs, config.evaluation.every, config.evaluated_model, judged_by, in_steps)
+    view.speed = partial(speed_so_far, run.files, config)
+    view.gpus_per_worker = config.gpus_per_worker
+    view.own_ranks = own_ranks(config) if config.launcher.rendezvous else ()
+    return shown(run.folder, run.heading, view, progress)
+
+
+@contextlib.contextmanager
+def _recording_failure(files: RunFolder) -> Iterator[None]:
+    try:
+        yield
+    except InterruptedRunError as error:
+        files.write_state("interrupted", str(error))
+        raise
+    except RunFailedError as error:
+        cause = unwritable(files.path) or error  # on a full disk, a rank cannot even write its error
+        files.write_state("failed", str(cause), rank=cause.rank)
+        raise cause from None
+    except BaseException as error:  # a bug in distsgd
+        files.write_state("interrupted", f"{type(error).__name__}: {error}")
+        raise
 
 
 def outcome(summary: Row) -> str:

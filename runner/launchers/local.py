@@ -13,11 +13,13 @@ from typing import Any
 from distsgd import models
 from distsgd.core.conf.build import targets
 from distsgd.core.conf.declarations import declared
+from distsgd.core.network.sockets import Address
 from distsgd.runner import data
 from distsgd.runner.emulation.switch import Hosts, hosts_of
 from distsgd.runner.errors import InterruptedRunError, RunFailedError
 from distsgd.runner.launchers import fork_server
 from distsgd.runner.launchers.failures import error_of, first_failure
+from distsgd.runner.launchers.ports import torch_store
 from distsgd.runner.launchers.rendezvous import meet, store_kept, wait_for_node_0
 from distsgd.runner.launchers.supervisor import supervise
 from distsgd.runner.machine.open_files import allow_many
@@ -27,6 +29,7 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config, Settings
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+STORE_S = 60  # the launchers wait at least so long for torch's store
 
 
 def warm_up(cells: Iterable[Settings] = ()) -> None:
@@ -54,8 +57,22 @@ def _may_send_gradients(method: str) -> bool:
 
 def launch(folder: Path, config: Config) -> None:
     """Train the run in `folder` to its end. No process is left after a `RunFailedError` or `InterruptedRunError`."""
-    if Config.of(config).is_elastic:
-        return _launch_elastic(folder, config)
+    config = Config.of(config)
+    if config.is_elastic:
+        if config.launcher.node_rank:
+            wait_for_node_0(folder, config)
+        launch_workers(folder, config)
+        tracking.catch_up(config, folder)  # no worker is sure to live long enough to feed a tracker
+    elif config.launcher.rendezvous:  # for released callers, whose machines share the folder. Commands use machines.py
+        meet(folder, config)
+        with store_kept(folder, config):
+            launch_ranks(folder, config, config.launcher.rendezvous)
+    else:
+        launch_ranks(folder, config)
+
+
+def launch_ranks(folder: Path, config: Config, store: Address | str | None = None) -> None:
+    """Train over gloo or NCCL. Several machines need the address of torch's store on node 0."""
     from torch.distributed.elastic.multiprocessing.api import DefaultLogsSpecs, SignalException
     from torch.distributed.elastic.multiprocessing.errors import ChildFailedError
     from torch.distributed.launcher.api import LaunchConfig, elastic_launch
@@ -63,15 +80,13 @@ def launch(folder: Path, config: Config) -> None:
     def stop(number: int, _: object) -> None:
         raise SignalException("stopped", signal.Signals(number))  # as elastic launch does once it has started
 
-    config, others = Config.of(config), active_children()
+    others = active_children()
     logging.disable(logging.CRITICAL)  # the errors below replace torch's messages
     handlers = {number: signal.signal(number, stop) for number in STOP_SIGNALS}
     try:
-        if config.launcher.rendezvous:
-            meet(folder, config)
         with (
             hosts_of(config) if config.launcher.emulated else contextlib.nullcontext() as hosts,
-            store_kept(folder, config) if config.launcher.rendezvous else contextlib.nullcontext(),
+            contextlib.nullcontext(store) if store else torch_store(is_private=True) as address,
             TemporaryDirectory(prefix="distsgd-", dir=util.get_temp_dir()) as scratch,
         ):
             settings = LaunchConfig(
@@ -80,7 +95,7 @@ def launch(folder: Path, config: Config) -> None:
                 logs_specs=DefaultLogsSpecs(log_dir=scratch),  # gets an empty file for each rank
                 monitor_interval=0.05,
                 start_method="forkserver",
-                **_machines(config),
+                **_machines(config, str(address)),
             )
             elastic_launch(settings, main_rank_on_host)(str(folder.resolve()), hosts)
     except ChildFailedError as error:
@@ -103,15 +118,13 @@ def launch(folder: Path, config: Config) -> None:
             signal.signal(number, handler)
 
 
-def _launch_elastic(folder: Path, config: Config) -> None:
+def launch_workers(folder: Path, config: Config, **more: Any) -> None:
+    """Train over distsgd's own connections. `more` is for `supervise`."""
     count = config.workers // config.nodes if config.launcher.rendezvous else config.workers
     first = (config.launcher.node_rank or 0) * count
     with hosts_of(config) if config.launcher.emulated else contextlib.nullcontext() as hosts:
-        if config.launcher.node_rank:
-            wait_for_node_0(folder, config)
-        if not supervise(folder, range(first, first + count), hosts):
+        if not supervise(folder, range(first, first + count), hosts, **more):
             raise InterruptedRunError(signal.SIGUSR2)
-    tracking.catch_up(config, folder)  # no worker is sure to live long enough to feed a tracker
 
 
 def main_rank_on_host(folder: str, hosts: Hosts | None) -> None:
@@ -124,11 +137,9 @@ def main_rank_on_host(folder: str, hosts: Hosts | None) -> None:
     main_rank(folder)
 
 
-def _machines(config: Config) -> dict[str, Any]:
+def _machines(config: Config, store: str) -> dict[str, Any]:
     """Return elastic launch's settings for how many machines take part and how they meet."""
-    if not config.launcher.rendezvous:
-        size = {"min_nodes": 1, "max_nodes": 1, "nproc_per_node": config.processes}
-        return size | {"rdzv_backend": "c10d", "rdzv_endpoint": "localhost:0", "local_addr": "localhost"}
-    size = {"min_nodes": config.nodes, "max_nodes": config.nodes, "nproc_per_node": config.gpus_per_node}
-    options = {"rank": config.launcher.node_rank, "timeout": config.launcher.timeout_s}
-    return size | {"rdzv_backend": "static", "rdzv_endpoint": config.launcher.rendezvous, "rdzv_configs": options}
+    nodes, processes = (config.nodes, config.gpus_per_node) if config.launcher.rendezvous else (1, config.processes)
+    size = {"min_nodes": nodes, "max_nodes": nodes, "nproc_per_node": processes}
+    options = {"rank": config.launcher.node_rank or 0, "timeout": max(STORE_S, config.launcher.timeout_s)}
+    return size | {"rdzv_backend": "static", "rdzv_endpoint": store, "rdzv_configs": options}

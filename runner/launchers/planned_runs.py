@@ -21,7 +21,7 @@ from distsgd.runner.config import freeze
 from distsgd.runner.configuration import provenance
 from distsgd.runner.errors import UnwritableError
 from distsgd.runner.identity import method_name
-from distsgd.runner.runs import checkpoints, configured
+from distsgd.runner.runs import checkpoints, configured, meeting
 from distsgd.runner.runs.files import Row, write_json, write_text, writing
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.schema import Cell, Config
@@ -103,12 +103,18 @@ def beginning(folder: Path, config: Config, last: Row | None) -> str:
 
 
 def open_folder(
-    folder: Path, config: Config, overrides: list[str], status: str = "running", reason: str | None = None
+    folder: Path,
+    config: Config,
+    overrides: list[str],
+    status: str = "running",
+    reason: str | None = None,
+    keep: bool | None = None,
 ) -> Row | None:
     """Prepare a run's folder for a new attempt. The caller must hold the run's lock.
 
     Return the checkpoint (`step`, `restarts`) from which the run resumes. If there is none, an earlier attempt is set
     aside. A new run that cannot be written raises `UnwritableError` and leaves no folder.
+    Machines with separate folders decide together whether to `keep` an earlier attempt.
     """
     config, run = Config.of(config), RunFolder(folder)
     if (
@@ -117,14 +123,16 @@ def open_folder(
         run.write_state("running")
         return None
     shutil.rmtree(Rendezvous(folder).path, ignore_errors=True)
-    checkpoint = None if config.rerun or run.status() == "finished" else checkpoints.newest(folder)
-    if folder.exists() and checkpoint is None:
+    checkpoint = None if config.rerun or keep is False or run.status() == "finished" else checkpoints.newest(folder)
+    if folder.exists() and checkpoint is None and not keep:
         if all(path.name in INITIAL_FILES for path in folder.rglob("*")):
             shutil.rmtree(folder)  # it never started; a sweep that SLURM rejected may leave hundreds of these
         else:
             run.set_aside()
     try:
         with writing(folder):
+            if checkpoint and not config.launcher.rendezvous:  # the run may have begun on several machines
+                (folder / meeting.FILE).unlink(missing_ok=True)
             run.log_folder.mkdir(parents=True, exist_ok=True)
             run.evaluating_file.unlink(missing_ok=True)
             if run.environment_file.exists():  # keep that of the earlier attempt
@@ -134,7 +142,7 @@ def open_folder(
         write_text(run.config_file, freeze(config))  # from here on the folder is listed as a run
         run.write_state(status, reason)
     except UnwritableError:
-        if checkpoint is None:
+        if checkpoint is None and not keep:
             shutil.rmtree(folder, ignore_errors=True)
         raise
     return checkpoint

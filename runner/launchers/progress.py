@@ -3,20 +3,20 @@
 import math
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeRemainingColumn
 from rich.table import Column
 
-from distsgd.core.elastic.rendezvous import Rendezvous
+from distsgd.core.elastic.rendezvous import NO_VIEW, Rendezvous
 from distsgd.runner.launchers.planned_runs import say
 from distsgd.runner.launchers.tail import Tail
 from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
-from distsgd.runner.runs.files import Row, read_json
+from distsgd.runner.runs.files import Row, read_json, unwritable
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.metrics import duration, score_key, score_written
 
@@ -52,6 +52,7 @@ class View:
         self.evaluating: Row | None = None  # the step and epoch of a slow evaluation in progress
         self.speed: Callable[[float], str] = "{:,.0f} samples/s".format
         self.gpus_per_worker = 1
+        self.own_ranks: Sequence[int] = ()  # if the run has other machines too
         self._noted: Row | None = None
 
     @property
@@ -167,19 +168,42 @@ def shown(folder: Path, title: str, view: View, progress: Progress) -> Iterator[
         progress.remove_task(task)
 
 
+class _News:
+    """Finds out who left and who joined. One of several machines repeats what its own workers log."""
+
+    def __init__(self, run: RunFolder, own_ranks: Sequence[int]) -> None:
+        self.run, self.team, self.view = run, Rendezvous(run.path), NO_VIEW
+        self.logs = [Tail(run.log_file(rank), new_only=True) for rank in own_ranks]
+        self.probed_s, self.is_full = time.monotonic(), False
+        with suppress(OSError):
+            self.view = self.team.newest()
+
+    def lines(self) -> Iterator[str]:
+        for line in (line.decode(errors="replace") for log in self.logs for line in log.lines()):
+            if line.startswith("distsgd: "):
+                yield line.removeprefix("distsgd: ")
+        with suppress(OSError):
+            before, newest = self.view, self.team.newest(self.view)
+            if not (self.logs or self.run.summary_file.exists()):  # all workers leave a finished run
+                self.view = newest
+                yield from (self.team.view(each).why for each in range(max(1, before.number + 1), newest.number + 1))
+        if (self.logs or self.view.members) and time.monotonic() - self.probed_s > SILENCE_S:
+            if (error := unwritable(self.run.path)) and not self.is_full:  # the workers cannot log that
+                yield str(error)
+            self.probed_s, self.is_full = time.monotonic(), error is not None
+
+
 def _poll(progress: Progress, run: RunFolder, view: View, task: TaskID, done: threading.Event) -> Iterator[str]:
     """Update a run's bar. Yield a line for at most one evaluation per epoch, and after a long silence."""
     rows, evaluations = Tail(run.rows_file(0), new_only=True), Tail(run.evaluations_file, new_only=True)
-    board = Rendezvous(run.path)
-    members, title = board.newest(), next(each.description for each in progress.tasks if each.id == task)
+    news, title = _News(run, view.own_ranks), next(each.description for each in progress.tasks if each.id == task)
     silence, printed_epoch, last = Silence(time.monotonic()), 0, False
     while not last:
         last = done.wait(POLL_S)
-        before, newest = members, board.newest(members)
-        members = before if run.summary_file.exists() else newest  # all workers leave a finished run
-        for number in range(max(1, before.number + 1), members.number + 1):
-            say(progress.console, f"{title}  {board.view(number).why}")
-        first = run.rows_file(min(members.members, default=0) * view.gpus_per_worker)  # follow a worker that is there
+        for line in news.lines():
+            say(progress.console, f"{title}  {line}")
+        present = view.own_ranks or [worker * view.gpus_per_worker for worker in news.view.members]
+        first = run.rows_file(min(present, default=0))
         if first != rows.path:
             rows = Tail(first, new_only=True, last_bytes=LAST_ROWS_BYTES)
         evaluated, trained = evaluations.new(), rows.new()  # in this order, because a rank writes its rows first

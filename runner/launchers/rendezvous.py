@@ -1,7 +1,6 @@
-"""The machines of a run find each other through its folder, which they must share.
+"""Machines find each other through a run's folder, if they share it.
 
-Without a scheduler, the user types the same command on each machine. Node 0 owns the folder and waits until all others
-have answered in `log/`. Only then does torch's rendezvous begin, because Ctrl-C cannot interrupt it.
+Node 0 owns the folder, and the others answer in `log/`. That is how `gate.py` learns that they share it.
 On SLURM, rank 0 writes its address to `log/`, and the other tasks wait for it.
 """
 
@@ -34,12 +33,12 @@ def meet(folder: Path, config: Config) -> None:
     missing = list(range(1, config.nodes))
     announced: list[int] = []
     for _ in _polls(run.log_folder, config):
-        missing = _missing(folder, missing, attempt)
+        missing = unanswered(folder, missing, attempt)
         if not missing:
             run.write_state("running", attempt=attempt)
             return
         if missing != announced:
-            waiting = f"waiting for {_named(missing)}"
+            waiting = f"waiting for {named(missing)}"
             print(waiting if announced else f"{waiting}. {_advice(folder, missing)}", flush=True)
             run.write_state("queued", waiting, attempt=attempt)
             announced = missing
@@ -81,6 +80,21 @@ def wait_for_node_0(folder: Path, config: Config) -> None:
     print("this machine trains now; `experiments status` shows the progress", flush=True)
 
 
+def answer(folder: Path, node: int) -> None:
+    """Show node 0 that this machine sees its folder, if it waits there."""
+    for each in (folder.parent, folder):  # see `_polls`
+        os.scandir(each).close()
+    state = RunFolder(folder).state()
+    if state.get("status") == "queued" and state.get("attempt") and unanswered(folder, [node], state["attempt"]):
+        write_json(_answer_file(folder, node), {"attempt": state["attempt"], "host": platform.node()})
+
+
+def forget_answers(folder: Path, nodes: Iterable[int]) -> None:
+    RunFolder(folder).write_state("queued")
+    for node in nodes:
+        _answer_file(folder, node).unlink(missing_ok=True)
+
+
 def publish_address(folder: Path, attempt: Row, host: str) -> None:
     write_json(RunFolder(folder).log_folder / ADDRESS, {"attempt": attempt, "host": host})
 
@@ -109,11 +123,13 @@ def _join(folder: Path, config: Config, node: int) -> None:
             answered = state["attempt"]
             write_json(_answer_file(folder, node), {"attempt": answered, "host": platform.node()})
             print("found node 0; the run starts when all nodes are there", flush=True)
-    missing = _missing(folder, range(1, config.nodes), answered) if answered else []
+    missing = unanswered(folder, range(1, config.nodes), answered) if answered else []
     raise _absent(folder, missing or [0], config)
 
 
-def _missing(folder: Path, nodes: Iterable[int], attempt: str) -> list[int]:
+def unanswered(folder: Path, nodes: Iterable[int], attempt: str) -> list[int]:
+    with contextlib.suppress(OSError):  # see `_polls`
+        os.scandir(RunFolder(folder).log_folder).close()
     return [node for node in nodes if (read_json(_answer_file(folder, node)) or {}).get("attempt") != attempt]
 
 
@@ -132,7 +148,7 @@ def _answer_file(folder: Path, node: int) -> Path:
     return RunFolder(folder).log_folder / f"node-{node:05d}.json"
 
 
-def _named(nodes: Sequence[int]) -> str:
+def named(nodes: Sequence[int]) -> str:
     return f"node{'s' if len(nodes) > 1 else ''} {', '.join(map(str, nodes))}"
 
 
@@ -146,4 +162,4 @@ def _advice(folder: Path, missing: Sequence[int]) -> str:
 
 def _absent(folder: Path, missing: Sequence[int], config: Config) -> RunFailedError:
     limit = f"launcher.timeout_s={config.launcher.timeout_s}"
-    return RunFailedError(f"{_named(missing)} did not join within {limit}. {_advice(folder, missing)}")
+    return RunFailedError(f"{named(missing)} did not join within {limit}. {_advice(folder, missing)}")

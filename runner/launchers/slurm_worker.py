@@ -16,7 +16,7 @@ from distsgd.core.elastic.rendezvous import NO_VIEW, Rendezvous
 from distsgd.runner.errors import HaltedError, InterruptedRunError, QueueError, RunFailedError
 from distsgd.runner.launchers import job_record, local, queue
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNNEEDED, UNTIL_KILLED_S, attempt, job_id
-from distsgd.runner.launchers.supervisor import supervise
+from distsgd.runner.launchers.supervisor import given_up, may_train_on, supervise
 from distsgd.runner.machine import locks
 from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.runs import checkpoints, tracking
@@ -83,6 +83,8 @@ class Keeper:
         except _TooLateError:
             print(f"distsgd: worker {self.rank} did not stop before the time limit, and was killed", file=sys.stderr)
         except RunFailedError as error:
+            if not self._is_over() and may_train_on(self.board):
+                sys.exit(f"distsgd: {given_up(self.rank, error)}")
             if not self._is_over():  # keep the first failure
                 self._write("failed", str(error), rank=error.rank)
 
@@ -92,7 +94,9 @@ class Keeper:
         if SIGNALS.number is None:
             self.calm_s = now_s
         if now_s - self.looked_s >= LOOK_S:
-            view = self.board.newest(self.view)
+            view = self.view
+            with contextlib.suppress(OSError):
+                view = self.board.newest(view)
             self.looked_s, self.is_dismissed = now_s, self._is_over()
             if not self.is_dismissed and SIGNALS.number is None:
                 self.view = view

@@ -1,5 +1,6 @@
 """Starts the workers of a run with `failures.collective=continue`, and starts those again that die."""
 
+import contextlib
 import multiprocessing
 import os
 import signal
@@ -18,10 +19,11 @@ from distsgd.runner.errors import InterruptedRunError
 from distsgd.runner.launchers import fork_server
 from distsgd.runner.launchers.failures import causes, error_of, first_failure, reports
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.meeting import team_of
 
 POLL_S = 0.1
 LAST_WORDS_S = 2.0  # how long a process may take to exit once the run has finished, or its connections have closed
-MOST_ERRORS = 3  # after this many exceptions in one worker, it is the code that fails and not the machine
+MOST_ERRORS = 3  # after this many exceptions, a worker is given up
 MOST_DEATHS = 8  # without progress in between, as when a worker always runs out of memory
 HALTED = 75  # the exit code of a worker that has left after a signal
 
@@ -82,14 +84,16 @@ def supervise(
     stops: Sequence[int] = (signal.SIGUSR2,),
     must_stop: Callable[[], int | None] = lambda: None,
     first_gpu: int = 0,
+    needs_all: bool = False,
 ) -> bool:
     """Keep these workers running. Return True once the run has finished, and False if all of them left after a signal.
 
     Workers leave after one of the signals in `stops`. Once `must_stop` returns a signal, they are sent that signal.
-    No process is left when this returns or raises.
+    A worker that keeps failing is given up. That is an error if it was the last one here, or if nobody trains on.
+    With `needs_all`, any failure is an error. No process is left when this returns or raises.
     """
     run, errors = RunFolder(folder.resolve()), Counter[int]()
-    rendezvous, size = Rendezvous(run.path), run.config().gpus_per_worker
+    rendezvous, size = team_of(run.path, config := run.config()), config.gpus_per_worker
     workers: dict[int, Processes] = {}
     deaths = dict.fromkeys(ranks, (0, 0))  # the furthest step at which it has died, and its deaths since
 
@@ -109,17 +113,26 @@ def supervise(
                     continue
                 workers.pop(worker).kill()
                 (rank, code), (furthest, count) = end, deaths[worker]
-                step = rendezvous.record(worker).get("step", 0)
+                step = 0
+                with contextlib.suppress(OSError):
+                    step = rendezvous.record(worker).get("step", 0)
                 rendezvous.withdraw(worker)
                 deaths[worker] = (step, 0) if step > furthest else (furthest, count + 1)
-                if code < 0 and deaths[worker][1] >= MOST_DEATHS:
-                    raise error_of(first_failure(run.log_folder, rank, code), f"\nit died {MOST_DEATHS} times in a row")
                 if code == -signal.SIGINT:
                     raise InterruptedRunError(signal.SIGINT)
                 errors[worker] += code > 0 and code != HALTED
-                if errors[worker] >= MOST_ERRORS or (errors[worker] and code > 0 and not rendezvous.present()):
-                    raise error_of(first_failure(run.log_folder, rank, code))
-                if code != HALTED and not must_stop():
+                keeps_dying = code < 0 and deaths[worker][1] >= MOST_DEATHS
+                has_raised = code > 0 and code != HALTED
+                is_hopeless = has_raised and (errors[worker] >= MOST_ERRORS or not may_train_on(rendezvous))
+                if keeps_dying or is_hopeless or (needs_all and code != HALTED):
+                    hint = f"\nit died {MOST_DEATHS} times in a row" * keeps_dying
+                    error = error_of(
+                        first_failure(run.log_folder, rank, code, None if needs_all else processes.by_rank), hint
+                    )
+                    if needs_all or not workers or not may_train_on(rendezvous):
+                        raise error
+                    print(given_up(worker, error), flush=True)
+                elif code != HALTED and not must_stop():
                     start(worker)
         deadline_s = time.monotonic() + LAST_WORDS_S
         for process in [process for each in workers.values() for process in each.living()]:
@@ -128,7 +141,20 @@ def supervise(
         for worker, processes in workers.items():
             processes.kill()
             rendezvous.withdraw(worker)
+        rendezvous.store.close()
     return run.summary_file.exists()
+
+
+def may_train_on(rendezvous: Rendezvous) -> bool:
+    """Return whether any worker takes part. While the meeting place is away, one may."""
+    try:
+        return bool(rendezvous.newest().members) and rendezvous.is_alive()
+    except OSError:
+        return True
+
+
+def given_up(worker: int, error: Exception) -> str:
+    return f"WORKER {worker} IS GIVEN UP, because it keeps failing. The others train on without it.\n{error}"
 
 
 def _worker(folder: str, rank: int, variables: dict[str, str], hosts: Hosts | None, stops: Sequence[int]) -> None:

@@ -27,7 +27,7 @@ def save(folder: Path, step: int, rank: int, content: dict[str, Any]) -> None:
     """Write one process's part of the checkpoint of a step."""
     import torch  # listing checkpoints must not load torch
 
-    path = _place(folder, step) / f"rank-{rank:05d}.pt"
+    path = file_of(folder, step, rank)
     with replacing(path) as temporary:
         path.parent.mkdir(parents=True, exist_ok=True)
         with temporary.open("wb") as file:
@@ -59,7 +59,7 @@ def load(folder: Path, step: int, rank: int, device: "torch.device") -> dict[str
     """Load one process's part of the checkpoint onto its device."""
     import torch
 
-    path = _place(folder, step) / f"rank-{rank:05d}.pt"
+    path = file_of(folder, step, rank)
     try:
         content: dict[str, Any] = torch.load(path, map_location=device, weights_only=True)
     except (OSError, RuntimeError, KeyError, EOFError) as error:  # torch raises these for a damaged file
@@ -68,6 +68,14 @@ def load(folder: Path, step: int, rank: int, device: "torch.device") -> dict[str
             "previous checkpoint, or start again with rerun=true"
         ) from error
     return content
+
+
+def steps(folder: Path) -> list[int]:
+    return [about["step"] for place in _complete(folder) if (about := read_json(place / "complete.json"))]
+
+
+def file_of(folder: Path, step: int, rank: int) -> Path:
+    return _place(folder, step) / f"rank-{rank:05d}.pt"
 
 
 def _place(folder: Path, step: int) -> Path:

@@ -63,13 +63,14 @@ class RowWriter:
     """Appends rows to a .jsonl file, and flushes every `flush_s` seconds so that others can follow the run.
 
     A resumed run passes `kept`, the file's size in bytes at the checkpoint. Everything after that is cut off.
-    With `goes_on`, only a row is cut off that a killed writer has left unfinished.
+    With `goes_on`, only a row is cut off that a killed writer has left unfinished, and rows wait in memory while
+    the disk is full.
     """
 
     def __init__(self, path: Path, flush_s: float = 0.25, kept: int | None = None, goes_on: bool = False) -> None:
         with writing(path):
-            self.file: IO[str] = path.open("a", buffering=1 << 16, encoding="utf-8")
-        self.path = path
+            self.file: IO[bytes] = path.open("ab", buffering=0)
+        self.path, self.goes_on, self._unwritten = path, goes_on, bytearray()
         if goes_on:
             with path.open("rb") as file:
                 start = file.seek(max(0, self.file.tell() - BLOCK))
@@ -87,11 +88,17 @@ class RowWriter:
             self.flush()
 
     def flush(self) -> None:
-        with writing(self.path):
-            self.file.writelines(json.dumps(row) + "\n" for row in self.rows)
-            self.rows.clear()
-            self.file.flush()
+        with contextlib.suppress(*[UnwritableError] * self.goes_on):
+            self.store()
         self.flushed = time.monotonic()
+
+    def store(self) -> None:
+        """Write all rows. After an `UnwritableError`, the next call writes the rest."""
+        self._unwritten += "".join(json.dumps(row) + "\n" for row in self.rows).encode()
+        self.rows.clear()
+        with writing(self.path):
+            while self._unwritten:
+                del self._unwritten[: self.file.write(self._unwritten)]
 
     def size(self) -> int:
         """Flush, and return the file's size in bytes."""

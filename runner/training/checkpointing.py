@@ -1,5 +1,6 @@
 """Checkpoints of real processes: when to save one, what it holds, and how to resume from it."""
 
+import hashlib
 import os
 import platform
 from collections.abc import Collection
@@ -17,6 +18,7 @@ from distsgd.runner.machine.halting import default_store
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.files import read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.meeting import apart
 from distsgd.runner.schema import Config
 from distsgd.runner.training.components import Parts
 from distsgd.runner.training.evaluation import gather
@@ -80,7 +82,8 @@ class Checkpointer:
         """Save a checkpoint and return its step. All processes must call this together."""
         parts, recorder = self.parts, self.recorder
         step = int(gather([parts.worker.step]).max())  # asynchronous workers and servers are at different steps
-        if parts.mesh.rank == 0:
+        is_first = parts.mesh.rank == 0 or (apart(self.folder) and parts.mesh.rank % self.config.gpus_per_node == 0)
+        if is_first:  # in its folder
             checkpoints.begin(self.folder, step)  # the same step can recur once the fastest worker is done
         dist.barrier()
         content = {
@@ -94,7 +97,7 @@ class Checkpointer:
         }
         checkpoints.save(self.folder, step, parts.mesh.rank, content)
         dist.barrier()
-        if parts.mesh.rank == 0:
+        if is_first:
             checkpoints.complete(self.folder, step, restarts=self.restarts)
         dist.barrier()
         return step
@@ -106,6 +109,7 @@ def count_attempt(folder: Path, gpu: str | None = None, names: Collection[str] =
     If workers may die, each calls this with the `names` of those that start together. Their start counts once.
     """
     file = RunFolder(folder).attempts_file
+    names = [hashlib.sha256(name.encode()).hexdigest()[:16] for name in names]  # a name would let a reader join
     record = read_json(file) or {"begun": 0}
     earlier: int = record["begun"]
     if not set(names).isdisjoint(record.get("names", ())):

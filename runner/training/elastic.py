@@ -1,8 +1,13 @@
-"""Training on real processes that may fail and return (`failures.collective=continue`)."""
+"""Training on real processes that may fail and return (`failures.collective=continue`).
+
+Machines that cannot use gloo also train like this. Their run needs all workers, and saves the state of each.
+"""
 
 import contextlib
 import gc
 import os
+import time
+import zlib
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
@@ -13,45 +18,59 @@ import torch.distributed as dist
 from distsgd.core.elastic import snapshot
 from distsgd.core.elastic.joining import State, admit, join
 from distsgd.core.elastic.local_group import LocalGroup
-from distsgd.core.elastic.membership import ExcludedError, Membership, PeerSettings
+from distsgd.core.elastic.membership import ExcludedError, Membership, PeerSettings, named
+from distsgd.core.elastic.newest import newest_of_all
+from distsgd.core.elastic.packing import packed
 from distsgd.core.elastic.peers import PresentPeers
-from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.real import interfaces
 from distsgd.core.real.mesh import Mesh
 from distsgd.core.serialization import encode
-from distsgd.runner.errors import HaltedError
+from distsgd.runner.errors import HaltedError, RunFailedError
 from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.files import Row, RowWriter, read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.meeting import NEEDS_ALL, apart, team_of
 from distsgd.runner.runtimes.attendance import shares_optimizer
 from distsgd.runner.schema import Config
 from distsgd.runner.training.checkpointing import count_attempt
 from distsgd.runner.training.components import assemble
 from distsgd.runner.training.evaluation import Evaluator
+from distsgd.runner.training.history import History, is_written, write_patiently
 from distsgd.runner.training.recording import Journal, Recorder
 from distsgd.runner.training.summary import gpu_of, summarise
 from distsgd.runner.training.train import take_steps
+
+SAVE_AGAIN_S = 10.0  # after a checkpoint has found the disk full
 
 
 def train_elastically(config: Config, folder: Path, device: torch.device, rank: int) -> None:
     """Take part in the run as the process `rank`, until it has finished. An excluded worker joins again."""
     run, host = RunFolder(folder), _address(config)
+    is_apart, team = apart(folder) is not None, team_of(folder, config)
+    needs_all = is_apart and not config.is_elastic
 
     def is_over() -> bool:
         return SIGNALS.number is not None or run.summary_file.exists()
 
+    def checkpoint() -> int | None:
+        return max(checkpoints.steps(folder), default=0 if is_apart else None)  # another machine may have one
+
+    def are_enough(count: int) -> bool:
+        return not needs_all or count == config.workers
+
     def live_once(settings: PeerSettings) -> None:
         incarnation = Incarnation(config, run, device, rank)  # built first, so that the others never wait for it
         with contextlib.closing(incarnation), contextlib.suppress(ExcludedError):
-            if joined := join(settings, lambda: (checkpoints.newest(folder) or {}).get("step"), is_over):
+            offered = (checkpoint() or 0) if is_apart else 0
+            if joined := join(settings, checkpoint, is_over, are_enough, offered=offered):
                 with contextlib.closing(joined[0]):
                     incarnation.live(*joined)
 
-    with _local_group(config, rank) as local:
-        times = config.detection_s, config.launcher.timeout_s
-        settings = PeerSettings(Rendezvous(folder), rank // local.size, config.workers, host, *times, local)
+    with _local_group(config, rank) as local, contextlib.closing(team.store):
+        times = config.launcher.timeout_s if needs_all else config.detection_s, config.launcher.timeout_s
+        settings = PeerSettings(team, rank // local.size, config.workers, host, *times, local)
         while not local.of_first(is_over()):
             live_once(settings)
             gc.collect()  # an excluded worker frees its model before it builds the next
@@ -65,7 +84,7 @@ def _local_group(config: Config, rank: int) -> Iterator[LocalGroup]:
     if (size := config.gpus_per_worker) == 1:
         yield LocalGroup()
         return
-    os.environ["GLOO_SOCKET_IFNAME"] = interfaces.LOOPBACK
+    os.environ.update(GLOO_SOCKET_IFNAME=interfaces.LOOPBACK, NCCL_SOCKET_IFNAME=interfaces.LOOPBACK)
     backend = "gloo" if config.backend == "gloo" else "cpu:gloo,cuda:nccl"
     address, timeout = Path(os.environ["DISTSGD_WORKER_STORE"]), timedelta(seconds=config.launcher.timeout_s)
     store = dist.FileStore(str(address), size)  # type: ignore[attr-defined]
@@ -87,15 +106,18 @@ class Incarnation:
     """A worker from the moment it joins until it is excluded or the run ends."""
 
     def __init__(self, config: Config, run: RunFolder, device: torch.device, rank: int) -> None:
-        self.config, self.run = config, run
+        self.config, self.run, self.is_apart = config, run, apart(run.path) is not None
+        self.needs_all = self.is_apart and not config.is_elastic
         mesh = Mesh(config.gpus_per_worker, str(config.backend), place=(rank, config.ranks))
         self.parts = parts = assemble(config, device, mesh)
         self.worker = parts.worker
         self.calibration = parts.dataset.batches(parts.sampler, rank, config.seed)
         self.evaluator = Evaluator(mesh, parts.problem, parts.dataset, self.calibration, config.evaluation)
         self.journal = Journal(run.path, rank, goes_on=True)
+        self.history = self.journal.evaluations = History(run.evaluations_file)
         self.recorder = Recorder(self.journal, config, self.worker, parts.iterations_per_epoch, "wall")
         self.saved_at, self.is_donor = 0, False
+        self._unsaved_s: float | None = None  # when a checkpoint has failed
         if device.type == "cuda":  # compile and choose kernels now, while nobody waits for this worker
             buffers = self.worker.buffers()
             parts.problem.backward(parts.x, parts.batches(0))
@@ -103,27 +125,36 @@ class Incarnation:
 
     @property
     def leads(self) -> bool:
-        """Whether this is the first worker that is present. All its processes must ask together."""
-        return self.local.all(self.membership.leads)
+        """Whether this is the first present worker of its folder. All its processes must ask together."""
+        return self.local.all(self.membership.is_member and not self._before())
+
+    def _before(self) -> list[str]:
+        """Return the names of the members of lower rank that have the same folder."""
+        own, per_folder = self.membership.rank, self.config.workers // (self.config.nodes if self.is_apart else 1)
+        return [name for rank, name in self.membership.view.members.items() if own - own % per_folder <= rank < own]
 
     def live(self, team: Membership, start: State | int) -> None:
         worker, self.membership, self.local = self.worker, team, team.local
         self.transport = ElasticTransport(worker, team)
         self.peers = self.evaluator.peers = PresentPeers(self.transport)
         if isinstance(start, int) and self.local.rank == 0:
-            count_attempt(self.run.path, gpu_of(self.config), self.membership.view.members.values())
+            is_written(lambda: count_attempt(self.run.path, gpu_of(self.config), team.view.members.values()))
         if not isinstance(start, int):
             self._adopt(start)
+        elif self.is_apart and not self.needs_all:
+            start = self._resume_newest()
         elif start:
             self._resume(start)
         else:
             self.peers.processes()  # all clocks start together
             self.parts.clock.restart()
+        self._store_history()  # any later evaluations belong to steps that are taken again
         whence = f", with the state of {'a checkpoint' if isinstance(start, int) else 'a living worker'}" * bool(start)
-        print(f"worker {worker.rank} begins at step {worker.step}{whence}", flush=True)
+        self._log(f"begins at step {worker.step}{whence}")
         if not isinstance(start, int):
             start.clear()  # the caller would keep its vectors until the run ends
         for _ in take_steps(self.config, self.parts, self.recorder, self._evaluate, self._record):
+            self._check_all()
             is_excluded, signal = self.local.largest(not self.membership.is_member, SIGNALS.number or 0)
             if is_excluded:
                 raise ExcludedError
@@ -135,21 +166,37 @@ class Incarnation:
     def _evaluate(self, last: bool = False) -> Row:
         return self.evaluator.evaluate(self.parts.x, self.parts.centre, last, self.worker.breakdown.bytes_sent)
 
+    def _log(self, text: str) -> None:
+        """One of several machines also shows this on its terminal."""
+        with contextlib.suppress(OSError):
+            print(
+                f"{'distsgd: ' * (self.is_apart and not self.local.rank)}worker {self.worker.rank} {text}", flush=True
+            )
+
+    def _check_all(self) -> None:
+        if self.needs_all and (gone := sorted({*range(self.config.workers)} - {*self.membership.view.members})):
+            raise RunFailedError(f"{named(gone)} left at step {self.worker.step}; {NEEDS_ALL}")
+
     def _record(self, scores: Row) -> None:
-        if self.leads and self.local.rank == 0:
-            self.journal.evaluations = RowWriter(self.run.evaluations_file, flush_s=0.0, goes_on=True)
+        self._check_all()
         self.recorder.evaluation(scores)
-        if self.journal.evaluations is not None:
-            self.journal.evaluations.close()
-            self.journal.evaluations = None
+        self._store_history()
+
+    def _store_history(self) -> None:
+        if self.leads and self.local.rank == 0:
+            is_written(self.history.store)
 
     def _between_steps(self, signal: int) -> None:
         """After a mean over all workers, this worker's state stands for all. So it can be saved or handed over."""
         worker, every, gossips = self.worker, self.config.checkpoint_every, self.config.gossips
         if signal:
-            if self.local.of_first(self._must_save()):
-                self._save()
+            if not self.needs_all and self.local.of_first(self._must_save()):
+                self._save(is_last=True)
             raise HaltedError(worker.step, signal)
+        if self.needs_all:
+            if every is not None and worker.step // every > self.saved_at // every:
+                self._save_each()
+            return
         stands_for_all, self.transport.has_synchronized = self.transport.has_synchronized or gossips, False
         if not stands_for_all:
             return
@@ -157,6 +204,8 @@ class Incarnation:
             self.saved_at = worker.step  # the first checkpoint comes early, because the run fails without one
             if self.leads:
                 self._save()
+        elif self._unsaved_s and self.local.all(time.monotonic() - self._unsaved_s > SAVE_AGAIN_S) and self.leads:
+            self._save()
         start_s = worker.clock.host_s()
         self.is_donor = bool(admit(self.membership, self._state, from_neighbour=gossips, padding=worker.wire.padding))
         if self.is_donor:
@@ -166,18 +215,40 @@ class Incarnation:
 
     def _must_save(self) -> bool:
         """Return whether to save before leaving. A living worker of lower rank would save or train on instead."""
-        before = [name for rank, name in self.membership.view.members.items() if rank < self.membership.rank]
+        before = self._before()
         is_needless = not self.is_donor and self.membership.hears_anew(before)  # a new leader may lack its state
         if is_needless or not self.membership.is_member:
             return False
         return bool((checkpoints.newest(self.run.path) or {"step": 0})["step"] < self.worker.step)
 
-    def _save(self) -> None:
-        folder, step, file, state = self.run.path, self.worker.step, self.run.evaluations_file, self._state()
-        if self.local.all(self.membership.is_member) and self.local.rank == 0:  # or a pending mean has ended alone
+    def _save(self, *, is_last: bool = False) -> None:
+        folder, step, state, is_saved = self.run.path, self.worker.step, self._state(), True
+
+        def write() -> None:
             checkpoints.begin(folder, step)
-            checkpoints.save(folder, step, 0, state | {"evaluations": file.stat().st_size if file.exists() else 0})
+            checkpoints.save(folder, step, 0, state)
             checkpoints.complete(folder, step, restarts=self._restarts)
+
+        if self.local.all(self.membership.is_member) and self.local.rank == 0:  # or a pending mean has ended alone
+            if is_last:
+                write_patiently(write, self.config.launcher.timeout_s)
+            else:
+                is_saved = is_written(write)
+        self._unsaved_s = None if self.local.all(is_saved) else time.monotonic()
+
+    def _save_each(self) -> None:
+        """Save what `Checkpointer` does, so that the run resumes with the same bits."""
+        parts, folder, step = self.parts, self.run.path, self.worker.step
+        self.recorder.catch_up()
+        with parts.paused():
+            own = {"worker": self.worker.save(), "x": parts.x, "clock_s": parts.clock.stopped_s}
+            own |= {"recorder": self.recorder.state(), "journal": self.journal.state(step)}
+            checkpoints.save(folder, step, parts.mesh.rank, own | {"evaluations": self.history.text})
+            self.peers.processes()  # all have saved
+            self._check_all()
+            if self.leads and self.local.rank == 0:
+                checkpoints.complete(folder, step, restarts=self._restarts)
+        self.saved_at = step
 
     @property
     def _restarts(self) -> int:
@@ -193,17 +264,44 @@ class Incarnation:
             "split": worker.breakdown.state(),
             "recorder": self.recorder.state(),
             "clock_s": self.parts.clock.now(),
+            "evaluations": self.history.text,
         }
 
+    def _resume_newest(self) -> int:
+        """Begin at the newest checkpoint on any member's machine, and return its step."""
+        step = self.local.of_first(max(checkpoints.steps(self.run.path), default=0))
+
+        def own() -> State:
+            if not step:
+                return {"counters": [0, 0], "last_sum": None}
+            saved = checkpoints.load(self.run.path, step, 0, torch.device("cpu"))
+            self.history.load(saved["evaluations"])
+            return saved | {"evaluations": self.history.text, "last_sum": None}
+
+        if "x" in (newest := newest_of_all(self.transport, own, None)):
+            self._adopt(newest)
+        elif self.membership.entry[0].number > 0 and self.membership.entry[0].start is not None:
+            raise RunFailedError(
+                "all workers that had the current state are gone, and those that are here have no checkpoint. "
+                "Type the command again on all machines. Without checkpoint_every, it starts from step 0"
+            )
+        else:
+            self.parts.clock.restart()
+        return self.worker.step
+
     def _resume(self, step: int) -> None:
-        saved = checkpoints.load(self.run.path, step, 0, torch.device("cpu"))
-        if self.leads and self.local.rank == 0:  # later evaluations belong to steps that are taken again
-            kept = saved["journal"]["evaluations"] if "worker" in saved else saved["evaluations"]
-            RowWriter(self.run.evaluations_file, kept=kept).close()
+        folder, rank = self.run.path, self.parts.mesh.rank
+        saved = checkpoints.load(folder, step, rank if self.needs_all else 0, torch.device("cpu"))
         if "worker" not in saved:
             self._adopt(saved)
             return
-        saved = checkpoints.load(self.run.path, step, self.parts.mesh.rank, self.parts.problem.device)  # of release 2
+        self.history.load(saved.get("evaluations", saved["journal"]["evaluations"]))
+        del saved
+        saved = checkpoints.load(folder, step, rank, self.parts.problem.device)  # it has a part for each process
+        if self.needs_all:
+            self.journal.rows.close()
+            self.journal.rows = RowWriter(self.run.rows_file(rank), kept=saved["journal"]["rows"])
+            self.parts.resume_at(saved["x"])
         self.worker.load(saved["worker"])
         self.recorder.load(saved["recorder"])
         self.parts.clock.restart(saved["clock_s"])
@@ -222,6 +320,7 @@ class Incarnation:
         else:
             worker.optimizer.load_state_dict(saved["optimizer"])
         worker.breakdown.load(saved["split"])
+        self.history.load(saved["evaluations"])
         self.recorder.load(saved["recorder"])
         self.parts.clock.restart(saved["clock_s"])
 
@@ -233,29 +332,57 @@ class Incarnation:
         late_s = 0.0 if worker.modelled is None else worker.modelled.late_s
         table = torch.stack([*self.peers.table([*self.recorder.totals(), late_s, worker.missed.time_s]).values()])
         worker.missed.time_s = float(table[:, -1].max())
-        self.journal.rows.flush()
+        if len(table) < self.config.ranks:
+            self._check_all()
         if not self.local.all(membership.is_member):
             raise ExcludedError
-        # Stay until the summary is written, in case the first worker fails.
-        must_write = membership.must_write(
-            lambda: self.run.summary_file.exists() or not membership.is_member, "the summary"
-        )
-        if must_write:
-            self._record(final)
+        self._log(f"ends at step {worker.step}, with weights of checksum {_checksum(parts.x):08x}")
+        write_patiently(self.journal.rows.store, self.config.launcher.timeout_s)
+        if self.is_apart:  # each machine writes its own summary
+            must_write, membership.is_ending = self.leads, True
+            self.peers.processes()  # all have the table
+            must_write = must_write or self.leads
+        else:  # stay until the summary is written, in case the first worker fails
+            must_write = membership.must_write(lambda: self._has_summary() or not membership.is_member, "the summary")
         if must_write and self.local.rank == 0:
+            self.recorder.evaluation(final)
             final["batch_norm"] = self.config.evaluation.batch_norm if parts.problem.buffers() else None
             late = None if worker.modelled is None else float(table[:, -2].mean())
-            more = worker.breakdown.staleness, self._restarts, late, worker.missed.summary(worker.size)
+            more = (
+                worker.breakdown.staleness,
+                self._restarts,
+                late,
+                None if self.needs_all else worker.missed.summary(worker.size),
+            )
             summary = summarise(self.config, table[:, :-2], final, parts.iterations_per_epoch, *more)
-            write_json(self.run.path / "absences.json", {"absences": worker.missed.absences})
-            write_json(self.run.summary_file, summary)
+            write_patiently(lambda: self._write_result(summary), self.config.launcher.timeout_s)
+        elif self.is_apart and self.local.rank == 0:  # or the launcher would start this worker again
+            membership.wait(lambda: self._has_summary() or None, "the summary")
         self.local.all(True)  # until then, no process of this worker may leave
+
+    def _has_summary(self) -> bool:
+        with contextlib.suppress(OSError):  # NFS remembers that a file was missing, unless its folder is opened
+            os.scandir(self.run.path).close()
+        return self.run.summary_file.exists()
+
+    def _write_result(self, summary: Row) -> None:
+        self.history.store()
+        if not self.needs_all:
+            write_json(self.run.path / "absences.json", {"absences": self.worker.missed.absences})
+        write_json(self.run.summary_file, summary)
 
     def close(self) -> None:
         self.worker.close()
         self.journal.close()
         self.parts.batches.close()
         self.calibration.close()
+
+
+def _checksum(x: torch.Tensor) -> int:
+    total = 0
+    for piece in packed({"x": x.detach()}):
+        total = zlib.crc32(piece.numpy().data, total)
+    return total
 
 
 Life = Incarnation  # the released name

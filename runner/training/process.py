@@ -23,6 +23,7 @@ from distsgd.runner.machine.memory import keep_freed_memory
 from distsgd.runner.randomness import seed_generators
 from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.meeting import apart
 from distsgd.runner.runtimes.real.group import process_group
 from distsgd.runner.schema import Config
 from distsgd.runner.training.elastic import train_elastically
@@ -52,19 +53,20 @@ def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedEr
         stream.reconfigure(encoding="utf-8")  # type: ignore[union-attr]
     faulthandler.register(signal.SIGTERM, log, chain=True)  # log a traceback if this rank is terminated
     try:
-        config = run.config()
+        config, own = run.config(), apart(run.path)
         provenance.check(config)
         seed_generators(config.seed, "global generators", rank)  # each rank gets different random numbers
         device = _device(config)
         if config.launcher.simulated:
             simulate(config, run.path, device)
-        elif config.is_elastic:
+        elif config.is_elastic or (own and not own.uses_torch):
             train_elastically(config, run.path, device, rank)
         else:
             with process_group(config):
                 train(config, run.path, device)
     except HaltedError as halted:
-        if rank == 0 and not (config.launcher.on_slurm or config.is_elastic):  # their launchers write the state
+        is_first = rank == 0 or (own and rank % config.gpus_per_node == 0)
+        if is_first and not (config.launcher.on_slurm or config.is_elastic):  # their launchers write the state
             run.write_state("interrupted", str(halted), halted=str(halted))
         _kill_loaders()
         return halted

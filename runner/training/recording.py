@@ -14,6 +14,7 @@ from distsgd.runner.runs.files import Row, RowWriter, finite, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.tracking import tracked_by
 from distsgd.runner.schema import Config
+from distsgd.runner.training.history import History
 
 COUNTERS = ("compute_s", "wait_s", "data_s", "bytes_sent")  # a row holds their increase since the previous row
 CHECKPOINTED = (
@@ -50,7 +51,7 @@ class Journal:
     ) -> None:
         kept = saved or {"rows": 0, "evaluations": 0}
         self.rows = RowWriter(RunFolder(folder).rows_file(process), kept=kept["rows"], goes_on=goes_on)
-        self.evaluations: RowWriter | None = None
+        self.evaluations: RowWriter | History | None = None
         if process == 0 and not goes_on:
             self.evaluations = RowWriter(RunFolder(folder).evaluations_file, flush_s=0.0, kept=kept["evaluations"])
         self.evaluating_file = RunFolder(folder).evaluating_file

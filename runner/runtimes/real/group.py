@@ -27,6 +27,8 @@ def process_group(config: Config) -> Iterator[None]:
     # gloo otherwise asks the resolver for this host's name, which hangs if the host has none.
     through = interface(store, rank, processes) if several_machines else interfaces.LOOPBACK
     os.environ.setdefault("GLOO_SOCKET_IFNAME", through)
+    if not (several_machines or config.launcher.emulated):  # so that no other machine can connect
+        os.environ.update(GLOO_SOCKET_IFNAME=through, NCCL_SOCKET_IFNAME=through)
     dist.init_process_group(backend, store=store, rank=rank, world_size=processes, timeout=timeout)
     if config.backend == "nccl":
         prepare_nccl(torch.device(config.device))

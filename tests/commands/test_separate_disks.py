@@ -1,0 +1,208 @@
+"""Machines that share no folder make one run. Each is a launcher in its own working directory."""
+
+import contextlib
+import importlib
+import os
+import re
+import shutil
+import signal
+
+import pytest
+from commandline import SMALL, content, finish, rows, runs, start, the_run, type_in, until
+from test_real_failures import MODEL
+from test_several_machines import free_port, on_node, scores
+
+from distsgd.runner.config import conf_dir
+from distsgd.runner.runs import checkpoints
+
+pytestmark = pytest.mark.multiproc
+
+SECRET = "5f1d0c6e8a7b49d2b3c4e5f60718293a"
+BRAKED = ("model=braked:Braked", "device=cpu", "steps=600", "evaluation.every_steps=20", "algorithm.period=4")
+SURVIVING = (*BRAKED, "algorithm=streaming_diloco", "compression=int4", "failures.collective=continue")
+
+
+class Machines:
+    def __init__(self, root):
+        self.root, self.started = root, {}
+        self.place, self.variables = f"tcp://127.0.0.1:{free_port()}", {"DISTSGD_SECRET": SECRET}
+
+    def disk(self, node):
+        (disk := self.root / str(node)).mkdir(exist_ok=True)
+        return disk
+
+    def folder(self, node):
+        return next(self.disk(node).glob("results/**/runs/*/[!.]*/config.yaml"), self.root / "none").parent
+
+    def start(self, node, *typed, is_slow=False):
+        (self.disk(node) / "braked.py").write_text(MODEL)
+        if is_slow:
+            (self.disk(node) / "brake").touch()
+        words = "launcher=local", "nodes=2", *typed, *on_node(node, self.place)
+        self.started[node] = start(*words, cwd=self.disk(node), **self.variables)
+
+    def reach(self, node, step):
+        def is_there():
+            assert self.started[node].returncode is None, finish(self.started.pop(node))
+            return any(f'"step": {step},' in file.read_text() for file in self.folder(node).glob(f"rank-*{node}.jsonl"))
+
+        until(is_there, f"node {node} is at step {step}")
+
+    def kill(self, node, *, loses_disk=False):
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.started[node].pid, signal.SIGKILL)
+        print(finish(self.started.pop(node)).stdout)
+        if loses_disk:
+            shutil.rmtree(self.disk(node))
+
+    def hurry(self):
+        for brake in self.root.glob("*/brake"):
+            brake.unlink()
+
+    def finish(self):
+        self.hurry()
+        done = [finish(self.started.pop(node)) for node in sorted(self.started)]
+        print(*(each.stdout + each.stderr for each in done), sep="\n")
+        assert [(each.status, each.stderr) for each in done] == [(0, "")] * len(done)
+        return [each.stdout for each in done]
+
+
+@pytest.fixture
+def machines(tmp_path):
+    yield (machines := Machines(tmp_path))
+    for node in [*machines.started]:
+        machines.kill(node)
+
+
+def steps(file):
+    return [row["step"] for row in rows(file)]
+
+
+def results(run):
+    return [row | {"bytes_sent": 0} for row in scores(run)]
+
+
+def assert_whole(run):
+    assert steps(run / "evaluations.jsonl") == [*range(20, 601, 20)]
+    assert [steps(file)[-1] for file in run.glob("rank-*.jsonl")] == [600, 600]
+    first, second = (re.findall(r"checksum (\w+)", log.read_text()) for log in run.glob("log/rank-*.log"))
+    assert first == second != []
+
+
+def test_node_0_returns_with_an_empty_disk_and_gets_the_whole_run(machines):
+    for node in (1, 0):
+        machines.start(node, *SURVIVING, is_slow=True)
+    machines.reach(1, 22)
+    machines.kill(0, loses_disk=True)
+    machines.start(0, *SURVIVING)
+    until(lambda: any(each.stat().st_size for each in machines.folder(0).glob("rank-00000.jsonl")), "it trains again")
+    _, second = machines.finish()
+    assert_whole(run := the_run(machines.disk(0)))
+    assert steps(run / "rank-00001.jsonl")[:600] == [*range(1, 601)]
+    assert content(run / "absences.json")["absences"][0][0] == 0
+    assert "worker 0 left" in second
+    assert "worker 0 joined" in second
+    names = [name for view in run.glob("team/view-*") for name in content(view)["members"].values()]
+    for file in filter(os.path.isfile, machines.root.rglob("*")):
+        hidden = [SECRET, *(names if file.stat().st_mode & 0o004 else ())]
+        assert not any(each.encode() in file.read_bytes() for each in hidden), file
+
+
+@pytest.mark.parametrize("place", ["address", pytest.param("bucket", marks=pytest.mark.slow)])
+def test_the_newest_checkpoint_wins_wherever_it_is(machines, place, monkeypatch, request):
+    if place == "bucket":
+        monkeypatch.syspath_prepend(conf_dir().parent / "scripts")
+        if (s3 := importlib.import_module("s3_server")).IS_MISSING:
+            pytest.skip(s3.INSTALL)
+        request.addfinalizer((stack := contextlib.ExitStack()).close)
+        server = stack.enter_context(s3.S3Server(machines.disk("bucket")))
+        machines.place, machines.variables = f"{server.url}/run", machines.variables | server.environment
+    for node in (0, 1):
+        machines.start(node, *SURVIVING, "checkpoint_every=8", is_slow=True)
+    machines.reach(1, 12)
+    if place == "bucket":
+        until(lambda: any(re.search(r"checkpoints/\d+-\d+$", key) for key in server.keys()), "it is stored")  # noqa: SIM118
+    for node in (0, 1):
+        machines.kill(node, loses_disk=node == 0 or place == "bucket")
+    machines.hurry()
+    for node in (0, 1):
+        machines.start(node, *SURVIVING, "checkpoint_every=300")
+    assert all("with the state of a checkpoint" in output for output in machines.finish())
+    assert_whole(the_run(machines.disk(0)))
+
+
+@pytest.mark.slow
+def test_a_run_that_ended_without_node_0_reaches_it_later(machines):
+    for node in (0, 1):
+        machines.start(node, *SURVIVING, is_slow=True)
+    machines.reach(1, 6)
+    machines.kill(0)
+    machines.hurry()
+    until((machines.folder(1) / "summary.json").exists, "node 1 has finished alone")
+    machines.kill(1)
+    for node in (0, 1):
+        machines.start(node, *SURVIVING)
+    machines.finish()
+    for name in ("summary.json", "evaluations.jsonl", "absences.json", "rank-00001.jsonl", "log/rank-00001.log"):
+        assert (machines.folder(0) / name).read_text() == (machines.folder(1) / name).read_text()
+
+
+@pytest.mark.parametrize("way", ["own", pytest.param("gloo", marks=pytest.mark.slow)])
+def test_a_run_that_needs_all_machines_resumes_with_the_bits_of_one_machine(machines, way):
+    if way == "gloo":
+        machines.place, machines.variables = machines.place.removeprefix("tcp://"), {}
+    typed = *BRAKED, "algorithm=diloco", "compression=int4", "checkpoint_every=6", "steps=120"
+    for node in (0, 1):
+        machines.start(node, *typed, is_slow=True)
+    machines.reach(1, 8)
+    machines.kill(1)
+    assert finish(machines.started.pop(0)).status == 1
+    assert checkpoints.newest(machines.folder(0))
+    for node in (0, 1):
+        machines.start(node, *typed)
+    assert all("resumes from step" in output for output in machines.finish())
+    (machines.disk("alone") / "braked.py").write_text(MODEL)
+    assert type_in(*typed, "nodes=2", cwd=machines.disk("alone")).status == 0
+    two, one = the_run(machines.disk(0)), the_run(machines.disk("alone"))
+    assert content(two / "machines.json")["uses_torch"] == (way == "gloo")
+    assert (two.name, results(two)) == (one.name, results(one))
+    assert steps(two / "rank-00001.jsonl") == steps(one / "rank-00001.jsonl")
+
+
+def test_a_machine_that_differs_is_refused_and_the_sweep_waits_for_the_right_one(machines):
+    machines.place, machines.variables = machines.place.removeprefix("tcp://"), {}
+    typed = "-m", *SMALL, "algorithm=local_sgd", "seed=0,1"
+    machines.start(0, *typed, "optimizer.lr=0.1")
+    machines.start(1, *typed, "optimizer.lr=0.2")
+    refused = finish(machines.started.pop(1))
+    assert (refused.status, "optimizer.lr is 0.2 here and 0.1 there" in refused.stdout) == (1, True)
+    machines.start(1, *typed, "optimizer.lr=0.1", "results_dir=elsewhere")
+    assert [output.count("is not protected") for output in machines.finish()] == [1, 1]
+    assert [len([*run.glob("rank-*.jsonl")]) for run in runs(machines.disk(0))] == [2, 2]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("broken", [0, 1])
+def test_a_machine_that_keeps_crashing_does_not_end_the_run(machines, broken):
+    for node in (0, 1):
+        machines.start(node, *SURVIVING, is_slow=True)
+    machines.reach(broken, 6)
+    (machines.disk(broken) / "bug").touch()
+    log = machines.folder(broken) / f"log/rank-0000{broken}.log"
+    until(lambda: log.read_text().count("AssertionError: a bug") == 3, "it has failed three times")
+    if broken:
+        assert finish(machines.started.pop(1)).status == 1
+    assert "a bug in the model" in machines.finish()[0]
+    assert content(the_run(machines.disk(0)) / "state.json")["status"] == "finished"
+
+
+@pytest.mark.slow
+def test_with_a_shared_folder_the_run_finishes_without_node_0(machines):
+    machines.place = machines.place.removeprefix("tcp://")
+    (machines.root / "1").symlink_to(machines.disk(0))
+    for node in (0, 1):
+        machines.start(node, *SURVIVING, is_slow=True)
+    machines.reach(1, 6)
+    machines.kill(0)
+    machines.finish()
+    assert content(the_run(machines.disk(0)) / "summary.json")["steps_lost"] > 0
