@@ -68,6 +68,7 @@ class Gate:
     def __init__(self, roll: RollCall, config: Config, shared: Path) -> None:
         self.roll, self.config, self.shared = roll, config, shared
         self._begun_s, self._said, self._unfit = time.monotonic(), set[str](), dict[int, str]()
+        self._missing: list[int] = []
         self._ports: PortTest | None = None
         may_use_torch = is_bare(config) and not config.is_elastic and (config.asynchronous or not tls.has_secret())
         if may_use_torch and isinstance(roll.store, Client):
@@ -216,12 +217,14 @@ class Gate:
             why = ". ".join(self._unfit.values()) or advice
             who = named(missing) if missing else "the nodes"
             raise RunFailedError(f"{who} did not join at {place} within launcher.timeout_s={limit_s}. {why}")
-        if missing and self._say(f"waiting for {named(missing)} at {place}. {advice}") and roll.node == 0:
+        if missing and waited_s > roll.beat_s:
+            self._say(f"waiting for {named(missing)} at {place}. {advice}")
+        if missing and missing != self._missing and roll.node == 0:
             RunFolder(self.shared).write_state("queued", f"waiting for {named(missing)}", attempt=roll.own.ticket)
+        self._missing = missing
 
-    def _say(self, text: str) -> bool:
-        """Print a line once. Return whether it is new."""
-        if is_new := text not in self._said:
+    def _say(self, text: str) -> None:
+        """Print a line once."""
+        if text not in self._said:
             self._said.add(text)
             self.roll.say(text)
-        return is_new

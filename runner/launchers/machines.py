@@ -337,7 +337,9 @@ class Part:
 
     def _at(self, *stages: str) -> list[int]:
         """Return the other living machines that are at one of these stages of this run."""
-        return [n for n, each in self.roll.living().items() if each.run == self.roll.own.run and each.stage in stages]
+        is_broken = self.roll.own.error and not self.config.is_elastic  # then a silent machine is the likely cause
+        living = self.roll.living(3 if is_broken else SILENT_BEATS)
+        return [n for n, each in living.items() if each.run == self.roll.own.run and each.stage in stages]
 
     def _wait(self, awaited: Callable[[], list[int]], what: str, timeout_s: float) -> bool:
         """Wait until no node is awaited. Return False after the timeout."""

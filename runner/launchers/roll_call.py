@@ -11,6 +11,7 @@ import uuid
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.store import Store, as_json, get_json
 from distsgd.core.network.streams import ProtocolError, in_background, reason
@@ -109,6 +110,8 @@ class RollCall:
             if self.node == 0 and isinstance(self.store, Client) and not self.is_host:
                 self.store.host()
                 self._has_looked = self.is_host  # a new server has no old records
+            if isinstance(self.store, Bucket):
+                self.store.check()
             self._check_seat()
             self._has_seat = True
         self._write()
