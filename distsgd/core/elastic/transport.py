@@ -118,12 +118,13 @@ class ElasticTransport:
             sent = {x for payload in outgoing.values() or [layout] for x in payload if isinstance(x, Tensor)}
             self.wire.timed(lambda: self.guard.check(WEIGHTS, "gossip", sent, self.worker.step))
         self._exchanges.send(number, outgoing)
-        if self._is_whole is None:
-            self.worker.missed.count(self.worker.step, self._missing(self.membership.view.members))
-        forms = _forms_of(layout)
+        forms, step, members = _forms_of(layout), self.worker.step, self.membership.view.members
 
         def finish() -> dict[int, Payload]:
             found = self._noting_delay(lambda: self._exchanges.receive(number, incoming))
+            if self._is_whole is None:  # only now, because a worker with NaN leaves instead of sending
+                stayed = {rank for rank, name in members.items() if rank in found or self.membership.are_members(name)}
+                self.worker.missed.count(step, self._missing(stayed))
             senders = self._replicas.common(found, incoming)
             received = {rank: self._assembled(found[rank], forms) for rank in senders}
             if self._is_whole is None or len(senders) == len(incoming):
