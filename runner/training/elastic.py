@@ -23,6 +23,7 @@ from distsgd.core.elastic.newest import newest_of_all
 from distsgd.core.elastic.packing import packed
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.transport import ElasticTransport
+from distsgd.core.faults import Faults
 from distsgd.core.real import interfaces
 from distsgd.core.real.mesh import Mesh
 from distsgd.core.serialization import encode
@@ -49,7 +50,7 @@ def train_elastically(config: Config, folder: Path, device: torch.device, rank: 
     """Take part in the run as the process `rank`, until it has finished. An excluded worker joins again."""
     run, host = RunFolder(folder), _address(config)
     is_apart, team = apart(folder) is not None, team_of(folder, config)
-    needs_all = is_apart and not config.is_elastic
+    needs_all, faults = is_apart and not config.is_elastic, Faults()
 
     def is_over() -> bool:
         return SIGNALS.number is not None or run.summary_file.exists()
@@ -62,9 +63,10 @@ def train_elastically(config: Config, folder: Path, device: torch.device, rank: 
 
     def live_once(settings: PeerSettings) -> None:
         incarnation = Incarnation(config, run, device, rank)  # built first, so that the others never wait for it
+        incarnation.worker.faults, faults.is_spoiled = faults, False
         with contextlib.closing(incarnation), contextlib.suppress(ExcludedError):
             offered = (checkpoint() or 0) if is_apart else 0
-            if joined := join(settings, checkpoint, is_over, are_enough, offered=offered):
+            if joined := join(settings, checkpoint, is_over, are_enough, offered=offered, not_before_s=faults.returns_s):
                 with contextlib.closing(joined[0]):
                     incarnation.live(*joined)
 
@@ -136,6 +138,7 @@ class Incarnation:
     def live(self, team: Membership, start: State | int) -> None:
         worker, self.membership, self.local = self.worker, team, team.local
         self.transport = ElasticTransport(worker, team)
+        self.transport.guard.may_leave &= not self.needs_all
         self.peers = self.evaluator.peers = PresentPeers(self.transport)
         if isinstance(start, int) and self.local.rank == 0:
             is_written(lambda: count_attempt(self.run.path, gpu_of(self.config), team.view.members.values()))
@@ -198,9 +201,12 @@ class Incarnation:
                 self._save_each()
             return
         stands_for_all, self.transport.has_synchronized = self.transport.has_synchronized or gossips, False
-        if not stands_for_all:
+        saves = every is not None and (not self.saved_at or worker.step // every > self.saved_at // every)
+        model = (lambda: (self.parts.x, self.parts.problem.buffers().values())) if stands_for_all else None
+        if not self.transport.guard.may_hand_over(model, worker.step, saves or self._unsaved_s is not None):
+            self.is_donor &= not stands_for_all
             return
-        if every is not None and (not self.saved_at or worker.step // every > self.saved_at // every):
+        if saves:
             self.saved_at = worker.step  # the first checkpoint comes early, because the run fails without one
             if self.leads:
                 self._save()
@@ -217,7 +223,7 @@ class Incarnation:
         """Return whether to save before leaving. A living worker of lower rank would save or train on instead."""
         before = self._before()
         is_needless = not self.is_donor and self.membership.hears_anew(before)  # a new leader may lack its state
-        if is_needless or not self.membership.is_member:
+        if is_needless or not self.membership.is_member or self.transport.guard.doubts(self.parts.x):
             return False
         return bool((checkpoints.newest(self.run.path) or {"step": 0})["step"] < self.worker.step)
 

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import uuid
 from pathlib import Path
 from typing import NoReturn
 
@@ -26,7 +27,12 @@ def fill(path: Path) -> Path:
 
 def next_to(path: Path) -> Path:
     """Return the temporary file that is written first and then renamed."""
-    return path.with_name(f".{path.name}.{os.getpid()}")
+    return path.with_name(f".{path.name}.{'0' * 12}")
+
+
+@pytest.fixture(autouse=True)
+def known_names(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(uuid, "uuid4", lambda: uuid.UUID(int=0))
 
 
 def test_rows_name_the_file(tmp_path):
