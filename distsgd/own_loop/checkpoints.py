@@ -5,35 +5,53 @@ model.pt               the `state_dict` of the workers' average. `load` does not
 200.complete           all ranks have written their files. Only then are the files of older saves deleted
 
 Ranks may have different disks, so they tell each other what they see. With `elastic`, each worker saves by itself.
+The folder may be in a bucket: see `bucket_saves.py`. Workers that meet in a bucket keep a copy there.
 """
 
+import errno
+import itertools
 import os
 import re
 import uuid
 from collections import Counter, OrderedDict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import torch
 from torch import Tensor, nn
 from torch.nn.parallel import DistributedDataParallel
 
+from distsgd.core.elastic.packing import State
 from distsgd.core.mapped_files import detach_from_files
+from distsgd.core.meeting import places
+from distsgd.core.meeting.bucket import Bucket
+from distsgd.core.network.streams import reason
 from distsgd.errors import ConfigError, LoopError, require
 from distsgd.own_loop import random_states
+from distsgd.own_loop.bucket_saves import BucketSaves, Save
 from distsgd.own_loop.elastic.handover import Stateful, plain_numbers
 from distsgd.own_loop.flat_model import is_sharded, local, reshard
 from distsgd.own_loop.layout import Layout
+from distsgd.own_loop.watch import log
 
 if TYPE_CHECKING:
     from distsgd.own_loop.optimizer import DistributedOptimizer
 
 FORMAT, MODEL = 1, "model.pt"
 NAME = re.compile(r"(\d+)\.(?:complete|rank(\d+)-of-(\d+)\.pt)")
+AWAY = errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.ESTALE, errno.ETIMEDOUT  # a wrong path is none of them
+AFRESH = "To begin afresh, delete that folder or use another"
+DOWNLOADS = 2
+T = TypeVar("T")
 Folder = str | os.PathLike[str]
 Saveable = Stateful | torch.Generator
+
+
+class _NotSavedError(Exception):
+    """All processes of this worker give up a save, and have said so."""
 
 
 class File(NamedTuple):
@@ -45,57 +63,57 @@ class File(NamedTuple):
 
 def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Saveable]) -> None:
     """Replace the folder's checkpoint. If this fails or is killed, the last one can still be loaded."""
-    stepper, folder = optimizer._stepper, _checked(optimizer, folder, objects)
-    worker, mesh, model = stepper.worker, stepper.worker.mesh, stepper.flat.model
+    stepper, (path, saves) = optimizer._stepper, _checked(optimizer, folder, objects)
+    mesh, model = stepper.worker.mesh, stepper.flat.model
     stepper.watch.meet("save()")
-    with together(optimizer, f"save into {folder}"):
-        folder.mkdir(parents=True, exist_ok=True)
-        used = 0 if worker.mesh.is_elastic else max((file.number + 1 for file in _files(folder)), default=0)
-    offers = _gather(optimizer, (max(used, worker.step), uuid.uuid4().hex))
-    number, label = max(offers)
-
+    label = max(_gather(optimizer, uuid.uuid4().hex))
     with optimizer._averaged(only_reads=True):
+        if any(_gather(optimizer, stepper.worker.faults.is_spoiled)):  # as by NaN, so its last checkpoint stays
+            return
         weights = _renamed(model.state_dict(), _wrappers(model))
         state = {"format": FORMAT, "label": label, "optimizer": plain_numbers(optimizer.state_dict())}
         state["model"] = _untrained(weights, model, stepper.flat.parameters)
         leads = optimizer._membership.leads if optimizer._membership else 0 in mesh.row  # elastic's 0 may be absent
-        if leads:
+        if leads and path:
             _join_shards(weights, keep=mesh.local_rank == 0)
         with together(optimizer, f"save into {folder}"):
             state |= {"kinds": _kinds(objects), "objects": [*map(_state_of, objects)]}
             state["random"] = random_states.read(stepper.flat.device)
-            write(state, folder / f"{number}.rank{mesh.rank}-of-{mesh.ranks}.pt", mesh.rank)
-        with together(optimizer, f"save into {folder}"):
-            (folder / f"{number}.complete").touch()
-            for file in _files(folder):
-                if file.number < number or (file.number > number and file.rank == mesh.rank):
-                    file.path.unlink(missing_ok=True)
-            if leads and mesh.local_rank == 0:
-                write(weights, folder / MODEL, mesh.rank)
+        if path:
+            with suppress(_NotSavedError):
+                _write_files(optimizer, path, state, weights if leads and mesh.local_rank == 0 else None)
+        if saves and (ranks := _uploaders(optimizer, leads)):
+            with suppress(_NotSavedError):
+                _upload(optimizer, saves, state, ranks, is_copy=path is not None)
+    if optimizer._membership:
+        optimizer._membership.save_by_s = None
 
 
 def load(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Saveable]) -> bool:
     """Resume from the folder's last complete checkpoint. Return False if there is none."""
-    stepper, folder = optimizer._stepper, _checked(optimizer, folder, objects)
-    mesh, is_elastic = stepper.worker.mesh, stepper.worker.mesh.is_elastic
+    stepper, (path, saves) = optimizer._stepper, _checked(optimizer, folder, objects)
+    mesh, is_elastic, folder = stepper.worker.mesh, stepper.worker.mesh.is_elastic, path or folder
     stepper.watch.meet("load()")
     with together(optimizer, f"load from {folder}"):
-        files = _files(folder)
+        files = _files(path) if path else []
     if is_elastic:  # living workers change the folder, so all processes of this one go by the same list
         files = _of_whole_workers(_gather(optimizer, files)[0], mesh)
     complete = [file.number for file in files if is_elastic or file.rank is None]
-    if (number := max(_gather(optimizer, max(complete, default=-1)))) < 0:
-        return False
+    number = max(_gather(optimizer, max(complete, default=-1)))
 
+    state, is_own = _download(optimizer, saves, newer_than=number) if saves else ({}, False)
+    if not state:
+        if path is None or number < 0:
+            return False
+        with together(optimizer, f"load from {folder}"):
+            file = _choose(path, [each for each in files if each.number == number], number, optimizer)
+            is_own = file.rank == mesh.rank
+            with suppress(FileNotFoundError) if is_elastic else nullcontext():  # a living worker has just replaced it
+                state = read(file.path, may_map=not is_elastic)  # on NFS, that would break a mapped file
+        if not all(_gather(optimizer, bool(state))):
+            return load(optimizer, folder, objects)
     with together(optimizer, f"load from {folder}"):
-        file = _choose(folder, [each for each in files if each.number == number], number, optimizer)
-        state: dict[str, Any] = {}
-        with suppress(FileNotFoundError) if is_elastic else nullcontext():  # a living worker has just replaced it
-            state = read(file.path, may_map=not is_elastic)  # on NFS, that would break a mapped file
-    if not all(_gather(optimizer, bool(state))):
-        return load(optimizer, folder, objects)
-    with together(optimizer, f"load from {folder}"):
-        require(state["format"] <= FORMAT, file.path, ..., "comes from a newer distsgd", "upgrade distsgd")
+        require(state["format"] <= FORMAT, folder, ..., "comes from a newer distsgd", "upgrade distsgd")
         problem, remedy = f"were {state['kinds']} in {folder}", "pass the same objects to save() and load(), in order"
         require(state["kinds"] == _kinds(objects), "objects", _kinds(objects), problem, remedy)
     problem, remedy = "the ranks see files of different trainings", "give each training its own folder"
@@ -105,11 +123,10 @@ def load(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
         _load_untrained(state["model"], stepper.flat.model)
     optimizer.load_state_dict(state["optimizer"])
     with together(optimizer, f"load from {folder}"):
-        is_own = file.rank == mesh.rank  # with another rank's random numbers, both would draw the same batches
         for each, saved in zip(objects, detach_from_files(state["objects"]), strict=True):
             if not isinstance(each, torch.Generator):
                 each.load_state_dict(saved)
-            elif is_own:
+            elif is_own:  # with another rank's random numbers, both would draw the same batches
                 each.set_state(saved)
         if is_own:
             random_states.restore(detach_from_files(state["random"]), stepper.flat.device)
@@ -157,12 +174,116 @@ def write(content: Any, path: Path, rank: int) -> None:
             draft.unlink()
 
 
+@contextmanager
+def _saving(optimizer: "DistributedOptimizer", place: Path | BucketSaves, may_fail: bool) -> Iterator[None]:
+    """Like `together`. If it `may_fail`, a place that is full or away gives a warning and `_NotSavedError`."""
+    problem = None
+    with together(optimizer, f"save into {place}"):
+        try:
+            yield
+        except (OSError, RuntimeError) as error:
+            cause = error if isinstance(error, OSError) else error.__context__  # torch.save hides it
+            if not may_fail or not isinstance(cause, OSError) or (isinstance(place, Path) and cause.errno not in AWAY):
+                raise
+            problem = reason(cause)
+    if may_fail and (problems := [*filter(None, _gather(optimizer, problem))]):
+        _say(
+            optimizer, f"COULD NOT SAVE step {optimizer._stepper.worker.step} into {place} ({problems[0]}), but goes on"
+        )
+        raise _NotSavedError
+
+
+def _write_files(optimizer: "DistributedOptimizer", folder: Path, state: State, weights: State | None) -> None:
+    worker, mesh = optimizer._stepper.worker, optimizer._stepper.worker.mesh
+    saving = partial(_saving, optimizer, folder, mesh.is_elastic and not worker.is_over)
+    with saving():
+        folder.mkdir(parents=True, exist_ok=True)
+        used = 0 if mesh.is_elastic else max((file.number + 1 for file in _files(folder)), default=0)
+    number = max(_gather(optimizer, max(used, worker.step)))
+    with saving():
+        write(state, folder / f"{number}.rank{mesh.rank}-of-{mesh.ranks}.pt", mesh.rank)
+    with saving():
+        (folder / f"{number}.complete").touch()
+        for file in _files(folder):
+            if file.number < number or (file.number > number and file.rank == mesh.rank):
+                file.path.unlink(missing_ok=True)
+        if weights is not None:
+            write(weights, folder / MODEL, mesh.rank)
+
+
+def _uploaders(optimizer: "DistributedOptimizer", leads: bool) -> Sequence[int]:
+    """Return the ranks whose states go into a bucket, or none if that is up to another worker."""
+    worker, loop = optimizer._stepper.worker, optimizer._membership
+    if loop is None:
+        return [*range(worker.mesh.ranks)]
+    if loop.transport is None:
+        leads = loop.has_led if worker.is_over else worker.rank == 0
+    return worker.mesh.rows[worker.rank][: None if loop.local.is_sharded else 1] if leads else ()
+
+
+def _upload(
+    optimizer: "DistributedOptimizer", saves: BucketSaves, state: State, ranks: Sequence[int], is_copy: bool
+) -> None:
+    worker, mesh = optimizer._stepper.worker, optimizer._stepper.worker.mesh
+    may_fail = is_copy or (mesh.is_elastic and not worker.is_over)
+
+    def attempt(action: Callable[[], T]) -> T:
+        with _saving(optimizer, saves, may_fail):
+            return action() if may_fail else _patiently(optimizer, saves, action)
+
+    last = max(_gather(optimizer, attempt(saves.newest)))
+    if mesh.is_elastic and last.number > worker.step:
+        _say(optimizer, f"DOES NOT SAVE step {worker.step} into {saves}, which has step {last.number}. {AFRESH}")
+        return
+    new = Save(max(last.number, *_gather(optimizer, worker.step)), last.turn + 1, state["label"])
+    attempt(lambda: saves.write(new, mesh.rank, state) if mesh.rank in ranks else None)
+    attempt(lambda: saves.complete(new, ranks) if mesh.rank == ranks[0] else None)
+
+
+def _download(optimizer: "DistributedOptimizer", saves: BucketSaves, newer_than: int) -> tuple[State, bool]:
+    """Return this rank's state, and whether it is its own. It is empty if the bucket has no newer one."""
+    mesh, tried = optimizer._stepper.worker.mesh, None
+
+    def attempt(action: Callable[[], T]) -> T:
+        with together(optimizer, f"load from {saves}"):
+            return _patiently(optimizer, saves, action)
+
+    for _ in range(DOWNLOADS) if mesh.is_elastic else itertools.count():
+        last = max(_gather(optimizer, attempt(saves.newest)))
+        if last.number <= newer_than:
+            if newer_than < 0 and (others := attempt(saves.other_copies)):
+                _say(optimizer, f"finds no checkpoint in {saves}. To resume from {others[-1]}, pass that to load()")
+            return {}, False
+        require(last != tried, "folder", str(saves), f"a part of the checkpoint {last} is missing", "delete the rest")
+        if mesh.is_elastic:
+            _say(optimizer, f"loads step {last.number} from {saves}. {AFRESH}")
+        state, is_own = attempt(partial(saves.read, tried := last, mesh.rank, may_map=not mesh.is_elastic))
+        if all(_gather(optimizer, bool(state))):
+            return state, is_own
+        del state
+    _say(optimizer, f"stops loading from {saves}, because living workers keep saving there. It will get their state")
+    return {}, False
+
+
+def _patiently(optimizer: "DistributedOptimizer", saves: BucketSaves, action: Callable[[], T]) -> T:
+    timeout_s = optimizer._stepper.worker.mesh.timeout.total_seconds() / 2  # the other ranks wait meanwhile
+    return places.unless_refused(saves.bucket, "folder", action, timeout_s)
+
+
+def _say(optimizer: "DistributedOptimizer", text: str) -> None:
+    if optimizer._stepper.worker.mesh.local_rank == 0:
+        log.warning("distsgd: worker %d %s", optimizer.rank, text)
+
+
 def _gather(optimizer: "DistributedOptimizer", value: Any) -> list[Any]:
     with optimizer._stepper.watch:
         return optimizer._stepper.worker.mesh.gather(value)
 
 
-def _checked(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Saveable]) -> Path:
+def _checked(
+    optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Saveable]
+) -> tuple[Path | None, BucketSaves | None]:
+    """Return where the checkpoint lies: on a disk, in a bucket, or both."""
     require(isinstance(folder, str | os.PathLike) and folder != "", "folder", folder, "must be the path of a folder")
     for each in objects:
         name, has_state = type(each).__name__, hasattr(each, "state_dict") and hasattr(each, "load_state_dict")
@@ -173,7 +294,10 @@ def _checked(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequenc
         )
         is_optimizer = any(each is other for other in (optimizer, *optimizer.optimizers))
         require(not is_model and not is_optimizer, "objects", name, "is always saved", "leave it out")
-    return Path(folder).expanduser()
+    if re.match(rf"\s*(\w+://|({'|'.join(places.BUCKETS)}):/)", os.fspath(folder)):
+        return None, BucketSaves(Bucket(os.fspath(folder), "folder"))
+    path, store = Path(folder).expanduser(), optimizer._membership.place.store if optimizer._membership else None
+    return path, BucketSaves.copy_of(path, store) if isinstance(store, Bucket) else None
 
 
 def _files(folder: Path) -> list[File]:

@@ -16,12 +16,22 @@ UNDER_WAY = 4  # parts
 
 def write_blob(store: Store, key: str, parts: Iterable[bytes], **about: Any) -> None:
     """Replace a value. Each part may have `MOST_BYTES`. `get_json(store, key)` returns `about` without the parts."""
-    version = uuid.uuid4().hex
-    count = len([*_in_parallel(lambda each: store.put(_part(key, version, each[0]), each[1]), enumerate(parts))])
-    old = get_json(store, key)
+    version, begun = uuid.uuid4().hex, list[str]()
+
+    def put(numbered: tuple[int, bytes]) -> None:
+        begun.append(name := _part(key, version, numbered[0]))
+        store.put(name, numbered[1])
+
+    try:
+        count = len([*_in_parallel(put, enumerate(parts))])
+        old = get_json(store, key)
+    except OSError:
+        with contextlib.suppress(OSError):  # or a full place would stay full
+            delete_all(store, begun)
+        raise
     store.put(key, as_json(about | {"version": version, "parts": count}))
     with contextlib.suppress(OSError):
-        _delete_parts(store, key, old)
+        delete_all(store, _parts(key, old))
 
 
 def read_blob(store: Store, key: str) -> Iterator[bytes]:
@@ -37,11 +47,11 @@ def read_blob(store: Store, key: str) -> Iterator[bytes]:
 def delete_blob(store: Store, key: str) -> None:
     index = get_json(store, key)
     store.delete(key)
-    _delete_parts(store, key, index)
+    delete_all(store, _parts(key, index))
 
 
-def _delete_parts(store: Store, key: str, index: dict[str, Any]) -> None:
-    deque(_in_parallel(store.delete, _parts(key, index)), maxlen=0)
+def delete_all(store: Store, keys: Iterable[str]) -> None:
+    deque(_in_parallel(store.delete, keys), maxlen=0)
 
 
 def _parts(key: str, index: dict[str, Any]) -> Iterator[str]:

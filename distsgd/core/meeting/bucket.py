@@ -18,9 +18,11 @@ from distsgd.core.network.streams import Stream
 from distsgd.errors import ConfigError, RunFailedError, require
 
 URL = re.compile(r"(s3|gs|az)://(\w[\w.-]*)((?:/(?!\.+(?:/|$))[\w.=+,-]+)*)/?", re.ASCII | re.IGNORECASE)
+NAMES = "use only letters, digits and ._-=+, in the names"
 ANSWER_S, UPLOAD_S = 10, 300  # the longest silence of the server. It is silent until an upload is complete
 SHORT_BYTES = 1 << 16  # such an upload gets only ANSWER_S
 CHUNK_BYTES = 1 << 14
+LAST_SWEEP_S = 3.0  # after a training, messages that have lain still for so long are deleted
 RETRIES, RETRY_S = 3, 0.2
 
 
@@ -32,7 +34,7 @@ class Bucket:
     def __init__(self, url: str, setting: str = "bucket") -> None:
         require(not {*"@?"} & {*url}, setting, ..., "a bucket's URL takes no keys or options", "export them instead")
         if not (match := URL.fullmatch(url.strip())):
-            raise ConfigError(setting, url, "must be like s3://BUCKET/FOLDER, with letters, digits and . _ - = + ,")
+            raise ConfigError(setting, url, "must be a string like s3://BUCKET/FOLDER, gs://... or az://...", NAMES)
         self._scheme, self._name, self._folder = match[1].lower(), match[2], match[3]
         try:
             with self._errors():
@@ -102,6 +104,10 @@ class Bucket:
 
     def relay(self, own: str, other: str, is_wanted: Callable[[], bool]) -> Stream | None:
         return self._relays.open(own, other, is_wanted)
+
+    def sweep(self) -> None:
+        """Delete the messages of dead workers, after a training."""
+        self._relays.sweep(LAST_SWEEP_S)
 
     def close(self) -> None:
         self._relays.close()

@@ -10,6 +10,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable
+from itertools import chain, groupby
 
 from distsgd.core.meeting.bucket_stream import IDLE_POLL_S, BucketStream, Objects
 from distsgd.core.network.streams import in_background, read
@@ -25,6 +26,7 @@ class Relays:
     def __init__(self, objects: Objects) -> None:
         self._objects, self._accepted = objects, set[bytes]()
         self._streams: list[BucketStream] = []
+        self._seen_s: dict[tuple[str, ...], float] = {}  # the keys of a folder -> since when
         self._lock, self._closed = threading.Lock(), threading.Event()
 
     def open(self, own: str, other: str, is_wanted: Callable[[], bool]) -> BucketStream | None:
@@ -43,6 +45,16 @@ class Relays:
             stream.close()
         for stream in streams:
             stream.cleaner.join(max(0.0, deadline_s - time.monotonic()))
+
+    def sweep(self, still_s: float) -> None:
+        """Delete the folders that have not changed for so long. Both sides have died, or one would have cleaned up."""
+        now_s, before, self._seen_s = time.monotonic(), self._seen_s, {}  # an outage lets the count begin again
+        with contextlib.suppress(OSError):
+            keys = sorted(filter(OURS.fullmatch, self._objects.sizes(FOLDER)))
+            folders = [tuple(each) for _, each in groupby(keys, lambda key: key.split("/")[1])]
+            self._seen_s = seen_s = {each: before.get(each, time.monotonic()) for each in folders}
+            for key in chain(*(each for each in folders if now_s - seen_s[each] > still_s)):
+                self._objects.delete(key)
 
     def _offer(self, key: str, is_wanted: Callable[[], bool]) -> BucketStream | None:
         self._objects.put(key, label := uuid.uuid4().hex.encode())
@@ -84,20 +96,6 @@ class Relays:
         return stream
 
     def _keep_sweeping(self, closed: threading.Event) -> None:
-        """A survivor cleans up after its peer, so this only finds something if both have died."""
-        before: set[str] = set()
         while not closed.is_set():
-            try:
-                before = self._sweep(before)
-            except OSError:
-                before = set()
+            self.sweep(SWEEP_S)
             closed.wait(SWEEP_S)
-
-    def _sweep(self, before: set[str]) -> set[str]:
-        """Delete the folders that have not changed since the last sweep, and return the keys that stay."""
-        keys = {*filter(OURS.fullmatch, self._objects.sizes(FOLDER))}
-        living = {key.split("/")[1] for key in keys ^ before}
-        dead = {key for key in keys if key.split("/")[1] not in living}
-        for key in dead:
-            self._objects.delete(key)
-        return keys - dead

@@ -48,7 +48,7 @@ class BucketStream:
         self._own, self._other = (f"{folder}/{side}-" for side in ("ab" if is_first else "ba"))
         self._changed, self._closed = threading.Condition(), threading.Event()
         self._timeout_s: float | None = None
-        self._busy_s = self._sent_s = self._heard_s = time.monotonic()
+        self._busy_s, self._sent_s, self._heard_s = time.monotonic(), -math.inf, -math.inf
         self._closed_s, self.is_in_a_hurry = math.inf, False
 
         self._unsent, self._written, self._turn = bytearray(), 0, threading.Lock()

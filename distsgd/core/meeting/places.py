@@ -1,6 +1,8 @@
 """Turns what the user has typed into a meeting place."""
 
+from collections.abc import Callable
 from pathlib import Path
+from typing import TypeVar
 
 from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.meeting.client import Client
@@ -12,6 +14,7 @@ from distsgd.core.network.sockets import parse_address
 from distsgd.core.network.streams import ProtocolError, reason
 from distsgd.errors import ConfigError, require
 
+T = TypeVar("T")
 BUCKETS = "s3", "gs", "az"
 
 
@@ -47,10 +50,20 @@ def reach(store: Store, setting: str, timeout_s: float, *, may_host: bool) -> No
             raise ConfigError(setting, store, reason(error), "export the same secret on all machines") from None
         except ProtocolError as error:
             raise ConfigError(setting, store, reason(error), "check the address, or choose another port") from None
+
+    unless_refused(store, setting, attempt, timeout_s)
+
+
+def unless_refused(store: Store, setting: str, action: Callable[[], T], timeout_s: float) -> T:
+    """Like `patiently`, but raise `ConfigError` at once if the place refuses this machine."""
+
+    def attempt() -> T:
+        try:
+            return action()
         except PermissionError as error:
             raise ConfigError(setting, store, f"this machine cannot use it: {reason(error)}") from None
 
-    patiently(store, attempt, timeout_s)
+    return patiently(store, attempt, timeout_s)
 
 
 def leave(store: Store, folder: str = "") -> None:
@@ -58,3 +71,5 @@ def leave(store: Store, folder: str = "") -> None:
     if isinstance(store, Client):
         store.linger(folder)
     store.close()
+    if isinstance(store, Bucket):
+        store.sweep()
