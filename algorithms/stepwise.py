@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Literal
 
-from distsgd.algorithms.pace import Pace
+from distsgd.algorithms.pace import Pace, loop_of
 from distsgd.algorithms.worker import Vector, Worker
 
 
@@ -104,14 +104,18 @@ class LocalSteps(Stepwise):
     def begin(self, worker: Worker, x: Vector) -> State:
         return PacedState(x) if self.by_speed else State(x)
 
+    def pace(self, s: State) -> Pace | None:
+        """Return the worker's pace. A checkpoint from a training without `by_speed` has none yet."""
+        return vars(s).setdefault("pace", Pace()) if self.by_speed else None
+
     async def settle(self, worker: Worker, s: State) -> bool:
-        if isinstance(s, PacedState):
-            await s.pace.settle(worker)
+        if pace := self.pace(s):
+            await pace.settle(worker)
         return False
 
     async def step(self, worker: Worker, s: State) -> None:
-        if isinstance(s, PacedState) and not s.pace.takes_next():
-            worker.skip()
+        if (pace := self.pace(s)) and pace.skips(worker):
+            s.x = await loop_of(worker).skip(s.x)
             return
         g = await worker.gradient(s.x)
         s.x = worker.descend(s.x, g)

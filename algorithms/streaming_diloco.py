@@ -9,7 +9,7 @@ The model is split into P fragments. theta_p is the last shared value of fragmen
 Workers keep training in between. t_p = H (p + 1) / P, rounded down, as in torchft. According to secondary sources, the
 paper merges with `a` and uses 4-bit outer gradients (`compression=int4`). Blocks of layers are assigned to fragments in
 turn (the paper's strided pattern). A model with too few blocks is cut into equal slices. Training ends with a full
-synchronization.
+synchronization. With `by_speed`, the workers' speeds travel beside the last fragment, so nobody waits for them.
 """
 
 from __future__ import annotations
@@ -83,9 +83,6 @@ class StreamingDiLoCo(Stepwise):
             raise ConfigError("algorithm.overlap", self.overlap, f"must be from 0 to below period={self.period}")
         if not 0 <= self.keep <= 1:
             raise ConfigError("algorithm.keep", self.keep, "must be a fraction, from 0 to 1")
-        if getattr(self.base, "by_speed", False):
-            problem = "needs a step at which all workers wait, and Streaming DiLoCo has none"
-            raise ConfigError("algorithm.base.by_speed", True, problem, "leave it out")
         self.topology = self.base.topology  # type: ignore[misc]
         self.cycle = None if self.base.cycle is None else math.lcm(self.period, self.base.cycle)  # type: ignore[misc]
         self.sends = self.base.sends | {"early changes" if self.overlap else "changes"}  # type: ignore[misc]
@@ -94,7 +91,7 @@ class StreamingDiLoCo(Stepwise):
 
     @property
     def has_interval(self) -> bool:
-        return type(self.base) is LocalSteps
+        return type(self.base) is LocalSteps and not self.base.by_speed
 
     @property
     def busy_steps(self) -> int:
@@ -110,12 +107,17 @@ class StreamingDiLoCo(Stepwise):
     async def step(self, worker: Worker, s: State) -> None:
         await self.base.step(worker, s.inner)
         s.k += 1
+        pace = self.base.pace(s.inner) if isinstance(self.base, LocalSteps) else None
+        if pace and s.k % self.period == 0:
+            pace.send(worker)
         for p, fragment in enumerate(s.fragments):
             since = (s.k - self.period * (p + 1) // self.fragments) % self.period
             if since == 0:
                 self.send(worker, s, p)
             if since == self.overlap and fragment.mean is not None:
                 await self._take(worker, s, fragment, self.keep if self.overlap else 0.0)
+        if pace and s.k % self.period == self.overlap:
+            await pace.receive(worker)
 
     def send(self, worker: Worker, s: State, p: int) -> None:
         fragment = s.fragments[p]

@@ -14,4 +14,4 @@ outer_momentum: 0.9
 nesterov: true
 base:
   _target_: distsgd.algorithms.stepwise.LocalSteps
-  by_speed: false          # this method does not support true
+  by_speed: false          # slower workers take fewer steps

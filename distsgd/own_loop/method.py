@@ -10,6 +10,7 @@ from functools import cached_property
 from typing import Any
 
 from distsgd.algorithms.compression.encoding import Compression
+from distsgd.algorithms.stepwise import LocalSteps
 from distsgd.algorithms.topology import Graph, Topology
 from distsgd.algorithms.worker import Algorithm
 from distsgd.core.conf import letters
@@ -63,6 +64,11 @@ class Method:
         """Whether all workers have the same state after every step, as in AllReduce."""
         return self.shares_gradients and self.compression is None
 
+    @property
+    def paced_periods(self) -> list[int]:
+        """The period of each part whose local steps go by speed."""
+        return [part.period for part in _with_local_steps(self.algorithm) if part.base.by_speed]
+
     def declares(self, attribute: str, value: object = True) -> bool:
         """Return whether the method, or a method inside it, has an attribute with this value."""
         return any(getattr(part, attribute, None) == value for part in methods_in(self.algorithm))
@@ -107,8 +113,9 @@ def make_method(
 
     description = re.sub(r" at 0x\w+", "", f"{algorithm!r}, topology={label}, compression={built!r}")
     made = Method(name, algorithm, graph, built, description)
-    problem = "lets slow workers skip steps, but your loop decides how many steps they take"
-    require(not made.declares("by_speed"), "by_speed", True, problem, "leave it out, or use run-experiment")
+    for period in made.paced_periods:
+        problem = "leaves by_speed nothing to skip, because all workers take the first and the last step of a round"
+        require(period > 2, "period", period, problem, "use 3 or more, such as 20")
     return made
 
 
@@ -119,17 +126,34 @@ def _algorithm(method: str | Algorithm, settings: Mapping[str, Any]) -> tuple[st
         for key in sorted(settings.keys() & MISTAKEN.keys() - file.keys()):
             raise ConfigError(key, settings[key], "there is no such setting", MISTAKEN[key])
         node = {key: value for key, value in file.items() if key not in RUNNER_KEYS}
-        return method, build(_changed(node, settings, "algorithm"), "algorithm"), defaults
+        others = {key: value for key, value in settings.items() if key != "by_speed"}
+        algorithm = build(_changed(node, others, "algorithm"), "algorithm")
+        _set_by_speed(method, algorithm, settings.get("by_speed", False))
+        return method, algorithm, defaults
     if isinstance(method, type):
         raise ConfigError("method", method.__name__, "is a class", f"pass an instance: {method.__name__}(...)")
     name = type(method).__name__
     if not hasattr(method, "run") or not hasattr(method, "topology"):
         raise ConfigError("method", name, 'must be a name such as "diloco", or an instance of a Stepwise class')
     for key, value in settings.items():
-        raise ConfigError(key, value, "cannot change a method that is already built", f"pass it to {name}(...)")
+        what = f"base=LocalSteps(by_speed={value})" if key == "by_speed" else "it"
+        raise ConfigError(key, value, "cannot change a method that is already built", f"pass {what} to {name}(...)")
     package, _, module = type(method).__module__.rpartition(".")
     has_file = package == "distsgd.algorithms" and module in options_of("algorithm")
     return name, method, read_option("algorithm", module)[1] if has_file else {}
+
+
+def _with_local_steps(algorithm: Algorithm) -> list[Any]:
+    periodic = (part for part in methods_in(algorithm) if hasattr(part, "period"))
+    return [part for part in periodic if isinstance(getattr(part, "base", None), LocalSteps)]
+
+
+def _set_by_speed(name: str, algorithm: Algorithm, by_speed: Any) -> None:
+    require(isinstance(by_speed, bool), "by_speed", by_speed, "must be True or False")
+    parts, remedy = _with_local_steps(algorithm), "use local_sgd, diloco or streaming_diloco"
+    require(parts or not by_speed, "by_speed", True, f"{name} needs every worker to take every step", remedy)
+    for part in parts:
+        part.base.by_speed |= by_speed
 
 
 def _read(group: str, name: str) -> tuple[Node, dict[str, str]]:

@@ -20,6 +20,7 @@ from distsgd.core.conf.checks import check_offload
 from distsgd.errors import LoopError, require
 from distsgd.own_loop import checkpoints, checks, passing_on, saving, wrappers
 from distsgd.own_loop.averaging import Copy, Weights, average, average_copies, put_average
+from distsgd.own_loop.by_speed.pacing import NoPacing, Pacing
 from distsgd.own_loop.elastic import checks as elastic_checks
 from distsgd.own_loop.elastic.handover import Stateful
 from distsgd.own_loop.elastic.membership import ElasticLoop
@@ -59,7 +60,7 @@ class DistributedOptimizer(Optimizer):
         workers: with `elastic`, the number of all workers. Pass it together with `rank`.
         detection_s: with `elastic`, a worker is left out after so long a silence. None is 10.
         offload: keep the method's own state in pinned host memory instead of the GPU's, such as DiLoCo's momentum.
-        settings: the method's settings, such as `period`.
+        settings: the method's settings, such as `period`. With `by_speed=True`, slower workers take fewer `steps()`.
     """
 
     def __init__(
@@ -134,6 +135,7 @@ class DistributedOptimizer(Optimizer):
                 same["worker"] = f"{place.local.size} {'shards' if place.local.is_sharded else 'processes'}"
                 self._membership = ElasticLoop(self._stepper, place, same)
             self._steps = Steps(self._stepper, is_audited=place is None)
+            self._pacing = Pacing(self._steps, loop) if (loop := self._stepper.worker.loop) else NoPacing()
             self._stepper.prepare(Boundary())
             on_error.pop_all()
         weakref.finalize(self, _close, self._stepper)
@@ -175,7 +177,7 @@ class DistributedOptimizer(Optimizer):
             return switch
 
         def __setattr__(self, name: str, value: Any) -> None:
-            is_ours = "_steps" not in vars(self) or name in vars(self) or hasattr(type(self), name)
+            is_ours = "_pacing" not in vars(self) or name in vars(self) or hasattr(type(self), name)
             owners = [] if is_ours else passing_on.owners(self.optimizers, name)
             for owner in owners:
                 setattr(owner, name, value)
@@ -196,10 +198,12 @@ class DistributedOptimizer(Optimizer):
         >>> for step in optimizer.steps(1000, scheduler):
 
         With `elastic`, a worker joins the others here, and the count jumps to their step. It also gets the state of
-        their `shared` objects, such as a scheduler and a GradScaler.
+        their `shared` objects, such as a scheduler and a GradScaler. With `by_speed`, a slow worker's count has gaps,
+        in which its schedulers are stepped for it.
         """
         worker, membership = self._stepper.worker, self._membership
         require(isinstance(total, int), "total", total, "must be a whole number of steps")
+        self._pacing.begin(self, total, shared)
         if membership:
             elastic_checks.check_shared(shared, [self, *self.optimizers])
             membership.share(shared)
@@ -210,7 +214,7 @@ class DistributedOptimizer(Optimizer):
                     membership.between_steps(total)
             if (step := worker.step) >= total or worker.is_over:
                 return
-            yield step
+            yield from self._pacing.offer(step)
             if worker.step == step:
                 raise LoopError("the loop over steps() did not call step(); call it once for each step")
 
@@ -221,6 +225,7 @@ class DistributedOptimizer(Optimizer):
 
     def _step(self, closure: Callable[[], Any] | None, loss: Tensor | float | None) -> Any:
         self._training("step()")
+        self._pacing.check_step()
         given = vars(self)
         scaling = Scaling(given.get("grad_scale"), given["found_inf"]) if "found_inf" in given else None
         if self._membership:
@@ -234,6 +239,7 @@ class DistributedOptimizer(Optimizer):
         It then needs the function with which your loop would `clip` their gradient.
         """
         self._training("skip()")
+        self._pacing.check_step()
         if self._membership:
             elastic_checks.check_step(self._membership, has_scaler=False)
         self._steps.skip(clip)
@@ -258,7 +264,7 @@ class DistributedOptimizer(Optimizer):
 
         `copies` of the model are averaged too, such as a moving average. Each is a module or a list of tensors.
         """
-        with self._averaged(*copies, only_reads=False):
+        with self._pacing.meeting("averaged()"), self._averaged(*copies, only_reads=False):
             yield
 
     @contextmanager
@@ -277,7 +283,8 @@ class DistributedOptimizer(Optimizer):
             self._stepper.close()
             return
         stepper = self._training("finish()")
-        stepper.watch.meet("finish()")
+        with self._pacing.meeting("finish()"):
+            stepper.watch.meet("finish()")
         if self._membership:
             with plain_arithmetic(stepper.flat.device), stepper.watch:
                 average_copies(stepper, copies)
@@ -310,12 +317,13 @@ class DistributedOptimizer(Optimizer):
 
         `bytes_sent` went to other workers, and AllReduce would have sent `allreduce_bytes` in the same `steps`.
         `wait_s` is the time spent waiting for messages. With `elastic`, the whole training's `present_share`,
-        `steps_lost` and `time_lost_s` are added.
+        `steps_lost` and `time_lost_s` are added. With `by_speed`, this worker has computed `steps_taken` of the steps.
         """
         worker = self._stepper.worker
         worker.clock.now()  # counts the waits that a GPU has not reached yet
         return {
             "steps": worker.step,
+            **({"steps_taken": worker.steps_taken} if worker.loop else {}),
             "bytes_sent": worker.breakdown.bytes_sent,
             "allreduce_bytes": worker.step * all_reduce_bytes(self._stepper.reduction.nbytes, worker.size),
             "wait_s": worker.breakdown.wait_s,
@@ -329,6 +337,7 @@ class DistributedOptimizer(Optimizer):
         """
         stepper = self._stepper
         if all_ranks:
+            self._pacing.check_place("state_dict(all_ranks=True)")
             stepper.watch.meet("state_dict(all_ranks=True)")
         for before in self._optimizer_state_dict_pre_hooks.values():
             before(self)
@@ -346,6 +355,7 @@ class DistributedOptimizer(Optimizer):
         stepper = self._training("load_state_dict()")
         if self._membership and self._membership.has_begun:
             raise LoopError("load_state_dict() would override the state of the living workers; call it before steps()")
+        self._pacing.check_place("load_state_dict()")
         stepper.watch.meet("load_state_dict()")
         state_dict = dict(state_dict)
         for before in self._optimizer_load_state_dict_pre_hooks.values():
@@ -360,11 +370,13 @@ class DistributedOptimizer(Optimizer):
 
         `objects` are saved too: a scheduler, a GradScaler, a `torch.Generator`, or anything with a `state_dict`.
         """
-        checkpoints.save(self, folder, objects)
+        with self._pacing.meeting("save()"):
+            checkpoints.save(self, folder, objects)
 
     def load(self, folder: checkpoints.Folder, *objects: checkpoints.Saveable) -> bool:
         """Resume from what `save` has written, or return False if there is nothing. All processes must call this."""
         self._training("load()")
+        self._pacing.check_place("load()")
         return checkpoints.load(self, folder, objects)
 
     def add_param_group(self, param_group: dict[str, Any]) -> None:

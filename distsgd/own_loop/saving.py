@@ -63,6 +63,8 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
     }
     if worker.faults.is_spoiled:
         ours["is_spoiled"] = True
+    if worker.loop:
+        ours["steps_taken"] = worker.steps_taken
     if own_parameters := flat.named(private) | dict(hidden):
         ours["own_parameters"] = own_parameters
     if not stepper.method.keeps_workers_equal and first.get("param_groups"):
@@ -145,6 +147,7 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         _warn(stepper, "the state holds other weights than you have loaded; to keep yours, load them after the state")
     if ours["rank"] == layout.rank:
         weights = weights._replace(others=ours.get("own_parameters", {}))
+        worker.steps_taken = ours.get("steps_taken", ours["steps"])
     weights.put_into(flat)
     stepper.prepare(boundary)
     if is_own:

@@ -56,6 +56,7 @@ class Steps:
         self.stepper, self.flat, self.reduction = stepper, stepper.flat, stepper.reduction
         self.roster = Roster(stepper.inner.optimizers, stepper.flat)
         self._audit = Audit(stepper) if is_audited else None
+        self.had_gradient = False  # in the last step
         self._clips = False  # the loop changes the mean gradient
         self._needs_backward = "SAM's second gradient" if stepper.inner.calls_closure else ""  # why no rank may skip it
         self.reduction.wrappers.keeping_weights = self._keeping_weights
@@ -116,6 +117,12 @@ class Steps:
             self._take(is_empty=not is_early, is_unclipped=is_early and clip is None)
         self._drop_gradients()
 
+    def pass_over(self) -> None:
+        """Take a step that the script does not see. All processes of this worker do so together."""
+        self.stepper.watch.begin_step()
+        with plain_arithmetic(self.flat.device):
+            self._take(is_empty=True)
+
     def _drop_gradients(self) -> None:
         for optimizer in self.stepper.inner.optimizers:
             optimizer.zero_grad()
@@ -141,9 +148,11 @@ class Steps:
             if stepper.worker.step == 0:
                 checks.check_first_step(self.flat, stepper.worker.mesh)
             if self._audit is not None and self._audit.is_due:
-                self._audit.run()
+                with stepper.worker.stopwatch.paused():  # it waits for the slowest worker
+                    self._audit.run()
                 if all(map(any, zip(*stepper.worker.mesh.gather((is_unclipped, self._clips)), strict=True))):
                     raise LoopError(CLIPS)  # in the first step, the rank that skips could not know
+        self.had_gradient = not is_empty
         stepper.step(is_empty)
         stepper.watch.end_step()
 

@@ -9,7 +9,8 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
-from distsgd.algorithms.worker import Group, Handle, Payload, Vector
+from distsgd.algorithms.pace import SPEEDS
+from distsgd.algorithms.worker import Group, Handle, Payload, Vector, Worker
 from distsgd.core.clock import clock_for
 from distsgd.core.compressing import Since
 from distsgd.core.handles import Composed, Ready, then
@@ -20,6 +21,7 @@ from distsgd.core.real.worker import GradientRequest, RealWorker
 from distsgd.core.serialization import instances_in
 from distsgd.core.vectors import as_it_is
 from distsgd.errors import ConfigError, LoopError
+from distsgd.own_loop.by_speed.loop import CommonSteps, Stopwatch, UsersLoop
 from distsgd.own_loop.inner import Inner
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.method import Method
@@ -88,8 +90,19 @@ class LoopWorker(RealWorker):
         self.means = 0  # that the method has begun
         self._exchanges: list[Request[dict[int, Payload]]] = []
         self._means: list[dist.Work] = []
+        self.steps_taken = 0  # with `by_speed`: those that the script has seen
+        self.stopwatch = Stopwatch(clock, self.breakdown)
+        self.loop: UsersLoop | None = None
+        if method.declares("by_speed"):
+            self.loop = UsersLoop(cast("Worker", self), CommonSteps(method.paced_periods), layout.inside)
+
+    @property
+    def compute_s(self) -> float:
+        return self.stopwatch.read() if self.loop else super().compute_s
 
     def restore(self, state: S) -> S:
+        if self.loop:
+            self.loop.restart()
         self.state, self.resumed = state if self.resumed is None else self.resumed, None
         return cast("S", self.state)
 
@@ -192,6 +205,8 @@ class LoopWorker(RealWorker):
     def start_mean(self, x: Vector, group: Group, since: Since, of: str, in_place: bool) -> Handle[Vector]:
         """With 16-bit weights, a sum would round away small changes. So this sends the change, and returns float32."""
         home, self.means = self.inner.flat.home, self.means + 1
+        if of == SPEEDS:
+            return super().start_mean(x, group, since, of, in_place)
         self._before_sending(x)
         if len(group.ranks) == self.size and x.numel() == home.numel():
             self.met_at = self.step

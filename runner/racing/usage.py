@@ -39,15 +39,17 @@ def command(task: Task, winner: Candidate, steps: float | None, outlook: Outlook
 
 def own_loop(task: Task, winner: Candidate, outlook: Outlook | None = None) -> str | None:
     """Return None if the winner cannot run in a user's loop."""
-    if winner.method == ALONE or winner.get(BY_SPEED) or resolve(composed([*task.raced, *winner.words])).servers:
+    if winner.method == ALONE or resolve(composed([*task.raced, *winner.words])).servers:
         return None
     settings: dict[str, Any] = dict(winner.settings)
     offloads = settings.pop("offload", False) or "offload=true" in map(str.lower, task.typed)
+    by_speed = settings.pop(BY_SPEED, False)
     if rank := settings.pop(RANK, None):
         settings["compression"] = {"name": settings["compression"], "rank": rank}
     if "gpus_per_node=1" not in task.typed:
         settings["worker"] = "node"
     more = "".join(f", {key.removeprefix('algorithm.')}={json.dumps(value)}" for key, value in settings.items())
+    more += ", by_speed=True" if by_speed else ""
     more += ", offload=True" if offloads else ""
     more += ", elastic=True" if outlook and outlook.survives else ""
     return f"optimizer = distsgd.DistributedOptimizer(optimizer, model, {json.dumps(winner.method)}{more})"

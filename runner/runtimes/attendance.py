@@ -18,6 +18,7 @@ from typing import Any, cast
 import torch
 from torch import Tensor
 
+from distsgd.algorithms.pace import SPEEDS
 from distsgd.algorithms.worker import Algorithm, Group, Handle, Vector, Worker
 from distsgd.core.handles import Composed, then
 from distsgd.core.member import MEMBERS, Member
@@ -56,7 +57,7 @@ class Attendance:
         return Composed(self._gradient(x, mean_over))
 
     def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
-        if since is None or not self._member.overlaps_means:
+        if (since is None and of != SPEEDS) or not self._member.overlaps_means:
             return Composed(self._mean(as_it_is(x), group, since, of))
         vote, finish = self._vote(group), self._start_with_zeros(x, group, since, of)
 

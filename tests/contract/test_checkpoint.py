@@ -16,6 +16,7 @@ from distsgd.runner.training.components import assemble
 from distsgd.runner.training.simulation import Simulation
 
 COMPRESSED = ["allreduce compression=top_k", "allreduce compression=power_sgd", "k_avg compression=sign"]
+BY_SPEED = "streaming_diloco algorithm.overlap=5 algorithm.base.by_speed=true"  # its speeds are under way
 SETTINGS = (*SMALL, "epochs=1", "dataset.train_samples=640", "optimizer.weight_decay=0.01")
 HELD_AT = 11  # of 20 steps: inside a block of every method's default period
 
@@ -51,7 +52,7 @@ class Watched:
         return {rank: x for _, rank, x in self.seen}
 
 
-@pytest.mark.parametrize("option", [*OPTIONS, *COMPRESSED])
+@pytest.mark.parametrize("option", [*OPTIONS, *COMPRESSED, BY_SPEED])
 def test_resuming_from_a_checkpoint_changes_nothing(option: str, one_thread: None) -> None:
     stragglers = ("cluster.compute.distribution=lognormal", "cluster.compute.sigma=0.5")
     config = configured(option, "launcher=simulated", "gpus_per_node=1", *stragglers)

@@ -275,3 +275,14 @@ def test_survivors_share_one_state_whenever_a_process_dies(case, tmp_path):
         assert finals == finals[: 2 if case.inside == "fsdp" else 1] * (len(finals) // (1 + (case.inside == "fsdp")))
     else:
         assert 0 < read_json(tmp_path / "summary.json")["present_share"] < 1
+
+
+def test_workers_that_go_by_speed_share_one_state_too(tmp_path):
+    training = Training(Case("streaming_diloco", "int4", "one", "runner"), tmp_path, victim=0)
+    training.config.algorithm["base"]["by_speed"] = True
+    try:
+        training.run()
+    finally:
+        training.stop(*range(WORKERS))
+    first, second, third = ([row["shared"] for row in training.rows(rank)] for rank in range(WORKERS))
+    assert (first[-5:], second) == (third[-5:], third)

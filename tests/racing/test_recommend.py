@@ -80,7 +80,7 @@ def test_both_printed_lines_build_the_method_that_was_raced():
         return make_method(method, settings, None, compression, 4, None)
 
     task, starters = task_of("dataset=digits"), field(ONE, 16, 8, uneven=False)
-    for each in [*starters, *variations(starters[1], 16)]:
+    for each in [*starters, *variations(starters[1], 16), starters[1].but({"algorithm.base.by_speed": True})]:
         config = configure(*shlex.split(usage.command(task, each, None))[1:], "launcher=simulated")
         assert config.algorithm == configure(*task.line(each, 64, 0)).algorithm
         if line := usage.own_loop(task, each):

@@ -9,7 +9,6 @@ import torch
 from harness import SMALL, configure, simulated
 from hypothesis import given
 from hypothesis import strategies as st
-from refusals import refused
 from virtual import CPU, play, timing
 
 from distsgd.algorithms.pace import Pace
@@ -47,9 +46,38 @@ def test_a_share_is_spread_evenly(share, steps):
         assert abs(taken - share * step) <= 0.5 + 1e-9
 
 
-def test_pacing_is_refused_for_methods_without_blocks():
-    with refused("algorithm.base.by_speed", True):
-        configure(*SMALL, "algorithm=streaming_diloco", "algorithm.base.by_speed=true")
+@given(share=st.floats(0.01, 1), steps=st.integers(2, 200))
+def test_steps_that_must_be_taken_replace_others(share, steps):
+    free, bound = Pace(share), Pace(share)
+    taken = [bound.takes_next(step and steps - 1 - step) for step in range(steps)]
+    assert (taken[0], taken[-1]) == (True, True)
+    assert sum(taken) == max(2, sum(free.takes_next() for _ in range(steps)))
+
+
+@pytest.mark.parametrize("overlap", [0, 4])
+def test_streaming_diloco_goes_at_the_speed_of_its_fastest_worker(overlap):
+    method = ("algorithm=streaming_diloco", "algorithm.period=16", f"algorithm.overlap={overlap}")
+    slow_link = "cluster.inter.latency_s=0.2"  # a wait for the speeds would show
+    fast, paced = (play(timing(160, 3, *method, slow_link, *more)) for more in ((), (SLOW, BY_SPEED)))
+    assert [sum(asked[1] == rank and asked[2] >= 32 for asked in paced.asked) for rank in range(3)] == [128, 64, 32]
+    if overlap:
+        assert paced.times[0][150] - paced.times[0][70] == pytest.approx(fast.times[0][150] - fast.times[0][70])
+
+
+@pytest.mark.parametrize("method", ["diloco", "streaming_diloco"])
+def test_an_absent_worker_does_not_seem_fast(method):
+    away = ("failures.collective=continue", "failures.plan=[{worker: 1, dies_at_s: 45, returns_at_s: 62}]")
+    played = play(timing(120, 3, f"algorithm={method}", SLOW, BY_SPEED, *away))
+    assert played.workers[0].missed.steps > 0
+    assert sum(asked[1] == 0 for asked in played.asked) == 120
+    assert [sum(asked[1] == rank and asked[2] >= 104 for asked in played.asked) for rank in (1, 2)] == [8, 4]
+
+
+@pytest.mark.parametrize("steps", [24, 25, 26, 29])
+def test_streaming_diloco_may_end_while_speeds_are_under_way(steps):
+    typed = (*SMALL, "launcher=simulated", "cluster=laptop", "nodes=3", SLOW, BY_SPEED, f"steps={steps}")
+    iterates = simulated(Simulation(configure(*typed, "algorithm=streaming_diloco", "algorithm.overlap=5"), CPU))
+    assert len(iterates[:, -1].unique(dim=0)) == 1
 
 
 def test_paced_training_is_not_reused_on_another_cluster(tmp_path):

@@ -109,6 +109,7 @@ class VirtualWorker(Member):
         self.processes = range(rank * cluster.gpus_per_worker, (rank + 1) * cluster.gpus_per_worker)
         self.losses: Sequence[Tensor] = ()  # the last loss of each GPU
         self.mean: tuple[Vector, Vector] | None = None  # its lazy copy of the last mean gradient, and the original
+        self.started_means: list[Callable[[], Reduction | None]] = []  # at this moment of virtual time
         # Incoming messages of exchanges, by (sender, exchange number)
         self.expected: dict[tuple[int, int], Exchange] = {}  # asked for, but not yet here
         self.mailbox: dict[tuple[int, int], tuple[Payload | None, float]] = {}  # here, but not yet asked for
@@ -173,6 +174,21 @@ class VirtualWorker(Member):
         work = self.cluster.source.begin(x, self.processes, slot, draw)
         seconds = self.cluster.seconds_of(self.rank, draw if self.batch_queue is None else self.gradients)
         return work, seconds + self.codec.left_s if self.codec else seconds
+
+    def skip(self) -> None:
+        self._join_started_means()
+        super().skip()
+
+    def next_batch(self) -> tuple[int, int]:
+        if self.is_away:
+            self._join_started_means()
+        return super().next_batch()
+
+    def _join_started_means(self) -> None:
+        """A step that takes no time must not change the order in which this worker joins its means."""
+        for reference in self.started_means:
+            if mean := reference():
+                mean.join(ahead=True)
 
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:
         if self.optimizer is None:
