@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Generator, Sequence
 from functools import partial
 from typing import Any, Protocol
 
@@ -32,7 +32,6 @@ class Owner(Protocol):
     losses: Sequence[Tensor]
     mean: tuple[Vector, Vector] | None
     dropped_a_mean: bool
-    started_means: list[Callable[[], Reduction | None]]
 
     @property
     def cluster(self) -> Hardware: ...
@@ -154,15 +153,14 @@ class Reduction(Pending[Vector]):
         self.collective: Collective | None = None
         worker.cluster.has_means = True
         worker.breakdown.bytes_sent += worker.cluster.reduction_bytes(worker.cluster.bytes_of(x), group.ranks)
-        worker.started_means.append(weakref.ref(self))  # weak, so that __del__ runs at once
-        worker.engine.at(worker.engine.now, Reduction._overlap, worker)
+        worker.engine.at(worker.engine.now, Reduction._overlap, weakref.ref(self))  # weak, so that __del__ runs at once
 
     def __del__(self) -> None:
         self.worker.dropped_a_mean |= not self.is_awaited
 
     @staticmethod
-    def _overlap(worker: Owner) -> None:
-        if mean := worker.started_means.pop(0)():
+    def _overlap(reference: weakref.ref[Reduction]) -> None:
+        if mean := reference():
             mean.join(ahead=True)
 
     def join(self, *, ahead: bool = False) -> Collective:

@@ -6,6 +6,7 @@ the same bits as real processes. Larger means are summed in rank order, which di
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Hashable, Mapping, Sequence
 from functools import partial
 from typing import Any, cast
@@ -14,6 +15,7 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Compression
+from distsgd.algorithms.pace import SPEEDS
 from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Handle, Layer, Payload, Vector
 from distsgd.core.handles import Ready, then
@@ -109,7 +111,8 @@ class VirtualWorker(Member):
         self.processes = range(rank * cluster.gpus_per_worker, (rank + 1) * cluster.gpus_per_worker)
         self.losses: Sequence[Tensor] = ()  # the last loss of each GPU
         self.mean: tuple[Vector, Vector] | None = None  # its lazy copy of the last mean gradient, and the original
-        self.started_means: list[Callable[[], Reduction | None]] = []  # at this moment of virtual time
+        self._last_mean: Callable[[], Reduction | None] = lambda: None
+        self._is_paced = False
         # Incoming messages of exchanges, by (sender, exchange number)
         self.expected: dict[tuple[int, int], Exchange] = {}  # asked for, but not yet here
         self.mailbox: dict[tuple[int, int], tuple[Payload | None, float]] = {}  # here, but not yet asked for
@@ -175,21 +178,6 @@ class VirtualWorker(Member):
         seconds = self.cluster.seconds_of(self.rank, draw if self.batch_queue is None else self.gradients)
         return work, seconds + self.codec.left_s if self.codec else seconds
 
-    def skip(self) -> None:
-        self._join_started_means()
-        super().skip()
-
-    def next_batch(self) -> tuple[int, int]:
-        if self.is_away:
-            self._join_started_means()
-        return super().next_batch()
-
-    def _join_started_means(self) -> None:
-        """A step that takes no time must not change the order in which this worker joins its means."""
-        for reference in self.started_means:
-            if mean := reference():
-                mean.join(ahead=True)
-
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:
         if self.optimizer is None:
             return x
@@ -197,8 +185,19 @@ class VirtualWorker(Member):
             g = self.mean[1]  # a fused step opens g for writing, which would turn every lazy copy into a real one
         return super().descend(x, g, prepared)
 
+    def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
+        self._is_paced |= of == SPEEDS
+        return super().all_reduce(x, group, since, of)
+
+    def skip(self) -> None:
+        self._is_paced = True
+        super().skip()
+
     def mean_of(self, x: Vector, group: Group) -> Reduction:
-        return Reduction(self, as_it_is(x), group)
+        if self._is_paced and (earlier := self._last_mean()):  # skipped steps take no time, but the order must hold
+            earlier.join(ahead=True)
+        self._last_mean = weakref.ref(mean := Reduction(self, as_it_is(x), group))
+        return mean
 
     def join(self, kind: str, handle: ReducedGradient | Reduction, overlaps: bool = False) -> Collective:
         """Contribute a gradient or a vector to its group's next all-reduce."""
