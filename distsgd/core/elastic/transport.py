@@ -13,6 +13,7 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Memory
+from distsgd.algorithms.pace import SPEEDS
 from distsgd.algorithms.worker import Group, Payload, Vector
 from distsgd.core.compressing import Since
 from distsgd.core.elastic.exchange import Exchanges
@@ -65,6 +66,7 @@ class ElasticTransport:
         self._replicas = LocalGroup() if self.local.is_sharded else self.local  # these must get the same results
         self._in_order, self._view = InOrder(), membership.view.label
         self._is_whole: bool | None = None  # during a compressed mean: no message was missing so far
+        self._is_update = True  # the next mean; one of speeds does not show whose steps have reached the model
         self.guard = Guard(membership, worker.faults, partial(self._in_order.start, lambda: None))
         worker.transport = self
         worker.may_lose_workers = membership.may_be_alone = True
@@ -75,7 +77,9 @@ class ElasticTransport:
         return self._missing(self._replicas.common(self.membership.view.members, self.worker.everyone.ranks))
 
     def check(self, tensors: Sequence[Tensor], group: Group, since: Since, of: str) -> None:
-        if self._is_whole is None and len(group.ranks) > 1:  # a compressed mean is checked once, before it begins
+        """A compressed mean is checked only once, before it begins."""
+        self._is_update = of != SPEEDS
+        if self._is_update and self._is_whole is None and len(group.ranks) > 1:
             values = GRADIENT if of == GRADIENTS else UPDATE if isinstance(since, int | float) else WEIGHTS
             part = f"{of} {sum(map(Tensor.numel, tensors))} {len(group.ranks)}"
             self.wire.timed(lambda: self.guard.check(values, part, tensors, self.worker.step, group.ranks))
@@ -85,11 +89,13 @@ class ElasticTransport:
     ) -> Request[Vector]:
         """Start a mean. It belongs to the step that is `ahead` of the worker's count."""
         step, length, device = self.worker.step + ahead, x.numel(), x.device
+        is_update, self._is_update = self._is_update, True
         future = self._start(self.wire.share(x).to("cpu", copy=reuse is not Reuse.SCRATCH), group.ranks, kind)
 
         def finish() -> Vector:
             _, total, present = self._counted(future)
-            self._note(group, present, step)
+            if is_update:
+                self._note(group, present, step)
             total = total.to(self.wire.mesh.home(device))
             return self.wire.gathered(total if kind == "gradient" else total / len(present), length).to(device)
 

@@ -141,8 +141,7 @@ class RealWorker(Member):
         return self.transport.absent
 
     def check(self, x: Any, group: Group, since: Since, of: str) -> None:
-        if of != "speeds":
-            self.transport.check(x.tensors if isinstance(x, Scattered) else [x], group, since, of)
+        self.transport.check(x.tensors if isinstance(x, Scattered) else [x], group, since, of)
 
     def mean_of(self, x: Vector, group: Group) -> Handle[Vector]:
         return self.transport.mean(x, group)

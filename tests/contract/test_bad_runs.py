@@ -1,0 +1,89 @@
+"""A run of `run-experiment` leaves out a worker with NaN or absurd values, as the simulator does an absent one."""
+
+import importlib
+import math
+import time
+from unittest import mock
+
+import pytest
+import torch.distributed as dist
+from harness import SMALL, configure, run_processes
+from methods import CPU
+
+from distsgd.core.elastic import membership
+from distsgd.core.files import read_json
+from distsgd.runner.config import conf_dir
+from distsgd.runner.runs import checkpoints
+from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.training.components import Parts
+from distsgd.runner.training.elastic import train_elastically
+
+pytestmark = pytest.mark.multiproc
+RUN = (
+    *(word for word in SMALL if word != "evaluation.every=1000"),
+    *("nodes=2", "gpus_per_node=1", "steps=40", "evaluation.every_steps=10"),
+    *("failures.collective=continue", "failures.detection_s=60"),
+)
+DILOCO = ("algorithm=diloco", "algorithm.period=4")
+STREAMING = ("algorithm=streaming_diloco", "algorithm.period=4", "compression=int4")
+
+
+def with_bad_gradient(config, folder, culprits, bad_step, factor):
+    iterates, factors = Parts.iterates, {bad_step: factor} if dist.get_rank() in culprits else {}
+
+    def spoiled(parts):
+        worker, team = parts.worker, parts.worker.transport.membership
+        parts.problem.parameters[0].register_hook(lambda gradient: gradient * factors.pop(worker.step, 1))
+        for x in iterates(parts):
+            deadline_s = time.monotonic() + 60
+            while [*team.view.members] == [team.rank] and not team.waiting():  # so that the other returns in time
+                assert time.monotonic() < deadline_s
+                time.sleep(0.01)
+            yield x
+
+    def save(folder, step, rank, state, write=checkpoints.save):
+        assert state["x"].abs().max() < 100
+        write(folder, step, rank, state)
+
+    with (
+        mock.patch.object(membership, "LONGEST_BEAT_S", 0.02),
+        mock.patch.object(Parts, "iterates", spoiled),
+        mock.patch.object(checkpoints, "save", save),
+    ):
+        train_elastically(config, folder, CPU, dist.get_rank())
+
+
+def summary_of(typed, folder, *fault):
+    run_processes(with_bad_gradient, 2, configure(*RUN, *typed), folder, *fault)
+    return RunFolder(folder).summary()
+
+
+@pytest.mark.parametrize(
+    ("typed", "culprit", "bad_step", "factor"),
+    [
+        (DILOCO, 0, 1, math.nan),
+        (DILOCO, 1, 9, math.nan),  # an evaluation comes before the next mean
+        (("algorithm=allreduce",), 0, 5, 1e9),
+        (STREAMING, 1, 5, math.nan),
+        (("algorithm=eager_diloco", "algorithm.period=4"), 0, 6, math.nan),
+    ],
+)
+def test_the_simulator_gives_the_same_bits_without_the_culprit(tmp_path, monkeypatch, typed, culprit, bad_step, factor):
+    summary = summary_of(typed, tmp_path, [culprit], bad_step, factor)
+    [(rank, before, last)] = absences = read_json(tmp_path / "absences.json")["absences"]
+    assert (rank, summary["diverged_at"]) == (culprit, None)
+    assert before < bad_step <= last < 40
+    monkeypatch.syspath_prepend(conf_dir().parent / "scripts")
+    simulated = importlib.import_module("storm").replay([*RUN, *typed], absences)
+    for key in ("loss_mean_model", "loss_workers_mean", "steps_lost"):
+        assert summary[key] == simulated[key], key
+
+
+@pytest.mark.parametrize("typed", [STREAMING, ("algorithm=dpsgd", "topology=ring")])
+def test_the_first_worker_saves_no_values_that_it_has_not_sent_yet(tmp_path, typed):
+    assert summary_of((*typed, "checkpoint_every=5"), tmp_path, [0], 5, math.nan)["diverged_at"] is None
+
+
+def test_a_run_in_which_all_diverge_reports_that(tmp_path):
+    summary = summary_of(DILOCO, tmp_path, [0, 1], 2, math.nan)
+    assert (summary["diverged_at"], summary["steps_lost"]) == (3, 0)
