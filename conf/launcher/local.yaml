@@ -1,6 +1,7 @@
-# Starts one process per GPU or CPU worker on this machine. To use several machines that share results_dir, type the
-# same command on each, with the same rendezvous and a different node_rank.
+# Starts one process per GPU or CPU worker on this machine. To use several machines, type the same command on each,
+# with the same rendezvous and a different node_rank.
 kind: local
 timeout_s: 1800            # longest wait for another worker's message before the run fails
-rendezvous: null           # host:port of the machine with node_rank 0; null: all nodes run on this machine
+rendezvous: null           # where the machines meet: HOST:PORT or tcp://HOST:PORT of the one with node_rank 0, or
+                           # s3://BUCKET/NAME; null: all nodes run on this machine
 node_rank: 0               # this machine's number, from 0 to nodes - 1

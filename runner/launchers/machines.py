@@ -130,7 +130,8 @@ class Part:
         start, own = self.start, meeting.apart(self.files.path)
         if start.is_shared:
             return None
-        if own and (start.is_over or own.attempt == start.attempt):
+        is_old = self.files.state().get("status") == "finished"
+        if own and not is_old and (start.is_over or own.attempt == start.attempt):
             return True
         if start.step and own and not self.config.rerun:
             return True

@@ -66,7 +66,9 @@ def train_elastically(config: Config, folder: Path, device: torch.device, rank: 
         incarnation.worker.faults, faults.is_spoiled = faults, False
         with contextlib.closing(incarnation), contextlib.suppress(ExcludedError):
             offered = (checkpoint() or 0) if is_apart else 0
-            if joined := join(settings, checkpoint, is_over, are_enough, offered=offered, not_before_s=faults.returns_s):
+            if joined := join(
+                settings, checkpoint, is_over, are_enough, offered=offered, not_before_s=faults.returns_s
+            ):
                 with contextlib.closing(joined[0]):
                     incarnation.live(*joined)
 

@@ -2,6 +2,7 @@
 
 import importlib
 import os
+import resource
 import signal
 
 import pytest
@@ -191,3 +192,17 @@ def test_a_run_that_may_lose_workers_is_another_run():
         configure("failures.collective=contine", "launcher=local")
     with refused("failures.detection_s", -1):
         configure(CONTINUE, "failures.detection_s=-1")
+
+
+def test_a_disk_that_is_full_for_a_while_loses_nothing(tmp_path):
+    run = Braking(tmp_path, *DILOCO, "checkpoint_every=4", "evaluation.every_steps=4", "steps=160")
+    usual, pids = resource.getrlimit(resource.RLIMIT_FSIZE), [run.board.record(rank)["pid"] for rank in (0, 1)]
+    for pid in pids:
+        resource.prlimit(pid, resource.RLIMIT_FSIZE, (0, usual[1]))
+    step = checkpoints.newest(run.folder)["step"] + 12
+    until((run.folder / f"checkpoints/step-{step:08d}").exists, "checkpoints have failed")
+    for pid in pids:
+        resource.prlimit(pid, resource.RLIMIT_FSIZE, usual)
+    assert run.finished().status == 0
+    assert [row["step"] for row in rows(run.folder / "evaluations.jsonl")] == [*range(4, 161, 4)]
+    assert [row["step"] for row in rows(run.folder / "rank-00001.jsonl")][:160] == [*range(1, 161)]

@@ -6,9 +6,10 @@ import os
 import re
 import shutil
 import signal
+from pathlib import Path
 
 import pytest
-from commandline import SMALL, content, finish, rows, runs, start, the_run, type_in, until
+from commandline import SMALL, content, finish, rows, runs, session, start, the_run, type_in, until
 from test_real_failures import MODEL
 from test_several_machines import free_port, on_node, scores
 
@@ -206,3 +207,13 @@ def test_with_a_shared_folder_the_run_finishes_without_node_0(machines):
     machines.kill(0)
     machines.finish()
     assert content(the_run(machines.disk(0)) / "summary.json")["steps_lost"] > 0
+
+
+def test_a_run_on_one_machine_listens_only_on_loopback(machines):
+    machines.place = "null"
+    machines.start(0, *BRAKED, "algorithm=local_sgd", is_slow=True)
+    machines.reach(0, 1)
+    own = {os.path.realpath(fd) for pid in session(machines.started[0].pid) for fd in Path(f"/proc/{pid}/fd").iterdir()}
+    table = [line.split() for file in Path("/proc/net").glob("tcp*") for line in file.read_text().splitlines()]
+    listening = [row[1] for row in table if row[3] == "0A" and any(f"socket:[{row[9]}]" in each for each in own)]
+    assert {address.partition(":")[0] for address in listening} == {"0100007F"}

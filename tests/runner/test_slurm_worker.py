@@ -192,3 +192,14 @@ def test_a_requeued_job_forgets_its_old_team_once_and_only_with_a_checkpoint(tas
     another_worker(run)
     task.serve(run, task.signalled(signal.SIGUSR2), "1")
     assert board.present() == [1]
+
+
+def test_a_task_that_gives_up_leaves_the_run_to_the_others(task: Task) -> None:
+    [run] = submit()
+    another_worker(run)
+
+    def fail(_: object) -> None:
+        raise RunFailedError("a broken GPU")
+
+    assert "WORKER 0 IS GIVEN UP" in str(task.serve(run, fail))
+    assert (run.status(), Path("unneeded").exists(), Path("again").exists()) == ("running", False, False)

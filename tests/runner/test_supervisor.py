@@ -164,3 +164,16 @@ def test_each_of_several_machines_starts_its_own_workers(tmp_path, monkeypatch, 
     config = {"nodes": 3, "gpus_per_node": 2, "algorithm": {"worker": worker}, "launcher": launcher}
     local.launch(tmp_path, Config(config | {"failures": {"collective": "continue", "plan": []}}))
     assert started == own
+
+
+@pytest.mark.parametrize(("code", "starts"), [(1, MOST_ERRORS), (-signal.SIGKILL, MOST_DEATHS)])
+def test_a_worker_that_keeps_failing_is_given_up_while_the_others_train_on(machine, capsys, code, starts):
+    def events():
+        for _ in range(starts + 2):
+            machine[1].exitcode = code
+            yield
+        assert machine[0].is_alive()
+
+    assert machine.supervise(events(), size=1)
+    assert len(machine.started) == 1 + starts
+    assert "WORKER 1 IS GIVEN UP" in capsys.readouterr().out
