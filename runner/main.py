@@ -65,7 +65,8 @@ def _main(arguments: list[str]) -> int:
     finally:
         signal.signal(signal.SIGINT, on_interrupt)
     status = run(cells)
-    if status < 128 and all(_runs_here(config) for config, _ in cells):  # from 128 on, a signal stopped the runs
+    has_results = all(_runs_here(config) and not config.launcher.node_rank for config, _ in cells)
+    if status < 128 and has_results:  # from 128 on, a signal stopped the runs
         report(command)
     return status
 

@@ -21,6 +21,7 @@ from distsgd.runner.configuration.own_code import with_targets
 from distsgd.runner.configuration.typed import key_of, settings
 from distsgd.runner.machine import locks, sockets, variables
 from distsgd.runner.runs.folder import RunFolder, run_folder
+from distsgd.runner.runs.meeting import folder_on
 from distsgd.runner.schema import Cell
 from distsgd.runner.studies import catalogue
 
@@ -51,6 +52,8 @@ def _run(request: Request) -> Answer:
     run = RunFolder(run_folder(config).absolute())
     before = run.state()
     status = command_line.run([(config, overrides)])
+    if config.launcher.node_rank and not run.path.exists():  # the machines share no disk
+        run = RunFolder(folder_on(config.launcher.node_rank, run.path))
     trains_here = not (config.dry_run or config.launcher.on_slurm or config.launcher.node_rank)
     while trains_here and not status and _is_being_prepared(run):
         time.sleep(POLL_S)

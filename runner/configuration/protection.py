@@ -25,7 +25,12 @@ def refuse_stored_secret(config: Config) -> None:
 
 
 def check_connections(config: Config) -> None:
-    place = config.launcher.rendezvous
+    if config.launcher.on_slurm and tls.has_secret() and not config.is_elastic:
+        notes[f"{tls.VARIABLE} does not protect gloo and NCCL; SLURM jobs use it with failures.collective=continue"] = (
+            None
+        )
+    if not (place := config.launcher.rendezvous):
+        return
     exposed = f"{SETTING}={place} is not protected: anybody who reaches these machines can read and change the training"
     if config.asynchronous:
         problem = (

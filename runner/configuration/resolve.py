@@ -57,6 +57,7 @@ def resolve(composed: Composed) -> Config:
         _check_optimizer(config, steps_per_epoch)
         _check_model(config, dataset, launcher, steps_per_epoch)
     launcher.check_resolved(config)
+    protection.check_connections(config)
     if config.is_elastic:
         _check_elastic(config)
     earlier = _run_with_colons(config, colon_targets, dataset)
@@ -160,10 +161,6 @@ class _Local(_Rules):
         if not isinstance(rank, int) or not 0 <= rank < config.nodes:
             raise ConfigError("launcher.node_rank", rank, f"must be between 0 and nodes - 1 = {config.nodes - 1}")
         store_of(config).close()
-
-    def check_resolved(self, config: Config) -> None:
-        if config.launcher.rendezvous:
-            protection.check_connections(config)
 
 
 class _Slurm(_Rules):

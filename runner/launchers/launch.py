@@ -17,7 +17,7 @@ from distsgd.runner.config import freeze
 from distsgd.runner.errors import InterruptedRunError, RunFailedError
 from distsgd.runner.launchers import local, slurm
 from distsgd.runner.launchers.failures import NO_SUMMARY
-from distsgd.runner.launchers.machines import Machines, Part, own_folder
+from distsgd.runner.launchers.machines import Machines, Part, is_uncollected, own_folder
 from distsgd.runner.launchers.planned_runs import PlannedRun, beginning, finished_before, headings, open_folder, say
 from distsgd.runner.launchers.progress import View, bars, count, shown
 from distsgd.runner.launchers.virtual import SideBySide
@@ -183,7 +183,7 @@ class Sweep:
         with locks.lock(run.folder) as acquired:
             if not acquired:
                 return "is running in another process, skipped"
-            if run.done:
+            if run.done and not (isinstance(launch, Machines) and is_uncollected(run)):
                 if run.files.summary() is not None:
                     copied = "".join(f"; copied to {name}" for name in tracking.catch_up(run.config, run.folder))
                     return "; ".join(
@@ -203,7 +203,7 @@ class Sweep:
         """Train on another machine than node 0."""
         own = replace(run, folder=own_folder(run))
         is_delivered = own.files.state().get("status") == "finished" and own.done
-        if run.done or is_delivered:
+        if (run.done or is_delivered) and not is_uncollected(run):
             run.folder = run.folder if run.done else own.folder
             return finished_before(run.folder, run.config)
         part = Part(machines, run)

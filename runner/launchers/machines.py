@@ -34,13 +34,19 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config
 
 SHIPPING_BEATS = 5
+UPLOAD = "copy the checkpoint to the bucket"
 SHORT_WAIT_S = 3.0  # such a wait is not reported
 
 
 def own_folder(run: PlannedRun) -> Path:
-    """Return where this machine keeps a run that it cannot share."""
-    node, results = run.config.launcher.node_rank, run.folder.parents[2]
-    return results / f"node-{node}" / run.folder.relative_to(results) if node else run.folder
+    return meeting.folder_on(run.config.launcher.node_rank, run.folder)
+
+
+def is_uncollected(run: PlannedRun) -> bool:
+    """Return whether a run has its summary, but its launcher was stopped before all files had reached node 0."""
+    files = RunFolder(own_folder(run))
+    is_cut_short = meeting.apart(files.path) and files.state().get("status") != "finished"
+    return bool(is_cut_short and files.summary() and not run.config.rerun)
 
 
 class Machines(logging.Handler):
@@ -100,14 +106,15 @@ class Part:
 
     def meet(self) -> None:
         roll, files, config = self.roll, self.files, self.config
-        if roll.node == 0 and files.status() in (None, "finished"):
+        has_ended = is_uncollected(self.run)
+        if roll.node == 0 and files.status() in (None, "finished") and not has_ended:
             open_folder(files.path, config, self.run.overrides, "queued")
-        if roll.node and files.summary() and not config.rerun:  # node 0 has not got it yet
+        if roll.node and has_ended:
             self.start = Start(is_over=True)
             return
         try:
             with contextlib.closing(Gate(roll, config, self.run.folder)) as gate, self._repeating(self._send_earlier):
-                self.start = gate.wait(self._checkpoints, self.shipping.has_result)
+                self.start = gate.wait(self._checkpoints, lambda: has_ended or self.shipping.has_result())
         except RunFailedError as error:
             if roll.own.start:  # the others wait for this machine's decision
                 roll.tell(stage="ended", error=str(error))
@@ -147,7 +154,9 @@ class Part:
                 is_private = isinstance(roll.store, Client) and roll.store.address.host == "127.0.0.1"
                 self.start = start._replace(port=stack.enter_context(torch_store(is_private=is_private)).port)
             try:
-                if not start.is_over:
+                if start.is_over:
+                    roll.say("this run has ended, so its files are only collected (rerun=true runs it again)")
+                else:
                     roll.tell(stage="training", start=self.start._asdict())
                     self._train(folder)
             except RunFailedError as error:
@@ -158,7 +167,7 @@ class Part:
                 self._end()
             finally:
                 if self.stored and not self.files.summary_file.exists():
-                    self._tried(self.stored.upload, "store the checkpoint")
+                    self._join(in_background(self._tried, self.stored.upload, UPLOAD), UPLOAD)
         if roll.node == 0 and start.is_over and not self.files.summary_file.exists():
             raise RunFailedError("the other machines have gone on without a result; type the command again on all")
         if roll.node == 0 and not start.uses_torch:
@@ -198,7 +207,7 @@ class Part:
             stack.enter_context(self._repeating(self._send_earlier))
             if not start.is_shared:
                 stack.enter_context(self._repeating(self._ship, SHIPPING_BEATS))
-                stack.enter_context(self._repeating(self._upload, what="store the checkpoint"))
+                stack.enter_context(self._repeating(self._upload, what=UPLOAD))
             if config.is_elastic:
                 stack.enter_context(self._repeating(self._follow_team))
             if start.uses_torch and isinstance(store, Client):
@@ -237,6 +246,12 @@ class Part:
             yield
         finally:
             is_over.set()
+            self._join(thread, what or "finish a request to the meeting place")
+
+    def _join(self, thread: threading.Thread, what: str) -> None:
+        thread.join(SHORT_WAIT_S)
+        if thread.is_alive():
+            self.roll.say(f"waiting for this machine to {what}")
             thread.join()
 
     def _tried(self, task: Callable[[], None], what: str = "") -> bool:
@@ -281,7 +296,7 @@ class Part:
         if error and config.is_elastic and roll.node == 0 and self._at("training"):
             roll.say(f"THIS MACHINE HAS STOPPED TRAINING: {error}\nIt stays to collect the run of the others")
             with self._repeating(self._ship, SHIPPING_BEATS):
-                while self._at("training") or roll.reached_for_s < 3 * roll.beat_s:
+                while self._at("training"):
                     time.sleep(POLL_S)
         if not (self.start.is_shared and config.is_elastic):
             (self._deliver if roll.node else self._collect)(LEAVE_S if error else config.launcher.timeout_s)

@@ -33,6 +33,12 @@ def apart(folder: Path) -> Apart | None:
     return Apart(**found) if found else None
 
 
+def folder_on(node: int, folder: Path) -> Path:
+    """Return where a machine keeps a run whose folder it does not share."""
+    results = folder.parents[2]
+    return results / f"node-{node}" / folder.relative_to(results) if node else folder
+
+
 def is_bare(config: Config) -> bool:
     """Return whether the machines meet at HOST:PORT, which needs no secret."""
     return "://" not in str(config.launcher.rendezvous)
