@@ -215,7 +215,8 @@ class Membership:
                     f"trains on with {len(view.members)} of {self.settings.size} workers: {view.why}"
                 )
             else:
-                self.settings.say_soon(f"was left out at step {self.step} ({view.why}), and joins again")
+                why = f" ({view.why})" * (view.number <= self.view.number + 1)  # a later view has another cause
+                self.settings.say_soon(f"was left out at step {self.step}{why}, and joins again")
         self.view = view
         for name in {*view.members.values()} - {*before.values(), self.name}:
             self.links.peer(name).heard_s = time.monotonic()
@@ -326,8 +327,12 @@ class Membership:
     def _may_go_on_without(self, silent: set[str]) -> bool:
         """Without the place, that takes a majority. Half will do if the rest have hung up, or ran the server."""
         others = [self.links.peer(name) for name in self.view.members.values() if name != self.name]
-        heard = 1 + sum(not (peer.link.is_relayed or self.is_silent(peer, MAJORITY_FIRST / 2)) for peer in others)
-        if 2 * heard != len(others) + 1:
+        direct = [peer for peer in others if not (peer.link.is_relayed or self.is_silent(peer, MAJORITY_FIRST / 2))]
+        alive = silent & {name for peer in direct for name in peer.status.get("hears", ())}
+        earlier = (self.links.peer(name) for rank, name in self.view.members.items() if rank < self.rank)
+        if any(p.name in alive and time.monotonic() - p.heard_s < 1.5 * self.settings.detection_s for p in earlier):
+            return False  # only their link has failed. If each left out the other, the rest would split
+        if 2 * (heard := 1 + len(direct)) != len(others) + 1:
             return 2 * heard > len(others) + 1
         servers = {each.peer.name for each in self.directory.entries.values() if each.record.get("is_server")}
         return bool(servers & silent) or sum(peer.is_lost and not peer.link.is_relayed for peer in others) == heard
