@@ -103,6 +103,9 @@ def _work(pipe: Connection, rank: int, size: int) -> None:
         except BaseException:
             pipe.send(traceback.format_exc())
             continue
+        for thread in threading.enumerate():
+            if thread.name == "links":  # it ends a moment after its connection was closed
+                thread.join(3)
         if threading.active_count() > 1 or multiprocessing.active_children():
             pipe.send("dirty")
         else:

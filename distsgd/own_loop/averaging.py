@@ -6,9 +6,10 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor, nn
 
-from distsgd.algorithms.worker import Vector
+from distsgd.algorithms.worker import Handle, Vector
+from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.soundness import BUFFERS, COPIES, WEIGHTS
-from distsgd.core.handles import Ready
+from distsgd.core.handles import Ready, then
 from distsgd.core.real.means import average_in_place
 from distsgd.errors import require
 from distsgd.own_loop.comparing import Entry, Kind, differing, has_drifted, unequal
@@ -102,11 +103,14 @@ def _compared(stepper: Stepper) -> tuple[Weights, bool]:
 def _average(stepper: Stepper, x: Vector) -> Vector:
     worker, wire = stepper.worker, stepper.worker.wire
 
-    def start(piece: Tensor) -> Ready[Tensor]:
-        return Ready(wire.gathered(worker.peers.mean(wire.share(piece)), len(piece)))
+    def start(piece: Tensor) -> Handle[Tensor]:
+        share, peers = wire.share(piece), worker.peers
+        if isinstance(peers, PresentPeers):
+            return then(peers.start_mean(share), lambda mean: wire.gathered(mean, len(piece)))
+        return Ready(wire.gathered(peers.mean(share), len(piece)))
 
     with stepper.watch:
-        return average_in_place(x, start, worker.size, worker.mesh.per_worker)
+        return average_in_place(x, start, worker.size, worker.mesh.per_worker, worker.may_lose_workers)
 
 
 def average_copies(stepper: Stepper, copies: Sequence[Copy]) -> list[tuple[Tensor, Tensor]]:

@@ -5,9 +5,11 @@ from collections.abc import Iterable, Sequence
 import torch
 from torch import Tensor
 
+from distsgd.algorithms.worker import Handle
 from distsgd.core.elastic.soundness import Values
 from distsgd.core.elastic.sums import Kind
 from distsgd.core.elastic.transport import ElasticTransport
+from distsgd.core.handles import then
 
 
 class PresentPeers:
@@ -45,6 +47,11 @@ class PresentPeers:
             self.local.average(x)
         _, total, present = self.transport.sum_now(x, kind)
         return total.to(x.device) / len(present)
+
+    def start_mean(self, x: Tensor) -> Handle[Tensor]:
+        """Start the mean over this process's counterparts. x must never change."""
+        started = self.transport.start_sum(x.to("cpu", torch.promote_types(x.dtype, torch.float32)))
+        return then(started, lambda found: found.total.to(x.device) / len(found.present))
 
     def exact_mean(self, x: Tensor, of_processes: bool = False) -> Tensor:
         """Return the mean over workers or over all processes, added in float64 in the order of the ranks."""
