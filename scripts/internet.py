@@ -7,6 +7,7 @@ import contextlib
 import ctypes
 import multiprocessing
 import os
+import platform
 import shutil
 import signal
 import socket
@@ -148,6 +149,7 @@ class Machine:
         for arguments in (["--make-rprivate", "/"], ["-t", "proc", "proc", "/proc"], ["--bind", str(self.disk), home]):
             subprocess.run(["mount", *arguments], check=True)
         socket.sethostname(self.disk.name)
+        vars(platform)["_uname_cache"] = None  # it has the old name
         os.chdir(home)
         os.environ["HOME"] = os.environ["TMPDIR"] = tempfile.tempdir = home
         for stream in (sys.stdout, sys.stderr):

@@ -1,9 +1,14 @@
 """Kill, freeze and disconnect the workers of one run at random moments, and check what comes out.
 
     python scripts/storm.py [--kills 100] [--seconds 400] [algorithm=local_sgd ...]
+    python scripts/storm.py --place folder tcp bucket [--kills 20] [--seconds 80]
 
 Eight workers train on emulated hosts. The run must end by itself and leave no process behind, and no worker may begin
 again from the initial model. The simulator then replays the same absences, with the run's seed and with others.
+
+With --place, six workers train in their own loops, on machines with private disks. Some are behind a NAT. Three
+gradients are NaN, and the place itself is away once. All must end with the same weights, and a loss within 5 % of a run
+without failures. This needs root.
 """
 
 import argparse
@@ -24,6 +29,8 @@ from unittest import mock
 
 import torch
 from configuring import configure
+from internet import missing
+from storm_at_places import PLACES, survives
 
 from distsgd.algorithms.worker import Group
 from distsgd.core.elastic.rendezvous import Rendezvous
@@ -116,9 +123,16 @@ def writes_into(pid: str, folder: Path) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("settings", nargs="*", metavar="KEY=VALUE")
-    parser.add_argument("--kills", type=int, default=100, help="a tenth as many freezes and cuts are added")
-    parser.add_argument("--seconds", type=float, default=400, help="the length of the run without failures")
+    parser.add_argument("--kills", type=int, help="a tenth as many freezes and cuts are added")
+    parser.add_argument("--seconds", type=float, help="the length of the run without failures")
+    parser.add_argument("--place", nargs="+", choices=PLACES, help="where workers in their own loops meet")
+    places = parser.parse_args().place
+    parser.set_defaults(kills=20 if places else 100, seconds=80 if places else 400)
     arguments = parser.parse_args()
+    if places:
+        if problem := "--place takes no KEY=VALUE" if arguments.settings else missing():
+            parser.error(problem)
+        return sum(not survives(place, arguments.kills, arguments.seconds) for place in places)
     typed = [*TASK.split(), f"steps={round(arguments.seconds / GRADIENT_S)}", *arguments.settings]
     real = f"launcher=emulated cost.seconds_per_gradient={GRADIENT_S} failures.detection_s={DETECTION_S}".split()
     kinds = ["kill"] * arguments.kills + ["freeze", "cut"] * (arguments.kills // 10)
