@@ -15,7 +15,7 @@ from distsgd.core.elastic.membership import Membership
 from distsgd.core.elastic.packing import Pieces, State, unpacked
 from distsgd.core.elastic.spool import Spool
 
-WINDOW = 16  # 32 MB, which fill 1 Gbit/s up to a round trip of 250 ms
+WINDOW = 8  # 16 MB, which fill 1 Gbit/s up to a round trip of 110 ms
 MakeRoom = Callable[[], None] | None  # drops a worker's own state; None if it has none
 
 

@@ -15,7 +15,7 @@ from distsgd.core.real.driver import drive
 
 MEAN_PIECE, MEAN_PIECES = 1 << 20, 20  # a piece has at least so many values, and a model at most so many pieces
 UNDER_WAY = 2  # pieces
-ELASTIC_UNDER_WAY = 5  # these fill a long link. Each takes up to three times its size, so 0.75 of a model in all
+ELASTIC_UNDER_WAY = 4  # these fill a long link. Each takes up to three times its size, so 0.6 of a model in all
 SEGMENT_BYTES = 1 << 20  # of gloo's ring
 
 
