@@ -40,7 +40,7 @@ WAYS: dict[str, tuple[bool | str, dict[str, str]]] = {  # `elastic`, and the env
     "relay": (f"tcp://{address(0)}:29501", SECRET | {"DISTSGD_ADDRESS": "127.0.0.1"}),  # so nobody can dial another
 }
 CASES = ["2,1000,80", "3,1000,80", "2,1000,0"]
-SETTLE, MOST_TURNS = 1, {"gloo": 3, "relay": 3}  # those take long
+SETTLE, MOST_TURNS = 1, {"gloo": 2, "relay": 2}  # those take long
 
 
 class Case(NamedTuple):
@@ -113,7 +113,7 @@ def main() -> None:
     parser.add_argument("--case", nargs="+", default=CASES, metavar="WORKERS,MBIT,ROUND_TRIP_MS")
     parser.add_argument("--ways", nargs="+", choices=WAYS, default=[*WAYS])
     parser.add_argument("--megabytes", type=int, default=128, help="the model's size")
-    parser.add_argument("--turns", type=int, default=7)
+    parser.add_argument("--turns", type=int, default=5)
     parser.add_argument("--tcp", default="reno", help="the congestion control. bbr pauses for 0.2 s now and then")
     parser.add_argument("--write", action="store_true", help=f"keep the table in results/{OUTPUT.name}")
     arguments = parser.parse_args()
