@@ -25,6 +25,7 @@ from torch import Tensor, nn
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd.core.elastic.packing import State
+from distsgd.core.elastic.soundness import size_of
 from distsgd.core.mapped_files import detach_from_files
 from distsgd.core.meeting import places
 from distsgd.core.meeting.bucket import Bucket
@@ -69,6 +70,9 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
     label = max(_gather(optimizer, uuid.uuid4().hex))
     with optimizer._averaged(only_reads=True):
         if any(_gather(optimizer, stepper.worker.faults.is_spoiled)):  # as by NaN, so its last checkpoint stays
+            return
+        if mesh.is_elastic and any(_gather(optimizer, size_of(map(local, stepper.flat.parameters)).has_nan)):
+            _say(optimizer, f"DOES NOT SAVE step {stepper.worker.step}, because its weights have NaN")
             return
         weights = _renamed(model.state_dict(), _wrappers(model))
         state = {"format": FORMAT, "label": label, "optimizer": plain_numbers(optimizer.state_dict())}

@@ -17,6 +17,7 @@ from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.errors import DistsgdError, InterruptedRunError
 from distsgd.runner.launchers.launch import Launch, Sweep, raising_on_signals
+from distsgd.runner.launchers.machines import Machines
 from distsgd.runner.launchers.planned_runs import PlannedRun
 from distsgd.runner.launchers.progress import bars
 from distsgd.runner.planning import memory
@@ -167,7 +168,7 @@ class _QuietSweep(Sweep):
         super().__init__(cells, console, bars(console, 0))
         self.has_time, self.ended = has_time, ended
 
-    def _run(self, run: PlannedRun, launch: Launch) -> None:
+    def _run(self, run: PlannedRun, launch: Launch | Machines) -> None:
         if self.has_time():
             super()._run(run, launch)
             self.ended(run.folder)

@@ -10,6 +10,7 @@ import time
 import zlib
 from collections.abc import Iterator
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
 import torch
@@ -162,11 +163,28 @@ class Incarnation:
             self._check_all()
             is_excluded, signal = self.local.largest(not self.membership.is_member, SIGNALS.number or 0)
             if is_excluded:
+                self._keep_after_split()
                 raise ExcludedError
             self.membership.step = worker.step
             if worker.step < worker.draws:
                 self._between_steps(signal)
+        self.membership.step = worker.step
         self._finish()
+
+    def _keep_after_split(self) -> None:
+        """Workers that this one had left out have left it out. It may be far ahead, so it offers them a checkpoint."""
+        worker, folder = self.worker, self.run.path
+        is_first = self.is_apart and worker.rank % (self.config.workers // self.config.nodes) == 0
+        if self.local.of_first(is_first and not (self.membership.view.members or worker.faults.is_spoiled)):
+            state = self._state()
+            if self.local.rank == 0 and worker.step > max(checkpoints.steps(folder), default=0):
+                is_written(lambda: self._write_checkpoint(state))
+
+    def _write_checkpoint(self, state: State) -> None:
+        folder, step = self.run.path, self.worker.step
+        checkpoints.begin(folder, step)
+        checkpoints.save(folder, step, 0, state)
+        checkpoints.complete(folder, step, restarts=self._restarts)
 
     def _evaluate(self, last: bool = False) -> Row:
         return self.evaluator.evaluate(self.parts.x, self.parts.centre, last, self.worker.breakdown.bytes_sent)
@@ -230,13 +248,9 @@ class Incarnation:
         return bool((checkpoints.newest(self.run.path) or {"step": 0})["step"] < self.worker.step)
 
     def _save(self, *, is_last: bool = False) -> None:
-        folder, step, state, is_saved = self.run.path, self.worker.step, self._state(), True
-
-        def write() -> None:
-            checkpoints.begin(folder, step)
-            checkpoints.save(folder, step, 0, state)
-            checkpoints.complete(folder, step, restarts=self._restarts)
-
+        if self.membership.has_nan:  # the last checkpoint stays
+            return
+        write, is_saved = partial(self._write_checkpoint, self._state()), True
         if self.local.all(self.membership.is_member) and self.local.rank == 0:  # or a pending mean has ended alone
             if is_last:
                 write_patiently(write, self.config.launcher.timeout_s)

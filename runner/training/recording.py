@@ -78,8 +78,9 @@ class Journal:
             self.evaluating_file.unlink(missing_ok=True)
 
     def close(self) -> None:
-        for writer in filter(None, (self.rows, self.evaluations)):
-            writer.close()
+        self.rows.close()
+        if self.evaluations is not None:
+            self.evaluations.close()
         self.tracking.close()
 
 

@@ -217,3 +217,22 @@ def test_a_run_on_one_machine_listens_only_on_loopback(machines):
     table = [line.split() for file in Path("/proc/net").glob("tcp*") for line in file.read_text().splitlines()]
     listening = [row[1] for row in table if row[3] == "0A" and any(f"socket:[{row[9]}]" in each for each in own)]
     assert {address.partition(":")[0] for address in listening} == {"0100007F"}
+
+
+@pytest.mark.slow
+def test_a_frozen_node_0_does_not_undo_the_steps_of_the_others(machines):
+    def log_of(node):
+        return (machines.folder(node) / f"log/rank-{node:05d}.log").read_text()
+
+    for node in (1, 0):
+        machines.start(node, *SURVIVING, "failures.detection_s=4", is_slow=True)
+    first, second = (machines.started[node].pid for node in (0, 1))
+    machines.reach(1, 10)
+    os.killpg(first, signal.SIGSTOP)
+    machines.reach(1, 80)
+    os.killpg(second, signal.SIGSTOP)  # so node 0 reaches its own server first
+    os.killpg(first, signal.SIGCONT)
+    until(lambda: "worker 1 left" in log_of(0), "node 0 trains alone")
+    os.killpg(second, signal.SIGCONT)
+    until(lambda: re.search(r"begins at step \d+, with", log_of(1)), "node 1 is back")
+    assert int(re.findall(r"begins at step (\d+), with", log_of(1))[0]) >= 80

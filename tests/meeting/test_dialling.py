@@ -100,3 +100,11 @@ def test_wrong_ports_and_addresses(name, value, monkeypatch):
     monkeypatch.setenv(f"DISTSGD_{name}", value)
     with refused(f"DISTSGD_{name}", value):
         endpoint(None, Client(Address("localhost", 1)))
+
+
+def test_a_secret_works_in_the_python_of_conda(monkeypatch):
+    monkeypatch.delattr("os.memfd_create", raising=False)
+    monkeypatch.setenv("DISTSGD_SECRET", "a secret that no other test has")
+    with pair("ab") as (a, _, arrived):
+        a.send("b", ("hello",))
+        assert arrived["b"].get(timeout=30) == (("hello",), [])

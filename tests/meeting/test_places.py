@@ -112,7 +112,9 @@ def test_a_request_that_is_too_long_ends_its_connection(client):
         assert connection.recv(1) == b""
 
 
-@pytest.mark.parametrize("place", ["tcp://host", "tcp://:1", "tcp://host:70000", "http://host:1", Path("tcp://host:1")])
+@pytest.mark.parametrize(
+    "place", ["tcp://host", "tcp://:1", "tcp://host:70000", "ftp://a:1", "a:29500", Path("tcp://host:1")]
+)
 def test_wrong_places(place):
     with refused("elastic"):
         places.store_at(place, "elastic")

@@ -6,7 +6,7 @@ import shutil
 import socket
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
 from unittest import mock
 
 import pytest
@@ -51,7 +51,8 @@ class Team:
 
     def __init__(self, pool):
         self.pool, self.place, self.size, self.last = pool, None, 3, NEVER
-        self.running, self.steps, self.doomed = {}, {}, set()
+        self.running, self.steps, self.doomed, self.broken = {}, {}, set(), set()
+        self.saved = {}
 
     def start(self, *ranks, saved=None, **settings):
         for rank in ranks:
@@ -67,11 +68,12 @@ class Team:
         with contextlib.closing(optimizer._stepper):
             for step in optimizer.steps(NEVER):
                 if optimizer.rank in self.doomed:
+                    self.saved[optimizer.rank] = stored(optimizer.state_dict())
                     return None
                 if step >= self.last:
                     break
                 self.steps[optimizer.rank].append(step)
-                loss_of(model, step, [optimizer.rank]).backward()
+                loss_of(model, step, [optimizer.rank]).mul(torch.nan if optimizer.rank in self.broken else 1).backward()
                 optimizer.step()
                 optimizer.zero_grad()
                 time.sleep(0.005)
@@ -150,12 +152,12 @@ def test_an_address_gives_the_bits_of_a_folder_in_each_training(address, tmp_pat
 
 
 def test_a_server_may_restart_and_gives_a_late_worker_the_final_model(team, address, caplog, monkeypatch):
-    monkeypatch.setattr(torch, "load", None)
     team.place = f"tcp://{address}"
     with contextlib.closing(Server(address)):
         team.start(0, 1, 2)
         team.train()
     team.kill(2)
+    monkeypatch.setattr(torch, "load", None)
     team.train()
     with contextlib.closing(Server(address)):
         final = team.finish()
@@ -253,3 +255,49 @@ def test_a_worker_says_whom_it_cannot_reach(team, tmp_path, monkeypatch, caplog)
     with pytest.raises(LoopError, match=r"cannot connect to worker 0 at 127.0.0.1:\d+ \(timed out\).*_PORT"):
         team.running.pop(1).result(60)
     assert f"worker 1 waits for worker 0 at {tmp_path}" in caplog.text
+
+
+@pytest.mark.filterwarnings("ignore:.*NaN")
+def test_an_old_checkpoint_wins_against_a_lone_worker_with_nan(team, tmp_path):
+    team.place, team.size = tmp_path, 2
+    team.start(0, 1)
+    team.train()
+    team.kill(1)
+    team.train()
+    team.broken.add(0)
+    team.train()
+    team.broken.clear()
+    team.start(1, saved=team.saved[1])
+    team.until(lambda: team.steps[1])
+    team.train()
+    team.finish()
+    assert team.steps[1][0] == team.saved[1]["distsgd"]["steps"]
+
+
+def test_workers_that_begin_together_must_count_alike(team, tmp_path):
+    team.place, team.size = tmp_path, 2
+    team.start(1, workers=3)
+    team.start(0)
+    with refused("workers", 3):
+        team.running.pop(1).result(60)
+    team.train()
+
+
+def test_two_that_start_together_cannot_share_a_rank(team, tmp_path, monkeypatch):
+    monkeypatch.setattr(membership.fitting, "check_before_joining", lambda _: None)  # neither had a record yet
+    team.place = tmp_path
+    twins = [team.start(1) or team.running.pop(1) for _ in range(2)]
+    with refused("rank", 1):
+        wait(twins, 60, FIRST_COMPLETED).done.pop().result()
+
+
+def test_a_worker_with_fewer_steps_is_told_so(team, tmp_path):
+    team.place, team.size = tmp_path, 2
+    team.start(0, period=40)
+    model, short = wrapped("streaming_diloco", period=40, compression="int4", elastic=tmp_path, rank=1, workers=2)
+    for step in short.steps(3):
+        loss_of(model, step, [1]).backward()
+        short.step()
+    with contextlib.closing(short._stepper), pytest.raises(LoopError, match="the same number of steps"):
+        short.finish()
+    team.train()

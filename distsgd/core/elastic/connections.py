@@ -36,6 +36,7 @@ class Peer:
     outbox: "queue.SimpleQueue[list[Any] | None]" = field(default_factory=queue.SimpleQueue)
     status: dict[str, Any] = field(default_factory=dict)  # from its last heartbeat
     heard_s: float = field(default_factory=time.monotonic)
+    excuses: int = 0  # outages of its relay since its last message
     is_dialled: bool = False
     is_lost: bool = False  # its connection has broken
     sockets: list[Stream] = field(default_factory=list)

@@ -71,6 +71,8 @@ class Directory:
         tried = ", ".join(f"{address} ({error})" for address, error in peer.link.errors.copy().items())
         if peer.is_lost:
             return f"has lost its connection to worker {rank}"
+        if peer.link.refusal:
+            return f"cannot connect to worker {rank}: {peer.link.refusal}; export the same secret on all machines"
         remedy = "export the same secret on all machines" if tls.VARIABLE in tried else OPEN_A_PORT
         return f"cannot connect to worker {rank}{f' at {tried}' * bool(tried)}; {remedy}"
 

@@ -87,6 +87,8 @@ class Guard:
         x, buffers = model()
         self.check(WEIGHTS, HANDOVER, [x], step)
         self.check(BUFFERS, HANDOVER, buffers, step)
+        _, size = self._latest.get(f"{WEIGHTS.name} {HANDOVER}", (step, None))
+        team.has_nan = bool(size and size.has_nan)
         return self.local.all(team.is_member and unanswered == self._unanswered)
 
     def doubts(self, x: Tensor) -> bool:

@@ -48,6 +48,9 @@ def join(
         membership = Membership(seat)
         try:
             start = _first_state(membership, make_room) if wait.is_admitted(membership) else None
+            first = membership.directory.entries.get(min(membership.view.members, default=-1))
+            if isinstance(start, int) and first and membership.are_members(first.peer.name):
+                check(first.record)  # those who begin together have not been compared yet
             if local.all(start is not None):
                 membership.has_state = True
                 wait.report_start(membership, has_joined=not isinstance(start, int))
@@ -94,9 +97,10 @@ def _gives_way(team: Membership, view: View, waiting: dict[int, str], lead: int)
     """Hand the training to a waiting worker whose state is newer. A member may be ahead by `lead` steps anyway."""
     offers = ((team.links.peer(name).status["offered"], rank) for rank, name in waiting.items())
     step, rank = max(offers, default=(0, 0))
-    if step <= team.step + lead:
+    if step <= (0 if team.has_nan else team.step + lead):
         return False
-    team.change(view, {rank: waiting[rank]}, f"worker {rank} has a newer state, of step {step}", step)
+    state = "a state without NaN" if team.has_nan else "a newer state"
+    team.change(view, {rank: waiting[rank]}, f"worker {rank} has {state}, of step {step}", step)
     return True
 
 
@@ -131,6 +135,7 @@ class _Wait:
     begun_s: float = field(default_factory=time.monotonic)
     connected_s: float = field(default_factory=time.monotonic)  # when it last reached all living members
     said: str = ""
+    foreign: set[tuple[str, float]] = field(default_factory=set)  # the names and times of other records of its rank
 
     def has_ended(self) -> bool:
         try:
@@ -192,6 +197,7 @@ class _Wait:
             return False
         if membership.stored.members.get(settings.rank) == membership.name and not membership.is_member:
             return False
+        self._check_rank(membership.name)
         self._report(view, reachable)
         ready = _connected_to_each_other(membership)
         is_whole = len(ready) == settings.size
@@ -202,6 +208,14 @@ class _Wait:
         if is_time and self.are_enough(len(ready)) and not self.is_over() and membership.refresh() is view:
             self._begin(membership, view, ready)
         return True
+
+    def _check_rank(self, name: str) -> None:
+        """Two processes that start together with one rank overwrite each other's records."""
+        record = self.settings.rendezvous.record(self.settings.rank)
+        if record.get("name", name) != name:
+            self.foreign.add((record["name"], record["time"]))
+            if sum(each == record["name"] for each, _ in self.foreign) > 2:
+                raise self.settings.rank_is_taken(record)
 
     def _begin(self, membership: Membership, view: View, ready: dict[int, str]) -> None:
         step, who = self.checkpoint(), named(sorted(ready))

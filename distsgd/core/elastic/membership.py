@@ -26,6 +26,7 @@ T = TypeVar("T")
 LONGEST_BEAT_S = 0.5
 BEATS_PER_RECORD = 4
 MAJORITY_FIRST = 0.6  # those who hear most members act after this share of detection_s, so the cut-off side loses
+MOST_EXCUSES = 3  # a slow place has one outage after the other, which would hide a dead worker forever
 CLOSING_S = 3.0  # the longest wait for the place to remove this worker's record
 LONG_WAIT_S = 20.0  # a worker reports such a wait, and then each that is twice as long
 
@@ -49,6 +50,7 @@ class Membership:
         self.view = NO_VIEW
         self.step = self.exchanges = 0  # the worker sets these
         self.has_state = False  # only a worker with the current state may exclude others
+        self.has_nan = False  # in the weights that it would hand over
         self.may_be_alone = False  # once excluded, the worker sees only itself instead of an `ExcludedError`
         self.on_message: Callable[[Peer, Key], None] = lambda *_: None
         self.failure: BaseException | None = None
@@ -231,6 +233,10 @@ class Membership:
     def _check_wait(self, waited_s: float, what: str) -> None:
         if self.failure is not None:
             raise self.failure
+        for rank, name in self.view.members.items() if self.is_ending and self.is_member else ():
+            if (step := self.links.peer(name).status.get("step", 0)) > self.step:
+                problem = f"worker {self.rank} ends at step {self.step}, but worker {rank} has gone on to step {step}"
+                raise RunFailedError(f"{problem}; give all workers the same number of steps")
         if waited_s > self.settings.timeout_s:
             remedy = (
                 f"it {self.outage.problem}" if self.outage.problem else "if another worker is only slow, raise that"
@@ -265,6 +271,7 @@ class Membership:
     # -- heartbeats. They never wait for the meeting place -----------------------------------------------------------
 
     def _received(self, peer: Peer, key: Key, parts: list[Any]) -> None:
+        peer.excuses = 0
         if key == ("beat",):
             if not peer.status:
                 self._beat_now.set()  # the others wait to learn whom this worker hears
@@ -344,8 +351,8 @@ class Membership:
         while not self._is_closed:
             if all([self._succeeds(task) for task in tasks if not self._is_closed]):  # noqa: C419
                 for peer in [*self.links.peers.values()] if self.outage.problem else ():
-                    if peer.link.is_relayed:  # it could not be heard
-                        peer.heard_s = time.monotonic()
+                    if peer.link.is_relayed and peer.excuses < MOST_EXCUSES:  # it could not be heard
+                        peer.heard_s, peer.excuses = time.monotonic(), peer.excuses + 1
                 if self._succeeds(self._store_who_left):
                     self.outage.end()
             self._look_now.wait(max(self.beat_s, self.settings.rendezvous.store.poll_s))

@@ -4,12 +4,16 @@ import time
 
 from distsgd.core.elastic.settings import PeerSettings
 
+NO_ANSWER = "it does not answer"
+REPEAT_S = 600.0  # a place that stays slow is reported only so often
+
 
 class Outage:
     def __init__(self, settings: PeerSettings) -> None:
         self.settings = settings
         self.problem: str | None = None
-        self._begun_s = self._waited_s = 0.0
+        self._begun_s = self._waited_s = self._quiet_until_s = 0.0
+        self._is_reported = False
 
     @property
     def seconds(self) -> float:
@@ -20,15 +24,18 @@ class Outage:
         """Count time without an answer. A clock would also count the time in which this process was frozen."""
         self._waited_s += seconds
         if self._waited_s > max(self.settings.detection_s / 2, 2 + 2 * self.settings.rendezvous.store.poll_s):
-            self.begin("it does not answer")
+            self.begin(NO_ANSWER)
 
     def begin(self, why: str) -> None:
         if self.problem is None:
             self._begun_s = time.monotonic()
             self.problem = f"cannot use the meeting place {self.settings.rendezvous} ({why})"
-            self.settings.say_soon(f"{self.problem}, and keeps trying. Workers that are connected directly train on")
+            self._is_reported = why != NO_ANSWER or self._begun_s >= self._quiet_until_s
+            if self._is_reported:
+                self._quiet_until_s = self._begun_s + REPEAT_S
+                self.settings.say_soon(f"{self.problem}, and keeps trying. Directly connected workers train on")
 
     def end(self) -> None:
-        if self.problem is not None:
+        if self.problem is not None and self._is_reported:
             self.settings.say_soon(f"can use the meeting place again, after {self.seconds:.0f} s")
         self.problem, self._waited_s = None, 0.0

@@ -6,7 +6,9 @@ from typing import NamedTuple
 
 from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.elastic.rendezvous import Rendezvous
+from distsgd.core.files import Row
 from distsgd.core.network.streams import in_background
+from distsgd.errors import ConfigError
 
 log = logging.getLogger("distsgd")
 
@@ -24,6 +26,11 @@ class PeerSettings(NamedTuple):
     @property
     def board(self) -> Rendezvous:  # the released name
         return self.rendezvous
+
+    def rank_is_taken(self, record: Row) -> ConfigError:
+        problem = f"process {record['pid']} on {record['machine']} already has this rank in {self.rendezvous}"
+        remedy = "give each worker its own rank and each training its folder, or end that process"
+        return ConfigError("rank", self.rank, problem, remedy)
 
     def say(self, text: str) -> None:
         """Print a sentence whose subject is this worker, once for all its processes."""

@@ -1,5 +1,6 @@
 """Turns what the user has typed into a meeting place."""
 
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
@@ -16,6 +17,7 @@ from distsgd.errors import ConfigError, require
 
 T = TypeVar("T")
 BUCKETS = "s3", "gs", "az"
+BARE_ADDRESS = re.compile(r"(localhost|[\w-]+(\.[\w-]+){2,}):\d+|[\w.-]+:29\d{3}")
 
 
 def store_at(place: str | Path, setting: str) -> Store:
@@ -25,6 +27,8 @@ def store_at(place: str | Path, setting: str) -> Store:
     if not is_url:
         is_mangled = scheme.startswith(tuple(f"{each}:/" for each in ("tcp", *BUCKETS)))  # `Path` drops a slash
         require(not is_mangled, setting, place, "lacks a slash", "write :// and pass it as a string")
+        is_address = BARE_ADDRESS.fullmatch(scheme) and not Path(place).exists()
+        require(not is_address, setting, place, "looks like an address", f"write tcp://{place}, or ./{place}")
         return Folder(Path(place).expanduser().absolute())
     if scheme in BUCKETS:
         return Bucket(str(place), setting)

@@ -23,6 +23,7 @@ from distsgd.core.network.tls import SecretError, Security
 
 KEY = re.compile(r"([^./\0][^/\0]*(/|\Z))*")  # no name begins with a dot, so a key stays inside the folder
 MOST_REQUEST_BYTES = 4096
+PART_S = 300.0  # a part of a final model may take so long on a slow link
 PAIRING_S = 1.0  # a client then asks again, if it still wants the relay
 log = logging.getLogger("distsgd")
 
@@ -46,8 +47,12 @@ class Server:
 
     def linger(self, folder: str, silence_s: float) -> None:
         """Wait until the clients that use a folder have left, or have asked for nothing for so long."""
+
+        def is_busy(key: str, asked_s: float) -> bool:
+            return key.startswith(folder) and time.monotonic() - asked_s < (PART_S if ".parts/" in key else silence_s)
+
         with self._changed:
-            while any(k.startswith(folder) and time.monotonic() - s < silence_s for k, s in self._clients.values()):
+            while any(is_busy(*each) for each in self._clients.values()):
                 self._changed.wait(0.2)
 
     def close(self) -> None:

@@ -25,7 +25,7 @@ from distsgd.core.network.streams import (
     read_json,
     reason,
 )
-from distsgd.core.network.tls import Security
+from distsgd.core.network.tls import SecretError, Security
 
 Relay = Callable[[str, str, Callable[[], bool]], Stream | None]  # see `Store.relay`
 STREAM_S, MOST_STREAMS = 0.008, 16  # a link gets one stream for each so many seconds of its round trip
@@ -40,6 +40,7 @@ class Link:
 
     is_wanted: bool = True  # until it is made or given up
     is_relayed: bool = False
+    refusal: str = ""  # the relay has shown that the secrets differ
     errors: dict[Address, str] = field(default_factory=dict)  # why each address has failed
 
 
@@ -91,11 +92,15 @@ class Dialler:
             time.sleep(RETRY_S / 4)
         relayed = partial(self._relayed, name)
         for _ in self._attempts(name):
-            with contextlib.suppress(OSError):
+            try:
                 if self.name < name:
                     self._call(name, relayed, is_relayed=True)
                 else:
                     self._answer(relayed(0), relayed)
+            except SecretError as error:
+                self.link(name).refusal = reason(error)
+            except OSError:
+                pass
 
     def _relayed(self, name: str, index: int) -> Stream:
         assert self._relay is not None

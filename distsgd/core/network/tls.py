@@ -12,6 +12,7 @@ import logging
 import os
 import ssl
 import threading
+from collections.abc import Iterator
 from functools import cache
 from typing import Any
 
@@ -115,14 +116,23 @@ def _contexts(secret: bytes) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     certificate, key = _identity(secret)
     client, server = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.num_tickets = 0
-    with os.fdopen(os.memfd_create("tls"), "wb", buffering=0) as memory:  # `ssl` reads keys only from a path
-        memory.write(certificate + key)
-        for context in (client, server):
-            context.check_hostname, context.verify_mode = False, ssl.CERT_REQUIRED
-            context.minimum_version = ssl.TLSVersion.TLSv1_3
-            context.load_cert_chain(f"/proc/self/fd/{memory.fileno()}")
-            context.load_verify_locations(cadata=certificate.decode())
+    for context in (client, server):
+        context.check_hostname, context.verify_mode = False, ssl.CERT_REQUIRED
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+        with _as_path(certificate) as certificate_path, _as_path(key) as key_path:
+            context.load_cert_chain(certificate_path, key_path)
+        context.load_verify_locations(cadata=certificate.decode())
     return client, server
+
+
+@contextlib.contextmanager
+def _as_path(content: bytes) -> Iterator[str]:
+    """`ssl` reads keys only from a path. This is a pipe, because conda's Python has no `os.memfd_create`."""
+    reader, writer = os.pipe()
+    with os.fdopen(reader, "rb"):
+        with os.fdopen(writer, "wb") as file:
+            file.write(content)
+        yield f"/dev/fd/{reader}"
 
 
 def _identity(secret: bytes) -> tuple[bytes, bytes]:

@@ -45,6 +45,4 @@ def _check_rank_is_free(own: PeerSettings) -> None:
         while rendezvous.record(rank) == record and time.monotonic() < deadline_s:
             time.sleep(max(LONGEST_BEAT_S / 10, rendezvous.store.poll_s))
         if rendezvous.record(rank) not in (record, {}):
-            problem = f"process {record['pid']} on {record['machine']} already has this rank in {rendezvous}"
-            remedy = "give each worker its own rank and each training its folder, or end that process"
-            raise ConfigError("rank", rank, problem, remedy)
+            raise own.rank_is_taken(record)

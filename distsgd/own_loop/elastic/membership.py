@@ -114,7 +114,8 @@ class ElasticLoop:
         loaded = Weights.of(stepper.flat) if stepper.was_loaded else None  # such as those of the best checkpoint
         if (transport := self.transport or self._enter()) is None:
             return
-        worker.peers, self._received, transport.membership.is_ending = PresentPeers(transport), None, True
+        worker.peers, self._received = PresentPeers(transport), None
+        transport.membership.step, transport.membership.is_ending = worker.step, True
         stepper.finish()
         mean = put_average(stepper)
         x, statistics, others = loaded or mean
