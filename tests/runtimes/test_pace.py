@@ -101,3 +101,10 @@ def test_paced_training_is_not_reused_on_another_cluster(tmp_path):
         found.append(json.loads((tmp_path / name / "summary.json").read_text())["loss_mean_model"])
         assert "learnt_in" not in json.loads((tmp_path / name / "environment.json").read_text())
     assert found[0] != found[1]
+
+
+@pytest.mark.parametrize("steps", [20, 24, 25])
+def test_without_pacing_stragglers_do_not_change_the_last_means(steps):
+    typed = (*SMALL, "launcher=simulated", "cluster=laptop", "nodes=3", "algorithm=streaming_diloco", f"steps={steps}")
+    even, slow = (simulated(Simulation(configure(*typed, "algorithm.overlap=5", *more), CPU)) for more in ((), (SLOW,)))
+    assert torch.equal(even, slow)

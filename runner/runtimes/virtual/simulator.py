@@ -15,7 +15,6 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import Compression
-from distsgd.algorithms.pace import SPEEDS
 from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Handle, Layer, Payload, Vector
 from distsgd.core.handles import Ready, then
@@ -112,7 +111,6 @@ class VirtualWorker(Member):
         self.losses: Sequence[Tensor] = ()  # the last loss of each GPU
         self.mean: tuple[Vector, Vector] | None = None  # its lazy copy of the last mean gradient, and the original
         self._last_mean: Callable[[], Reduction | None] = lambda: None
-        self._is_paced = False
         # Incoming messages of exchanges, by (sender, exchange number)
         self.expected: dict[tuple[int, int], Exchange] = {}  # asked for, but not yet here
         self.mailbox: dict[tuple[int, int], tuple[Payload | None, float]] = {}  # here, but not yet asked for
@@ -185,16 +183,8 @@ class VirtualWorker(Member):
             g = self.mean[1]  # a fused step opens g for writing, which would turn every lazy copy into a real one
         return super().descend(x, g, prepared)
 
-    def all_reduce(self, x: Vector, group: Group, since: Vector | float | None = None, of: str = "") -> Handle[Vector]:
-        self._is_paced |= of == SPEEDS
-        return super().all_reduce(x, group, since, of)
-
-    def skip(self) -> None:
-        self._is_paced = True
-        super().skip()
-
     def mean_of(self, x: Vector, group: Group) -> Reduction:
-        if self._is_paced and (earlier := self._last_mean()):  # skipped steps take no time, but the order must hold
+        if earlier := self._last_mean():  # no time may have passed since, but all must join in the same order
             earlier.join(ahead=True)
         self._last_mean = weakref.ref(mean := Reduction(self, as_it_is(x), group))
         return mean
