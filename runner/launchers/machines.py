@@ -344,7 +344,8 @@ class Part:
             is_safe = is_sent and roll.reached_for_s > 3 * roll.beat_s and not first.is_host
             return [] if is_safe and 0 not in roll.living() else [0]
 
-        if not self._wait(receiver, "to take the run. If it has stopped, type its command again", timeout_s):
+        what = "to take the run. If it has stopped, type its command again. If it has finished alone, press Ctrl-C here"
+        if not self._wait(receiver, what, timeout_s):
             raise RunFailedError(
                 roll.own.error
                 or f"node 0 did not take the run within launcher.timeout_s={timeout_s:g}. It is kept in "

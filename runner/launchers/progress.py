@@ -217,7 +217,7 @@ def _poll(progress: Progress, run: RunFolder, view: View, task: TaskID, done: th
                 silence.broken(time.monotonic())
         view.trained(trained)
         view.note_evaluating(read_json(run.evaluating_file))
-        has_news = view.evaluating or (view.row and not view.awaited)
+        has_news = view.evaluating or (view.row and not view.awaited and not run.summary_file.exists())
         if has_news and not last and silence.is_long(time.monotonic()):
             yield view.words()
             silence.broken(time.monotonic())

@@ -358,6 +358,8 @@ class Incarnation:
             self._check_all()
         if not self.local.all(membership.is_member):
             raise ExcludedError
+        if len(table) < self.config.ranks:
+            self._log(f"ENDS WITH ONLY {len(table) * worker.size // self.config.ranks} of {worker.size} workers")
         self._log(f"ends at step {worker.step}, with weights of checksum {_checksum(parts.x):08x}")
         write_patiently(self.journal.rows.store, self.config.launcher.timeout_s)
         if self.is_apart:  # each machine writes its own summary

@@ -168,6 +168,8 @@ class _Wait:
         count = f"{len(members)} of {settings.size} workers"
         if has_joined:
             settings.say(f"has joined with the state of the others, and trains with {count}")
+        elif (entered := membership.entry[0]).start and entered.by not in entered.members:
+            settings.say(f"goes on from its state of step {entered.start}, and the others join it")
         elif missing := [rank for rank in range(settings.size) if rank not in members]:
             advice = "same meeting place" if settings.rendezvous.store.relays else "same folder, on a shared disk"
             settings.say(

@@ -217,7 +217,8 @@ class Membership:
                     f"trains on with {len(view.members)} of {self.settings.size} workers: {view.why}"
                 )
             else:
-                why = f" ({view.why})" * (view.number <= self.view.number + 1)  # a later view has another cause
+                why = f" ({view.why if self.name in self._gone else self.stored.why})"
+                why *= view.number <= self.view.number + 1  # a later view has another cause
                 self.settings.say_soon(f"was left out at step {self.step}{why}, and joins again")
         self.view = view
         for name in {*view.members.values()} - {*before.values(), self.name}:

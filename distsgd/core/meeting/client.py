@@ -1,6 +1,7 @@
 """A server at an address as a meeting place. One of its clients may run that server itself."""
 
 import contextlib
+import errno
 import logging
 import socket
 import threading
@@ -46,11 +47,16 @@ class Client:
             pass
         host, port = self.address
         is_local = self.address.is_loopback  # any other address may be that of a router which forwards the port
-        self.server = Server(Address(host if is_local else "", port))
+        try:
+            self.server = Server(Address(host if is_local else "", port))
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+            raise OSError(f"another process has port {port}, maybe torchrun; choose another port") from None
         self.is_here = True
         if not is_local:
             streams.in_background(self._give_way, self.server)
-        log.warning("distsgd: nobody answers at %s, so this process listens on port %d", self.address, port)
+        log.warning("distsgd: this process runs the meeting place %s, and listens on port %d", self, port)
 
     def get(self, key: str) -> bytes | None:
         is_found, value = self._call("get", key)

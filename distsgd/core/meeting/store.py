@@ -69,7 +69,7 @@ def patiently(store: Store, action: Callable[[], T], timeout_s: float) -> T:
         try:
             return action()
         except OSError as error:
-            problem = f"the meeting place {store} cannot be used ({reason(error)})"
+            problem = f"cannot use the meeting place {store} ({reason(error)})"
             if time.monotonic() > deadline_s:
                 raise RunFailedError(f"{problem}; gave up after {timeout_s:g} s") from error
             if not said:
