@@ -112,6 +112,7 @@ class Sums:
     def kept(self, group: str) -> list[Sum]:
         """Return the finished sums that another member may still ask for, the oldest first."""
         with self.membership.changed:
+            self._forget(group)  # a member may have left since the last message
             return [*self._earlier[group], self.last[group]] if group in self.last else []
 
     def remember(self, group: str, result: Sum) -> None:
