@@ -107,7 +107,7 @@ def train(rank: int, step_s: float, **settings: Any) -> None:
             nan.unlink()
             loss = loss * torch.nan
         optimizer.zero_grad()
-        loss.backward()  # type: ignore[no-untyped-call]
+        loss.backward()
         optimizer.step()
         time.sleep(step_s)
     optimizer.finish()

@@ -15,6 +15,8 @@ from loops import loss_of, network, stored, vector, wrapped
 from refusals import refused
 
 from distsgd.core.elastic import joining
+from distsgd.core.elastic.rendezvous import Rendezvous
+from distsgd.core.meeting import client
 from distsgd.core.meeting.folder import Folder
 from distsgd.core.meeting.server import Server
 from distsgd.core.network import dialling
@@ -301,3 +303,35 @@ def test_a_worker_with_fewer_steps_is_told_so(team, tmp_path):
     with contextlib.closing(short._stepper), pytest.raises(LoopError, match="the same number of steps"):
         short.finish()
     team.train()
+
+
+def test_rank_0_does_not_begin_alone_while_the_server_of_another_machine_is_away(team, address, monkeypatch):
+    monkeypatch.setattr(Address, "is_loopback", False)
+    monkeypatch.setattr(client, "Server", lambda _: Server(address))
+    team.place = f"tcp://127.0.0.2:{address.port}"
+    team.start(0, timeout_s=0.5)
+    with pytest.raises(LoopError, match="nothing has reached rank 0"):
+        team.running.pop(0).result(60)
+
+
+def test_one_pair_that_loses_its_relay_does_not_split_the_team(team, address, monkeypatch):
+    def connect(to, dial=dialling.connect):
+        if to.port != open_port:
+            raise TimeoutError
+        return dial(to)
+
+    team.place, open_port = f"tcp://{address}", None
+    monkeypatch.setattr(dialling, "connect", connect)
+    with contextlib.closing(Server(address)), contextlib.closing(client.Client(address)) as store:
+        team.start(2)
+        team.until(lambda: Rendezvous("training-0", store).record(2))
+        open_port = Rendezvous("training-0", store).record(2)["port"]
+        team.start(0, 1)
+        team.train()
+    goal = team.furthest() + 20
+    team.until(lambda: min(team.steps[0][-1], team.steps[2][-1]) >= goal)
+    assert team.steps[1][-1] < goal
+    with contextlib.closing(Server(address)):
+        team.train()
+        team.finish()
+    assert team.steps[0] == team.steps[2] == [*range(team.last)]

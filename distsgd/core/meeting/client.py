@@ -29,6 +29,7 @@ class Client:
         self.address = address
         self.is_here = False  # the server runs on this machine, maybe in another process
         self.server: Server | None = None
+        self.is_in_doubt = False  # it runs a server, but the address may be that of another machine
         self._folder, self._security = folder, Security()
         self._idle: list[Stream] = []
         self._is_closed = threading.Event()
@@ -55,6 +56,7 @@ class Client:
             raise OSError(f"another process has port {port}, maybe torchrun; choose another port") from None
         self.is_here = True
         if not is_local:
+            self.is_in_doubt = True
             streams.in_background(self._give_way, self.server)
         log.warning("distsgd: this process runs the meeting place %s, and listens on port %d", self, port)
 
@@ -158,6 +160,7 @@ class Client:
                     log.warning("distsgd: a server answers at %s now, so this process stops listening", self.address)
                     self.server, self.is_here = None, False
                     server.close()
+                self.is_in_doubt = False
                 return
 
 

@@ -80,7 +80,7 @@ class Encrypted:
         while True:
             with self._lock, contextlib.suppress(ssl.SSLWantReadError):
                 while done < len(view):
-                    count: int = self._tls.read(len(view) - done, view[done:])  # type: ignore[arg-type, assignment]
+                    count: int = self._tls.read(len(view) - done, view[done:])  # type: ignore[assignment]
                     if not count:
                         return done
                     done += count

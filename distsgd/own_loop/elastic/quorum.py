@@ -30,6 +30,11 @@ class Quorum:
         seat = self.seat
         if count == seat.size:
             return True
+        if count == 1 and getattr(seat.rendezvous.store, "is_in_doubt", False):  # the real server may only be away
+            if time.monotonic() - self._begun_s > seat.timeout_s:
+                problem = f"nothing has reached rank 0 at {seat.rendezvous} within timeout_s={seat.timeout_s:g}"
+                raise LoopError(f"{problem}; check the address, open its port, and start the other workers")
+            return False
         if seat.rendezvous.newest() is NO_VIEW:
             return not self.follows_another
         self._gone_s = self._gone_s or time.monotonic()
