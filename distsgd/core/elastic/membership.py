@@ -381,6 +381,9 @@ class Membership:
         with self.changed:
             view, stored, silent = self.view, self.stored, self._suspects & self._silent()
         staying = {rank: name for rank, name in view.members.items() if name not in silent}
+        head_start_s = MAJORITY_FIRST / 2 * self.settings.detection_s
+        if 2 * len(staying) < len(view.members) and self.outage.was_within(head_start_s):
+            return  # a majority may have trained on, and gets time to store that
         if self.has_state and self.name in staying.values() and staying != stored.members and not self._is_closed:
             why = f"{named([rank for rank in stored.members if rank not in staying])} left" if silent else view.why
             if self.settings.rendezvous.propose(view := View(view.number + 1, staying, why, None, self.rank)):

@@ -13,12 +13,16 @@ class Outage:
         self.settings = settings
         self.problem: str | None = None
         self._begun_s = self._waited_s = self._quiet_until_s = 0.0
-        self._is_reported = False
+        self._is_reported, self._ended_s = False, float("-inf")
 
     @property
     def seconds(self) -> float:
         """How long the current outage has lasted, or 0."""
         return time.monotonic() - self._begun_s if self.problem else 0.0
+
+    def was_within(self, seconds: float) -> bool:
+        """A place that is always slow does not count."""
+        return self._is_reported and (self.problem is not None or time.monotonic() - self._ended_s < seconds)
 
     def tick(self, seconds: float) -> None:
         """Count time without an answer. A clock would also count the time in which this process was frozen."""
@@ -38,4 +42,6 @@ class Outage:
     def end(self) -> None:
         if self.problem is not None and self._is_reported:
             self.settings.say_soon(f"can use the meeting place again, after {self.seconds:.0f} s")
+        if self.problem is not None:
+            self._ended_s = time.monotonic()
         self.problem, self._waited_s = None, 0.0

@@ -101,7 +101,7 @@ class Sums:
         assert oldest is self._open[0]
         try:
             while not isinstance(found := self.membership.wait(self._find, "a mean"), Sum):
-                if (total := self._advance(found[0], found[1])) is not None:
+                if (total := self._advance(*found)) is not None:  # type: ignore[arg-type]
                     found = Sum(oldest.place, total, oldest.present)
                     break
             self.remember(oldest.group, found)
