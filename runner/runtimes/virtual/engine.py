@@ -154,6 +154,11 @@ class Engine:
         heapq.heappush(self._events, (time_s, self._posted, action, argument))
         self._posted += 1
 
+    def withdraw(self, argument: object) -> None:
+        """Remove all events that were posted with this argument."""
+        self._events[:] = [event for event in self._events if event[3] is not argument]
+        heapq.heapify(self._events)
+
     def start(self, task: Task) -> None:
         self.tasks[task] = None
         self.at(self.now, lambda _: task.advance() if task in self.tasks else None)

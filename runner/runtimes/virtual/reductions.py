@@ -204,6 +204,7 @@ class Collective:
         self.cluster, self.table, self.kind, self.group = cluster, table, kind, group
         self.joined: dict[int, ReducedGradient | Reduction] = {}
         self.due_s: float | None = None
+        self._latest_s = 0.0  # the latest end that was ever expected
         self.delay_s = 0.0  # the extra time from sharing the links with overlapped means
         self.pauses: list[tuple[int, float, float]] = []  # (rank, from, until)
         self.overlaps = False  # some member computes meanwhile
@@ -230,7 +231,7 @@ class Collective:
             self._finish_at(self.due_s + self.delay_s)
 
     def _finish_at(self, time_s: float) -> None:
-        self.due_s = time_s
+        self.due_s, self._latest_s = time_s, max(time_s, self._latest_s)
         self.cluster.engine.at(time_s, Collective.finish, self)
 
     def stood_still(self, rank: int, since_s: float) -> None:
@@ -256,6 +257,8 @@ class Collective:
     def finish(self) -> None:
         if self.due_s != self.cluster.engine.now or any(member.worker.is_paused for member in self.joined.values()):
             return  # the end was postponed, or a member is dead or paused
+        if self._latest_s > self.due_s:  # another mean has left the links, so a later event still holds the vectors
+            self.cluster.engine.withdraw(self)
         self.due_s = None
         self.table[self.kind, self.group].remove(self)
         if not self.table[self.kind, self.group]:
