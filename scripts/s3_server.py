@@ -13,12 +13,13 @@ import os
 import secrets
 import shutil
 import signal
-import socket
 import subprocess
 import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Self
+
+from reserved_port import reserved_port
 
 PROGRAM = shutil.which("minio")
 IS_MISSING = not PROGRAM and not os.environ.get("CI")  # tests are skipped then
@@ -31,9 +32,7 @@ class S3Server:
     """Keeps its objects in `folder`. `prefix` goes before its command, such as nsenter. You must reach `host`."""
 
     def __init__(self, folder: Path, host: str = "127.0.0.1", port: int = 0, prefix: Sequence[str] = ()) -> None:
-        if not port:
-            with socket.create_server(("127.0.0.1", 0)) as free:
-                port = free.getsockname()[1]
+        port = port or reserved_port()
         self.folder, self.host, self.port, self._prefix = folder, host, port, prefix
         self.url, self._key, self._secret = f"s3://{BUCKET}", secrets.token_hex(8), secrets.token_hex(16)
         self.environment = {"AWS_ACCESS_KEY_ID": self._key, "AWS_SECRET_ACCESS_KEY": self._secret}

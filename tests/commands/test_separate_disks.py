@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 from commandline import SMALL, content, finish, rows, runs, session, start, the_run, type_in, until
+from reserved_port import reserved_port
 from test_real_failures import MODEL
-from test_several_machines import free_port, on_node, scores
+from test_several_machines import on_node, scores
 
 from distsgd.runner.config import conf_dir
 from distsgd.runner.runs import checkpoints
@@ -26,7 +27,7 @@ SURVIVING = (*BRAKED, "algorithm=streaming_diloco", "compression=int4", "failure
 class Machines:
     def __init__(self, root):
         self.root, self.started = root, {}
-        self.place, self.variables = f"tcp://127.0.0.1:{free_port()}", {"DISTSGD_SECRET": SECRET}
+        self.place, self.variables = f"tcp://127.0.0.1:{reserved_port()}", {"DISTSGD_SECRET": SECRET}
 
     def disk(self, node):
         (disk := self.root / str(node)).mkdir(exist_ok=True)

@@ -9,19 +9,13 @@ from typing import Any
 
 import pytest
 from commandline import SMALL, Done, content, finish, rows, start, the_run, type_in, until
+from reserved_port import reserved_port
 
 from distsgd.runner.launchers.rendezvous import store_kept
 
 pytestmark = pytest.mark.multiproc
 
 RUN = (*SMALL, "algorithm=sgp", "nodes=2", "gpus_per_node=2", "launcher=local")
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 def on_node(rank: int, rendezvous: str) -> tuple[str, str]:
@@ -36,7 +30,7 @@ def scores(run: Path) -> list[dict[str, Any]]:
 @pytest.fixture(scope="module")
 def both(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, list[Done]]:
     """Run with two launchers, starting node 1 first."""
-    folder, rendezvous = tmp_path_factory.mktemp("both"), f"127.0.0.1:{free_port()}"
+    folder, rendezvous = tmp_path_factory.mktemp("both"), f"127.0.0.1:{reserved_port()}"
     launchers = [start(*RUN, *on_node(rank, rendezvous), cwd=folder) for rank in (1, 0)]
     return folder, [finish(launcher) for launcher in reversed(launchers)]
 
@@ -54,7 +48,7 @@ def test_they_make_one_run(both: tuple[Path, list[Done]]) -> None:
 
 
 def test_node_0_keeps_the_store_until_the_others_have_left_it(tmp_path: Path) -> None:
-    port = free_port()
+    port = reserved_port()
 
     def node(rank: int) -> Any:
         launcher = {"rendezvous": f"127.0.0.1:{port}", "node_rank": rank}
@@ -88,7 +82,7 @@ def test_it_is_the_run_of_one_launcher(both: tuple[Path, list[Done]], tmp_path: 
 
 
 def test_a_node_that_nobody_joins_can_be_interrupted_and_gives_up(tmp_path: Path, here: Callable[..., Done]) -> None:
-    rendezvous = f"127.0.0.1:{free_port()}"
+    rendezvous = f"127.0.0.1:{reserved_port()}"
     alone = start(*RUN, *on_node(0, rendezvous), cwd=tmp_path)
     until(lambda: list(tmp_path.glob("results/runs/*/*/state.json")), "node 0 waits")
     until(lambda: content(the_run(tmp_path) / "state.json")["status"] == "queued", "node 0 says so")

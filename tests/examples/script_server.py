@@ -68,7 +68,8 @@ def start(rank, port, folder, *argv):
 
 
 for line in sys.stdin:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
-    pids = [start(rank, port, *json.loads(line)) for rank in range(2)]
-    print(json.dumps([os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) for pid in pids]), flush=True)
+    with socket.socket() as holder:  # rank 0 can still listen on this port, but no other test gets it
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", 0))
+        pids = [start(rank, holder.getsockname()[1], *json.loads(line)) for rank in range(2)]
+        print(json.dumps([os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) for pid in pids]), flush=True)

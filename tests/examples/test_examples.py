@@ -11,7 +11,6 @@ import os
 import re
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -19,6 +18,7 @@ from typing import NamedTuple
 
 import pytest
 import torch
+from reserved_port import reserved_port
 
 pytestmark = [pytest.mark.slow, pytest.mark.multiproc]
 
@@ -263,8 +263,7 @@ def test_a_script_can_end_without_finish_while_messages_are_in_flight(run, endin
 
 
 def torchrun(folder, edits):
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        options = ["--nproc-per-node=2", "--master-addr=127.0.0.1", f"--master-port={free.getsockname()[1]}"]
+    options = ["--nproc-per-node=2", "--master-addr=127.0.0.1", f"--master-port={reserved_port()}"]
     command = [sys.executable, "-m", "torch.distributed.run", *options, *prepare(folder, "gpt_diloco", edits)]
     environment = os.environ | {"CUDA_VISIBLE_DEVICES": ""}
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=300)

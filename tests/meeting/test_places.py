@@ -3,7 +3,6 @@
 import contextlib
 import errno
 import os
-import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -12,6 +11,7 @@ from unittest import mock
 
 import pytest
 from refusals import refused
+from reserved_port import reserved_port
 
 from distsgd.core.elastic import rendezvous
 from distsgd.core.elastic.rendezvous import Rendezvous, View
@@ -127,8 +127,7 @@ def test_an_address_needs_a_secret(monkeypatch):
 
 
 def test_rank_0_uses_the_server_of_the_command(tmp_path):
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        address = f"127.0.0.1:{probe.getsockname()[1]}"
+    address = f"127.0.0.1:{reserved_port()}"
     command = [sys.executable, "-m", "distsgd.runner.experiments", "serve", address, "--folder", tmp_path]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server, contextlib.ExitStack() as stack:
         stack.callback(server.terminate)

@@ -3,7 +3,6 @@
 import contextlib
 import errno
 import shutil
-import socket
 import threading
 import time
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
@@ -13,6 +12,7 @@ import pytest
 import torch
 from loops import loss_of, network, stored, vector, wrapped
 from refusals import refused
+from reserved_port import reserved_port
 
 from distsgd.core.elastic import joining
 from distsgd.core.elastic.rendezvous import Rendezvous
@@ -38,10 +38,7 @@ def _quick(monkeypatch):
 
 @pytest.fixture
 def address():
-    with socket.socket() as holder:  # a server may still take the port, but no other test gets it
-        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        holder.bind(("127.0.0.1", 0))
-        yield Address(*holder.getsockname())
+    return Address("127.0.0.1", reserved_port())
 
 
 def close_all_ports(monkeypatch):
