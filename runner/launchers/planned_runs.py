@@ -99,7 +99,8 @@ def beginning(folder: Path, config: Config, last: Row | None) -> str:
     """Return a note that the run resumes from its `last` checkpoint, or why the same settings run again, or ""."""
     if last is None:
         return provenance.succeeds(folder, config)
-    return f"resumes from step {last['step']}{NO_PROVENANCE if provenance.is_unknown(config) else ''}"
+    newer = ", or from another machine's newer state" * bool(config.launcher.rendezvous and config.is_elastic)
+    return f"resumes from step {last['step']}{newer}{NO_PROVENANCE if provenance.is_unknown(config) else ''}"
 
 
 def open_folder(

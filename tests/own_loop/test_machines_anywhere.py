@@ -21,7 +21,7 @@ from distsgd.core.meeting.folder import Folder
 from distsgd.core.meeting.server import Server
 from distsgd.core.network import dialling
 from distsgd.core.network.sockets import Address
-from distsgd.errors import LoopError
+from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.elastic import membership
 
 NEVER = 10**9
@@ -332,3 +332,34 @@ def test_one_pair_that_loses_its_relay_does_not_split_the_team(team, address, mo
         team.train()
         team.finish()
     assert team.steps[0] == team.steps[2] == [*range(team.last)]
+
+
+def test_at_the_start_the_settings_of_the_majority_win(team, tmp_path):
+    team.place = tmp_path
+    team.start(0, period=6)
+    team.start(1, 2)
+    with pytest.raises(ConfigError, match="period"):
+        team.running.pop(0).result(60)
+    team.train()
+    team.finish()
+
+
+def test_a_worker_whose_secret_differs_from_the_others_does_not_begin_alone(team, tmp_path, monkeypatch, caplog):
+    team.place = tmp_path
+    team.start(1, 2)
+    team.until(lambda: caplog.text.count("waits for worker 0 at") >= 2)
+    monkeypatch.setenv("DISTSGD_SECRET", "the secret of these tests, with a typo")
+    begin = joining._Wait._begin
+
+    def begin_when_refused(wait, own, *more):
+        if own.rank == 0 and len(own.directory.with_other_secret()) == 2:
+            begin(wait, own, *more)
+
+    monkeypatch.setattr(joining._Wait, "_begin", begin_when_refused)
+    monkeypatch.setattr(joining, "START_S", 0)
+    team.start(0)
+    with refused("DISTSGD_SECRET", mentions="workers 1, 2"):
+        team.running.pop(0).result(60)
+    monkeypatch.setattr(joining._Wait, "_begin", begin)
+    team.train()
+    team.finish()

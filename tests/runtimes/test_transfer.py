@@ -218,3 +218,14 @@ def test_the_donor_serves_the_others_if_a_receiver_fails_halfway(team, fate, mon
     until(lambda: [*team.donor.view.members] == [0, 2])
     thawed.set()
     assert victim.result() is None
+
+
+def test_a_state_that_keeps_arriving_does_not_count_against_the_timeout(team):
+    back, donor = team.join(1), team.donor
+    team.admit(1, lambda *_: None, {"x": X})
+    joined = back.result()[0]
+    until(lambda: donor.links.peer(joined.name).status["pieces"] == joined.pieces_received > 0)
+    donor._check_wait(2 * donor.settings.timeout_s, "a mean")
+    donor._handover_s -= donor.settings.timeout_s
+    with pytest.raises(RunFailedError, match="longer than timeout_s"):
+        donor._check_wait(2 * donor.settings.timeout_s, "a mean")

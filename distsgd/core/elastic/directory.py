@@ -66,6 +66,11 @@ class Directory:
         """Return the workers that live, but have had no connection to this one for a while."""
         return {rank: each for rank, each in self.entries.items() if self._rewrites(each, 4)}
 
+    def with_other_secret(self) -> list[int]:
+        """Return the workers that have refused this one because their secrets differ."""
+        links = {rank: entry.peer.link for rank, entry in self.cut_off().items()}
+        return [rank for rank, link in links.items() if tls.VARIABLE in str([link.refusal, *link.errors.values()])]
+
     def why_cut_off(self, rank: int) -> str:
         peer = self.entries[rank].peer
         tried = ", ".join(f"{address} ({error})" for address, error in peer.link.errors.copy().items())

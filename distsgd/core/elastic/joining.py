@@ -12,8 +12,9 @@ from distsgd.core.elastic.rendezvous import NO_VIEW, View
 from distsgd.core.elastic.spool import Spool
 from distsgd.core.elastic.transfer import BrokenTransferError, MakeRoom, Transfer, collected, opened
 from distsgd.core.files import Row
+from distsgd.core.network import tls
 from distsgd.core.network.streams import reason
-from distsgd.errors import RunFailedError
+from distsgd.errors import ConfigError, RunFailedError
 
 START_S = 60.0  # a run starts without the workers that have not appeared by then; they join later
 DEAD_AFTER = 3  # all workers count as dead if no record has changed for this many times detection_s
@@ -48,9 +49,8 @@ def join(
         membership = Membership(seat)
         try:
             start = _first_state(membership, make_room) if wait.is_admitted(membership) else None
-            first = membership.directory.entries.get(min(membership.view.members, default=-1))
-            if isinstance(start, int) and first and membership.are_members(first.peer.name):
-                check(first.record)  # those who begin together have not been compared yet
+            if isinstance(start, int):
+                _check_against_majority(membership, check)
             if local.all(start is not None):
                 membership.has_state = True
                 wait.report_start(membership, has_joined=not isinstance(start, int))
@@ -60,6 +60,23 @@ def join(
             raise
         membership.close()  # try again with a new name and new connections
     return None
+
+
+def _check_against_majority(membership: Membership, check: Callable[[Row], None]) -> None:
+    """Compare those who begin together. The majority is right, and in a tie the first worker."""
+    members, differences = membership.view.members, {}
+    for rank in members.keys() - {membership.rank}:
+        entry = membership.directory.entries.get(rank)
+        try:
+            record = entry.record if entry else membership.settings.rendezvous.record(rank)
+            if record.get("name") == members[rank]:
+                check(record)
+        except ConfigError as error:
+            differences[rank] = error
+        except OSError:  # the state that all begin with is compared too
+            pass
+    if differences and 2 * len(differences) + (min(members) in differences) > len(members):
+        raise differences[min(differences)]
 
 
 def admit(
@@ -171,7 +188,7 @@ class _Wait:
         elif (entered := membership.entry[0]).start and entered.by not in entered.members:
             settings.say(f"goes on from its state of step {entered.start}, and the others join it")
         elif missing := [rank for rank in range(settings.size) if rank not in members]:
-            advice = "same meeting place" if settings.rendezvous.store.relays else "same folder, on a shared disk"
+            advice = "same secret and place" if settings.rendezvous.store.relays else "same folder, on a shared disk"
             settings.say(
                 f"BEGINS WITH ONLY {count}, without {named(missing)}. All need the {advice}: {settings.rendezvous}"
             )
@@ -220,6 +237,9 @@ class _Wait:
                 raise self.settings.rank_is_taken(record)
 
     def _begin(self, membership: Membership, view: View, ready: dict[int, str]) -> None:
+        if len(strangers := membership.directory.with_other_secret()) >= len(ready):  # the mistake may be here
+            problem = f"differs between {named([*ready])} and {named(strangers)}"
+            raise ConfigError(tls.VARIABLE, ..., problem, "export the same secret on all machines")
         step, who = self.checkpoint(), named(sorted(ready))
         if view is NO_VIEW:
             membership.change(view, ready, f"{who} started", step or 0)

@@ -50,6 +50,7 @@ class Membership:
         self.view = NO_VIEW
         self.step = self.exchanges = 0  # the worker sets these
         self.has_state = False  # only a worker with the current state may exclude others
+        self.pieces_received = 0  # of states. The others wait for as long as this grows
         self.has_nan = False  # in the weights that it would hand over
         self.may_be_alone = False  # once excluded, the worker sees only itself instead of an `ExcludedError`
         self.on_message: Callable[[Peer, Key], None] = lambda *_: None
@@ -63,6 +64,7 @@ class Membership:
         self._suspects: set[str] = set()  # only the heartbeats' thread knows whether this process was frozen
         self._beat_now, self._look_now, self._is_closed = threading.Event(), threading.Event(), False
         self._long_wait_s, self._slow_beat_s = LONG_WAIT_S, 0.0
+        self._handover_s = float("-inf")  # when another worker last received a piece of a state
         store = seat.rendezvous.store
         own, relay = endpoint(seat.host, store), store.relay if store.relays else None
         try:
@@ -218,6 +220,7 @@ class Membership:
                 )
             else:
                 why = f" ({view.why if self.name in self._gone else self.stored.why})"
+                why = " (the others could not hear it)" if why == f" (worker {self.rank} left)" else why
                 why *= view.number <= self.view.number + 1  # a later view has another cause
                 self.settings.say_soon(f"was left out at step {self.step}{why}, and joins again")
         self.view = view
@@ -238,7 +241,7 @@ class Membership:
             if (step := self.links.peer(name).status.get("step", 0)) > self.step:
                 problem = f"worker {self.rank} ends at step {self.step}, but worker {rank} has gone on to step {step}"
                 raise RunFailedError(f"{problem}; give all workers the same number of steps")
-        if waited_s > self.settings.timeout_s:
+        if min(waited_s, time.monotonic() - self._handover_s) > self.settings.timeout_s:
             remedy = (
                 f"it {self.outage.problem}" if self.outage.problem else "if another worker is only slow, raise that"
             )
@@ -276,6 +279,8 @@ class Membership:
         if key == ("beat",):
             if not peer.status:
                 self._beat_now.set()  # the others wait to learn whom this worker hears
+            if parts[0]["pieces"] > peer.status.get("pieces", 0):
+                self._handover_s = time.monotonic()
             peer.status, newer = parts
             if self.are_members(peer.name):
                 self.adopt(View.of(newer) if newer else NO_VIEW)
@@ -313,7 +318,7 @@ class Membership:
             "hears": [*self.reachable().values()],
         }
         status["gone"] = {name: self._gone[name] for name in stored.members.values() if name in self._gone}
-        status |= {"step": self.step, "offered": self.offered}
+        status |= {"step": self.step, "offered": self.offered, "pieces": self.pieces_received}
         if are_all_due := time.monotonic() >= self._slow_beat_s:  # a bucket charges for each
             self._slow_beat_s = time.monotonic() + min(poll_s, self.settings.detection_s / 10)
         for peer in [*self.links.peers.values()]:

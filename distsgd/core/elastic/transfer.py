@@ -3,6 +3,7 @@
 The receiver confirms each piece, so neither side queues more than `WINDOW` of them. An empty piece ends the state.
 """
 
+import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import chain, count
@@ -11,7 +12,7 @@ import torch
 
 from distsgd.core.elastic.connections import Key, Padding, Peer
 from distsgd.core.elastic.local_group import LocalGroup
-from distsgd.core.elastic.membership import Membership
+from distsgd.core.elastic.membership import LONG_WAIT_S, Membership
 from distsgd.core.elastic.packing import Pieces, State, unpacked
 from distsgd.core.elastic.spool import Spool
 
@@ -46,12 +47,17 @@ class Transfer:
 
     def receive(self, name: str) -> Pieces:
         """Yield the pieces from a worker, or raise `BrokenTransferError`."""
-        peer = self.links.peer(name)
+        peer, begun_s, long_s, nbytes = self.links.peer(name), time.monotonic(), LONG_WAIT_S, 0
         for number in count():
             parts = self.membership.wait(partial(self._take, peer, number), "the state of another worker")
             if not len(parts[0]):
                 return
             self.links.send(name, (*self.key, "taken"), [number + 1])
+            self.membership.pieces_received += 1
+            nbytes += len(parts[0])
+            if time.monotonic() - begun_s > long_s:
+                long_s *= 2
+                self.membership.settings.say(f"has received {nbytes / 1e6:.0f} MB of the state, and the others wait")
             yield parts[0]
 
     def _may_send(self, peer: Peer, number: int) -> bool | None:

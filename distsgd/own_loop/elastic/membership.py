@@ -127,7 +127,7 @@ class ElasticLoop:
         self._write_final(transport, final)
         if missing := [rank for rank in range(worker.size) if rank not in members and worker.rank in members]:
             share = worker.missed.summary(worker.size)["present_share"]
-            self.peer.say(f"ENDS WITHOUT {named(missing)}. The model has {100 * share:.0f} % of all workers' steps")
+            self.peer.say(f"ENDS WITHOUT {named(missing)}. The model has {int(100 * share)} % of all workers' steps")
         self._end_with(self.training, final)
 
     def _write_final(self, transport: ElasticTransport, final: State) -> None:

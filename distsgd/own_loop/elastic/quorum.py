@@ -8,6 +8,8 @@ from distsgd.core.elastic.rendezvous import NO_VIEW
 from distsgd.errors import LoopError
 from distsgd.own_loop.watch import log
 
+IF_FORWARDED = "If that port is forwarded to this machine, give rank 0 tcp://0.0.0.0:PORT"
+
 
 class Quorum:
     """In a used folder, only all workers together may begin from fresh weights.
@@ -19,7 +21,7 @@ class Quorum:
         self.seat, self.has_state, self.follows_another = seat, has_state, follows_another
         self._begun_s, self._patience_s = time.monotonic(), min(START_S, seat.timeout_s)
         self._gone_s: float | None = None  # when this worker saw that all members are gone
-        self._has_said = False
+        self._has_said = self._has_told_of_doubt = False
 
     def is_late(self) -> bool:
         """Return whether this worker belongs to the finished training. All workers would have come to a new one."""
@@ -34,6 +36,9 @@ class Quorum:
             if time.monotonic() - self._begun_s > seat.timeout_s:
                 problem = f"nothing has reached rank 0 at {seat.rendezvous} within timeout_s={seat.timeout_s:g}"
                 raise LoopError(f"{problem}; check the address, open its port, and start the other workers")
+            if time.monotonic() - self._begun_s > self._patience_s and not self._has_told_of_doubt:
+                self._has_told_of_doubt = True
+                seat.say(f"cannot reach itself at {seat.rendezvous}, so it does not begin alone. {IF_FORWARDED}")
             return False
         if seat.rendezvous.newest() is NO_VIEW:
             return not self.follows_another
