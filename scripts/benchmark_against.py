@@ -30,7 +30,7 @@ from pathlib import Path
 import torch
 import torch.distributed as dist
 from configuring import configure, options_of
-from simulating import run_and_close
+from timing.simulating import run_and_close
 
 from distsgd.runner.machine.memory import keep_freed_memory
 from distsgd.runner.schema import Config

@@ -3,7 +3,7 @@
     python scripts/benchmark_auto.py --write
 
 It needs Debian's dict-gcide and dataset-fashion-mnist. Losses do not depend on the link or on the load of the
-machine, so they are kept in results/auto_losses.csv, and only missing ones are trained.
+machine, so they are kept in results/choosing/auto_losses.csv, and only missing ones are trained.
 """
 
 import argparse
@@ -17,22 +17,23 @@ from pathlib import Path
 from statistics import fmean, median
 
 import torch.distributed as dist
-from auto_tasks import DDP, TASKS, Run, Way, train
-from benchmarking import machine, require_emulated_hosts
 from gloo_processes import run_in_group
+from timing.benchmarking import machine, require_emulated_hosts
+from trainings.auto_tasks import DDP, TASKS, Run, Way, train
 
 from distsgd.runner.cluster.links import Link
 from distsgd.runner.emulation.switch import connected
 from distsgd.runner.racing import ladder
 
-RESULTS = Path(__file__).parents[1] / "results"
+RESULTS = Path(__file__).parents[1] / "results/choosing"
 LOSSES, PAGE = RESULTS / "auto_losses.csv", RESULTS / "auto.md"
 MEGABITS = {("text", 4): (10_000, 300, 30), ("images", 2): (10_000, 300, 100, 30), ("fine-tuning", 2): (1000, 100, 30)}
 PLAIN: Way = {"method": DDP, "period": 1}
 Timed = tuple[Run, list[tuple[Way, float]]]
 SEEDS, LONGER, ROUNDS = (1, 2), 1.5, 2
 METHOD = f"""
-Each row is one script of `scripts/auto_tasks.py`: a GPT on a dictionary, a CNN with SGD on Fashion-MNIST, or the first
+Each row is one script of `scripts/trainings/auto_tasks.py`:
+a GPT on a dictionary, a CNN with SGD on Fashion-MNIST, or the first
 two stages of a pretrained ResNet-18. A sleep lengthens each step. All methods get the script's learning rate.
 The target is the loss of one machine that takes √workers times the script's steps.
 
@@ -158,7 +159,7 @@ def large_start() -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--write", action="store_true", help=f"write results/{PAGE.name}")
+    parser.add_argument("--write", action="store_true", help=f"write results/choosing/{PAGE.name}")
     options = parser.parse_args()
     multiprocessing.set_forkserver_preload(["distsgd.runner.training.preload", "torchvision", "huggingface_hub"])
     require_emulated_hosts()

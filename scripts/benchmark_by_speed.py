@@ -17,13 +17,13 @@ from typing import Any, NamedTuple
 
 import torch
 import torch.distributed as dist
-from benchmarking import machine
+from timing.benchmarking import machine
 from torch import Tensor, nn
 
 from distsgd import DistributedOptimizer
 
 ROOT = Path(__file__).parents[1]
-RESULT = ROOT / "results/by_speed.md"
+RESULT = ROOT / "results/speed/by_speed.md"
 SPEEDS, STEP_S, PERIOD, CONTEXT, BATCH = (1, 1, 0.5), 0.016, 24, 6, 128
 METHODS: dict[str, dict[str, Any]] = {
     "local_sgd": {},
@@ -120,7 +120,7 @@ def work(rank: int, folder: str, options: argparse.Namespace, where: str) -> Non
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--write", action="store_true", help=f"write results/{RESULT.name}")
+    parser.add_argument("--write", action="store_true", help=f"write results/speed/{RESULT.name}")
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--steps", type=int, default=28 * PERIOD)
     options, os.environ["GLOO_SOCKET_IFNAME"] = parser.parse_args(), "lo"

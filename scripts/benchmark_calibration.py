@@ -1,6 +1,6 @@
 """Compare a calibrated simulator's time per iteration with the time measured on this machine.
 
-    python scripts/benchmark_calibration.py [--rounds 5] [--output results/calibration.md]
+    python scripts/benchmark_calibration.py [--rounds 5] [--output results/simulator/calibration.md]
 
 It runs allreduce, sgp and sgp with overlap=1 on 2 and 4 gloo processes, with a small and a large message.
 
@@ -19,10 +19,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
-from benchmarking import machine
 from configuring import configure
 from real_runs import FLOAT_BYTES, REAL, Round, messages, probe_lengths, take_turns, vector_length
-from simulating import summary_of
+from timing.benchmarking import machine
+from timing.simulating import summary_of
 
 from distsgd.runner.cluster.calibration import Spread, cluster_file, fit_compute, fit_link
 from distsgd.runner.cluster.links import Link

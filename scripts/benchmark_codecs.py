@@ -6,7 +6,7 @@ A mean is one worker's part of a compressed mean of gradients, among 2 or 8 work
 message with the whole vector. Each compression has its default settings.
 
 Another checkout takes turns with this one. The table then gives its seconds too, and how many times faster this one is.
---write keeps the table in results/codecs.md, and gives the simulator these times for cost.compress_on=cpu.
+--write keeps the table in results/speed/codecs.md, and gives the simulator these times for cost.compress_on=cpu.
 """
 
 import argparse
@@ -17,7 +17,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from benchmarking import machine
+from timing.benchmarking import machine
 
 from distsgd.core.conf.options import read_option
 from distsgd.runner.cluster.codecs import GPU_PASSES, MEASURED
@@ -30,7 +30,7 @@ class Checkout:
     """A process that runs the code of one checkout."""
 
     def __init__(self, path: Path, stack: contextlib.ExitStack) -> None:
-        command = [sys.executable, str(ROOT / "scripts/codec_seconds.py")]
+        command = [sys.executable, str(ROOT / "scripts/timing/codec_seconds.py")]
         variables = {**os.environ, "PYTHONPATH": str(path.resolve())}
         self.process = stack.enter_context(
             subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=variables)
@@ -93,7 +93,7 @@ def main() -> None:
             feedback = read_option("compression", codec, ())[0]["feedback"]
             shipped.append(f"{codec}: {{{times}, feedback: {str(feedback).lower()}}}")
     if arguments.write:
-        (ROOT / "results/codecs.md").write_text("\n".join(table) + "\n")
+        (ROOT / "results/speed/codecs.md").write_text("\n".join(table) + "\n")
         MEASURED.write_text("\n".join(shipped) + "\n")
 
 

@@ -22,12 +22,12 @@ from typing import Any
 
 import torch
 import torch.distributed as dist
-from benchmarking import machine, require_emulated_hosts
-from codec_seconds import Echo
 from configuring import configure
 from gloo_processes import run_in_group
 from real_runs import FLOAT_BYTES, REAL, vector_length
-from simulating import summary_of
+from timing.benchmarking import machine, require_emulated_hosts
+from timing.codec_seconds import Echo
+from timing.simulating import summary_of
 
 from distsgd.algorithms.worker import Vector
 from distsgd.core.handles import Composed
@@ -40,7 +40,7 @@ from distsgd.runner.training.components import assemble
 
 HOSTS, TCP, GRADIENT_S, SETTLE = 2, 0.956, 1.0, 2
 TRAINED = ("model=gpt_30m", "dataset=shakespeare", "dataset.length=8", "batch_size=1")
-OUTPUT = Path(__file__).parents[1] / "results/compressed_mean.md"
+OUTPUT = Path(__file__).parents[1] / "results/speed/compressed_mean.md"
 Seconds = list[tuple[float, float]]  # the wall time and the CPU time of each mean
 
 
@@ -96,7 +96,7 @@ def main() -> None:
     parser.add_argument("--compression", nargs="+", default=["int8"])
     parser.add_argument("--mbit", type=float, default=1000, help="the link's rate")
     parser.add_argument("--turns", type=int, default=11)
-    parser.add_argument("--write", action="store_true", help=f"keep the table in results/{OUTPUT.name}")
+    parser.add_argument("--write", action="store_true", help=f"keep the table in results/speed/{OUTPUT.name}")
     arguments, described = parser.parse_args(), machine()
     if arguments.turns < 1 or arguments.mbit < 1:
         parser.error("--turns and --mbit must be 1 or more")

@@ -1,6 +1,6 @@
 """Check that `experiments recommend` answers in time on a busy machine, and that repeating it makes progress.
 
-    python scripts/benchmark_deadline.py [--minutes 1] [--busy 4] [--repeats 3] > results/deadline.md
+    python scripts/benchmark_deadline.py [--minutes 1] [--busy 4] [--repeats 3] > results/choosing/deadline.md
 
 Other processes spin for the whole time. The command is repeated in one temporary folder.
 """

@@ -1,6 +1,6 @@
 """Compare cluster.reduction=recursive_doubling with a real recursive doubling on emulated links.
 
-    python scripts/benchmark_doubling.py > results/doubling.md
+    python scripts/benchmark_doubling.py > results/simulator/doubling.md
 
 The hosts take turns between recursive doubling, gloo's ring and one exchange with a neighbour, as in SGP. The real
 recursive doubling shares no code with the simulator's, and its sum is checked. Nothing is fitted: the simulator gets
@@ -14,8 +14,8 @@ from collections.abc import Callable
 
 import torch
 import torch.distributed as dist
-from benchmarking import machine, require_emulated_hosts
 from gloo_processes import run_in_group
+from timing.benchmarking import machine, require_emulated_hosts
 from torch import Tensor
 
 from distsgd.runner.cluster.links import Link, Network

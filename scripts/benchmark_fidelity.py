@@ -1,6 +1,6 @@
 """Compare simulated and measured times per iteration, and write a table and a figure.
 
-    python scripts/benchmark_fidelity.py [--part patterns links published] [--output results/fidelity]
+    python scripts/benchmark_fidelity.py [--part patterns links published] [--output results/simulator/fidelity]
 
 Each case runs with launcher=simulated and with launcher=emulated. A gradient and a message both take 100 ms, so an
 error in either shows. Nothing is fitted: the simulator gets only the cluster file and TCP's payload share of 0.956.
@@ -21,7 +21,7 @@ from collections.abc import Iterator
 from dataclasses import astuple, dataclass
 from pathlib import Path
 
-from benchmarking import machine
+from timing.benchmarking import machine
 
 GRADIENT_S, TCP = 0.1, 0.956
 PATIENCE_S = 600

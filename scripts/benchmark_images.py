@@ -1,6 +1,6 @@
 """Measure how fast images are read, how that scales, and whether the readers train equally well.
 
-    python scripts/benchmark_images.py [scale] [speed] [learning] [--folder /tmp] > results/images.txt
+    python scripts/benchmark_images.py [scale] [speed] [learning] [--folder /tmp] > results/speed/images.txt
 
 speed     Images per CPU second, beside torchvision's ImageFolder and DataLoader. The readers take turns. Each has one
           loader process, and the time of the loader and of the training process both count.

@@ -15,7 +15,7 @@ from pathlib import Path
 from configuring import configure
 from rich.console import Console
 from rich.table import Table
-from simulating import summary_of
+from timing.simulating import summary_of
 
 PUBLISHED = Path(__file__).resolve().parent.parent / "results" / "published" / "slowmo.csv"
 ITERATIONS = 60

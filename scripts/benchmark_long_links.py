@@ -5,7 +5,7 @@
 Each host runs local_sgd with period=1 through DistributedOptimizer. The ways take turns. A step is timed from when all
 begin it until the last has the mean. The link's share counts the bytes that a ring sends: the model for 2 workers, and
 4/3 of it for 3. TCP has the kernel's buffers. The relay runs on host 0, whose link carries double with 3 workers.
-It needs root. See delay_line.py for the links.
+It needs root. See networks/delay_line.py for the links.
 """
 
 import argparse
@@ -23,14 +23,14 @@ from unittest import mock
 
 import torch
 import torch.distributed as dist
-from benchmarking import machine
-from delay_line import far_apart
-from internet import Network, forked, missing
+from networks.delay_line import far_apart
+from networks.internet import Network, forked, missing
+from timing.benchmarking import machine
 
 from distsgd import DistributedOptimizer
 from distsgd.runner.emulation.cabling import CABLE, address
 
-OUTPUT = Path(__file__).parents[1] / "results/long_links.md"
+OUTPUT = Path(__file__).parents[1] / "results/speed/long_links.md"
 TCP = Path("/proc/sys/net/ipv4")
 SECRET = {"DISTSGD_SECRET": secrets.token_hex(16)}
 WAYS: dict[str, tuple[bool | str, dict[str, str]]] = {  # `elastic`, and the environment
@@ -115,7 +115,7 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, default=128, help="the model's size")
     parser.add_argument("--turns", type=int, default=5)
     parser.add_argument("--tcp", default="reno", help="the congestion control. bbr pauses for 0.2 s now and then")
-    parser.add_argument("--write", action="store_true", help=f"keep the table in results/{OUTPUT.name}")
+    parser.add_argument("--write", action="store_true", help=f"keep the table in results/speed/{OUTPUT.name}")
     arguments = parser.parse_args()
     if problem := missing():
         sys.exit(problem)

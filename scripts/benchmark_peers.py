@@ -40,7 +40,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from benchmarking import machine
 from peers import with_torchft
 from peers.cpu_time import outer_steps_s
 from peers.forks import FailedError, Forks, TooLargeError
@@ -48,8 +47,9 @@ from peers.life import AVERAGED, HELD, PHASES, Bytes, memory
 from peers.rows import ALONE, ROWS
 from peers.training import Case
 from peers.workloads import WORKLOADS
+from timing.benchmarking import machine
 
-RESULTS = Path(__file__).parents[1] / "results"
+RESULTS = Path(__file__).parents[1] / "results/speed"
 MEMORY_COLUMNS = [HELD, "peak", *PHASES, AVERAGED]
 OF_LARGE = "no communication|bucket views|written DiLoCo|torchft|distsgd(?!.*elastic)"
 
@@ -107,7 +107,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=5, help="timed rounds in each pass")
     parser.add_argument("--no-memory", action="store_true", help="measure only times")
     parser.add_argument("--checkpoints", action=argparse.BooleanOptionalAction, help="measure save and resume")
-    parser.add_argument("--write", action="store_true", help="keep the table in results/")
+    parser.add_argument("--write", action="store_true", help="keep the table in results/speed/")
     is_large = parser.parse_args().model == "large"
     parser.set_defaults(rows=OF_LARGE if is_large else "", passes=0 if is_large else 2, checkpoints=not is_large)
     arguments = parser.parse_args()

@@ -1,6 +1,6 @@
 """Time the reports on 10,000 fake runs, including failed, unfinished and damaged ones.
 
-    python scripts/benchmark_reports.py > results/reports.txt
+    python scripts/benchmark_reports.py > results/speed/reports.txt
 
 Each command runs in a new process. The script prints the median of three times, and the notes about skipped runs.
 """

@@ -22,12 +22,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import benchmarking
 import torch
 from configuring import configure
 from gloo_processes import run_in_group
 from plain_training import optimizer_of, step
-from simulating import run_and_close
+from timing import benchmarking
+from timing.simulating import run_and_close
 
 from distsgd.runner.cluster.make import iterations_per_epoch
 from distsgd.runner.config import iterations

@@ -1,6 +1,6 @@
 """Measure how much compression and overlap gain on 100 Mbit/s links.
 
-    python scripts/benchmark_slow_links.py [--rounds 5] [--output results/slow_links.txt]
+    python scripts/benchmark_slow_links.py [--rounds 5] [--output results/speed/slow_links.txt]
 
 It uses 4 emulated hosts, an 8 MB model and 50 ms of sleep as compute. The methods take turns, and the simulator
 predicts them as in `benchmark_calibration.py`. Times are medians over the rounds, with their range.
@@ -13,8 +13,8 @@ from pathlib import Path
 
 import numpy as np
 from benchmark_calibration import SLEEPER_LENGTH, compared, sleeping
-from benchmarking import require_emulated_hosts
 from real_runs import EXCHANGE, FLOAT_BYTES, Round, messages, take_turns
+from timing.benchmarking import require_emulated_hosts
 
 from distsgd.runner.cluster.links import Link
 from distsgd.runner.emulation.switch import connected

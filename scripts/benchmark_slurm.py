@@ -19,7 +19,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from benchmarking import seconds
+from timing.benchmarking import seconds
 
 HELD = ("launcher=slurm", "nodes=2", "gpus_per_node=1", "device=cpu", "launcher.additional_parameters={hold: true}")
 TORCH = (sys.executable, "-c", "import torch, torchvision")

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from benchmarking import seconds
+from timing.benchmarking import seconds
 
 BARE = """
 import hydra

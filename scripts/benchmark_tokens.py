@@ -18,7 +18,7 @@ from pathlib import Path
 import numpy as np
 import torch
 from configuring import configure
-from simulating import run_and_close
+from timing.simulating import run_and_close
 
 from distsgd.runner.training.simulation import Simulation
 

@@ -13,8 +13,8 @@ from pathlib import Path
 from unittest import mock
 
 import torch
-from s3_proxy import Proxy, proxy_before
-from s3_server import S3Server
+from networks.s3_proxy import Proxy, proxy_before
+from networks.s3_server import S3Server
 
 from distsgd import DistributedOptimizer
 

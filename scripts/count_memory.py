@@ -17,7 +17,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 from gloo_processes import run_in_group
-from worker_life import MODEL_BYTES, WIDTHS, phases, plain_sgd, short_life
+from memory.worker_life import MODEL_BYTES, WIDTHS, phases, plain_sgd, short_life
 
 from distsgd.core.conf.options import options_of, read_option
 from distsgd.core.survival import check_survives

@@ -3,7 +3,8 @@
     python scripts/fine_tuning.py [--write]
 
 It takes a few minutes, needs `pip install 'distsgd[pretrained]'`, and downloads 400 MB the first time.
-The exit status is 1 if a saved model lacks the score of its summary.json. `--write` saves results/fine_tuning.md.
+The exit status is 1 if a saved model lacks the score of its summary.json.
+`--write` saves results/checks/fine_tuning.md.
 """
 
 import argparse
@@ -15,14 +16,14 @@ import sys
 import tempfile
 from pathlib import Path
 
-from benchmarking import machine
+from timing.benchmarking import machine
 from torchvision.transforms.functional import to_pil_image
 
 import distsgd
 from distsgd.runner import data
 from distsgd.runner.data.digits import digits
 
-PAGE = Path(__file__).parents[1] / "results/fine_tuning.md"
+PAGE = Path(__file__).parents[1] / "results/checks/fine_tuning.md"
 LENGTH, SAMPLES, SIDE = 64, 8, 64  # tokens per sample, evaluated samples of text, and pixels
 SHARED = "algorithm=diloco algorithm.period=4 algorithm.outer_momentum=0.5 nodes=2 launcher=local device=cpu"
 RUNS = {
@@ -83,7 +84,7 @@ def train(line: str, folder: Path) -> distsgd.Run:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--write", action="store_true", help="save the page in results/")
+    parser.add_argument("--write", action="store_true", help="save the page in results/checks/")
     arguments, hardware, rows, agree = parser.parse_args(), machine(), [], True
     with tempfile.TemporaryDirectory() as scratch:
         write_data(folder := Path(scratch))

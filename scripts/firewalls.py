@@ -19,15 +19,15 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-import own_loops
-from internet import Internet, Machine, missing
-from own_loops import PERIOD, PORT, Loops, until
+from networks.internet import Internet, Machine, missing
+from trainings import own_loops
+from trainings.own_loops import PERIOD, PORT, Loops, until
 
 import distsgd.runner.training.preload  # noqa: F401 - so that no machine has to import it
 from distsgd.runner.launchers import fork_server
 from distsgd.runner.main import main as run_experiment
 
-OUTPUT = Path(__file__).parents[1] / "results/firewalls.md"
+OUTPUT = Path(__file__).parents[1] / "results/checks/firewalls.md"
 RANKS, STEPS = range(3), 800
 TASK = (
     f"algorithm=streaming_diloco algorithm.period={PERIOD} compression=int4 model=slowed:Slowed steps={STEPS} "
@@ -41,7 +41,7 @@ class Launchers:
     def __init__(self, machines: Sequence[Machine], place: str) -> None:
         self.machines, self.place, self._lives = machines, place, [0] * len(machines)
         for each in machines:
-            shutil.copy(Path(__file__).with_name("slowed.py"), each.disk)
+            shutil.copy(Path(__file__).parent / "trainings/slowed.py", each.disk)
             (each.disk / "brake").touch()
 
     def start(self, rank: int) -> None:
@@ -113,7 +113,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     for name, choices in (("--place", ["tcp", "bucket"]), ("--program", ["loop", "run-experiment"])):
         parser.add_argument(name, nargs="+", choices=choices, default=choices)
-    parser.add_argument("--write", action="store_true", help=f"keep the table in results/{OUTPUT.name}")
+    parser.add_argument("--write", action="store_true", help=f"keep the table in results/checks/{OUTPUT.name}")
     arguments = parser.parse_args()
     if problem := missing():
         sys.exit(problem)

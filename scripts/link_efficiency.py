@@ -1,6 +1,6 @@
 """Measure the share of a link's bandwidth that gloo's messages and all-reduces reach on emulated hosts.
 
-    python scripts/link_efficiency.py [--rounds 5] [--output results/link_efficiency.txt]
+    python scripts/link_efficiency.py [--rounds 5] [--output results/simulator/link_efficiency.txt]
 
 The hosts send vectors of 4 and 16 MB around a ring, or all-reduce them. The difference between the two times gives the
 bandwidth, without latency or the shaper's initial burst. It includes the all-reduce's copy and division.
@@ -14,8 +14,8 @@ from pathlib import Path
 
 import numpy as np
 from benchmark_calibration import sleeping
-from benchmarking import machine, require_emulated_hosts
 from real_runs import messages, take_turns
+from timing.benchmarking import machine, require_emulated_hosts
 
 from distsgd.runner.cluster.calibration import equation
 from distsgd.runner.cluster.links import Link

@@ -1,6 +1,6 @@
 """Compare the ranking of methods on small and on larger models, from the kept runs of the study sizes/methods.
 
-python scripts/model_sizes.py      # rewrites the tables in docs/small-and-large.md, and results/model_sizes.png
+python scripts/model_sizes.py      # rewrites the tables in docs/small-and-large.md, and results/methods/model_sizes.png
 """
 
 import argparse
@@ -119,7 +119,7 @@ def main() -> None:
     frame = speedups(parser.parse_args().results_dir)
     PAGE.write_text(page(frame))
     with mpl.rc_context(STYLE):
-        figure(frame).savefig(ROOT / "results/model_sizes.png", dpi=110)
+        figure(frame).savefig(ROOT / "results/methods/model_sizes.png", dpi=110)
 
 
 if __name__ == "__main__":

@@ -20,7 +20,7 @@ from configuring import configure
 from matplotlib import colormaps
 from matplotlib.figure import Figure
 from measured_rows import CLUSTERS, METHODS, Row, read_rows
-from simulating import run_and_close
+from timing.simulating import run_and_close
 
 from distsgd.errors import ConfigError
 from distsgd.runner.cluster.caveats import FASTEST_TCP
@@ -30,7 +30,7 @@ from distsgd.runner.training.simulation import Simulation
 
 ROOT = Path(__file__).resolve().parents[1]
 DATA, PAGE = ROOT / "results/published/cluster_times.csv", ROOT / "docs/predicted-and-measured.md"
-OUTPUT = ROOT / "results/predicted_and_measured"
+OUTPUT = ROOT / "results/simulator/predicted_and_measured"
 GBIT = 1e9 / 8
 
 

@@ -1,6 +1,6 @@
 """Compare the simulator with two papers that list the bandwidth needed for a given utilisation.
 
-    python scripts/published_bandwidth.py        # writes results/published_bandwidth.md
+    python scripts/published_bandwidth.py        # writes results/simulator/published_bandwidth.md
 
 The papers round up to a logarithmic grid of 50 bandwidths from 0.1 to 1,000 Gbit/s. They do not say how many bits per
 parameter cross a link, so the script takes the best-fitting number for each model.
@@ -75,7 +75,7 @@ def main() -> None:
     notes = [f"Printed / ours, in Gbit/s. Of {every} values {met} are the same, {near} the next one up or down."]
     title = "Bandwidth needed for a given utilisation: published and simulated"
     text = markdown(Table(title, columns, cells, notes))
-    (ROOT / "results/published_bandwidth.md").write_text(text, encoding="utf-8")
+    (ROOT / "results/simulator/published_bandwidth.md").write_text(text, encoding="utf-8")
     print(text)
 
 

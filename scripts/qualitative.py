@@ -1,6 +1,6 @@
 """Check the papers' qualitative claims on the simulator.
 
-    python scripts/qualitative.py             all of it, written to results/qualitative.txt too
+    python scripts/qualitative.py             all of it, written to results/simulator/qualitative.txt too
     python scripts/qualitative.py a f         some parts, only printed
 
 Times are simulated. Accuracies are real, but come from a small MLP on digits, so they may not hold for large tasks. The
@@ -35,7 +35,7 @@ from distsgd.runner.runs.run import Run, read_evaluations
 from distsgd.runner.schema import Config
 from distsgd.runner.training.simulated_run import simulate
 
-OUTPUT = Path(__file__).resolve().parent.parent / "results" / "qualitative.txt"
+OUTPUT = Path(__file__).resolve().parent.parent / "results/simulator" / "qualitative.txt"
 VIRTUAL = ("launcher=simulated", "cluster=10gbe", "device=cpu")
 TIMING = ("cost=resnet50_v100", "problem=none", "gpus_per_node=1", "epochs=1")
 console = Console(width=120, record=True, highlight=False)

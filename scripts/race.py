@@ -17,13 +17,13 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-import own_loops
-from auto_tasks import dictionary
-from benchmarking import require_emulated_hosts
 from contest.kept import Kept
 from contest.rules import AUTO, DDP, FIXED, LINKS, POWER_SGD, SEEDS, TORCHFT, entries
 from contest.standings import Standings
 from peers import with_torchft
+from timing.benchmarking import require_emulated_hosts
+from trainings import own_loops
+from trainings.auto_tasks import dictionary
 
 KEPT = Path(__file__).parents[1] / "results/race/runs.jsonl"
 TUNED = FIXED, POWER_SGD, TORCHFT, DDP

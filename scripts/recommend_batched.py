@@ -12,7 +12,7 @@ import sys
 
 import torch
 from configuring import configure
-from simulating import run_and_close
+from timing.simulating import run_and_close
 
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.training.simulation import Simulation

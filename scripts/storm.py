@@ -29,8 +29,8 @@ from unittest import mock
 
 import torch
 from configuring import configure
-from internet import missing
-from storm_at_places import PLACES, survives
+from networks.internet import missing
+from trainings.storm_at_places import PLACES, survives
 
 from distsgd.algorithms.worker import Group
 from distsgd.core.elastic.rendezvous import Rendezvous

@@ -1,6 +1,6 @@
 """Measure what intervals, overlap and PowerSGD cost in learning. The rules of "auto" are fitted to these runs.
 
-    python scripts/study_intervals.py      # adds the runs that results/intervals.csv lacks, and compares the rules
+    python scripts/study_intervals.py  # adds the runs that results/choosing/intervals.csv lacks, and compares the rules
 
 Four simulated machines use the learning rate that is best on one. A run's speed-up is the steps that one machine
 needs for its loss, divided by its own steps.
@@ -12,13 +12,13 @@ from pathlib import Path
 
 import torch
 from configuring import configure
-from simulating import summary_of
+from timing.simulating import summary_of
 
 from distsgd.core.choosing import Choice, steps_saved
 from distsgd.runner.racing import ladder
 from distsgd.runner.runs.metrics import score_key
 
-KEPT = Path(__file__).parents[1] / "results/intervals.csv"
+KEPT = Path(__file__).parents[1] / "results/choosing/intervals.csv"
 WORKERS, LENGTHS = 4, (256, 1024)
 COMMON = "experiment=sizes/virtual optimizer=adamw_matrices optimizer.lr=0.003 evaluation.every_steps=100000"
 TASKS = {

@@ -1,7 +1,7 @@
 """Map where surviving failures beats restarting from a checkpoint, and check two cells with real kills.
 
-python scripts/surviving.py map > results/surviving.md       # also draws results/surviving.png
-python scripts/surviving.py kills >> results/surviving.md    # about 12 minutes on emulated hosts
+python scripts/surviving.py map > results/checks/surviving.md       # also draws results/checks/surviving.png
+python scripts/surviving.py kills >> results/checks/surviving.md    # about 12 minutes on emulated hosts
 """
 
 import argparse
@@ -37,7 +37,7 @@ from distsgd.runner.report.looks import STYLE
 from distsgd.runner.runs.files import read_json
 from distsgd.runner.runs.folder import RunFolder, run_folder
 
-RESULTS = Path(__file__).parents[1] / "results"
+RESULTS = Path(__file__).parents[1] / "results/checks"
 MAPPED = "nodes=8 gpus_per_node=1 cluster=cloud_10g cost.message_bytes=120000000 cost.seconds_per_gradient=0.1"
 INTERVALS, BANDWIDTHS = (1, 100, 5000), (1.25e7, 1.25e8, 1.25e10)
 PER_HOUR, RESTART_S = np.geomspace(1e-3, 10, 81), np.geomspace(10, 3600, 61)

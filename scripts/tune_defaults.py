@@ -15,7 +15,7 @@ import sys
 
 import torch
 from configuring import configure
-from simulating import summary_of
+from timing.simulating import summary_of
 
 SEEDS = (0, 1, 2)
 COMMON = (

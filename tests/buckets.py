@@ -4,8 +4,8 @@ import os
 import uuid
 
 import pytest
-from s3_proxy import proxy_before
-from s3_server import INSTALL, IS_MISSING, S3Server
+from networks.s3_proxy import proxy_before
+from networks.s3_server import INSTALL, IS_MISSING, S3Server
 
 __all__ = ["proxy", "server", "url"]
 

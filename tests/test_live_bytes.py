@@ -5,7 +5,7 @@ import threading
 
 import pytest
 import torch
-from live_bytes import can_count, counting
+from memory.live_bytes import can_count, counting
 from rank_pool import run_processes
 from torch import nn
 

@@ -54,3 +54,15 @@ def test_every_script_that_a_page_names_exists():
 def test_the_index_names_every_file(folder):
     names = subprocess.check_output(["git", "ls-tree", "--name-only", "HEAD"], cwd=ROOT / folder, text=True).split()
     assert {*names} - {*re.findall(r"`([\w.]+)[`/]", (ROOT / folder / "README.md").read_text())} <= {"README.md"}
+
+
+@pytest.mark.parametrize(
+    ("folder", "named_as_a_whole"),
+    [("scripts", {"contest", "peers"}), ("results", {"fashion_mnist", "published", "race", "shakespeare", "showcase"})],
+)
+def test_the_index_names_every_file_in_the_topic_folders(folder, named_as_a_whole):
+    names = subprocess.check_output(["git", "ls-files", "*/*", ":!*/__init__.py"], cwd=ROOT / folder, text=True).split()
+    names = [name for name in names if name.partition("/")[0] not in named_as_a_whole]
+    index = (ROOT / folder / "README.md").read_text()
+    assert names
+    assert [name for name in names if f"`{name}`" not in index] == []

@@ -1,5 +1,5 @@
 # 10 Gbit/s Ethernet with the efficiency that distsgd reaches over gloo, including copies and sums.
-# It was measured at 0.5 and 1 Gbit/s on 2 and 4 hosts (results/link_efficiency.txt).
+# It was measured at 0.5 and 1 Gbit/s on 2 and 4 hosts (results/simulator/link_efficiency.txt).
 defaults:
   - 10gbe
 

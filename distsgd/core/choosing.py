@@ -150,7 +150,7 @@ def estimate(choice: Choice, facts: Facts, step_s: float | None = None) -> Estim
 def steps_saved(choice: Choice, workers: float, total_steps: int, parameters: float = STUDIED_PARAMETERS) -> float:
     """Return how many times as many steps one machine needs for the same loss.
 
-    The numbers are fitted to results/intervals.csv and the study sizes/methods. docs/auto.md explains them.
+    The numbers are fitted to results/choosing/intervals.csv and the study sizes/methods. docs/auto.md explains them.
     """
     if choice.period is None:
         quality = QUALITY[choice.codec] - 0.05 * bool(choice.rank) * math.log10(max(1, parameters / STUDIED_PARAMETERS))

@@ -23,7 +23,7 @@ IDEAL = IDEAL_CLUSTER | {"cost__overlap_backward": False}
 # Each assumption lists how it differs from IDEAL.
 NO_OVERLAP: Named = {"ideal links, gradients reduced after the backward pass": {}}
 OVERLAP: Named = {"ideal links, gradients reduced during the backward pass": {"cost__overlap_backward": True}}
-LINKS: Named = {  # the lowest medians in results/link_efficiency.txt
+LINKS: Named = {  # the lowest medians in results/simulator/link_efficiency.txt
     "link efficiency of gloo (0.94, all-reduce 0.89)": {"cluster": "10gbe_gloo", "cluster__inter__efficiency": 0.94}
 }
 NCCL: Named = {"NCCL over TCP": {"cluster": "cloud_10g", "cluster__inter__efficiency": 0.956}}

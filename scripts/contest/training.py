@@ -7,8 +7,8 @@ from contextlib import nullcontext
 from typing import Any, NamedTuple
 
 import torch
-from auto_tasks import ADAMW, dictionary
 from torch import Tensor, nn
+from trainings.auto_tasks import ADAMW, dictionary
 
 from contest.contestants import WRAPPERS, Loop
 from contest.rules import BATCH, GRADIENT_S, Run, new_model

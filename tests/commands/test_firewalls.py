@@ -6,13 +6,12 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import internet
 import pytest
-import s3_server
 from commandline import QUICK_START, environment
+from networks import internet, s3_server
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
-SCRIPT = Path(internet.__file__).with_name("firewalls.py")
+SCRIPT = Path(internet.__file__).parents[1] / "firewalls.py"
 
 
 def train(case):

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from commandline import SMALL, content, finish, rows, runs, session, start, the_run, type_in, until
-from reserved_port import reserved_port
+from networks.reserved_port import reserved_port
 from safetensors.torch import load_file
 from saved_scores import assert_has_score
 from test_real_failures import MODEL
@@ -131,7 +131,7 @@ def test_node_0_returns_with_an_empty_disk_and_gets_the_whole_run(machines):
 def test_the_newest_checkpoint_wins_wherever_it_is(machines, place, monkeypatch, request):
     if place == "bucket":
         monkeypatch.syspath_prepend(conf_dir().parent / "scripts")
-        if (s3 := importlib.import_module("s3_server")).IS_MISSING:
+        if (s3 := importlib.import_module("networks.s3_server")).IS_MISSING:
             pytest.skip(s3.INSTALL)
         request.addfinalizer((stack := contextlib.ExitStack()).close)
         server = stack.enter_context(s3.S3Server(machines.disk("bucket")))

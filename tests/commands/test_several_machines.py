@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from commandline import SMALL, Done, content, finish, rows, start, the_run, type_in, until
-from reserved_port import reserved_port
+from networks.reserved_port import reserved_port
 
 from distsgd.runner.launchers.rendezvous import store_kept
 

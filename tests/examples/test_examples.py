@@ -18,7 +18,7 @@ from typing import NamedTuple
 import pytest
 import torch
 from commandline import QUICK_START, type_in
-from reserved_port import reserved_port
+from networks.reserved_port import reserved_port
 
 pytestmark = [pytest.mark.slow, pytest.mark.multiproc]
 

@@ -10,8 +10,8 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
+from networks.reserved_port import reserved_port
 from refusals import refused
-from reserved_port import reserved_port
 
 from distsgd.core.elastic import rendezvous
 from distsgd.core.elastic.rendezvous import Rendezvous, View

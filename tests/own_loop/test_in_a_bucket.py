@@ -14,14 +14,14 @@ import pytest
 import torch
 import torch.distributed as dist
 from buckets import *  # noqa: F403
-from live_bytes import can_count
 from loops import network, on_ranks, train, vector, wrapped
+from memory.live_bytes import can_count
+from memory.worker_life import _started, _train, adamw, phases
 from rank_pool import run_processes, serve
 from refusals import refused
 from test_checkpoint_folder import diloco, script
 from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import fully_shard
-from worker_life import _started, _train, adamw, phases
 
 from distsgd.core.meeting import bucket
 from distsgd.core.meeting.bucket import Bucket

@@ -11,8 +11,8 @@ from unittest import mock
 import pytest
 import torch
 from loops import loss_of, network, stored, vector, wrapped
+from networks.reserved_port import reserved_port
 from refusals import refused
-from reserved_port import reserved_port
 
 from distsgd.core.elastic import joining
 from distsgd.core.elastic.rendezvous import Rendezvous

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 import torch
-from live_bytes import can_count
+from memory.live_bytes import can_count
+from memory.worker_life import WIDTHS, adamw, network, phases, whole_life
 from rank_pool import Pool
 from torch.nn.parallel import DistributedDataParallel
-from worker_life import WIDTHS, adamw, network, phases, whole_life
 
 from distsgd import DistributedOptimizer
 

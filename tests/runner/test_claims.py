@@ -379,7 +379,7 @@ def test_wrong_names(arguments: list[str], said: str) -> None:
 
 
 def test_the_links_of_an_assumption_are_those_that_were_measured() -> None:
-    lines = (SHOWCASE.parent / "link_efficiency.txt").read_text().splitlines()
+    lines = (SHOWCASE.parent / "simulator/link_efficiency.txt").read_text().splitlines()
     cluster = yaml.safe_load((conf_dir() / "cluster/10gbe_gloo.yaml").read_text())
     for link, operation in (("inter", "exchange"), ("reduction_link", "all-reduce")):
         medians = [float(line.split()[3]) for line in lines if operation in line.split()]

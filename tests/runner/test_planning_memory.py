@@ -7,8 +7,8 @@ from functools import partial
 import count_memory
 import pytest
 from harness import configure
-from live_bytes import can_count
 from matplotlib.figure import Figure
+from memory.live_bytes import can_count
 from rank_pool import Pool
 from refusals import refused
 from typer.testing import CliRunner

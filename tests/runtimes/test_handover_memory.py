@@ -12,7 +12,7 @@ import pytest
 import torch
 import torch.distributed as dist
 from harness import SMALL, configure
-from live_bytes import can_count, counting
+from memory.live_bytes import can_count, counting
 from pretended_gpu import pretended_gpu
 from rank_pool import run_processes
 from second_device import CPU, DEVICE

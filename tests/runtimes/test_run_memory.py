@@ -9,7 +9,7 @@ import pytest
 import torch
 import torch.distributed as dist
 from harness import configure
-from live_bytes import can_count, counting
+from memory.live_bytes import can_count, counting
 from rank_pool import Pool
 from small_pieces import small_pieces
 

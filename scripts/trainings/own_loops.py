@@ -1,4 +1,4 @@
-"""Workers in a loop of their own on the machines of internet.py, and the three places where they can meet."""
+"""Workers in a loop of their own on the machines of networks/internet.py, and the three places where they can meet."""
 
 import hashlib
 import logging
@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import torch
-from internet import CENTRE, Internet, Machine
-from s3_server import S3Server
+from networks.internet import CENTRE, Internet, Machine
+from networks.s3_server import S3Server
 from torch import nn
 
 from distsgd import DistributedOptimizer

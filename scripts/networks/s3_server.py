@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Self
 
-from reserved_port import reserved_port
+from networks.reserved_port import reserved_port
 
 PROGRAM = shutil.which("minio")
 IS_MISSING = not PROGRAM and not os.environ.get("CI")  # tests are skipped then

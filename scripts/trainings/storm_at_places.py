@@ -8,9 +8,10 @@ from collections import Counter
 from collections.abc import Callable
 from itertools import pairwise
 
-import own_loops
-from internet import Internet
-from own_loops import PERIOD, Loops, Place
+from networks.internet import Internet
+
+from trainings import own_loops
+from trainings.own_loops import PERIOD, Loops, Place
 
 PLACES = {"folder": own_loops.folder, "tcp": own_loops.tcp, "bucket": own_loops.bucket}
 WORKERS, UNHARMED, STEP_S, DETECTION_S, OUTAGE_S = 6, 3, 0.05, 6.0, 15.0

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from s3_server import S3Server
+from networks.s3_server import S3Server
 
 Answer = tuple[int, dict[str, str], bytes]  # status, headers and body
 

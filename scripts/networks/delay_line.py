@@ -14,9 +14,8 @@ import struct
 import time
 from collections.abc import Iterator, Sequence
 
-from internet import Network, forked
-
 from distsgd.runner.emulation.cabling import CABLE, address
+from networks.internet import Network, forked
 
 MTU = 65000
 TUNSETIFF, PLAIN_TUN = 0x400454CA, 0x1001  # IFF_TUN | IFF_NO_PI

@@ -14,12 +14,12 @@ from typing import Any
 
 import torch
 import torch.distributed as dist
-from live_bytes import counting
 from torch import nn
 
 from distsgd import DistributedOptimizer
+from memory.live_bytes import counting
 
-sys.path.append(str(Path(__file__).parents[1] / "tests"))
+sys.path.append(str(Path(__file__).parents[2] / "tests"))
 from small_pieces import small_pieces  # type: ignore[import-not-found]
 
 WIDTHS = [400, 325] * 16 + [400]  # layers and messages nearly fill their pages, so the count hardly rounds up

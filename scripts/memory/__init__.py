@@ -1,0 +1,1 @@
+"""Counting the memory of a process and of a worker."""

@@ -1,0 +1,1 @@
+"""Networks and servers on this machine, for scripts and tests."""
