@@ -1,8 +1,9 @@
 """distsgd accepts every command in the manual's code blocks, and the indexes name every file.
 
-Most of these commands need a cluster, large data or hours, so they are parsed and not run.
+Those that need no cluster, study or file of the reader's are also run. Trainings are shortened and simulated.
 """
 
+import math
 import re
 import shlex
 import shutil
@@ -11,11 +12,15 @@ import subprocess
 import pytest
 import typer
 from test_manual import PAGES, ROOT, blocks
+from timing.simulating import summary_of
+from typer.testing import CliRunner
 
 from distsgd.runner import experiments, main
+from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.studies import catalogue
 
 CODE = "".join(code for page in PAGES for code in blocks(r"\w*", page.read_text())).replace("\\\n", " ")
+NEEDS_MORE = re.compile(r"experiment=|dataset=(?!digits)|launcher\.|dry_run|=\w+:")
 
 
 def typed(command):
@@ -35,6 +40,23 @@ def test_run_experiment_knows_every_key_and_option(line, tmp_path, monkeypatch):
         line = line.replace(own[0], f"--config-dir {tmp_path}")
     words = shlex.split(line)
     assert catalogue.asked(words) or any(main.parse(words).composed)  # test_composing_sweeps.py composes the studies
+
+
+@pytest.mark.parametrize("line", [line for line in typed("run-experiment") if not NEEDS_MORE.search(line)])
+def test_a_training_runs(line):
+    words = [word for word in shlex.split(line) if not word.startswith(("launcher=", "steps=", "seed=", "--baseline"))]
+    shorter = ["launcher=simulated", "steps=9", "device=cpu", *["gpus_per_node=1"] * ("gpus_per_node" not in line)]
+    [configs] = main.parse([*words, *shorter]).composed
+    assert all(math.isfinite(summary_of(resolve(config))["loss_mean_model"]) for config, _ in configs)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", [line for line in typed("experiments") if re.search("^plan|^topology|showcase", line)])
+def test_a_command_that_needs_no_runs_of_the_reader_answers(line, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    words = [str(ROOT / word) if word == "results/showcase" else word for word in shlex.split(line)]
+    done = CliRunner().invoke(experiments.app, words)
+    assert (done.exit_code, bool(done.stdout)) == (0, True), done.output
 
 
 @pytest.mark.parametrize("line", typed("experiments"))
