@@ -105,7 +105,7 @@ def tables(frame: pd.DataFrame) -> dict[str, str]:
     summary = {
         "all": frame,
         "all without overlap": frame[waits],
-        "used to choose the model": frame[~held_out],
+        "used for fitting": frame[~held_out],
         "used to choose it, without overlap": frame[~held_out & waits],
         "held out": frame[held_out],
         "held out, without overlap": frame[held_out & waits],
@@ -142,7 +142,7 @@ def figure(frame: pd.DataFrame) -> Figure:
     colours = cycle(
         [*map(colormaps["tab10"], range(10)), *map(colormaps["tab20b"], (n for n in range(20) if n % 4 < 3))]
     )
-    titles = {"chosen": "Rows used to choose the model", "held out": "Held-out rows"}
+    titles = {"chosen": "Rows used for fitting", "held out": "Held-out rows"}
     for axis, (use, title) in zip(drawn.subplots(1, 2), titles.items(), strict=True):
         axis.fill_between(ends, 0.75 * ends, 1.25 * ends, color="0.88", linewidth=0, label="within 25 %")
         for (source, rows), colour, marker in zip(frame[frame.use == use].groupby("source"), colours, cycle("o^s")):
