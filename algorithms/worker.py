@@ -242,6 +242,12 @@ class Worker(Protocol):
     def with_unsent(self, x: Vector, of: str = "") -> Vector:
         """Return x plus this worker's changes that compression has held back in `all_reduce(..., of=of)`."""
 
+    def unsent(self, like: Vector, of: str = "") -> Vector | None:
+        """Return what `with_unsent` subtracts, or None if there is nothing. It is `stored`, and must not change."""
+
+    def gain(self, of: str = "") -> float:
+        """Return the factor that makes up for what compression has dropped from the last mean. All get the same."""
+
     def compressed(self, x: Vector) -> Payload:
         """Encode x with the run's `compression`. Use this to send differences to neighbours."""
 

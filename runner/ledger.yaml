@@ -1784,3 +1784,17 @@ optimizer/fine_tuning:
   eps: 1.0e-08
   weight_decay: 0.01
   clip_norm: 1.0
+compression/sparse_2bit:
+  _target_: algorithms.compression.sparse_2bit.Sparse2Bit
+  one_in: 64
+  feedback: true
+  decay: 0.95
+algorithm/sparseloco:
+  _target_: algorithms.sparseloco.SparseLoCo
+  worker: gpu
+  period: 8
+  momentum: keep
+  outer_lr: 1.0
+  lookahead: 0.3
+  base._target_: algorithms.stepwise.LocalSteps
+  base.by_speed: false

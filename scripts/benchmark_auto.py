@@ -49,6 +49,7 @@ def fixed_ways() -> Iterator[Way]:
     yield from ({"method": name} for name in ("dpsgd", "error_reset"))
     yield {"method": "allreduce", "compression": "int8"}
     yield from ({"method": "allreduce", "compression": {"name": "power_sgd", "rank": rank}} for rank in (4, 16))
+    yield {"method": "sparseloco", "period": 8, "compression": "sparse_2bit"}
     for period in (2, 4, 8, 32):
         yield (local := {"method": "local_sgd", "period": period, "compression": "int4"})
         for momentum in (0.5, 0.8) if period == 8 else (0.5,):

@@ -33,6 +33,7 @@ def choices(steps: int) -> Iterator[Choice]:
     yield from (Choice(compression="power_sgd", rank=rank) for rank in (4, 16))
     for period in (each for each in (2, 8, 32, 128) if 8 * each <= steps):
         yield Choice("local_sgd", "int4", period=period)
+        yield Choice("sparseloco", "sparse_2bit", period=period)
         for momentum in (0.5, 0.8) if period in (8, 32) else (0.5,):
             yield Choice("diloco", "int4", None, period, None, 0.7, momentum)
             yield Choice("streaming_diloco", "int4", None, period, max(1, period // 4), 0.7, momentum)

@@ -9,6 +9,7 @@ OFFLOADING = [
     "algorithm=streaming_diloco algorithm.period=2",
     "algorithm=streaming_diloco algorithm.period=2 compression=int4",
     "algorithm=eager_diloco algorithm.period=2",
+    "algorithm=sparseloco algorithm.period=2",
     "algorithm=slowmo algorithm.period=2",
     "algorithm=local_sgd algorithm.period=2 compression=int8",
     "algorithm=allreduce compression=power_sgd",

@@ -40,9 +40,11 @@ class Coder:
         self._like, self._stream = like, partial(worker.random, "compression", worker.progress)
         self._old: Tensor | None = None  # the error of the last message
         self._new: Tensor | None = None
+        self._decay: float = 1
 
-    def feed_back(self, old: Tensor | None, length: int, room: Room) -> Tensor:
-        """Add an earlier error to the rows. Return the tensor that gets the new error."""
+    def feed_back(self, old: Tensor | None, length: int, room: Room, decay: float = 1) -> Tensor:
+        """Add `decay` times an earlier error to the rows. Return the tensor that gets the new error."""
+        self._decay = decay
         self._old, self._new = old, room.instead_of(None if room.may_retry else old, (self.count, length), self._like)
         return self._new
 
@@ -72,7 +74,7 @@ class Coder:
         return self.encoding.decode(sent, like, self._stream())
 
     def _with_error(self, read: Reader, piece: slice) -> Tensor:
-        return plus(read(piece), None if self._old is None else staged(self._old[:, piece], self.device))
+        return plus(read(piece), None if self._old is None else staged(self._old[:, piece], self.device), self._decay)
 
     def _encoded_piece(self, read: Reader, piece: slice) -> Sequence[Tensor]:
         rows = self._with_error(read, piece)

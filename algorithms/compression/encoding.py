@@ -48,6 +48,8 @@ class Compression(ABC):
     """Whether it drops so much that error feedback on gradients works badly with Adam."""
     skips_gradients: ClassVar[bool] = False
     """Whether gradients are sent uncompressed, in a method that also sends parameter changes."""
+    sends_to_all: ClassVar[bool] = False
+    """Whether a mean has only one phase, in which each worker sends its whole vector to all others."""
     feedback: bool
 
     @abstractmethod
@@ -62,6 +64,13 @@ class Compression(ABC):
     async def mean_into(self, worker: Worker, x: Sliced, out: Sliced, group: Group, memory: Memory, room: Room) -> None:
         """Write the mean of x to `out`, which may be x. Workers use this instead of `mean` if it `works_in_pieces`."""
         raise NotImplementedError
+
+    def gain(self, senders: int) -> float:
+        """Return by how much a method may lengthen a mean, to make up for what is never sent."""
+        return 1.0
+
+    def pause(self, memory: Memory) -> None:  # noqa: B027 - most errors are still worth sending later
+        """Drop what gets stale while a worker trains alone."""
 
     def regroup(self, memory: Memory) -> None:
         """Drop what no longer holds after a member has left or joined. By default that is everything.

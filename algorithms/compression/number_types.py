@@ -26,11 +26,11 @@ def sum_type(dtype: torch.dtype) -> torch.dtype:
     return torch.bfloat16 if dtype in SHORT else dtype
 
 
-def plus(x: Tensor, error: Tensor | None) -> Tensor:
+def plus(x: Tensor, error: Tensor | None, decay: float = 1) -> Tensor:
     """Add the compression error of earlier messages to x, without overflow in float16."""
     if error is None:
         return x
-    return narrowed(x.float() + error, x.dtype) if x.dtype == torch.float16 else x + error
+    return narrowed(x.float() + decay * error, x.dtype) if x.dtype == torch.float16 else x.add(error, alpha=decay)
 
 
 def as_real(rows: Tensor) -> Tensor:

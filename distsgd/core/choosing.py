@@ -12,10 +12,12 @@ from statistics import fmean
 from typing import Any, NamedTuple
 
 from distsgd.algorithms.compression.encoding import MESSAGE_PIECE, MESSAGE_PIECES
+from distsgd.algorithms.compression.sparse_2bit import Sparse2Bit
 
 USUAL_STEPS = 10_000  # for a training whose length is not known
 CLEAR = 1.1  # a smaller lead is within the error of these rules
 INTEGERS = {"int8": 1.016, "int4": 0.516}  # the bytes that are sent for a value, with its part of a scale
+SPARSE, SPARSE_PERIOD, SPARSE_ROUNDS = "sparse_2bit", 8, 32
 EARLY_INT4 = "early int4"  # in a mean that overlaps with training
 RANKS, PERIODS, FEWEST_ROUNDS, FRAGMENTS = (4, 16), (2, 4, 8, 16, 32, 64, 128, 256, 512), 8, 2
 OVERLAPPED = 0.5  # the part of a step in which DDP can already send, which is most of the backward pass
@@ -42,6 +44,11 @@ class Choice:
     def codec(self) -> str | None:
         """The compression with its rank, as `Facts` names it."""
         return f"{self.compression} {self.rank}" if self.rank else self.compression
+
+    @property
+    def sends_to_all(self) -> bool:
+        """Whether each worker sends its whole message to all others."""
+        return self.compression == SPARSE or bool(self.compression and self.overlap)
 
     @property
     def settings(self) -> dict[str, Any]:
@@ -143,7 +150,8 @@ def estimate(choice: Choice, facts: Facts, step_s: float | None = None) -> Estim
     if choice.by_speed:
         facts, machines = replace(facts, step_s=fastest_s), machines * fmean(facts.speeds) / max(facts.speeds)
     step_s = step_s or facts.measured_s.get(choice) or facts.step_s + added_s(choice, facts)
-    saved = steps_saved(choice, machines, facts.momentum_steps, facts.nbytes / facts.itemsize)
+    steps = facts.momentum_steps if choice.outer_momentum else facts.total_steps
+    saved = steps_saved(choice, machines, steps, facts.nbytes / facts.itemsize)
     return Estimate(choice, step_s, saved * fastest_s / step_s)
 
 
@@ -154,6 +162,8 @@ def steps_saved(choice: Choice, workers: float, total_steps: int, parameters: fl
     """
     if choice.period is None:
         quality = QUALITY[choice.codec] - 0.05 * bool(choice.rank) * math.log10(max(1, parameters / STUDIED_PARAMETERS))
+    elif choice.compression == SPARSE:
+        quality = min(0.9, 1.55 - 0.25 * math.log2(choice.period) + 0.1 * math.log2(total_steps / 400))
     else:
         quality = 0.88 - 0.1 * math.log2(choice.period)
     if choice.outer_lr:  # the outer momentum harms a short run, and helps a long one
@@ -165,6 +175,11 @@ def outer_momentum(method: str, period: int, total_steps: int) -> float:
     """A high momentum needs many rounds. After short rounds it is unstable, unless streaming's merging damps it."""
     is_long = total_steps >= max(LONG_RUN, 32 * period)
     return 0.8 if is_long and (period >= 32 or method == "streaming_diloco") else 0.5
+
+
+def suits_sparseloco(period: int, total_steps: int) -> bool:
+    """Its outer step overshoots after shorter rounds, and fewer rounds leave too much unsent."""
+    return SPARSE_PERIOD <= period <= total_steps / SPARSE_ROUNDS
 
 
 def added_s(choice: Choice, facts: Facts) -> float:
@@ -185,13 +200,18 @@ def added_s(choice: Choice, facts: Facts) -> float:
 
 def sending_s(choice: Choice, facts: Facts) -> float:
     """Return the time of one mean on the links."""
-    return facts.latency_s * (2 if choice.rank else 1) + _share(choice, facts) * facts.wire_s
+    return facts.latency_s * (2 if choice.rank else 1) + traffic(choice, facts) * facts.wire_s
+
+
+def traffic(choice: Choice, facts: Facts) -> float:
+    """Return the bytes of one mean, as a share of those of a plain all-reduce."""
+    return _share(choice, facts) * (facts.workers / 2 if choice.sends_to_all else 1)
 
 
 def more_memory(choice: Choice, facts: Facts) -> float:
     """Return what a choice needs beyond plain AllReduce, in float32 models. A test compares it with `plan`'s count."""
     is_compressed = choice.compression is not None
-    surviving = 2.4 if choice.kept else 1.3 if choice.overlap else float(is_compressed)
+    surviving = 2.4 if choice.kept or choice.compression == SPARSE else 1.3 if choice.overlap else float(is_compressed)
     if choice.period is None:
         sizes = {None: 0.0, "int8": 0.5, "power_sgd": 1.2, "top_k": 2.1}[choice.compression]
     elif choice.overlap:
@@ -205,6 +225,8 @@ def more_memory(choice: Choice, facts: Facts) -> float:
 def _share(choice: Choice, facts: Facts) -> float:
     if choice.rank:
         return facts.thin_shares[choice.rank]
+    if choice.compression == SPARSE:
+        return Sparse2Bit().share * 4 / facts.itemsize
     if choice.kept:
         return choice.kept * (1 + 4 / facts.itemsize)  # each value has an index
     return INTEGERS[choice.compression] / facts.itemsize if choice.compression else 1.0
@@ -236,6 +258,9 @@ def _candidates(facts: Facts) -> Iterator[Choice]:
             for name in ("diloco", "streaming_diloco")
         )
         yield from (local, diloco)
+        sparse = replace(local, method="sparseloco", compression=SPARSE)
+        if compression and suits_sparseloco(period, facts.total_steps) and traffic(sparse, facts) < 1:
+            yield sparse
         overlap = math.ceil(max(_fragments_s(diloco, facts)) / max(facts.step_s, 1e-9))
         if overlap and (compression is None or INTEGERS[compression] * facts.workers < 8):  # or it saves no bytes
             yield replace(streaming, overlap=min(overlap, period // FRAGMENTS))

@@ -260,7 +260,7 @@ class Member(ABC):
             if since is not None and self.overlaps_means:
                 return self._overlapped_mean(since, x, group)
             if since is not None:
-                return Composed(self._compressed_mean(f"changes {of}".strip(), x, group, since, in_place))
+                return Composed(self._compressed_mean(changes_of(of), x, group, since, in_place))
             if not (self._uses_compression or self.saved) and x.numel() > FEW * self.size:
                 raise RunFailedError(
                     "compression: worker.all_reduce(x, group) sends all of x; write since=... with the last x that all "
@@ -323,6 +323,7 @@ class Member(ABC):
                 compression.regroup(memory)
                 memory[MEMBERS] = [*present.ranks]
             if len(present.ranks) == 1:  # all others are gone
+                self.note_alone(kind)
                 return x if in_place or since is None else x.clone()
             return await mean_over(present, memory, room, None)  # another attempt would need x
 
@@ -343,8 +344,26 @@ class Member(ABC):
         return then(self.gather(change.payload, group), change.mean)
 
     def with_unsent(self, x: Vector, of: str = "") -> Vector:
-        unsent = self.error_feedback.get(f"changes {of}".strip(), {}).get("vectors")  # padded at its end
-        return x if unsent is None else x - unsent.flatten()[: len(x)]
+        return x if (unsent := self.unsent(x, of)) is None else x - unsent
+
+    def unsent(self, like: Vector, of: str = "") -> Vector | None:
+        padded = self.error_feedback.get(changes_of(of), {}).get("vectors")
+        return (
+            None
+            if padded is None or not (self.compression and self.compression.feedback)
+            else padded.flatten()[: len(like)]
+        )
+
+    def gain(self, of: str = "") -> float:
+        senders = self.error_feedback.get(changes_of(of), {}).get(MEMBERS, self.everyone.ranks)
+        return 1.0 if self.compression is None else self.compression.gain(len(senders))
+
+    def note_alone(self, kind: str) -> None:
+        """Record that no other worker was there for a mean, so nothing was compressed."""
+        if self.compression is not None:
+            memory: dict[str, Any] = self.error_feedback.setdefault(kind, {})
+            self.compression.pause(memory)
+            memory[MEMBERS] = [self.rank]
 
     def compressed(self, x: Vector) -> Payload:
         if not isinstance(x, torch.Tensor):  # a timing-only run
@@ -376,6 +395,11 @@ class Member(ABC):
     def own_part(self, x: Vector) -> Vector:
         """Return this server's shard of x. A worker gets all of x."""
         return self.shards(x)[self.rank] if self.is_server else x
+
+
+def changes_of(name: str) -> str:
+    """Return the key of a vector's error feedback."""
+    return f"changes {name}".strip()
 
 
 def parts_of(x: Vector, parts: int) -> Sequence[Vector]:

@@ -115,6 +115,15 @@ def listed(names: Sequence[str]) -> str:
     return ", ".join(names[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
 
 
+def have_trained_apart(stepper: Stepper, x: Tensor) -> bool:
+    """Return whether the method has left the workers with different vectors x. All processes must call this."""
+    if stepper.method.shares_gradients:
+        return False
+    tables = stepper.worker.peers.checksums({"x": (0, fingerprint(x))})
+    counterparts = zip(*stepper.worker.mesh.rows, strict=True)
+    return any(len({tables[rank]["x"] for rank in ranks if rank in tables}) > 1 for ranks in counterparts)
+
+
 def has_drifted(stepper: Stepper) -> bool:
     """Warn of trained parameters that differ between processes that should be equal. All processes must call this."""
     worker, flat, method = stepper.worker, stepper.flat, stepper.method

@@ -1,9 +1,10 @@
 # CPU seconds for 100 MB, from `python scripts/benchmark_codecs.py --write`.
-# 2 cores, torch 2.15.0+cu132, load average at the start 1.0.
-bfloat16: {mean_of_2_s: 0.1542, mean_of_8_s: 0.1404, encode_s: 0.0694, decode_s: 0.0543, feedback: false}
-int8: {mean_of_2_s: 0.1222, mean_of_8_s: 0.1152, encode_s: 0.0940, decode_s: 0.0650, feedback: false}
-int4: {mean_of_2_s: 0.1411, mean_of_8_s: 0.1520, encode_s: 0.0770, decode_s: 0.0722, feedback: false}
-sign: {mean_of_2_s: 0.2854, mean_of_8_s: 0.2403, encode_s: 0.0884, decode_s: 0.0704, feedback: true}
-top_k: {mean_of_2_s: 0.3930, mean_of_8_s: 0.3255, encode_s: 0.0939, decode_s: 0.0503, feedback: true}
-random_k: {mean_of_2_s: 0.2363, mean_of_8_s: 0.2394, encode_s: 0.0683, decode_s: 0.0911, feedback: true}
-power_sgd: {mean_of_2_s: 0.1128, mean_of_8_s: 0.1138, encode_s: 0.0000, decode_s: 0.0000, feedback: true}
+# 2 cores, torch 2.15.0+cu132, load average at the start 0.0.
+bfloat16: {mean_of_2_s: 0.1065, mean_of_8_s: 0.0971, encode_s: 0.0756, decode_s: 0.0517, feedback: false}
+int8: {mean_of_2_s: 0.0949, mean_of_8_s: 0.0972, encode_s: 0.0493, decode_s: 0.0642, feedback: false}
+int4: {mean_of_2_s: 0.1370, mean_of_8_s: 0.1293, encode_s: 0.0539, decode_s: 0.0773, feedback: false}
+sign: {mean_of_2_s: 0.1881, mean_of_8_s: 0.1554, encode_s: 0.1517, decode_s: 0.1165, feedback: true}
+top_k: {mean_of_2_s: 0.2484, mean_of_8_s: 0.2377, encode_s: 0.0804, decode_s: 0.0469, feedback: true}
+random_k: {mean_of_2_s: 0.3647, mean_of_8_s: 0.3275, encode_s: 0.0686, decode_s: 0.1231, feedback: true}
+power_sgd: {mean_of_2_s: 0.1779, mean_of_8_s: 0.1792, encode_s: 0.0000, decode_s: 0.0000, feedback: true}
+sparse_2bit: {mean_of_2_s: 0.1301, mean_of_8_s: 0.1384, encode_s: 0.0986, decode_s: 0.0783, feedback: true}

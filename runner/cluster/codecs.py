@@ -11,7 +11,14 @@ from distsgd.runner.cluster.cost import Cost
 MEASURED = Path(__file__).with_name("codec_seconds.yaml")  # scripts/benchmark_codecs.py writes it
 MEASURED_BYTES = 1e8
 FALLBACK = "int8"  # stands for a user's own compression
-NAMES = {"BFloat16": "bfloat16", "Sign": "sign", "TopK": "top_k", "RandomK": "random_k", "PowerSGD": "power_sgd"}
+NAMES = {
+    "BFloat16": "bfloat16",
+    "Sign": "sign",
+    "TopK": "top_k",
+    "RandomK": "random_k",
+    "PowerSGD": "power_sgd",
+    "Sparse2Bit": "sparse_2bit",
+}
 GPU_PASSES = {
     "bfloat16": (2, 2),
     "int8": (8, 3),
@@ -20,6 +27,7 @@ GPU_PASSES = {
     "top_k": (14, 2),
     "random_k": (2, 2),
     "power_sgd": (5, 2),
+    "sparse_2bit": (5, 2),
 }
 """An assumption: how often a GPU reads or writes the float32 vector to encode it, and to decode it."""
 FEEDBACK_PASSES = 6  # adding the old error and storing the new one each read two vectors and write one

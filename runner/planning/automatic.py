@@ -54,7 +54,8 @@ def _row(question: Question, choice: Choice) -> Way:
     [way] = question.rows_with(words, [choice.method], [choice.period or 1])
     rank = "" if choice.rank in (None, PowerSGD.rank) else f" rank={choice.rank}"
     overlap = f" overlap={choice.overlap}" if choice.overlap else ""
-    variant = f"{choice.compression or ''}{rank}{overlap}".strip()
+    is_default = choice.compression in (None, choosing.SPARSE)
+    variant = f"{'' if is_default else choice.compression}{rank}{overlap}".strip()
     footprints = {choice.method: way.footprints[way.names[0]]}
     return replace(way, names=[choice.method], footprints=footprints, variant=variant)
 

@@ -7,7 +7,8 @@ import torch
 from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.compression.power_sgd import PowerSGD
 from distsgd.algorithms.compression.quantization import Quantized
-from distsgd.core.choosing import RANKS, Facts
+from distsgd.algorithms.compression.sparse_2bit import Sparse2Bit
+from distsgd.core.choosing import RANKS, SPARSE, Facts
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.codecs import speeds_of
 from distsgd.runner.layered import Layer, placed
@@ -19,7 +20,7 @@ def facts_of(config: Config, steps: float, shapes: Sequence[Sequence[int]]) -> F
     network, cost, nbytes = make.network(config), make.cost(config), config.cost["message_bytes"]
     latency_s, mean_s = (network.all_reduce_s(range(config.workers), size, 0) for size in (4, nbytes))
     codecs: dict[str, Compression] = {f"int{bits}": Quantized(bits=bits) for bits in (8, 4)}
-    codecs |= {f"power_sgd {rank}": PowerSGD(rank=rank) for rank in RANKS}
+    codecs |= {f"power_sgd {rank}": PowerSGD(rank=rank) for rank in RANKS} | {SPARSE: Sparse2Bit()}
     speeds = {name: speeds_of(cost, codec) for name, codec in codecs.items()}
     layers = placed(Layer("", torch.Size(shape), embeds=False) for shape in shapes)
     slowest = max([1, *(config.cluster["compute"].get("slow") or {}).values()])

@@ -195,6 +195,7 @@ def _feedback(asked: Asked, compression: Compression | None) -> float:
     if compression is None or not compression.feedback or getattr(asked.algorithm, "sends", ()) == {"differences"}:
         return 0.0
     averages_a_slice = isinstance(compression, Encoding) and not isinstance(compression, RandomK)
+    averages_a_slice &= not compression.sends_to_all
     return 1 + averages_a_slice / asked.config.workers
 
 

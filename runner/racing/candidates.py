@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Any, Self
 
+from distsgd.core.choosing import SPARSE, SPARSE_PERIOD
 from distsgd.errors import as_typed
 from distsgd.runner.planning.plan import ACCUMULATION as ACCUMULATION
 
@@ -95,6 +96,8 @@ def field(alone: Candidate, sync_steps: float, longest: int, uneven: bool, most_
         overlap = max(1, min(period // 2 - 1, math.ceil(cost / 2)))  # each of two fragments has half of the bytes
         yield enter("diloco", shared | paced | {MOMENTUM: 0.5})
         yield enter("streaming_diloco", shared | {MOMENTUM: 0.7, OVERLAP: overlap})
+        sparse = interval(max(SPARSE_PERIOD * factor / 4, factor * sync_steps / 128))  # four workers send 1/128
+        yield enter("sparseloco", {PERIOD: sparse, "compression": SPARSE} | paced)
         yield enter("local_sgd", shared | paced)
         yield enter("eager_diloco", shared | {PERIOD: interval(period / 4)})
         yield enter("noloco", plain | paced)

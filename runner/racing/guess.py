@@ -8,7 +8,7 @@ from distsgd.core import choosing
 from distsgd.core.choosing import Choice, Estimate
 from distsgd.runner.planning.facts import facts_of
 from distsgd.runner.planning.measuring import planned_shapes
-from distsgd.runner.racing.candidates import ALONE, RANK, SHARES, Candidate
+from distsgd.runner.racing.candidates import ALONE, RANK, Candidate
 from distsgd.runner.racing.ladder import Point
 from distsgd.runner.racing.race import Race
 from distsgd.runner.racing.task import ONLY_REAL, composed, without
@@ -64,9 +64,7 @@ class Guess:
 
     def _pace(self, estimate: Estimate) -> Point:
         choice, workers = estimate.choice, self.facts.workers
-        share = self.facts.thin_shares[choice.rank] if choice.rank else SHARES[choice.compression or "none"]
-        is_gathered = choice.overlap and choice.compression  # each worker sends its message to all others
-        models = share * (workers - 1) * (1 if is_gathered else 2 / workers) / (choice.period or 1)
+        models = choosing.traffic(choice, self.facts) * 2 * (workers - 1) / workers / (choice.period or 1)
         return Point(1, estimate.step_s, models * self.task.config.cost["message_bytes"], math.nan)
 
     @property

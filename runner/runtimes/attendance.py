@@ -21,7 +21,7 @@ from torch import Tensor
 from distsgd.algorithms.pace import SPEEDS
 from distsgd.algorithms.worker import Algorithm, Group, Handle, Vector, Worker
 from distsgd.core.handles import Composed, then
-from distsgd.core.member import MEMBERS, Member
+from distsgd.core.member import MEMBERS, Member, changes_of
 from distsgd.core.memory import VectorMemory
 from distsgd.core.serialization import instances_in
 from distsgd.core.vectors import as_it_is
@@ -84,6 +84,8 @@ class Attendance:
                 mean = await finish(present if present.ranks else group)
                 return torch.clone(x) if self._member.is_away else mean
             if self._member.is_away or len(present.ranks) == 1:
+                if since is not None and len(group.ranks) > 1:
+                    self._member.note_alone(changes_of(of))
                 return torch.clone(x)
             return await self._worker.all_reduce(x, present, since, of)
 

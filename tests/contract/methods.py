@@ -30,6 +30,7 @@ SWITCHES = ("post_local_sgd", "allreduce_then_sgp", "allreduce_then_diloco", "al
 ADAMW = {
     "diloco",
     "noloco",
+    "sparseloco",
     "streaming_diloco",
     "eager_diloco",
     "async_local_sgd",
@@ -81,6 +82,7 @@ SHORT = {
     "diloco": ("algorithm.period=2", "optimizer.lr=0.005"),
     "streaming_diloco": ("algorithm.period=4",),
     "eager_diloco": ("algorithm.period=4", "optimizer.lr=0.05"),
+    "sparseloco": ("algorithm.period=2", "compression.one_in=9"),  # the model has only 51 parameters
     "muloco": ("algorithm.period=2",),
     "async_local_sgd": ("algorithm.period=4", "optimizer.lr=0.05"),
     "qg_dsgdm": ("optimizer.lr=0.16",),
@@ -94,7 +96,7 @@ GO_ON = {
     **dict.fromkeys(("streaming_diloco", "eager_diloco"), ("algorithm.period=4",)),
     **dict.fromkeys(("local_sgd", "k_avg", "diloco", "muloco", "slowmo", "bmuf", "qsr"), ("algorithm.period=4",)),
     **dict.fromkeys(("streaming_diloco", "eager_diloco"), ("algorithm.period=4",)),
-    "error_reset": (),
+    "sparseloco": ("algorithm.period=4",),
     "hier_avg": ("algorithm.K1=2", "algorithm.K2=4"),
     "sasgd": ("algorithm.T=4",),
     "hier_sasgd": ("algorithm.T_local=2", "algorithm.T=4"),

@@ -116,7 +116,8 @@ def test_a_method_stays_on_the_gpu(monkeypatch, option):
 
 @pytest.mark.parametrize("name", COMPRESSIONS)
 def test_a_compression_stays_on_the_gpu(monkeypatch, name):
-    assert not rehearse(monkeypatch, f"compression={name}")["blocking copies"]
+    method = ["algorithm=sparseloco", "algorithm.period=2"] * (name == "sparse_2bit")  # it takes no gradients
+    assert not rehearse(monkeypatch, *method, f"compression={name}")["blocking copies"]
 
 
 @pytest.mark.parametrize("name", OPTIMIZERS)

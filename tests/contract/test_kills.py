@@ -41,6 +41,7 @@ METHODS = {  # settings, and the compressions that suit it
     "streaming_diloco": ({"period": 4, "overlap": 3}, ["none", "int4"]),
     "eager_diloco": ({"period": 2, "eager": False}, ["none", "int4"]),  # then the outer weights are shared too
     "error_reset": ({}, ["int4", "top_k"]),
+    "sparseloco": ({"period": 2}, ["sparse_2bit"]),
     "sgp": ({}, ["none"]),
 }
 
@@ -62,9 +63,8 @@ class Case(NamedTuple):
             return [0, 0, 0]
         if self.compression == "none":
             return [0, 1, 3]
-        rounds = (
-            1 if self.method in ("streaming_diloco", "eager_diloco") else 6 if self.compression == "power_sgd" else 4
-        )
+        is_early = self.method in ("streaming_diloco", "eager_diloco")
+        rounds = 1 if is_early else {"power_sgd": 6, "sparse_2bit": 3}.get(self.compression, 4)
         return [*range(1, 2 * rounds, 2)]  # the first and the last of several rounds are votes
 
 

@@ -41,7 +41,7 @@ TOP1 = 0.93
 SLOW_LEARNERS = {
     *("allreduce_then_diloco", "async_local_sgd", "bmuf", "decoupled_momentum", "diloco", "downpour", "eager_diloco"),
     *("easgd", "easgd_sync", "error_reset", "gossip_pull", "gossip_push", "muloco", "noloco", "qg_dsgdm"),
-    *("slowmo", "slowmo_osgp", "slowmo_sgp", "streaming_diloco"),
+    *("slowmo", "slowmo_osgp", "slowmo_sgp", "sparseloco", "streaming_diloco"),
 }
 COMBINED = [(option, name) for option in OPTIONS for name in optimizers(option)]
 

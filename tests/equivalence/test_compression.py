@@ -200,12 +200,15 @@ def test_power_sgd_recovers_low_rank_matrices_and_keeps_the_residual():
 # Methods ---------------------------------------------------------------------------------------------------------
 
 METHODS = {
-    **{f"allreduce {name}": ("algorithm=allreduce", f"compression={name}") for name in OPTIONS},
+    **{
+        f"allreduce {name}": ("algorithm=allreduce", f"compression={name}") for name in OPTIONS if name != "sparse_2bit"
+    },
     **{f"choco {name}": ("algorithm=choco", f"compression={name}") for name in ENCODINGS},
     **{f"error_reset {name}": ("algorithm=error_reset", f"compression={name}") for name in ("sign", "top_k")},
     "diloco int4": ("algorithm=diloco", "algorithm.period=2", "compression=int4"),
     "streaming_diloco int4": ("algorithm=streaming_diloco", "algorithm.period=4", "compression=int4"),
     "eager_diloco int8": ("algorithm=eager_diloco", "algorithm.period=3", "compression=int8"),
+    "sparseloco": ("algorithm=sparseloco", "algorithm.period=2"),
     "sasgd int8": ("algorithm=sasgd", "algorithm.T=2", "compression=int8"),
     "streaming_diloco int4 waiting": (
         *("algorithm=streaming_diloco", "algorithm.period=4", "algorithm.overlap=0", "compression=int4"),

@@ -11,6 +11,7 @@ from refusals import refused
 
 from distsgd.algorithms.compression.power_sgd import PowerSGD
 from distsgd.algorithms.compression.quantization import BFloat16, Quantized, Sign
+from distsgd.algorithms.compression.sparse_2bit import Sparse2Bit
 from distsgd.algorithms.compression.sparsification import RandomK, TopK
 from distsgd.algorithms.decoupled_momentum import DeMo
 from distsgd.algorithms.worker import Group
@@ -23,6 +24,7 @@ WAYS = {
     "sign": Sign(),
     "top_k": TopK(),
     "random_k": RandomK(),
+    "sparse_2bit": Sparse2Bit(4),
     "power_sgd": PowerSGD(2),
 }
 SHAPES, LENGTH = [(24, 32), (24,)], 24 * 33

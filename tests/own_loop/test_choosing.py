@@ -11,7 +11,17 @@ from hypothesis import strategies as st
 from refusals import refused
 
 from distsgd.core import choosing
-from distsgd.core.choosing import RANKS, Choice, Facts, is_fast, more_memory, outer_momentum, ranked, steps_saved
+from distsgd.core.choosing import (
+    RANKS,
+    SPARSE,
+    Choice,
+    Facts,
+    is_fast,
+    more_memory,
+    outer_momentum,
+    ranked,
+    steps_saved,
+)
 from distsgd.own_loop.method import make_method
 from distsgd.runner.planning.memory import footprint
 
@@ -23,7 +33,9 @@ FACTS = st.builds(
     step_s=SECONDS,
     latency_s=SECONDS,
     wire_s=SECONDS,
-    codec_s=st.fixed_dictionaries(dict.fromkeys(["int8", "int4", *(f"power_sgd {rank}" for rank in RANKS)], SECONDS)),
+    codec_s=st.fixed_dictionaries(
+        dict.fromkeys(["int8", "int4", SPARSE, *(f"power_sgd {rank}" for rank in RANKS)], SECONDS)
+    ),
     thin_shares=st.just({rank: rank / 500 for rank in RANKS}),
     free_sizes=st.floats(0, 9),
     may_offload=st.booleans(),
@@ -56,6 +68,7 @@ def test_the_rules_fit_the_kept_runs():
         for steps in study_intervals.LENGTHS
         for each in study_intervals.choices(steps)
         if not each.outer_lr or each.outer_momentum == outer_momentum(each.method, each.period, steps)
+        if each.compression != SPARSE or choosing.suits_sparseloco(each.period, steps)
     ]
     assert fmean(errors) < 0.1
 
@@ -65,8 +78,9 @@ def test_no_choice_needs_more_memory_than_the_rules_expect():
         found = footprint(configure(*choice.words, "nodes=8", "gpus_per_node=1", "launcher=simulated"), optimizer=0)
         return found.sizes + is_elastic * found.elastic
 
-    facts = Facts(8, 32, 1.0, 0.0, 1.0, dict.fromkeys(["int8", "int4", "power_sgd 4"], 0.0), {4: 0.01})
+    facts = Facts(8, 32, 1.0, 0.0, 1.0, dict.fromkeys(["int8", "int4", SPARSE, "power_sgd 4"], 0.0), {4: 0.01})
     choices = {*(each.choice for each in ranked(facts)), *choosing.trials(replace(facts, thin_shares={}))}
+    choices.add(Choice("sparseloco", SPARSE, period=8))
     for is_elastic in (False, True):
         plain = counted(Choice(), is_elastic)
         for choice in choices:  # the count is rounded up to a tenth

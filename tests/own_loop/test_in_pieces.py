@@ -37,6 +37,7 @@ CASES = [
     ("streaming_diloco", {"period": 4, "compression": "int8"}),
     ("streaming_diloco", {"period": 4, "overlap": 0, "compression": "bfloat16"}),
     ("eager_diloco", {"period": 2}),
+    ("sparseloco", {"period": 2}),
     ("slowmo", {"period": 2}),
     ("hier_avg", {"K1": 1, "K2": 3, "S": 1}),
     ("sgp", {"overlap": 1, "merge": "exact"}),

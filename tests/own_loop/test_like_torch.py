@@ -3,6 +3,7 @@
 import contextlib
 import copy
 from dataclasses import dataclass
+from unittest import mock
 
 import pytest
 import torch
@@ -262,6 +263,19 @@ def test_averaged_shows_the_mean_and_restores_the_model_even_after_an_error():
         raise KeyError
     assert_close(model.state_dict(), own, rtol=0, atol=0)
     assert torch.equal(train(model, optimizer, range(3, 9)), train(*wrapped("diloco", network(nn.BatchNorm1d(9))), 9))
+
+
+@on_ranks(3)
+def test_models_that_are_equal_are_not_sent_to_average_them():
+    for method, settings in (("diloco", {}), ("sparseloco", {}), ("allreduce", {"compression": "int8"})):
+        model, optimizer = wrapped(method, **settings)
+        x = train(model, optimizer, 16).clone()
+        with mock.patch("distsgd.own_loop.averaging.average_in_place", side_effect=AssertionError):
+            with optimizer.averaged():
+                assert torch.equal(vector(model), x)
+            train(model, optimizer, range(16, 19))
+            optimizer.finish()
+        assert len(of_all(vector(model)).unique(dim=0)) == 1
 
 
 @on_ranks(2)

@@ -293,7 +293,11 @@ def test_of_a_compression_a_method_names_what_is_not_the_options_own(tmp_path):
     assert variant(configure(*mine, "compression.rank=4")) == "compression=mine, compression.rank=4"
     for option in (conf_dir() / "compression").glob("*.yaml"):
         told = "" if option.stem == "none" else f"compression={option.stem}"
-        assert variant(configure("algorithm=allreduce", f"compression={option.stem}")) == told
+        method = "local_sgd" if option.stem == "sparse_2bit" else "allreduce"  # it takes no gradients
+        plain = variant(configure(f"algorithm={method}"))
+        assert variant(configure(f"algorithm={method}", f"compression={option.stem}")) == ", ".join(
+            filter(None, [plain, told])
+        )
     assert variant(configure("algorithm=allreduce", "compression=top_k", "compression.kept=0.2")).endswith("kept=0.2")
 
 

@@ -32,6 +32,7 @@ METHODS = {
     "gossip_pga": ("algorithm.period=4",),
     "choco": (),
     "error_reset": (),
+    "sparseloco": (),
     "easgd_sync": (),
     "decoupled_momentum": (),
 }

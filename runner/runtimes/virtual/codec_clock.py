@@ -106,5 +106,7 @@ def pieces_of(compression: object, nbytes: float, workers: int) -> int:
     """Return the number of pieces in which real processes encode and send a mean."""
     if not (isinstance(compression, encoding.Encoding) and compression.works_in_pieces and compression.is_blockwise):
         return 1
+    if compression.sends_to_all:
+        return 1
     smallest = FLOAT_BYTES * encoding.MESSAGE_PIECE * max(1, workers / encoding.MOST_ROWS)
     return min(encoding.MESSAGE_PIECES, math.ceil(nbytes / smallest))

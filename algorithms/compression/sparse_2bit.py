@@ -1,0 +1,134 @@
+"""Send the largest of every 64 values in one byte: 6 bits for its place, and 2 for its value.
+
+After SparseLoCo (Sarfi et al. 2025, arXiv:2508.15706), which sends the k largest of every 4,096 values with 2 bits.
+Taking one from each short group needs no sorting and no code for the indices.
+
+    e <- decay e + x ;  send C(e) to all others ;  e <- e - C(e)
+
+The mean has no second phase, which would drop most of what the first has kept. So the traffic grows with the workers.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from random import Random
+
+import torch
+from torch import Tensor
+
+from distsgd.algorithms.compression.coder import Coder
+from distsgd.algorithms.compression.encoding import Encoding, Memory, in_blocks
+from distsgd.algorithms.compression.number_types import as_real, in_type_of, widened
+from distsgd.algorithms.compression.pieces import Room, Sliced
+from distsgd.algorithms.worker import Group, Payload, Vector, Worker
+from distsgd.errors import require
+
+PLACE, IS_LARGE, IS_NEGATIVE = 63, 64, 128  # the bits of a code
+CODES, SIZE_BYTES = 128, 4  # so many codes share a small and a large magnitude, each in bfloat16
+
+
+@dataclass
+class Sparse2Bit(Encoding):
+    """The module's docstring gives the rule.
+
+    Args:
+        one_in: one of so many neighbouring values is sent.
+        decay: the share of the unsent values that is kept for the next message.
+    """
+
+    one_in: int = 64
+    decay: float = 0.95
+    feedback: bool = True
+
+    suits = frozenset({"changes"})
+    piecewise = is_blockwise = sends_to_all = True
+
+    def __post_init__(self) -> None:
+        fits = isinstance(self.one_in, int) and 1 <= self.one_in <= PLACE + 1
+        remedy = "to send less, use a longer period"
+        require(fits, "compression.one_in", self.one_in, "must be a whole number from 1 to 64", remedy)
+        require(0 <= self.decay <= 1, "compression.decay", self.decay, "must be from 0 to 1")
+        self.block = CODES * self.one_in
+
+    @property
+    def share(self) -> float:
+        return (CODES + SIZE_BYTES) / (4 * self.block)
+
+    def gain(self, senders: int) -> float:
+        """A step is never longer than the sum of the messages. The other bound was found by trial."""
+        return min(senders, max(1.0, math.sqrt(self.one_in) / 2))
+
+    def pause(self, memory: Memory) -> None:
+        memory.pop("vectors", None)
+
+    def encode(self, rows: Tensor, stream: Random) -> tuple[Tensor, ...]:
+        groups = in_blocks(as_real(rows).float(), self.one_in).unflatten(1, (-1, self.one_in))
+        places = _largest_places(groups)
+        values = groups.gather(2, places[..., None])[..., 0]
+        sizes = in_blocks(values.abs(), CODES).unflatten(1, (-1, CODES))
+        is_there = in_blocks(torch.ones_like(values, dtype=torch.bool), CODES).view_as(sizes)
+        is_large = sizes > _mean(sizes, is_there)
+        levels = torch.cat([_mean(sizes, is_there & ~is_large), _mean(sizes, is_large)], 2)
+        codes = places + IS_LARGE * is_large.flatten(1)[:, : values.shape[1]] + IS_NEGATIVE * (values < 0)
+        return codes.to(torch.uint8), levels.flatten(1).bfloat16().view(torch.uint8)
+
+    def decode(self, sent: Sequence[Tensor], like: Tensor, stream: Random) -> Tensor:
+        return self._mean_of([sent], like)
+
+    def part(self, sent: Sequence[Tensor], columns: slice) -> Sequence[Tensor]:
+        first, end = columns.start // self.block, -(-columns.stop // self.block)
+        return sent[0][:, CODES * first : CODES * end], sent[1][:, SIZE_BYTES * first : SIZE_BYTES * end]
+
+    async def mean(self, worker: Worker, x: Vector, group: Group, memory: Memory) -> Vector:
+        if not isinstance(x, Tensor):  # problem=none has no real vectors
+            await _from_all(worker, (x[: math.ceil(self.share * x.numel())],), group)
+            return x
+        return await super().mean(worker, x, group, memory)
+
+    async def mean_into(self, worker: Worker, x: Sliced, out: Sliced, group: Group, memory: Memory, room: Room) -> None:
+        coder, whole = Coder(self, worker, x, 1), slice(0, len(x))
+        if "vectors" in memory and memory["vectors"].shape != (1, len(x)):  # another compression has saved it
+            memory.pop("means", None)
+            del memory["vectors"]
+        if self.feedback:
+            memory["vectors"] = coder.feed_back(memory.get("vectors"), len(x), room, self.decay)
+        own = tuple(part[0] for part in coder.encoded(lambda piece: x[piece][None], whole))
+        messages = [[part[None] for part in each] for each in await _from_all(worker, own, group)]
+        like = torch.empty((), dtype=x.dtype, device=x.device).expand(1, len(x))  # it holds no memory
+        for piece in coder.cut(whole):
+            parts = [each if piece == whole else self.part(each, piece) for each in messages]
+            out[piece] = self._mean_of(parts, like[:, piece])[0]
+
+    def _mean_of(self, messages: Sequence[Sequence[Tensor]], like: Tensor) -> Tensor:
+        """The messages are added one after the other, so that all GPUs round alike."""
+        codes, levels = (torch.stack(parts) for parts in zip(*messages, strict=True))
+        levels = widened(levels.view(torch.bfloat16)).unflatten(2, (-1, 2)) / len(messages)
+        kinds = in_blocks(codes >> 6, CODES).unflatten(2, (-1, CODES)).long()
+        values = torch.cat([levels, -levels], 3).gather(3, kinds).flatten(2)[..., : codes.shape[2]]
+        groups = values.new_zeros(*codes.shape[1:], self.one_in)
+        for places, numbers in zip((codes & PLACE).long(), values, strict=True):
+            groups.scatter_add_(2, places[..., None], numbers[..., None])
+        return in_type_of(like, groups.flatten(1)[:, : like.shape[1] * (1 + like.is_complex())])
+
+
+def _largest_places(groups: Tensor) -> Tensor:
+    """Return the place of each group's largest magnitude, or of a NaN. This is several times as fast as `argmax`.
+
+    Magnitudes are ordered like their bits, so the last 6 bits can carry the place through a maximum.
+    """
+    places = torch.arange(groups.shape[2], dtype=torch.int32, device=groups.device)
+    keys = (groups.view(torch.int32) & 0x7FFFFFFF - PLACE).bitwise_or_(places)
+    return (keys.amax(2) & PLACE).long()
+
+
+def _mean(sizes: Tensor, counts: Tensor) -> Tensor:
+    return (sizes * counts).sum(2, keepdim=True) / counts.sum(2, keepdim=True).clamp_(min=1)
+
+
+async def _from_all(worker: Worker, own: Payload, group: Group) -> list[Payload]:
+    place = group.ranks.index(worker.rank)
+    others = [*group.ranks[place + 1 :], *group.ranks[:place]]  # so that each sends to another worker first
+    received = {worker.rank: own} | await worker.exchange(dict.fromkeys(others, own), others)
+    return [received[rank] for rank in group.ranks]

@@ -1,0 +1,102 @@
+"""SparseLoCo and its compression match their formulas."""
+
+from random import Random
+
+import pytest
+import torch
+from harness import configure, relative, simulated
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from references import Reference
+from refusals import refused
+from test_formulas import SETTINGS, STEPS
+from test_number_types import drawn, on_both
+
+from distsgd.algorithms.compression.sparse_2bit import CODES, Sparse2Bit
+from distsgd.own_loop.method import make_method
+from distsgd.runner.runtimes.attendance import Attendance
+from distsgd.runner.training.simulation import Simulation
+
+pytestmark = pytest.mark.usefixtures("one_thread")
+
+ADAMW = (*SETTINGS, "optimizer=adamw", "optimizer.lr=0.01", "algorithm.period=3")
+
+
+def iterates(*typed):
+    return simulated(Simulation(configure(*ADAMW, *typed), torch.device("cpu")), STEPS)
+
+
+def compressed(rows, one_in=64):
+    codec = Sparse2Bit(one_in)
+    return codec.decode(codec.encode(rows, Random()), rows, Random())
+
+
+@settings(derandomize=True, max_examples=40)
+@given(st.integers(1, 64), st.integers(1, 9000), st.integers(0, 99))
+def test_a_message_has_the_largest_of_each_group_with_one_of_two_magnitudes(one_in, length, seed):
+    stream = torch.Generator().manual_seed(seed)
+    x = (torch.randperm(length, generator=stream) + 1) * torch.randn(length, generator=stream).sign()
+    places = torch.stack([each[x[each].abs().argmax()] for each in torch.arange(length).split(one_in)])
+    expected = torch.zeros(length)
+    for some in places.split(CODES):
+        is_large = x[some].abs() > x[some].abs().mean()
+        for level in (some[is_large], some[~is_large]):
+            expected[level] = x[level].sign() * x[level].abs().mean().bfloat16()
+    assert torch.equal(compressed(x[None], one_in)[0], expected)
+
+
+def test_a_message_has_the_size_that_plans_assume():
+    codec, x = Sparse2Bit(), torch.ones(1, 3 * Sparse2Bit().block)
+    assert sum(part.nbytes for part in codec.encode(x, Random())) == codec.share * x.nbytes
+
+
+def test_it_equals_its_formula():
+    r = Reference(configure(*ADAMW, "algorithm=sparseloco"))
+    theta, X, E, expected = r.X, r.X, torch.zeros_like(r.X), []
+    for k in range(STEPS):
+        ahead = 0.3 * E * (k % 3 > 0)
+        X = r.stepped(X - ahead, X - ahead, k) + ahead
+        if k % 3 == 2:
+            E = 0.95 * E + theta - X
+            sent = compressed(E.T.contiguous()).T
+            E, theta = E - sent, theta - min(4, X.shape[1]) * sent.mean(1, keepdim=True)
+            X = theta
+        expected.append(X - 0.3 * E * (k % 3 < 2))
+    assert relative(iterates("algorithm=sparseloco"), torch.stack(expected).permute(2, 0, 1)) <= 1e-6
+
+
+def test_without_compression_it_is_local_sgd():
+    assert relative(iterates("algorithm=sparseloco", "compression=none"), iterates("algorithm=local_sgd")) <= 1e-12
+
+
+def test_a_worker_that_is_left_alone_takes_plain_steps(monkeypatch):
+    monkeypatch.setattr(Attendance, "_is_gone", lambda self, rank: rank > 0)
+    ours, plain = (
+        iterates(f"algorithm={name}", "failures.collective=continue") for name in ("sparseloco", "local_sgd")
+    )
+    assert relative(ours[0], plain[0]) <= 1e-12
+
+
+def test_a_worker_that_is_left_alone_forgets_what_it_has_not_sent(monkeypatch):
+    monkeypatch.setattr(Attendance, "_is_gone", lambda self, rank: rank > 0 and self._member.step > 6)
+    run = Simulation(configure(*ADAMW, "algorithm=sparseloco", "failures.collective=continue"), torch.device("cpu"))
+    assert run.members[0].unsent(simulated(run, STEPS)[0, -1]) is None
+
+
+def test_the_error_of_another_compression_is_dropped():
+    def mean(memory):
+        return on_both(lambda peer: Sparse2Bit().mean(peer, drawn()[peer.rank], peer.everyone, dict(memory)))[0]
+
+    assert torch.equal(mean({"vectors": torch.ones(2, 396), "means": torch.ones(1, 396)}), mean({}))
+
+
+@pytest.mark.parametrize(("key", "value"), [("one_in", 65), ("one_in", 0), ("decay", 1.5)])
+def test_impossible_settings_are_refused(key, value):
+    with refused(f"compression.{key}", value):
+        Sparse2Bit(**{key: value})
+
+
+@pytest.mark.parametrize(("method", "workers", "why"), [("allreduce", 2, "gradients"), ("sparseloco", 512, "no bytes")])
+def test_the_compression_is_refused_where_it_cannot_help(method, workers, why):
+    with refused("compression", "sparse_2bit", mentions=why):
+        make_method(method, {}, None, "sparse_2bit", workers, None)
