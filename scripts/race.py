@@ -1,65 +1,64 @@
 """Race one machine, torch's DDP, torchft's DiLoCo and distsgd on four emulated hosts that share no disk.
 
+    python scripts/race.py           # writes the tables and the figure, from the kept runs
     python scripts/race.py tune      # eight settings for each contestant; the machine may be busy
-    python scripts/race.py time      # the best ones with three new seeds; it takes hours on a quiet machine
+    python scripts/race.py time      # the best ones with three new seeds; it takes two hours on a quiet machine
 
-Both make only the runs that results/race/runs.jsonl lacks, and print a table. They need Debian's dict-gcide, and
-`pip install torchft 'opentelemetry-sdk==1.39.*'`.
-
-A GPT with a million parameters trains on a dictionary. A sleep lengthens each step, and the links are scaled, so that
-sending the model takes as many steps as for GPT 125M on an A100. With kills, a worker dies every three minutes of that
-cluster's time, for half a minute. Host 0 holds the meeting place and never dies, and neither does the one machine.
-PowerSGD is at a disadvantage: with the same rank, it sends a larger share of a small model than of a large one.
+The last two make only the runs that results/race/runs.jsonl lacks, so delete it after changing the task. They need
+Debian's dict-gcide, and `pip install torchft 'opentelemetry-sdk==1.39.*'`. docs/race.md has the rules.
 """
 
 import argparse
+import re
 import sys
-from collections.abc import Iterator
+from itertools import product
 from pathlib import Path
 
-from contest.kept import Kept
-from contest.rules import AUTO, DDP, FIXED, LINKS, POWER_SGD, SEEDS, TORCHFT, entries
+from contest import report
+from contest.kept import Kept, refuse
+from contest.rules import CONTESTANTS, LINKS, SEEDS, TUNED, entries
 from contest.standings import Standings
 from peers import with_torchft
 from timing.benchmarking import require_emulated_hosts
 from trainings import own_loops
 from trainings.auto_tasks import dictionary
 
-KEPT = Path(__file__).parents[1] / "results/race/runs.jsonl"
-TUNED = FIXED, POWER_SGD, TORCHFT, DDP
+ROOT = Path(__file__).parents[1]
+KEPT, PAGE = ROOT / "results/race/runs.jsonl", ROOT / "docs/race.md"
 
 
-def tuning_rows(standings: Standings) -> Iterator[list[str]]:
-    links = [each for each in LINKS if not each.kills]
-    tried = [entry for contestant in TUNED for entry in entries(contestant, standings.alone.lr)]
-    yield ["contestant", "settings", "speed-up in steps", *(f"predicted at {each}" for each in links)]
-    for entry, saved in [(entry, standings.steps_saved(entry)) for entry in tried]:
-        speedups = saved, *(standings.predicted(entry, each) for each in links)
-        yield [entry.contestant, entry.settings, *(f"{each:.2f}" for each in speedups)]
-
-
-def timed_rows(standings: Standings) -> Iterator[list[str]]:
-    cells = [(contestant, links) for links in LINKS for contestant in (AUTO, *TUNED)]
-    by_seed = [[standings.measured(*cell, seed) for cell in cells] for seed in SEEDS]  # so the contestants alternate
-    yield ["links", "contestant", "settings", *(f"speed-up with seed {seed}" for seed in SEEDS), "predicted"]
-    for (contestant, links), *speedups in zip(cells, *by_seed, strict=True):
-        entry, found = standings.best(contestant, links), (f"{each:.2f}" if each else "stopped" for each in speedups)
-        predicted = "" if contestant == AUTO or links.kills else f"{standings.predicted(entry, links):.2f}"
-        yield [str(links), contestant, entry.settings, *found, predicted]
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("stage", choices=["tune", "time"])
-    rows_of = {"tune": tuning_rows, "time": timed_rows}[parser.parse_args().stage]
+def run(is_timed: bool) -> None:
     require_emulated_hosts()
     if reason := with_torchft.missing():
         sys.exit(reason)
     own_loops.prepare()
     dictionary()  # the workers inherit it
-    header, *rows = rows_of(Standings(Kept(KEPT)))
-    for row in (header, ["---"] * len(header), *rows):
-        print(f"| {' | '.join(row)} |")
+    standings = Standings(Kept(KEPT))
+    for entry in (entry for contestant in TUNED for entry in entries(contestant, standings.lr)):
+        standings.steps_saved(entry)
+    for seed in SEEDS:
+        standings.alone_points(seed)
+    for links, seed, contestant in product(LINKS if is_timed else (), SEEDS, CONTESTANTS):  # the contestants alternate
+        standings.timed(contestant, links, seed)
+
+
+def show() -> None:
+    standings = Standings(Kept(KEPT, refuse))
+    if not report.speedups(standings):
+        sys.exit(f"{KEPT} has no timed runs; `python scripts/race.py time` makes them")
+    print(timed := report.table(report.timed_rows(standings)))
+    PAGE.write_text(re.sub(r"^\| links \|.*(\n\|.*)*", timed, PAGE.read_text(), flags=re.MULTILINE))
+    KEPT.with_name("tuning.md").write_text(report.table(report.tuning_rows(standings)) + "\n")
+    report.figure(standings).savefig(KEPT.with_name("race.png"), dpi=110)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("stage", nargs="?", choices=["tune", "time"])
+    if stage := parser.parse_args().stage:
+        run(is_timed=stage == "time")
+    if stage != "tune":
+        show()
 
 
 if __name__ == "__main__":

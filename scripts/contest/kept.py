@@ -10,6 +10,14 @@ from contest.referee import Result, result_of
 from contest.rules import Run
 
 
+class NotRunError(LookupError):
+    """A run is not kept, and may not be made."""
+
+
+def refuse(run: Run, limit_s: float) -> Result:
+    raise NotRunError(run)
+
+
 @dataclass
 class Kept:
     file: Path

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import torch
 
-from contest.rules import DDP, DOWN_S, KILL_EVERY_S, POWER_SGD, WORKERS, Run
+from contest.rules import DDP, DOWN_S, KILL_EVERY_S, POWER_SGD, WORKERS, Run, link_factor
 from contest.training import train
 from distsgd.runner.cluster.links import Link
 from distsgd.runner.emulation.switch import Hosts, connected
@@ -72,13 +72,13 @@ class Workers:
 
 
 def is_hopeless(share_done: float, seconds: float, limit_s: float) -> bool:
-    """Return whether the time is over, or a quarter of it shows that the run needs twice as much."""
-    return seconds > limit_s or (seconds > limit_s / 4 and seconds > 2 * share_done * limit_s)
+    """Return whether the time is over, or a quarter of it shows that the run needs half as much again."""
+    return seconds > limit_s or (seconds > limit_s / 4 and seconds > 1.5 * share_done * limit_s)
 
 
 def result_of(run: Run, limit_s: float = math.inf) -> Result:
     """The time includes the start, the first exchange of weights and the last."""
-    link = Link(0.0, run.links.bandwidth if run.links else 1e9)
+    link = Link(0.0, run.links.bandwidth * link_factor(run.entry.choice.rank) if run.links else 1e9)
     with (
         connected(WORKERS, link, {}, range(WORKERS)) as hosts,
         tempfile.TemporaryDirectory() as folder,

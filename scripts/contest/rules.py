@@ -4,10 +4,14 @@ from dataclasses import dataclass, replace
 from itertools import product
 from typing import Any
 
+import torch
 import yaml
 from torch import nn
 
+from distsgd.algorithms.compression.power_sgd import PowerSGD
 from distsgd.core.choosing import Choice
+from distsgd.core.conf.build import build
+from distsgd.core.layers import Layer, placed
 from distsgd.models.transformer import gpt
 from distsgd.runner.config import conf_dir
 
@@ -22,6 +26,8 @@ ALONE, DDP, POWER_SGD, TORCHFT, FIXED, AUTO = (
     *("one machine", "DDP", "DDP with PowerSGD", "torchft's DiLoCo"),
     *("distsgd, best fixed", 'distsgd, "auto"'),
 )
+TUNED = FIXED, POWER_SGD, TORCHFT, DDP
+CONTESTANTS = AUTO, *TUNED
 
 
 def new_model() -> nn.Module:
@@ -45,6 +51,17 @@ class Links:
     def __str__(self) -> str:
         speed = f"{self.megabits // 1000} Gbit/s" if self.megabits >= 1000 else f"{self.megabits} Mbit/s"
         return speed + " with kills" * self.kills
+
+
+def link_factor(rank: int | None) -> float:
+    """PowerSGD sends a larger share of our narrow model than of the real one, so its links are that much faster."""
+    if rank is None:
+        return 1.0
+    with torch.device("meta"):
+        models = new_model(), build(REAL["network"], "cost.network")
+    layers = (placed(Layer("", each.shape, embeds=False) for each in model.parameters()) for model in models)
+    ours, real = map(PowerSGD(rank).share_by_shape, layers)
+    return ours / real
 
 
 LINKS = Links(1000), Links(100), Links(10_000), Links(1000, kills=True)
@@ -96,21 +113,23 @@ def entries(contestant: str, lr: float = 0.001) -> list[Entry]:
     def grid(factors: tuple[float, ...], choices: list[Choice], accumulations: tuple[int, ...]) -> list[Entry]:
         return [Entry(contestant, *each) for each in product([lr * k for k in factors], choices, accumulations)]
 
-    thin = [Choice(compression="power_sgd", rank=rank) for rank in (4, 16)]
+    def thin(*ranks: int) -> list[Choice]:
+        return [Choice(compression="power_sgd", rank=rank) for rank in ranks]
+
     return {
-        ALONE: grid((0.5, 1, 2, 4), [PLAIN], (1, 4)),
-        DDP: grid((1, 2), [PLAIN], (1, 2, 4, 16)),
-        POWER_SGD: grid((1, 2), thin, (1, 4)),
+        ALONE: [*grid((0.5, 1, 2, 4), [PLAIN], (1,)), *grid((2, 4), [PLAIN], (2, 4))],
+        DDP: [*grid((2,), [PLAIN], (1, 2, 4, 8, 16)), *grid((1,), [PLAIN], (1, 2, 4))],
+        POWER_SGD: [*grid((2,), thin(1, 4), (1, 2, 4)), *grid((2,), thin(16), (1,)), *grid((1,), thin(4), (1,))],
         TORCHFT: [
-            *(diloco(period, 0.8, period // 2 - 1) for period in (4, 16, 32, 64)),
-            *(diloco(period, 0.5, period // 2 - 1) for period in (4, 16)),
-            *(diloco(32, momentum) for momentum in (0.5, 0.8)),
+            *(diloco(period, 0.8, period // 2 - 1) for period in (4, 16, 32, 128)),
+            *(replace(diloco(period, 0.5, period // 2 - 1), lr=2 * lr) for period in (4, 16)),
+            *(diloco(period, momentum) for period, momentum in ((8, 0.5), (32, 0.8))),
         ],
         FIXED: [
             *grid((2,), [Choice(compression="int8")], (1,)),
             *(diloco(period, 0.8, period // 2, compression="int4") for period in (4, 8, 32)),
             diloco(4, 0.5, 2, compression="int4"),
-            *(diloco(period, momentum, compression="int4") for period, momentum in ((8, 0.5), (32, 0.8))),
-            diloco(16, 0.5, compression="top_k", kept=0.02),
+            diloco(8, 0.5, compression="int4"),
+            *grid((2,), [Choice("sparseloco", "sparse_2bit", period=each, outer_lr=0.5) for each in (4, 8)], (1,)),
         ],
     }[contestant]

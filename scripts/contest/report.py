@@ -1,0 +1,68 @@
+"""The race's tables and its figure."""
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import product
+from statistics import fmean
+
+from matplotlib.figure import Figure
+
+from contest.kept import NotRunError
+from contest.rules import AUTO, CONTESTANTS, FIXED, LINKS, SEEDS, TUNED, Links, entries
+from contest.standings import Standings
+
+OURS, THEIRS = "#0072B2", "#999999"
+
+
+def speedups(standings: Standings) -> dict[Links, dict[str, list[float]]]:
+    """Return the speed-ups of the seeds with which all contestants have run. A run without a result counts as 0."""
+    found: dict[Links, dict[str, list[float]]] = {}
+    for links, seed in product(sorted(LINKS, key=lambda each: (each.kills, -each.megabits)), SEEDS):
+        with suppress(NotRunError):
+            for name, speedup in [(name, standings.measured(name, links, seed)) for name in CONTESTANTS]:
+                found.setdefault(links, {}).setdefault(name, []).append(speedup or 0.0)
+    return found
+
+
+def table(rows: Iterable[list[str]]) -> str:
+    header, *others = rows
+    return "\n".join(f"| {' | '.join(row)} |" for row in (header, ["---"] * len(header), *others))
+
+
+def tuning_rows(standings: Standings) -> Iterator[list[str]]:
+    links = [each for each in LINKS if not each.kills]
+    yield ["contestant", "settings", "speed-up in steps", *(f"predicted at {each}" for each in links)]
+    for entry in (entry for contestant in TUNED for entry in entries(contestant, standings.lr)):
+        numbers = standings.steps_saved(entry), *(standings.predicted(entry, each) for each in links)
+        yield [entry.contestant, f"`{entry.settings}`", *(f"{each:.2f}" for each in numbers)]
+
+
+def timed_rows(standings: Standings) -> Iterator[list[str]]:
+    yield ["links", "contestant", "speed-up", "by seed", "predicted", "settings"]
+    for links, by_name in speedups(standings).items():
+        for name, found in by_name.items():
+            entry, by_seed = standings.best(name, links), ", ".join(f"{each:.2f}" for each in found if any(found))
+            predicted = "" if name == AUTO or links.kills else f"{standings.predicted(entry, links):.2f}"
+            choices = filter(None, (standings.timed(name, links, seed).choice for seed in SEEDS[: len(found)]))
+            chosen = sorted({" ".join(f"{key}={value}" for key, value in each.items()) for each in choices})
+            settings = " or ".join(f"`{each}`" for each in chosen or [entry.settings])
+            yield [str(links), name, f"{fmean(found):.2f}" if any(found) else "below 1", by_seed, predicted, settings]
+
+
+def figure(standings: Standings) -> Figure:
+    by_links, drawn = speedups(standings), Figure(figsize=(9, 2.8), layout="constrained")
+    drawn.suptitle("How many times as fast as one machine do four reach the same loss?", fontweight="bold")
+    drawn.supxlabel("Real processes on emulated links. Mean and range of the seeds. Dashed: one machine.", size=9)
+    [panels] = drawn.subplots(1, len(by_links), sharex=True, sharey=True, squeeze=False)
+    for axes, (links, by_name) in zip(panels, by_links.items(), strict=True):
+        for name, found in reversed(by_name.items()):
+            axes.barh(name, fmean(found), color=OURS if name in (AUTO, FIXED) else THEIRS)
+            axes.plot([min(found), max(found)], [name, name], color="black", linewidth=1)
+            label = f"{fmean(found):.1f}" if any(found) else "below 1"
+            axes.text(max(1, *found) + 0.1, name, label, va="center")
+        axes.axvline(1, color="black", linestyle="--", linewidth=0.8)
+        seeds = len(by_name[AUTO])
+        axes.set_title(f"{links}\n{seeds} seed{'s' * (seeds > 1)}", size=10)
+        axes.set_xticks(range(5))
+        axes.spines[["top", "right"]].set_visible(False)
+    return drawn
