@@ -12,7 +12,7 @@ from distsgd.core.elastic.soundness import BUFFERS, COPIES, WEIGHTS
 from distsgd.core.handles import Ready, then
 from distsgd.core.real.means import average_in_place
 from distsgd.errors import require
-from distsgd.own_loop.comparing import Entry, Kind, differing, has_drifted, have_trained_apart, unequal
+from distsgd.own_loop.comparing import Entry, Kind, count_if_equal, differing, has_drifted, unequal
 from distsgd.own_loop.flat_model import FlatModel, is_sharded, local, reshard
 from distsgd.own_loop.stepper import Stepper
 
@@ -94,7 +94,7 @@ def _compared(stepper: Stepper) -> tuple[Weights, bool]:
         stepper.worker.peers.check(WEIGHTS, "average", [x])
         stepper.worker.peers.check(BUFFERS, "average", statistics)
         stepper.report_nans()
-        differs = (has_drifted(stepper) or have_trained_apart(stepper, x)) and stepper.worker.size > 1
+        differs = (has_drifted(stepper) or not stepper.method.keeps_workers_equal) and stepper.worker.size > 1
         merged = dict(_merged(stepper, differing(stepper)))
     names = [name for name, _, _ in flat.buffers()]
     return Weights(x, [merged.pop(name, own) for name, own in zip(names, statistics, strict=True)], merged), differs
@@ -105,11 +105,15 @@ def _average(stepper: Stepper, x: Vector) -> Vector:
 
     def start(piece: Tensor) -> Handle[Tensor]:
         share, peers = wire.share(piece), worker.peers
+        if equal:  # nothing is sent, but it is rounded as in a ring
+            wide = share.to(torch.promote_types(share.dtype, torch.float32))
+            return Ready(wire.gathered(sum([wide] * (equal - 1), wide) / equal, len(piece)))
         if isinstance(peers, PresentPeers):
             return then(peers.start_mean(share), lambda mean: wire.gathered(mean, len(piece)))
         return Ready(wire.gathered(peers.mean(share), len(piece)))
 
     with stepper.watch:
+        equal = count_if_equal(stepper, x)
         return average_in_place(x, start, worker.size, worker.mesh.per_worker, worker.may_lose_workers)
 
 

@@ -115,13 +115,11 @@ def listed(names: Sequence[str]) -> str:
     return ", ".join(names[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
 
 
-def have_trained_apart(stepper: Stepper, x: Tensor) -> bool:
-    """Return whether the method has left the workers with different vectors x. All processes must call this."""
-    if stepper.method.shares_gradients:
-        return False
-    tables = stepper.worker.peers.checksums({"x": (0, fingerprint(x))})
-    counterparts = zip(*stepper.worker.mesh.rows, strict=True)
-    return any(len({tables[rank]["x"] for rank in ranks if rank in tables}) > 1 for ranks in counterparts)
+def count_if_equal(stepper: Stepper, x: Tensor) -> int:
+    """Return the number of workers present if all have the same x, or else 0. All processes must call this."""
+    tables, rows = stepper.worker.peers.checksums({"x": (0, fingerprint(x))}), stepper.worker.mesh.rows
+    counterparts = [[tables[rank]["x"] for rank in ranks if rank in tables] for ranks in zip(*rows, strict=True)]
+    return len(counterparts[0]) if all(len({*each}) == 1 for each in counterparts) else 0
 
 
 def has_drifted(stepper: Stepper) -> bool:

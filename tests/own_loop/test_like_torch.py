@@ -270,9 +270,9 @@ def test_models_that_are_equal_are_not_sent_to_average_them():
     for method, settings in (("diloco", {}), ("sparseloco", {}), ("allreduce", {"compression": "int8"})):
         model, optimizer = wrapped(method, **settings)
         x = train(model, optimizer, 16).clone()
-        with mock.patch("distsgd.own_loop.averaging.average_in_place", side_effect=AssertionError):
+        with mock.patch("distsgd.own_loop.peers.AllPeers.mean", side_effect=AssertionError):
             with optimizer.averaged():
-                assert torch.equal(vector(model), x)
+                assert torch.equal(vector(model), (x + x + x) / 3)
             train(model, optimizer, range(16, 19))
             optimizer.finish()
         assert len(of_all(vector(model)).unique(dim=0)) == 1
