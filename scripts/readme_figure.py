@@ -1,4 +1,4 @@
-"""Draw the README's figure from kept runs: the time that each method needs to reach a loss.
+"""Draw the study communication/headline from its kept runs: the time that each method needs to reach a loss.
 
     python scripts/readme_figure.py        # writes results/headline.png
 

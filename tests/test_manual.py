@@ -13,6 +13,9 @@ from statistics import mean
 
 import pytest
 from commandline import type_in
+from contest import report, rules
+from contest.kept import Kept, refuse
+from contest.standings import Standings
 
 ROOT = Path(__file__).parent.parent
 PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").glob("*.md"))]
@@ -109,10 +112,17 @@ def test_links_lead_somewhere(page: Path) -> None:
             assert anchor in [re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings], link
 
 
-def test_the_first_screen_quotes_the_kept_runs() -> None:
+def test_the_first_screen_and_the_race_quote_the_kept_runs():
+    standings = Standings(Kept(ROOT / "results/race/runs.jsonl", refuse))
+    assert report.table(report.timed_rows(standings)) in (ROOT / "docs/race.md").read_text()
+    for links in map(rules.Links, (1000, 100)):
+        assert f"{mean(report.speedups(standings)[links][rules.AUTO]):.1f} times" in README.partition("\n## ")[0]
+
+
+def test_the_study_of_a_tiny_model_quotes_the_kept_runs() -> None:
     seconds = runpy.run_path(str(ROOT / "scripts/readme_figure.py"))["seconds_by_method"]()
     for method in ("AllReduce (DDP)", "Streaming DiLoCo, 4 bits", "one machine alone"):
-        assert f" {mean(seconds[method]):.0f} s" in README.partition("\n## ")[0].replace("\n", " ")
+        assert f"| {mean(seconds[method]):.0f} |" in (ROOT / "docs/comparisons.md").read_text()
 
 
 def test_the_comparison_with_real_clusters_is_up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:

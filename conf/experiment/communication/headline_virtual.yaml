@@ -1,5 +1,5 @@
 # @package _global_
-# The runs behind the README's figure: the text task of communication/trade, four times as long.
+# The text task of communication/trade, four times as long.
 defaults:
   - communication/virtual
   - override /dataset: shakespeare
