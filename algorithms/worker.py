@@ -243,7 +243,7 @@ class Worker(Protocol):
         """Return x plus this worker's changes that compression has held back in `all_reduce(..., of=of)`."""
 
     def unsent(self, like: Vector, of: str = "") -> Vector | None:
-        """Return what `with_unsent` subtracts, or None if there is nothing. It is `stored`, and must not change."""
+        """Return the compression's error feedback, or None. It may be in host memory, so only read it, in `update`."""
 
     def gain(self, of: str = "") -> float:
         """Return the factor that makes up for what compression has dropped from the last mean. All get the same."""

@@ -114,7 +114,7 @@ class Sparse2Bit(Encoding):
 
 
 def _largest_places(groups: Tensor) -> Tensor:
-    """Return the place of each group's largest magnitude, or of a NaN. This is several times as fast as `argmax`.
+    """Return the place of each group's largest magnitude, or of a NaN.
 
     Magnitudes are ordered like their bits, so the last 6 bits can carry the place through a maximum.
     """

@@ -348,11 +348,9 @@ class Member(ABC):
 
     def unsent(self, like: Vector, of: str = "") -> Vector | None:
         padded = self.error_feedback.get(changes_of(of), {}).get("vectors")
-        return (
-            None
-            if padded is None or not (self.compression and self.compression.feedback)
-            else padded.flatten()[: len(like)]
-        )
+        if padded is None or not (self.compression and self.compression.feedback):
+            return None
+        return padded.flatten()[: len(like)]
 
     def gain(self, of: str = "") -> float:
         senders = self.error_feedback.get(changes_of(of), {}).get(MEMBERS, self.everyone.ranks)

@@ -43,8 +43,8 @@ def check_compression(compression: "Compression", algorithm: object, workers: in
         raise refusal(f"cannot compress {sent}, which {method} sends", f"use bfloat16, int8, int4{others}")
     if "early changes" in sends:
         require(not compression.feedback, "compression.feedback", True, f"{method} has no error feedback", "use false")
-    share = getattr(compression, "share", 0.0)
-    if ("early changes" in sends or compression.sends_to_all) and share * workers >= 2:
+    sends_to_all = "early changes" in sends or compression.sends_to_all
+    if sends_to_all and (share := getattr(compression, "share", 0.0)) * workers >= 2:
         problem = f"saves no bytes with {workers} workers, because in {method} each sends to all others"
         or_wait = ", or algorithm.overlap=0" if hasattr(algorithm, "overlap") else ""
         raise refusal(problem, f"use fewer than {math.ceil(2 / share)} workers{or_wait}")
