@@ -18,6 +18,7 @@ from torch.optim.lr_scheduler import ChainedScheduler, ExponentialLR
 
 from distsgd.algorithms.pace import Loop
 from distsgd.core.elastic import joining, membership
+from distsgd.core.elastic.peers import PresentPeers
 from distsgd.errors import LoopError
 from distsgd.own_loop.by_speed.loop import CommonSteps
 from distsgd.runner.configuration.factories import make_model
@@ -73,7 +74,8 @@ class WithCommonSteps(Loop):
 
 @pytest.mark.multiproc
 @pytest.mark.parametrize(
-    ("method", "compression"), [("local_sgd", "none"), ("diloco", "top_k"), ("streaming_diloco", "int4")]
+    ("method", "compression"),
+    [("local_sgd", "none"), ("diloco", "top_k"), ("streaming_diloco", "int4"), ("sparseloco", "sparse_2bit")],
 )
 def test_the_simulator_agrees(method, compression):
     typed = (*SMALL, f"algorithm={method}", f"compression={compression}", "nodes=2", "steps=48", "seed=0")
@@ -191,6 +193,21 @@ def test_elastic_workers_that_count_their_own_steps_do_not_hang(tmp_path):
                 with pytest.raises(LoopError, match="rank 1 went on without it"):
                     optimizer.finish()
                 break
+
+
+@on_ranks(2)
+def test_a_worker_that_learns_late_that_all_have_come_does_not_fail(tmp_path):
+    def late(peers, processes=PresentPeers.processes):
+        found = processes(peers)
+        time.sleep(0.1 * optimizer.rank)
+        return found
+
+    with QUICK_BEATS:
+        model, optimizer, _ = parts = paced(elastic=tmp_path)
+        assert len([*trained(*parts, 12)]) == 12
+        with mock.patch.object(PresentPeers, "processes", late):
+            optimizer.finish()
+    assert torch.equal(*of_all(vector(model)))
 
 
 def script(folder, rank, workers, method, settings, limits):

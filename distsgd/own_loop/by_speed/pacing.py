@@ -94,8 +94,10 @@ class Pacing(NoPacing):
         peers, stepper = self.worker.peers, self.steps.stepper
         with self.worker.stopwatch.paused():
             if isinstance(peers, PresentPeers) and not (stepper.reduction.is_paused or stepper.is_closed):
-                with stepper.watch, _failing_if_passed(peers.transport.membership, call):
-                    peers.processes()  # without `elastic`, the `Watch` checks that all come
+                with stepper.watch:
+                    with _failing_if_passed(peers.transport.membership, call):
+                        peers.processes()  # without `elastic`, the `Watch` checks that all come
+                    peers.processes()  # nobody goes on while another worker would still take that for a mistake
             yield
 
     def _not_common(self, call: str, step: int) -> LoopError:
