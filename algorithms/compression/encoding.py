@@ -65,11 +65,11 @@ class Compression(ABC):
         """Write the mean of x to `out`, which may be x. Workers use this instead of `mean` if it `works_in_pieces`."""
         raise NotImplementedError
 
-    def gain(self, senders: int) -> float:
+    def gain_for(self, senders: int) -> float:
         """Return by how much a method may lengthen a mean, to make up for what is never sent."""
         return 1.0
 
-    def pause(self, memory: Memory) -> None:  # noqa: B027 - most errors are still worth sending later
+    def drop_stale(self, memory: Memory) -> None:  # noqa: B027 - most errors are still worth sending later
         """Drop what gets stale while a worker trains alone."""
 
     def regroup(self, memory: Memory) -> None:

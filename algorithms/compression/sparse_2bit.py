@@ -56,11 +56,11 @@ class Sparse2Bit(Encoding):
     def share(self) -> float:
         return (CODES + SIZE_BYTES) / (4 * self.block)
 
-    def gain(self, senders: int) -> float:
+    def gain_for(self, senders: int) -> float:
         """A step is never longer than the sum of the messages. The other bound was found by trial."""
         return min(senders, max(1.0, math.sqrt(self.one_in) / 2))
 
-    def pause(self, memory: Memory) -> None:
+    def drop_stale(self, memory: Memory) -> None:
         memory.pop("vectors", None)
 
     def encode(self, rows: Tensor, stream: Random) -> tuple[Tensor, ...]:

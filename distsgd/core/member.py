@@ -354,13 +354,13 @@ class Member(ABC):
 
     def gain(self, of: str = "") -> float:
         senders = self.error_feedback.get(changes_of(of), {}).get(MEMBERS, self.everyone.ranks)
-        return 1.0 if self.compression is None else self.compression.gain(len(senders))
+        return 1.0 if self.compression is None else self.compression.gain_for(len(senders))
 
     def note_alone(self, kind: str) -> None:
         """Record that no other worker was there for a mean, so nothing was compressed."""
         if self.compression is not None:
             memory: dict[str, Any] = self.error_feedback.setdefault(kind, {})
-            self.compression.pause(memory)
+            self.compression.drop_stale(memory)
             memory[MEMBERS] = [self.rank]
 
     def compressed(self, x: Vector) -> Payload:
