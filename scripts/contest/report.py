@@ -61,8 +61,7 @@ def figure(standings: Standings) -> Figure:
             label = f"{fmean(found):.1f}" if any(found) else "below 1"
             axes.text(max(1, *found) + 0.1, name, label, va="center")
         axes.axvline(1, color="black", linestyle="--", linewidth=0.8)
-        seeds = len(by_name[AUTO])
-        axes.set_title(f"{links}\n{seeds} seed{'s' * (seeds > 1)}", size=10)
-        axes.set_xticks(range(5))
+        axes.set_title(str(links), size=10)
+        axes.set(xticks=range(4), xlim=(0, 3.6))
         axes.spines[["top", "right"]].set_visible(False)
     return drawn
