@@ -116,7 +116,8 @@ def test_the_first_screen_and_the_race_quote_the_kept_runs():
     standings = Standings(Kept(ROOT / "results/race/runs.jsonl", refuse))
     assert report.table(report.timed_rows(standings)) in (ROOT / "docs/race.md").read_text()
     for links in map(rules.Links, (1000, 100)):
-        assert f"{mean(report.speedups(standings)[links][rules.AUTO]):.1f} times" in README.partition("\n## ")[0]
+        for name in (rules.AUTO, rules.POWER_SGD):
+            assert f"{mean(report.speedups(standings)[links][name]):.1f} times" in README.partition("\n## ")[0]
 
 
 def test_the_study_of_a_tiny_model_quotes_the_kept_runs() -> None:

@@ -15,7 +15,7 @@ from distsgd import DistributedOptimizer
 
 PAGE = (Path(__file__).parents[2] / "docs/memory.md").read_text()
 ROWS = re.findall(r"^\| `(\w+)` \| (?:`(.*)` )?\| ([\d.]+) \|$", PAGE, re.MULTILINE)
-PERIODS = {"local_sgd": 2, "diloco": 2, "streaming_diloco": 8}
+PERIODS = {"local_sgd": 2, "diloco": 2, "sparseloco": 2, "streaming_diloco": 8}
 ELASTIC_BY_DEFAULT = [("allreduce", ""), ("sgp", "")]
 
 pytestmark = pytest.mark.multiproc
@@ -33,6 +33,9 @@ def cases():
         yield pytest.param(method, settings, False, float(limit), id=name)
         marks = () if (method, settings) in ELASTIC_BY_DEFAULT else pytest.mark.slow
         yield pytest.param(method, settings, True, float(limit) + more("`elastic`"), id=f"{name} elastic", marks=marks)
+    [limits] = re.findall(r"`sparseloco` needs ([\d.]+), or ([\d.]+) with `elastic`", PAGE)
+    for is_elastic, limit in zip((False, True), limits, strict=True):
+        yield pytest.param("sparseloco", "", is_elastic, float(limit), marks=pytest.mark.slow)
 
 
 @pytest.fixture(scope="module")
