@@ -2,7 +2,7 @@
 
     python scripts/study_intervals.py  # adds the runs that results/choosing/intervals.csv lacks, and compares the rules
 
-Four simulated machines use the learning rate that is best on one. A run's speed-up is the steps that one machine
+The simulated machines use the learning rate that is best on one. A run's speed-up is the steps that one machine
 needs for its loss, divided by its own steps.
 """
 
@@ -19,17 +19,22 @@ from distsgd.runner.racing import ladder
 from distsgd.runner.runs.metrics import score_key
 
 KEPT = Path(__file__).parents[1] / "results/choosing/intervals.csv"
-WORKERS, LENGTHS = 4, (256, 1024)
+WORKERS, LENGTHS = 4, (256, 1024, 4096)
 COMMON = "experiment=sizes/virtual optimizer=adamw_matrices optimizer.lr=0.003 evaluation.every_steps=100000"
 TASKS = {
     "images": "dataset=fashion_mnist dataset.test_samples=2000 batch_size=16 model=mlp model.hidden=[256]",
     "text": "dataset=shakespeare dataset.test_samples=256 dataset.length=32 batch_size=4 "
     "model=gpt model.layers=2 model.heads=2 model.width=64",
 }
+ON_TWO = Choice(), Choice("sparseloco", "sparse_2bit", period=8), Choice("diloco", "int4", None, 8, None, 0.7, 0.5)
 
 
 def choices(steps: int) -> Iterator[Choice]:
     yield Choice()
+    if steps == max(LENGTHS):  # these runs only check the rules
+        yield from (Choice("sparseloco", "sparse_2bit", period=period) for period in (8, 32))
+        yield Choice("diloco", "int4", None, 32, None, 0.7, 0.8)
+        return
     yield from (Choice(compression="power_sgd", rank=rank) for rank in (4, 16))
     for period in (each for each in (2, 8, 32, 128) if 8 * each <= steps):
         yield Choice("local_sgd", "int4", period=period)
@@ -52,18 +57,19 @@ def loss_of(task: str, workers: int, steps: int, choice: Choice) -> float:
     return found
 
 
-def speedup(task: str, steps: int, choice: Choice) -> float:
+def speedup(task: str, steps: int, choice: Choice, workers: int = WORKERS) -> float:
     alone = [ladder.Point(each, 0, 0, loss_of(task, 1, each, Choice())) for each in (steps, 2 * steps, 4 * steps)]
-    return ladder.at_loss(alone, loss_of(task, WORKERS, steps, choice)).steps / steps
+    return ladder.at_loss(alone, loss_of(task, workers, steps, choice)).steps / steps
 
 
 def main() -> None:
     torch.set_num_threads(1)
-    print("steps", *TASKS, "rules", "settings", sep="\t")
-    for steps in LENGTHS:
-        for choice in choices(steps):
-            found = *(speedup(task, steps, choice) for task in TASKS), steps_saved(choice, WORKERS, steps)
-            print(steps, *(f"{each:.2f}" for each in found), " ".join(choice.words).replace("algorithm.", ""), sep="\t")
+    print("workers", "steps", *TASKS, "rules", "settings", sep="\t")
+    runs = [(WORKERS, steps, choice) for steps in LENGTHS for choice in choices(steps)]
+    for workers, steps, choice in [*runs, *((2, 1024, choice) for choice in ON_TWO)]:
+        found = *(speedup(task, steps, choice, workers) for task in TASKS), steps_saved(choice, workers, steps)
+        settings = " ".join(choice.words).replace("algorithm.", "")
+        print(workers, steps, *(f"{each:.2f}" for each in found), settings, sep="\t")
 
 
 if __name__ == "__main__":

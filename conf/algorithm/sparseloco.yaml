@@ -8,7 +8,7 @@ _target_: distsgd.algorithms.sparseloco.SparseLoCo
 worker: gpu
 period: 8                  # H: inner steps in a block; below 8, halve outer_lr
 momentum: keep             # the inner optimizer's state at the end of a block: keep | reset
-outer_lr: 1.0              # with sparse_2bit, it is multiplied by the number of workers, up to sqrt(one_in) / 2
+outer_lr: 1.0              # with sparse_2bit, it is multiplied by the number of workers (two count as 3), up to sqrt(one_in) / 2
 lookahead: 0.3             # the share of its unsent changes that a worker applies during a block (the paper: 0)
 base:
   _target_: distsgd.algorithms.stepwise.LocalSteps

@@ -45,13 +45,25 @@ def test_a_message_has_the_largest_of_each_group_with_one_of_two_magnitudes(one_
     assert torch.equal(compressed(x[None], one_in)[0], expected)
 
 
+def test_zeros_stay_zero_and_the_other_values_arrive_later():
+    x = torch.randn(1, 9000, generator=torch.Generator().manual_seed(0))
+    x[:, 100:300] = 0
+    unsent = x.clone()
+    for _ in range(400):
+        unsent -= compressed(unsent)
+        assert not unsent[:, 100:300].any()
+    assert unsent.norm() < 0.01 * x.norm()
+
+
 def test_a_message_has_the_size_that_plans_assume():
     codec, x = Sparse2Bit(), torch.ones(1, 3 * Sparse2Bit().block)
     assert sum(part.nbytes for part in codec.encode(x, Random())) == codec.share * x.nbytes
 
 
-def test_it_equals_its_formula():
-    r = Reference(configure(*ADAMW, "algorithm=sparseloco"))
+@pytest.mark.parametrize(("nodes", "gain"), [(2, 3), (4, 4)])
+def test_it_equals_its_formula(nodes, gain):
+    typed = "algorithm=sparseloco", f"nodes={nodes}"
+    r = Reference(configure(*ADAMW, *typed))
     theta, X, E, expected = r.X, r.X, torch.zeros_like(r.X), []
     for k in range(STEPS):
         ahead = 0.3 * E * (k % 3 > 0)
@@ -59,10 +71,10 @@ def test_it_equals_its_formula():
         if k % 3 == 2:
             E = 0.95 * E + theta - X
             sent = compressed(E.T.contiguous()).T
-            E, theta = E - sent, theta - min(4, X.shape[1]) * sent.mean(1, keepdim=True)
+            E, theta = E - sent, theta - gain * sent.mean(1, keepdim=True)
             X = theta
         expected.append(X - 0.3 * E * (k % 3 < 2))
-    assert relative(iterates("algorithm=sparseloco"), torch.stack(expected).permute(2, 0, 1)) <= 1e-6
+    assert relative(iterates(*typed), torch.stack(expected).permute(2, 0, 1)) <= 1e-6
 
 
 def test_without_compression_it_is_local_sgd():
