@@ -13,6 +13,10 @@ from typing import Any
 
 import numpy as np
 
+from distsgd.runner.machine import libc
+
+CLOSE_ON_EXEC = 1  # MFD_CLOEXEC
+
 
 class Handover:
     """The training process reserves a place for each batch. Loaders put their parts there, and it takes the whole."""
@@ -56,7 +60,7 @@ class Handover:
 
 def _anonymous_file() -> int:
     try:
-        return os.memfd_create("distsgd-batches")
-    except (AttributeError, OSError):  # some builds of Python and some sandboxes lack it
+        return libc.call("memfd_create", b"distsgd-batches", CLOSE_ON_EXEC)
+    except (AttributeError, OSError):  # old C libraries and some sandboxes lack it
         with tempfile.TemporaryFile() as file:
             return os.dup(file.fileno())

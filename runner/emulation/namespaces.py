@@ -1,13 +1,12 @@
 """Linux network namespaces. Each one disappears with the last process that uses it."""
 
-import ctypes
 import os
 from pathlib import Path
 
+from distsgd.runner.machine import libc
+
 USERS, NETWORK = 0x10000000, 0x40000000  # CLONE_NEWUSER and CLONE_NEWNET
 OWN_NETWORK = "/proc/self/ns/net"
-
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def enter_own_network() -> bool:
@@ -30,16 +29,10 @@ def enter_own_network() -> bool:
 
 def make(kind: int) -> None:
     """Move this thread into a new namespace."""
-    _call("unshare", kind)
+    libc.call("unshare", kind)
 
 
 def enter(namespace: int | str, kind: int) -> None:
     """Move this thread into the namespace that a file descriptor or a path in /proc refers to."""
     with open(namespace, "rb", buffering=0, closefd=isinstance(namespace, str)) as file:
-        _call("setns", file.fileno(), kind)
-
-
-def _call(function: str, *arguments: int) -> None:
-    if getattr(_libc, function)(*arguments) != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number), function)
+        libc.call("setns", file.fileno(), kind)

@@ -5,6 +5,8 @@ import os
 import threading
 from multiprocessing.connection import wait
 
+from distsgd.runner.machine import libc
+
 
 def die_with_parent() -> None:
     """Exit when the launcher ends. Linux's parent-death signal cannot do this: the real parent is the fork server."""
@@ -14,7 +16,7 @@ def die_with_parent() -> None:
 
 def die_with(process: int) -> None:
     """Exit when the process with this id ends. Raise OSError if it has already ended."""
-    _exit_when_readable(os.pidfd_open(process))
+    _exit_when_readable(libc.call("syscall", libc.PIDFD_OPEN, process, 0))
 
 
 def _exit_when_readable(descriptor: int) -> None:

@@ -3,6 +3,7 @@
 import io
 import os
 from contextlib import closing
+from pathlib import Path
 from unittest import mock
 
 import numpy as np
@@ -194,9 +195,11 @@ def test_the_device_makes_the_batches_that_the_loaders_would(root, monkeypatch):
 
 @pytest.mark.parametrize("has_memfd", [True, False])
 def test_a_handover_keeps_batches_apart_and_reuses_their_places(has_memfd, monkeypatch):
+    monkeypatch.delattr(os, "memfd_create", raising=False)  # as in conda's Python
     if not has_memfd:
-        monkeypatch.delattr(os, "memfd_create", raising=False)
+        monkeypatch.setattr("distsgd.runner.machine.libc._libc", object())
     handover, batches = Handover(), [NOISE[:4], NOISE[4:8], NOISE[8:10]]
+    assert ("memfd:" in str(Path(f"/proc/self/fd/{handover._descriptor}").readlink())) == has_memfd
     for _ in range(3):
         places = [handover.reserve(batch.nbytes) for batch in batches]
         for batch, place in zip(batches, places, strict=True):
