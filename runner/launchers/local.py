@@ -104,7 +104,10 @@ def launch_ranks(folder: Path, config: Config, store: Address | str | None = Non
         if any(failure.exitcode == -signal.SIGINT for failure in error.failures.values()):
             raise InterruptedRunError(signal.SIGINT) from error
         rank, failure = min(error.failures.items())
-        raise error_of(first_failure(RunFolder(folder).log_folder, rank, failure.exitcode)) from error
+        run, raised = RunFolder(folder), failure.error_file_data["message"]
+        is_unlogged = isinstance(raised, dict) and not run.log_file(rank).exists()
+        hint = f"\nIt failed before it could open its log: {raised['message']}" if is_unlogged else ""
+        raise error_of(first_failure(run.log_folder, rank, failure.exitcode), hint) from error
     except (OSError, RuntimeError) as error:  # the port is taken, or the store cannot be reached
         raise RunFailedError(f"the processes could not be started: {type(error).__name__}: {error}") from error
     except SignalException as error:

@@ -162,3 +162,12 @@ def test_one_whose_image_cannot_be_read_says_so_in_a_line_and_leaves_no_loader_b
     reason = content(the_run(tmp_path) / "state.json")["reason"]
     assert re.fullmatch(r"dataset\.root: .*\.JPEG cannot be read as an image \(.*\); replace or delete it", reason)
     assert "Traceback" not in done.stdout + done.stderr
+
+
+def test_a_rank_that_fails_before_it_has_a_log_shows_its_error(tmp_path):
+    (tmp_path / "sitecustomize.py").write_text(
+        "from distsgd.runner.launchers import fork_server\nfork_server.accept_ctrl_c = lambda: 1 / 0\n"
+    )
+    done = type_in("algorithm=sgp", "nodes=1", *SMALL, cwd=tmp_path, new=True, PYTHONPATH=str(tmp_path))
+    assert done.status == 1
+    assert "It failed before it could open its log: ZeroDivisionError" in done.stdout + done.stderr
