@@ -1,7 +1,7 @@
 """All ranks are forked from one server process, so torch is imported once for a whole sweep."""
 
 import contextlib
-import gc
+import importlib
 import multiprocessing
 import os
 import signal
@@ -9,10 +9,12 @@ import sys
 import threading
 import traceback
 from collections.abc import Sequence
+from functools import partial
 from multiprocessing import forkserver, resource_tracker, util
 from pathlib import Path
 
 import distsgd
+from distsgd.runner.machine.memory import kept_until_exit
 
 HOME = Path(distsgd.__file__).parents[1]
 PRELOADED = ("distsgd.runner.launchers.quiet_start", "distsgd.runner.training.preload")
@@ -27,9 +29,10 @@ def start(libraries: Sequence[str]) -> None:
     """
     multiprocessing.set_forkserver_preload([*PRELOADED, *libraries])
     if can_fork():
-        import distsgd.runner.training.preload  # noqa: F401
+        with kept_until_exit():
+            import distsgd.runner.training.preload  # noqa: F401
 
-        util.spawnv_passfds = _fork_server  # type: ignore[assignment]
+        util.spawnv_passfds = partial(_fork_server, libraries)
     with contextlib.chdir(HOME), contextlib.ExitStack() as undo:
         undo.callback(setattr, util, "spawnv_passfds", SPAWN)
         resource_tracker.ensure_running()  # first, because it unblocks SIGINT
@@ -50,7 +53,7 @@ def can_fork() -> bool:
     return "torch" not in sys.modules and threading.active_count() == 1
 
 
-def _fork_server(_: object, arguments: Sequence[str], kept: Sequence[int]) -> int:
+def _fork_server(libraries: Sequence[str], _: object, arguments: Sequence[str], kept: Sequence[int]) -> int:
     """Replace SPAWN: run the code of `python -c` in a fork that has only the `kept` files open. Return its pid."""
     for stream in filter(None, (sys.stdout, sys.stderr)):
         stream.flush()  # otherwise each rank would print the buffered text again
@@ -65,7 +68,10 @@ def _fork_server(_: object, arguments: Sequence[str], kept: Sequence[int]) -> in
             if number > 2 and number not in kept:
                 with contextlib.suppress(OSError):  # the descriptor that listed /dev/fd is already closed
                     os.close(number)
-        gc.freeze()  # the ranks' garbage collectors skip the objects that they share
+        with kept_until_exit():  # the ranks' garbage collectors skip the objects that they share
+            for library in libraries:
+                with contextlib.suppress(ImportError):  # a rank that needs it reports the error
+                    importlib.import_module(library)
         exec(arguments[-1], {})
     except EOFError:  # the launcher was stopped in the middle of a request
         pass

@@ -17,6 +17,7 @@ from distsgd.runner.errors import HaltedError, QueueError
 from distsgd.runner.launchers import queue, rendezvous
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNTIL_KILLED_S, attempt, job_id
 from distsgd.runner.machine.halting import SIGNALS
+from distsgd.runner.machine.memory import kept_until_exit
 from distsgd.runner.machine.open_files import allow_many
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config
@@ -70,7 +71,8 @@ class SlurmTask:
         if here.rank == 0:
             run.write_state("running", **attempt())
 
-        from distsgd.runner.training.process import main_rank
+        with kept_until_exit():
+            from distsgd.runner.training.process import main_rank
 
         if (halted := main_rank(self.folder, stops=())) is not None:
             _give_way(run.path, here.rank, halted, requeue=bool(config.launcher["requeue"]))

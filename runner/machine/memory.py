@@ -32,3 +32,19 @@ def seldom_collecting() -> Iterator[None]:
         yield
     finally:
         gc.set_threshold(*usual)
+
+
+@contextlib.contextmanager
+def kept_until_exit() -> Iterator[None]:
+    """Hide all objects that exist at the end of this block from the garbage collector. Use it to import torch.
+
+    The collector would otherwise visit torch's objects many times during the import, and again at the exit.
+    """
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        if was_enabled:
+            gc.enable()
