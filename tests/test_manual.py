@@ -115,9 +115,9 @@ def test_links_lead_somewhere(page: Path) -> None:
 def test_the_first_screen_and_the_race_quote_the_kept_runs():
     standings = Standings(Kept(ROOT / "results/race/runs.jsonl", refuse))
     assert report.table(report.timed_rows(standings)) in (ROOT / "docs/race.md").read_text()
-    for links in map(rules.Links, (1000, 100)):
-        for name in (rules.AUTO, rules.POWER_SGD):
-            assert f"{mean(report.speedups(standings)[links][name]):.1f} times" in README.partition("\n## ")[0]
+    speedups, links = report.speedups(standings), [rules.Links(1000), rules.Links(100)]
+    measured = [f"{mean(speedups[each][name]):.1f}" for name in (rules.AUTO, rules.POWER_SGD) for each in links]
+    assert re.findall(r"([\d.]+) times", README.partition("\n## ")[0]) == measured
 
 
 def test_the_study_of_a_tiny_model_quotes_the_kept_runs() -> None:

@@ -54,6 +54,7 @@ def figure(standings: Standings) -> Figure:
     drawn.suptitle("How many times as fast as one machine do four reach the same loss?", fontweight="bold")
     drawn.supxlabel("Real processes on emulated links. Mean and range of the seeds. Dashed: one machine.", size=9)
     [panels] = drawn.subplots(1, len(by_links), sharex=True, sharey=True, squeeze=False)
+    end = max(max(1, *found) for by_name in by_links.values() for found in by_name.values()) + 1  # room for a label
     for axes, (links, by_name) in zip(panels, by_links.items(), strict=True):
         for name, found in reversed(by_name.items()):
             axes.barh(name, fmean(found), color=OURS if name in (AUTO, FIXED) else THEIRS)
@@ -62,6 +63,6 @@ def figure(standings: Standings) -> Figure:
             axes.text(max(1, *found) + 0.1, name, label, va="center")
         axes.axvline(1, color="black", linestyle="--", linewidth=0.8)
         axes.set_title(str(links), size=10)
-        axes.set(xticks=range(4), xlim=(0, 3.6))
+        axes.set(xticks=range(int(end) + 1), xlim=(0, end))
         axes.spines[["top", "right"]].set_visible(False)
     return drawn
