@@ -79,8 +79,9 @@ def test_data_edited_while_a_run_waits_are_refused_by_its_process(tmp_path: Path
     """The graph is built after the launcher has read the text, so it stands in for a user who edits it then."""
     (tmp_path / "a.txt").write_text("one two three\n" * 100)
     (tmp_path / "editing.py").write_text(
-        "from pathlib import Path\nfrom distsgd.algorithms.topologies import ring\n\n"
-        "def graph(size):\n    Path('a.txt').write_text('four five six ' * 100)\n    return ring(size)\n"
+        "import os\nfrom pathlib import Path\nfrom distsgd.algorithms.topologies import ring\n\n"
+        "def graph(size):\n    (new := Path(str(os.getpid()))).write_text('four five six ' * 100)\n"
+        "    new.replace('a.txt')\n    return ring(size)\n"  # in one step, because another rank may be reading it
     )
     typed = ("algorithm=sgp", "topology._target_=editing.graph", f"launcher={launcher}", "nodes=2")
     done = type_in(*(word for word in TEXT if word != "nodes=1"), *typed, cwd=tmp_path)
