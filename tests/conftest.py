@@ -1,5 +1,6 @@
 """Settings for the whole test session, most of them for speed."""
 
+import atexit
 import contextlib
 import gc
 import os
@@ -31,6 +32,7 @@ gc.set_threshold(20_000)
 def pytest_collection_finish() -> None:
     """Hide the imported modules and the collected tests from the garbage collector. They live until the end."""
     gc.freeze()
+    atexit.register(gc.unfreeze)  # otherwise triton reports its objects as leaks
 
 
 @pytest.fixture(scope="module", autouse=True)

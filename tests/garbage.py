@@ -2,7 +2,7 @@
 
 import gc
 
-MANY = 100_000
+MANY = 10_000
 
 
 def collect() -> None:

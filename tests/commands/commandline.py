@@ -31,9 +31,6 @@ PATIENCE_S = 300  # generous, because the machine may be busy
 SMALL = ("device=cpu", "epochs=2", "model.hidden=[16]")
 """Overrides that make a run short."""
 
-QUICK_START = {"PYTHONPATH": f"{TESTS.parent}:{TESTS / 'quick_start'}"}
-"""Variables for a command that starts many new interpreters."""
-
 
 @dataclass
 class Done:
@@ -51,7 +48,7 @@ class Done:
 def environment(**more: str) -> dict[str, str]:
     """Return the environment for a command: it imports this checkout and prints with default width and colours."""
     plain = {key: value for key, value in os.environ.items() if key not in ("COLUMNS", "FORCE_COLOR")}
-    return plain | {"PYTHONPATH": str(TESTS.parent)} | more
+    return plain | {"PYTHONPATH": f"{TESTS.parent}:{TESTS / 'quick_start'}"} | more
 
 
 ENTRIES = {

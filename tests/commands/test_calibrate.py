@@ -8,7 +8,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from commandline import PATIENCE_S, QUICK_START, content, environment, the_run, type_in
+from commandline import PATIENCE_S, content, environment, the_run, type_in
 from hypothesis import given
 from hypothesis import strategies as st
 from typer.testing import CliRunner
@@ -71,7 +71,7 @@ def test_a_simulated_run_takes_what_is_written(tmp_path: Path, monkeypatch: pyte
     done = subprocess.run(
         [*earlier_name, "--rounds", "2", "--iterations", "9"],
         cwd=tmp_path,
-        env=environment(**QUICK_START),
+        env=environment(),
         capture_output=True,
         text=True,
         timeout=PATIENCE_S,

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from commandline import QUICK_START, environment
+from commandline import environment
 from networks import internet, s3_server
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
@@ -16,7 +16,7 @@ SCRIPT = Path(internet.__file__).parents[1] / "firewalls.py"
 
 def train(case):
     command = [sys.executable, SCRIPT, "--place", case[0], "--program", case[1]]
-    return subprocess.run(command, env=environment(**QUICK_START), capture_output=True, text=True)
+    return subprocess.run(command, env=environment(), capture_output=True, text=True)
 
 
 @pytest.mark.skipif(s3_server.IS_MISSING, reason=s3_server.INSTALL)

@@ -4,7 +4,7 @@ import subprocess
 import sys
 
 import pytest
-from commandline import QUICK_START, environment
+from commandline import environment
 
 from distsgd.runner.config import conf_dir
 
@@ -13,7 +13,7 @@ from distsgd.runner.config import conf_dir
 @pytest.mark.multiproc
 def test_the_report_has_a_line_for_each_check(tmp_path):
     command = [sys.executable, str(conf_dir().parent / "scripts/benchmark_gpu.py"), "--device", "cpu"]
-    done = subprocess.run(command, cwd=tmp_path, env=environment(**QUICK_START), capture_output=True, text=True)
+    done = subprocess.run(command, cwd=tmp_path, env=environment(), capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     subjects = [line.removeprefix("ok").strip().partition(":")[0] for line in done.stdout.splitlines()[1:-1]]
     speeds, offloading = [*["ResNet-20"] * 2, *["tiny GPT"] * 2], ["offload=false", "offload=true", "offload"]

@@ -6,14 +6,18 @@ are wide: three standard errors plus 0.02 nats for the final loss, and a factor 
 
 import json
 import math
+import random
 import statistics
+import time
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 import torch
 from harness import SMALL, configure, run_processes
 
+from distsgd.runner.problem import Problem
 from distsgd.runner.schema import Config
 from distsgd.runner.training.simulated_run import simulate
 from distsgd.runner.training.train import train
@@ -27,21 +31,29 @@ METHODS = (
 )
 RUN = (
     *SMALL,
-    "model.hidden=[512,512]",
-    "batch_size=256",  # about 10 ms per step; shorter steps would mostly measure how fast processes wake up
+    "model.hidden=[256]",
+    "batch_size=256",
     "epochs=30",
     "evaluation.every=30",
     "dataset.train_samples=1024",
     "dataset.test_samples=300",
 )
+STEP_S = (0.005, 0.015)  # shorter steps would mostly measure how fast processes wake up
 SHAPE = ("launcher=simulated", "cluster=laptop")
 
 
 def train_all(configs: dict[str, Config], folder: str) -> None:
-    """Train each configuration on this rank."""
+    """Train each configuration on this rank. A sleep lengthens each gradient."""
+    gradient, draws = Problem.gradient, random.Random(torch.distributed.get_rank())
+
+    def slow_gradient(*arguments, **more):
+        time.sleep(draws.uniform(*STEP_S))
+        return gradient(*arguments, **more)
+
     for name, config in configs.items():
         (Path(folder) / name).mkdir(exist_ok=True)
-        train(config, Path(folder) / name, torch.device("cpu"))
+        with mock.patch.object(Problem, "gradient", slow_gradient):
+            train(config, Path(folder) / name, torch.device("cpu"))
 
 
 def summary_of(folder: Path) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import pytest
 import torch
-from commandline import QUICK_START, type_in
+from commandline import type_in
 from networks.reserved_port import reserved_port
 
 pytestmark = [pytest.mark.slow, pytest.mark.multiproc]
@@ -265,7 +265,7 @@ def test_a_script_can_end_without_finish_while_messages_are_in_flight(run, endin
 def torchrun(folder, edits):
     options = ["--nproc-per-node=2", "--master-addr=127.0.0.1", f"--master-port={reserved_port()}"]
     script = prepare(folder, "gpt_diloco", edits)
-    return type_in(*options, *script, cwd=folder, command="torchrun", CUDA_VISIBLE_DEVICES="", **QUICK_START)
+    return type_in(*options, *script, cwd=folder, command="torchrun", CUDA_VISIBLE_DEVICES="")
 
 
 def test_a_killed_script_resumes_to_the_same_loss_under_torchrun(run, tmp_path):

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 import torch
-from commandline import QUICK_START, start
+from commandline import start
 from loops import loss_of, network, vector, wrapped
 from rank_pool import serve
 from torch import nn
@@ -214,7 +214,7 @@ def test_the_script_in_the_manual_survives_with_one_torchrun_per_machine(tmp_pat
     [options] = re.findall(r"torchrun (--standalone.*) train.py", page)
     options = re.sub(r"per-node=\d+", "per-node=2", options).split()
     typed = ["--local-addr=127.0.0.1", *options, "train.py"]
-    env = QUICK_START | dict(re.findall(r"export (\w+)=(\S+)", page), MACHINES="2", GLOO_SOCKET_IFNAME="lo")
+    env = dict(re.findall(r"export (\w+)=(\S+)", page), MACHINES="2", GLOO_SOCKET_IFNAME="lo")
     board = Rendezvous(tmp_path / "elastic-team/training-0")
     agents = [start(*typed, cwd=tmp_path, command="torchrun", MACHINE=machine, **env) for machine in "01"]
     try:

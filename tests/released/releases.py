@@ -23,4 +23,4 @@ def unpack(commit, tree, *parts):
     """Write a release into the folder `tree`, and return the environment in which Python imports it."""
     with archive(commit, *parts) as files:
         files.extractall(tree, filter="data")
-    return os.environ | {"PYTHONPATH": str(tree)}
+    return os.environ | {"PYTHONPATH": f"{tree}:{Path(__file__).parents[1] / 'quick_start'}"}

@@ -69,7 +69,7 @@ def loops(rank):
 def main():
     from distsgd.runner.main import main as run_experiment
 
-    assert Path(distsgd.__file__).is_relative_to(os.environ["PYTHONPATH"])
+    assert Path(distsgd.__file__).is_relative_to(os.environ["PYTHONPATH"].split(":")[0])
     for name, line in RUNS.items():
         said(run_experiment, *line, f"results_dir={name}")
     forked = multiprocessing.get_context("forkserver")  # the server of the runs has already imported torch
