@@ -106,7 +106,7 @@ def tables(frame: pd.DataFrame) -> dict[str, str]:
         "all": frame,
         "all without overlap": frame[waits],
         "used for fitting": frame[~held_out],
-        "used to choose it, without overlap": frame[~held_out & waits],
+        "used for fitting, without overlap": frame[~held_out & waits],
         "held out": frame[held_out],
         "held out, without overlap": frame[held_out & waits],
         "held out, at least 15 % communication": frame[held_out & (computing < 0.85)],
