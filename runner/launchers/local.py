@@ -4,6 +4,7 @@ import contextlib
 import logging
 import os
 import signal
+import traceback
 from collections.abc import Iterable, Iterator
 from multiprocessing import active_children, util
 from pathlib import Path
@@ -104,10 +105,7 @@ def launch_ranks(folder: Path, config: Config, store: Address | str | None = Non
         if any(failure.exitcode == -signal.SIGINT for failure in error.failures.values()):
             raise InterruptedRunError(signal.SIGINT) from error
         rank, failure = min(error.failures.items())
-        run, raised = RunFolder(folder), failure.error_file_data["message"]
-        is_unlogged = isinstance(raised, dict) and not run.log_file(rank).exists()
-        hint = f"\nIt failed before it could open its log: {raised['message']}" if is_unlogged else ""
-        raise error_of(first_failure(run.log_folder, rank, failure.exitcode), hint) from error
+        raise error_of(first_failure(RunFolder(folder).log_folder, rank, failure.exitcode)) from error
     except (OSError, RuntimeError) as error:  # the port is taken, or the store cannot be reached
         raise RunFailedError(f"the processes could not be started: {type(error).__name__}: {error}") from error
     except SignalException as error:
@@ -134,11 +132,15 @@ def launch_workers(folder: Path, config: Config, **more: Any) -> None:
 
 def main_rank_on_host(folder: str, hosts: Hosts | None) -> None:
     """Run one rank in a child of the fork server. With emulated hosts, the process first moves onto its host."""
-    fork_server.accept_ctrl_c()
-    if hosts is not None:
-        hosts.enter(int(os.environ["RANK"]))
-    from distsgd.runner.training.process import main_rank
-
+    rank = int(os.environ["RANK"])
+    try:
+        fork_server.accept_ctrl_c()
+        if hosts is not None:
+            hosts.enter(rank)
+        from distsgd.runner.training.process import main_rank
+    except Exception as error:  # the rank has no log yet
+        RunFolder(Path(folder)).write_error(rank, f"{type(error).__name__}: {error}", traceback.format_exc())
+        raise
     main_rank(folder)
 
 

@@ -8,6 +8,7 @@ summary.json   appears by rename when, and only when, the run is finished
 """
 
 import json
+import time
 from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
@@ -59,6 +60,9 @@ class RunFolder:
 
     def error_file(self, rank: int) -> Path:
         return self.log_folder / f"rank-{rank:05d}.error.json"
+
+    def write_error(self, rank: int, text: str, traceback: str) -> None:
+        write_json(self.error_file(rank), {"rank": rank, "time": time.time(), "error": text, "traceback": traceback})
 
     def tracker_file(self, name: str) -> Path:
         """Return the file that says how a tracker ended."""

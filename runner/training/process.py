@@ -7,7 +7,6 @@ import platform
 import re
 import signal
 import sys
-import time
 import traceback
 from collections.abc import Sequence
 from pathlib import Path
@@ -21,7 +20,6 @@ from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.machine.lifeline import die_with_parent
 from distsgd.runner.machine.memory import keep_freed_memory
 from distsgd.runner.randomness import seed_generators
-from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import apart
 from distsgd.runner.runtimes.real.group import process_group
@@ -73,7 +71,7 @@ def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedEr
     except BaseException as error:
         is_expected = isinstance(error, (RunFailedError, DataError))  # these need no traceback
         text, trace = (str(error), "") if is_expected else (describe_error(error), traceback.format_exc())
-        write_json(run.error_file(rank), {"rank": rank, "time": time.time(), "error": text, "traceback": trace})
+        run.write_error(rank, text, trace)
         _kill_loaders()
         if isinstance(error, SystemExit):
             os._exit(1)  # exit status 0 would pass for success

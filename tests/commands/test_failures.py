@@ -170,4 +170,4 @@ def test_a_rank_that_fails_before_it_has_a_log_shows_its_error(tmp_path):
     )
     done = type_in("algorithm=sgp", "nodes=1", *SMALL, cwd=tmp_path, new=True, PYTHONPATH=str(tmp_path))
     assert done.status == 1
-    assert "It failed before it could open its log: ZeroDivisionError" in done.stdout + done.stderr
+    assert "rank 0: ZeroDivisionError" in done.stdout + done.stderr
