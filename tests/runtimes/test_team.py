@@ -97,6 +97,23 @@ def test_all_who_stay_agree_whenever_a_member_dies(tmp_path, victim, number):
     assert first[-1].present == [rank for rank in range(4) if rank != victim]
 
 
+def test_a_worker_that_was_left_out_keeps_its_own_sum_to_itself(tmp_path):
+    """It may learn that before another member does, and its values may be the reason."""
+    with teams(tmp_path, 2) as (_, (healthy, bad)):
+        sums, alone = Sums(healthy), Sums(bad)
+        started, send = sums.start(torch.ones(3), range(2), 0), bad.links.send
+        bad.wait(lambda: bad.links.peer(healthy.name).inbox.get(started.key("part")), "the part")
+        bad.links.send = lambda name, key, parts=(): key == ("beat",) or send(name, key, parts)  # no heartbeats
+        bad.may_be_alone = True
+        bad.leave_out([bad.name])
+        assert alone.of(torch.full((3,), torch.nan), range(2), 0).present == [1]
+        closing = threading.Timer(0.2, bad.close)
+        closing.start()
+        _, total, present = sums.finish(started)
+        closing.join()
+    assert (total.tolist(), present) == ([1.0] * 3, [0])
+
+
 def overlapping(sums, size, count, ahead):
     """Take `count` sums. Each starts before the `ahead` sums before it have finished."""
     started, results = [], []

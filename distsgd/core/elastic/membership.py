@@ -83,6 +83,10 @@ class Membership:
         return self.view.members.get(self.rank) == self.name
 
     @property
+    def is_left_out(self) -> bool:
+        return self.name in self._gone
+
+    @property
     def leads(self) -> bool:
         """Whether this is the first worker that is present. It writes what the training has only once."""
         return next(iter(self.view.members.values()), None) == self.name

@@ -203,7 +203,7 @@ class Sums:
         """Discard a message about a sum that this worker has finished. If the peer still needs the result, send it."""
         if key[0] in ("part", "sum", "answer") and (last := self.last.get(key[1])) and key[2:4] <= last.place:
             del peer.inbox[key]
-            if key[0] == "part":
+            if key[0] == "part" and not self.membership.is_left_out:  # or it would send a sum of only its own values
                 result = next((each[1:] for each in self.kept(key[1]) if each.place == key[2:4]), ())
                 self.membership.links.send(peer.name, ("answer", *key[1:]), result)
 
