@@ -119,7 +119,7 @@ def _take_lease(lease: Path) -> bool:
         removal = lease.with_name(f"{lease.name}~")
         if not _take_lease(removal):  # another process is about to take it over
             return False
-        if not _is_leased(lease):
+        if _is_stale(lease):
             lease.unlink(missing_ok=True)
         _release_lease(removal)
 
@@ -145,10 +145,23 @@ def _keep_touching() -> None:
 def _is_leased(lease: Path) -> bool:
     """Return whether a living process holds the lease."""
     try:
-        with lease.open(encoding="utf-8") as file:
-            touched, words = os.fstat(file.fileno()).st_mtime, file.read().split()
+        with lease.open("rb") as file:
+            return _holder_lives(file)
     except FileNotFoundError:
         return False
+
+
+def _is_stale(lease: Path) -> bool:
+    """Return whether a dead process has left the lease behind. If it is just missing, a new one may appear any time."""
+    try:
+        with lease.open("rb") as file:
+            return not _holder_lives(file) and _is_still_at(file, lease)
+    except FileNotFoundError:
+        return False
+
+
+def _holder_lives(lease: IO[bytes]) -> bool:
+    touched, words = os.fstat(lease.fileno()).st_mtime, lease.read().decode().split()
     if len(words) < 3 or words[0] != _machine():  # the lease is half written, or from another machine
         return time.time() - touched < DEAD_S
     return _start_time(int(words[1])) == words[2]

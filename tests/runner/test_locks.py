@@ -110,6 +110,29 @@ def test_two_never_hold_it_at_once(tmp_path, preamble):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.parametrize("preamble", ["no flock"], indirect=True)
+@pytest.mark.parametrize("is_gone", [True, False])
+def test_a_lease_that_is_taken_while_the_last_one_is_examined_stays(tmp_path, monkeypatch, preamble, is_gone):
+    lease, open_file = tmp_path / ".abc.lease", Path.open
+    lease.write_text(f"{locks._machine()} {os.getpid()} ended")
+    (new := tmp_path / "new").write_text("another-machine 1 1")
+
+    def overtaken(path, *arguments, **more):
+        if path != lease or not (new.exists() and (tmp_path / ".abc.lease~").exists()):
+            return open_file(path, *arguments, **more)
+        if is_gone:
+            lease.unlink()
+        try:
+            return open_file(path, *arguments, **more)
+        finally:
+            new.replace(lease)
+
+    monkeypatch.setattr(Path, "open", overtaken)
+    with lock(tmp_path / "abc") as mine:
+        assert not mine
+    assert lease.read_text() == "another-machine 1 1"
+
+
 def test_a_run_is_deserted_when_its_launcher_was_killed(tmp_path, preamble):
     folder = tmp_path / "abc"
     assert not deserted(folder)  # the run was never locked
