@@ -7,7 +7,7 @@ import pytest
 import torch
 from harness import run_processes
 from methods import CPU, OPTIONS, changed, convex, digits, exact, gap, mostly_slow, on_processes, optimizers
-from test_methods import GAP, TOP1, check_conduct, top1
+from test_methods import GAP, TOP1, check_conduct, shortened, top1
 
 from distsgd.runner.config import ranks, servers
 from distsgd.runner.configuration.factories import make_algorithm
@@ -51,6 +51,8 @@ def train_in(config: Config, folder: str) -> None:
 
 @pytest.mark.parametrize("option", mostly_slow(OPTIONS))
 def test_trains_digits_with_its_own_defaults(option, tmp_path):
-    config = real(digits(option))
+    config = digits(option)
+    is_repeatable = make_algorithm(config).synchronous and config == exact(config)
+    config = real(shortened(config) if is_repeatable else config)
     run_processes(train_in, ranks(config) + servers(config), config, str(tmp_path))
     assert top1(tmp_path) >= TOP1
