@@ -132,11 +132,11 @@ def mean_in_order(vectors: Iterable[Tensor]) -> Tensor:
     """Average tensors in float64, adding them in the given order so that the result is reproducible."""
     each, count = iter(vectors), 1
     first = next(each)
-    total = torch.zeros_like(first, dtype=torch.float64).add_(first)
+    total = torch.zeros_like(first, dtype=torch.float64) + first
     for vector in each:
         total += vector
         count += 1
-    return total.div_(count)
+    return total / count
 
 
 def partial_scores(x: Tensor, mean: Tensor, bytes_sent: int, own: Score, averaged: Score, centre: Score) -> list[float]:
@@ -146,7 +146,7 @@ def partial_scores(x: Tensor, mean: Tensor, bytes_sent: int, own: Score, average
 
 
 def _distance(x: Tensor, mean: Tensor) -> Tensor:
-    distance: Tensor = torch.linalg.vector_norm(x.to(torch.float64, copy=True).sub_(mean))
+    distance: Tensor = torch.linalg.vector_norm(x.double() - mean)
     return distance
 
 
