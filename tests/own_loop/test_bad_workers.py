@@ -132,6 +132,28 @@ def test_one_bad_process_takes_its_whole_worker_out(tmp_path):
         survive(tmp_path / str(number), method, settings | {"worker": worker}, 3 - number, 2, math.nan, model)
 
 
+@on_ranks(4)
+def test_a_bad_worker_sends_nothing_if_its_first_process_can_ask_nobody(tmp_path):
+    group, ask = dist.new_subgroups(2)[0], Guard._ask
+
+    def cut_off(guard, name, step, ranks):
+        if dist.get_rank() == 2 and guard._latest[name][1].has_nan:
+            team = guard.membership
+            team.links.send(team.view.members[0], ("leaves",), ["left"])
+            team.leave_out([team.name])
+        return ask(guard, name, step, ranks)
+
+    for method, settings in METHODS[:2]:
+        with listening(), mock.patch.object(Guard, "_ask", cut_off):
+            model, optimizer = elastic(folder := tmp_path / method, method, worker=group, **settings)
+            factors = {2: math.nan} if optimizer.rank else {}
+            for step in until_return(optimizer, folder, dist.get_rank() == 2):
+                take_step(model, optimizer, step, factors.pop(step, 1.0))
+                assert optimizer.rank or is_sound(vector(model)), (method, step)
+            optimizer.finish()
+        assert is_sound(vector(model))
+
+
 @on_ranks(2)
 def test_averages_and_checkpoints_in_the_middle_of_a_round_stay_sound(tmp_path):
     for call, name in itertools.product(("save", "finish"), ("weight", "running_var")):

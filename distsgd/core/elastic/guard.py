@@ -117,6 +117,9 @@ class Guard:
         others = self._ask(name, step, ranks) if self.local.rank == 0 else []
         if fault := self.local.of_first(soundness.fault_of(size, others, values, usual)):
             return f"had {fault} in its {values.name} at step {step}", size
+        if self.local.of_first(not self.membership.is_member):  # it could not ask, so no process may send these values
+            self._withdraw("left")
+            return None, size
         self.usual[name] = max(usual, soundness.median_of(others))
         if size.has_nan and not self._has_said and not (values is GRADIENT and self.has_scaler):
             self._has_said = True
@@ -145,10 +148,14 @@ class Guard:
         return sizes
 
     def _leave(self, why: str) -> None:
-        team, self.may_leave = self.membership, False
+        team = self.membership
         pause_s = self.faults.count(had_recovered=max(self._rounds.values()) > SOUND_ROUNDS)
         pause = f" after {pause_s:g} s, because this keeps happening. Check its data and its hardware" * bool(pause_s)
         team.settings.say(f"{why}, so it is left out. It gets the state of the others{pause}")
+        self._withdraw(why)
+
+    def _withdraw(self, why: str) -> None:
+        team, self.may_leave = self.membership, False
         team.has_state = False  # or it would take the others for dead when they hang up
         self.local.all(True)
         for peer in (others := self._others()):
