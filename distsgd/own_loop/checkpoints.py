@@ -36,6 +36,7 @@ from distsgd.own_loop.bucket_saves import BucketSaves, Save
 from distsgd.own_loop.elastic.handover import Stateful, plain_numbers
 from distsgd.own_loop.flat_model import is_sharded, local, reshard
 from distsgd.own_loop.layout import Layout
+from distsgd.own_loop.saving import KEY
 from distsgd.own_loop.watch import log
 
 if TYPE_CHECKING:
@@ -67,6 +68,10 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
     stepper, (path, saves) = optimizer._stepper, _checked(optimizer, folder, objects)
     mesh, model = stepper.worker.mesh, stepper.flat.model
     stepper.watch.meet("save()")
+    if all(_gather(optimizer, _skips_epoch(optimizer))):
+        where = f"the loop is at step {optimizer._total}, which the training has already passed"
+        _say(optimizer, f"does not save into {folder}, because {where}")
+        return
     label = max(_gather(optimizer, uuid.uuid4().hex))
     with optimizer._averaged(only_reads=True):
         if any(_gather(optimizer, stepper.worker.faults.is_spoiled)):  # as by NaN, so its last checkpoint stays
@@ -111,9 +116,9 @@ def load(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
             return False
         with together(optimizer, f"load from {folder}"):
             file = _choose(path, [each for each in files if each.number == number], number, optimizer)
-            is_own = file.rank == mesh.rank
             with suppress(FileNotFoundError) if is_elastic else nullcontext():  # a living worker has just replaced it
                 state = read(file.path, may_map=not is_elastic)  # on NFS, that would break a mapped file
+                is_own = state["optimizer"][KEY]["rank"] == mesh.rank  # the file may be a copy of another rank's
         if not all(_gather(optimizer, bool(state))):
             return load(optimizer, folder, objects)
     with together(optimizer, f"load from {folder}"):
@@ -195,6 +200,14 @@ def _saving(optimizer: "DistributedOptimizer", place: Path | BucketSaves, may_fa
             optimizer, f"COULD NOT SAVE step {optimizer._stepper.worker.step} into {place} ({problems[0]}), but goes on"
         )
         raise _NotSavedError
+
+
+def _skips_epoch(optimizer: "DistributedOptimizer") -> bool:
+    """After resuming or rejoining, a script passes through completed epochs. Their checkpoints must stay."""
+    step, total, loop = optimizer._stepper.worker.step, optimizer._total, optimizer._membership
+    if total is None or step == 0:
+        return False
+    return total <= step and not loop.takes_part if loop else total < step == optimizer._loaded_step
 
 
 def _write_files(optimizer: "DistributedOptimizer", folder: Path, state: State, weights: State | None) -> None:
@@ -327,7 +340,8 @@ def _choose(folder: Path, files: list[File], number: int, optimizer: "Distribute
         if file.rank is not None and file.ranks and (file.rank == rank or file.ranks != ranks or worker.mesh.is_elastic)
     ]
     problem = f"has no file {number}.rank{rank}-of-*.pt on the machine of rank {rank}"
-    require(usable, "folder", folder, problem, "copy the files of all machines into it")
+    remedy = "copy it there. If it is lost, copy the corresponding file of another worker to that name"
+    require(usable, "folder", folder, problem, remedy)
     return min(usable)[-1]
 
 

@@ -233,6 +233,13 @@ def test_another_number_of_workers_resumes(tmp_path):
     assert run_processes(with_other_workers, 2, tmp_path, False) == four[:2]
 
 
+@pytest.mark.multiproc
+def test_a_copy_of_another_ranks_file_replaces_a_lost_one(tmp_path):
+    first, _ = run_processes(with_other_workers, 2, tmp_path, True)
+    shutil.copy(tmp_path / "4.rank0-of-2.pt", tmp_path / "4.rank1-of-2.pt")
+    assert run_processes(with_other_workers, 2, tmp_path, False) == [first, first]
+
+
 @on_ranks(4)
 def test_fsdp2_saves_whole_tensors_and_resumes_its_shards(tmp_path):
     mesh = init_device_mesh("cpu", (2, 2), mesh_dim_names=("workers", "shards"))["shards"]

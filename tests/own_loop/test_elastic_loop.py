@@ -174,6 +174,24 @@ def test_skipped_epochs_do_not_move_the_schedule(tmp_path):
     assert ([*resumed], begun | resumed) == ([4, 5, 6, 7], whole)
 
 
+@pytest.mark.parametrize("is_elastic", [False, True])
+def test_skipped_epochs_keep_their_checkpoints(is_elastic, tmp_path, caplog):
+    def script(epochs):
+        model, optimizer = alone(tmp_path / f"team{epochs}") if is_elastic else wrapped("diloco")
+        optimizer.load(tmp_path / "epoch2")
+        for epoch in range(1, epochs + 1):
+            train(model, optimizer, 2 * epoch)
+            optimizer.save(tmp_path / f"epoch{epoch}")
+        optimizer.finish()
+        optimizer.save(tmp_path / f"final{epochs}")
+        assert (tmp_path / f"final{epochs}/model.pt").exists()
+        return {file: file.read_bytes() for file in tmp_path.glob("epoch[12]/*" if is_elastic else "epoch1/*")}
+
+    assert script(2) == script(3) == script(1)
+    assert (tmp_path / "epoch3/6.complete").exists()
+    assert caplog.text.count("does not save into") == 2 + is_elastic
+
+
 def test_a_loop_shares_the_same_objects_in_each_call_and_no_data(tmp_path):
     model, optimizer = alone(tmp_path)
     loader = torch.utils.data.DataLoader(range(4))
