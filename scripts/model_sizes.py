@@ -71,7 +71,8 @@ def by_size(frame: pd.DataFrame, data: str, clock: str) -> pd.DataFrame:
 
 
 def ranking(frame: pd.DataFrame) -> Iterator[Sequence[str]]:
-    yield "links", "data", "best at 20k", "best at 1M", "regret at 200k", "at 1M", "correlation at 200k", "at 1M"
+    scores = "regret at 200k", "regret at 1M", "correlation at 200k", "correlation at 1M"
+    yield "links", "data", "best at 20k", "best at 1M", *scores
     for clock, links in CLOCKS.items():
         for data in DATA.values():
             means = by_size(frame, data, clock)
