@@ -72,6 +72,8 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
         where = f"the loop is at step {optimizer._total}, which the training has already passed"
         _say(optimizer, f"does not save into {folder}, because {where}")
         return
+    if optimizer._membership:
+        optimizer._membership.undo_skipped_epoch()
     label = max(_gather(optimizer, uuid.uuid4().hex))
     with optimizer._averaged(only_reads=True):
         if any(_gather(optimizer, stepper.worker.faults.is_spoiled)):  # as by NaN, so its last checkpoint stays
@@ -205,9 +207,8 @@ def _saving(optimizer: "DistributedOptimizer", place: Path | BucketSaves, may_fa
 def _skips_epoch(optimizer: "DistributedOptimizer") -> bool:
     """After resuming or rejoining, a script passes through completed epochs. Their checkpoints must stay."""
     step, total, loop = optimizer._stepper.worker.step, optimizer._total, optimizer._membership
-    if total is None or step == 0:
-        return False
-    return total <= step and not loop.takes_part if loop else total < step == optimizer._loaded_step
+    has_jumped = not loop.takes_part if loop else step == optimizer._loaded_step
+    return has_jumped and total is not None and total < step
 
 
 def _write_files(optimizer: "DistributedOptimizer", folder: Path, state: State, weights: State | None) -> None:

@@ -131,7 +131,7 @@ class DistributedOptimizer(Optimizer):
         Optimizer.__setstate__(self, {})  # sets up torch's hooks; the constructor would also copy the groups
         self._uncompiled_step = torch.compiler.disable(DistributedOptimizer._step)
         self._hidden: list[Weights] = []  # this worker's weights during `averaged()`
-        self._total: int | None = None  # of the last `steps()`, until `finish()`
+        self._total: int | None = None  # of the last `steps()`, until `finish()` or a load
         self._loaded_step = 0
         with plain_arithmetic(first.device), ExitStack() as on_error:
             entries = (*model.named_parameters(), *model.named_buffers())
@@ -231,7 +231,7 @@ class DistributedOptimizer(Optimizer):
         worker, membership = self._stepper.worker, self._membership
         require(isinstance(total, int), "total", total, "must be a whole number of steps")
         self._pacing.begin(self, total, shared)
-        self._total = total
+        self._total = None if self._stepper.is_closed else total
         if membership:
             elastic_checks.check_shared(shared, [self, *self.optimizers])
             membership.share(shared)
@@ -378,7 +378,7 @@ class DistributedOptimizer(Optimizer):
             state_dict = before(self, state_dict) or state_dict
         with plain_arithmetic(stepper.flat.device):
             saving.load(stepper, state_dict, stands_for_all=self._membership is not None)
-        self._loaded_step = stepper.worker.step
+        self._total, self._loaded_step = None, stepper.worker.step
         for after in self._optimizer_load_state_dict_post_hooks.values():
             after(self)
 

@@ -185,11 +185,26 @@ def test_skipped_epochs_keep_their_checkpoints(is_elastic, tmp_path, caplog):
         optimizer.finish()
         optimizer.save(tmp_path / f"final{epochs}")
         assert (tmp_path / f"final{epochs}/model.pt").exists()
-        return {file: file.read_bytes() for file in tmp_path.glob("epoch[12]/*" if is_elastic else "epoch1/*")}
+        return {file: file.read_bytes() for file in tmp_path.glob("epoch1/*")}
 
     assert script(2) == script(3) == script(1)
     assert (tmp_path / "epoch3/6.complete").exists()
-    assert caplog.text.count("does not save into") == 2 + is_elastic
+    assert caplog.text.count("does not save into") == 2
+
+
+def test_saving_the_last_skipped_epoch_again_does_not_move_the_schedule(tmp_path):
+    for start in range(3):
+        model, optimizer = alone(tmp_path / f"team{start}")
+        scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5)
+        assert optimizer.load(tmp_path / f"after{start - 1}", scheduler) == (start > 0)
+        assert optimizer.param_groups[0]["lr"] == (0.025 if start else 0.05)
+        for step in optimizer.steps(2, scheduler):
+            loss_of(model, step, [0]).backward()
+            optimizer.step()
+        with warnings.catch_warnings(action="ignore"):  # torch wants a step of the optimizer first
+            scheduler.step()
+        optimizer.save(tmp_path / f"after{start}", scheduler)
+        optimizer.finish()
 
 
 def test_a_loop_shares_the_same_objects_in_each_call_and_no_data(tmp_path):

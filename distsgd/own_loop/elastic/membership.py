@@ -84,11 +84,15 @@ class ElasticLoop:
         self.shared = objects
         self.settings["shared"] = ", ".join(type(each).__name__ for each in objects) or "nothing"
 
+    def undo_skipped_epoch(self) -> None:
+        """Restore the shared objects, because the script may have stepped its scheduler in an epoch that it skipped."""
+        if self._received is not None:
+            handover.load_states(self.stepper, self.shared, self._received)
+
     def between_steps(self, until: int) -> None:
         """Join if this worker is not a member. If another step follows, let waiting workers in."""
         stepper, worker = self.stepper, self.worker
-        if self._received is not None:  # the script has skipped an epoch, and may have stepped its scheduler
-            handover.load_states(stepper, self.shared, self._received)
+        self.undo_skipped_epoch()
         before, transport = self.transport, self._enter()
         if transport is None or worker.step >= until:
             if transport is not before:
