@@ -161,7 +161,7 @@ class Process:
 
             fully_shard(model, mesh=(group := dist.device_mesh.DeviceMesh.from_group(group, "cpu")))
         settings = METHODS[self.case.method][0] | elastic | {"compression": self.case.compression, "timeout_s": 200}
-        optimizer = torch.optim.AdamW(model.parameters(), lr=0.003)
+        optimizer = torch.optim.AdamW(model.parameters(), lr=0.003, fused=self.case.inside == "fsdp")  # for speed
         optimizer = DistributedOptimizer(optimizer, model, self.case.method, worker=group, **settings)
 
         def weights():

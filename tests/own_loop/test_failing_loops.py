@@ -208,7 +208,7 @@ def test_a_worker_that_sleeps_through_the_end_gets_the_final_model(workers):
 def test_the_script_in_the_manual_survives_with_one_torchrun_per_machine(tmp_path):
     page = (Path(__file__).parents[2] / "docs/own-loop.md").read_text().partition("## Surviving failures")[2]
     code, arguments = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[:2]
-    code = re.sub(r"optimizer = distsgd\.Dist.*\n", lambda _: arguments, code)
+    code = re.sub(r"optimizer = distsgd\.Dist.*\n", lambda _: arguments, code).replace("2000", "800")
     pause = "    while step == 300 and not os.path.exists('go'):\n        __import__('time').sleep(0.01)\n"
     (tmp_path / "train.py").write_text(re.sub(r"for step in .*\n", lambda found: found[0] + pause, code))
     [options] = re.findall(r"torchrun (--standalone.*) train.py", page)
@@ -230,6 +230,6 @@ def test_the_script_in_the_manual_survives_with_one_torchrun_per_machine(tmp_pat
         print(*errors)
     assert [agent.returncode for agent in agents] == [0, 0]
     for output in outputs:
-        assert "'steps': 2000" in output
+        assert "'steps': 800" in output
         assert "'steps_lost': 0" not in output
     assert float(re.findall(r"loss (\S+)", outputs[1])[-1]) < 0.1

@@ -1,14 +1,15 @@
 """Plans show each method's memory, as counted on real processes, and compare it with --gpu-memory."""
 
 import json
-from contextlib import closing
-from functools import partial
+from contextlib import ExitStack, closing
+from functools import cache, partial
 
 import count_memory
 import pytest
 from harness import configure
 from matplotlib.figure import Figure
 from memory.live_bytes import can_count
+from memory.worker_life import plain_sgd, short_life
 from rank_pool import Pool
 from refusals import refused
 from typer.testing import CliRunner
@@ -53,6 +54,22 @@ def test_every_method_that_can_compress_has_a_counted_figure(compression):
         assert f"algorithm/{name}" not in ledger() or not memory.footprint(config).is_rough, name
 
 
+@pytest.fixture(scope="module")
+def ranks(tmp_path_factory):
+    """Return a function that gives warmed-up processes. They serve no other file, because counting changes malloc."""
+
+    @cache
+    def of_size(size):
+        pool = pools.enter_context(closing(Pool(size)))
+        if not all(pool.run(can_count, ())):
+            pytest.skip("tensors are not allocated by glibc 2.33 or later")
+        pool.run(short_life, (tmp_path_factory.mktemp("warm-up"), plain_sgd, {"method": "allreduce"}, 1))
+        return pool
+
+    with ExitStack() as pools:
+        yield of_size
+
+
 @pytest.mark.multiproc
 @pytest.mark.parametrize(
     "typed",
@@ -75,12 +92,9 @@ def test_every_method_that_can_compress_has_a_counted_figure(compression):
         ),
     ],
 )
-def test_an_estimate_agrees_with_a_new_count_even_for_other_settings(typed, tmp_path):
+def test_an_estimate_agrees_with_a_new_count_even_for_other_settings(typed, ranks, tmp_path):
     config = count_memory.configured(tuple(typed.split()), count_memory.PLANNED)
-    with closing(Pool(config.workers)) as pool:
-        if not all(pool.run(can_count, ())):
-            pytest.skip("tensors are not allocated by glibc 2.33 or later")
-        [(peak, _)] = max(pool.run(count_memory.count_all, (str(tmp_path), [(config, False)])))
+    peak, _ = max(ranks(config.workers).run(count_memory.in_own_loop, (str(tmp_path), config)))
     allowed = 1.1 if "topology" in typed else 0.4  # gloo may or may not still hold the last message to a neighbour
     assert memory.footprint(config).sizes == pytest.approx(peak, rel=0.07, abs=allowed)
 

@@ -15,7 +15,6 @@ from second_device import CPU, DEVICE, on_host
 from torch import Tensor
 from torch.overrides import TorchFunctionMode
 from torch.utils._python_dispatch import TorchDispatchMode
-from torch.utils._pytree import tree_leaves
 
 from distsgd.own_loop import flat_model
 
@@ -29,7 +28,13 @@ def is_there(x):
 
 
 def tensors_in(*values):
-    return [each for each in tree_leaves(values) if isinstance(each, Tensor)]
+    found = []  # torch's `tree_leaves` would take longer than the operation itself
+    for value in values:
+        if isinstance(value, Tensor):
+            found.append(value)
+        elif isinstance(value, (list, tuple, dict)):
+            found += tensors_in(*(value.values() if isinstance(value, dict) else value))
+    return found
 
 
 class Gpu:

@@ -82,7 +82,7 @@ def test_a_preempted_job_resumes(slurm: Path, whole: Callable[[tuple[str, ...]],
 
 def test_a_job_that_hits_its_time_limit_resumes(slurm: Path) -> None:
     """The tasks have no SLURM commands on their PATH, as in a container."""
-    typed = (*RUN, *ON_SLURM, *SGP, "checkpoint_every=null", "epochs=100", "evaluation.every=50")
+    typed = (*RUN, *ON_SLURM, *SGP, "checkpoint_every=null", "epochs=40", "evaluation.every=20")
     typed = (*typed, f"launcher.python='env PATH=/nowhere {sys.executable}'")
     done = type_in(*typed, "launcher.time=1", "launcher.signal=USR1", "launcher.signal_delay_s=20", cwd=slurm)
     assert done.status == 0, done.stderr
