@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -11,7 +12,7 @@ import torch.distributed as dist
 from harness import run_processes
 
 from distsgd.core.elastic import joining
-from distsgd.core.elastic.membership import ExcludedError, PeerSettings
+from distsgd.core.elastic.membership import ExcludedError, Membership, PeerSettings
 from distsgd.core.elastic.rendezvous import Rendezvous, View
 from distsgd.core.elastic.sums import Sums
 from distsgd.runner.errors import RunFailedError
@@ -217,6 +218,43 @@ def test_a_member_that_can_be_heard_is_alive_without_its_card(tmp_path):
     signs.changed_s -= 1000
     assert signs.dead_for_s({1: "a name"}, {}) > 0
     assert signs.dead_for_s({1: "a name"}, {1: "a name"}) < 0
+
+
+@pytest.fixture
+def is_adopting(monkeypatch):
+    """Hold up the background threads after they have stored a view, and before they use it."""
+    update, event = Membership._update, threading.Event()
+
+    def slowly(team):
+        if threading.current_thread().daemon:
+            event.set()
+            time.sleep(0.2)
+        update(team)
+
+    monkeypatch.setattr(Membership, "_update", slowly)
+    return event
+
+
+def test_a_worker_that_is_just_being_admitted_does_not_give_up(tmp_path, is_adopting):
+    where, names = seat(tmp_path, 0, 2), []
+
+    def is_over():
+        if not names and (name := where.rendezvous.record(0).get("name")):
+            names.append(name)
+            where.rendezvous.propose(View(0, {0: name}, "started", 0, 1))
+            assert is_adopting.wait(60)
+        return bool(names) and where.rendezvous.record(0).get("name") != names[0]
+
+    team, start = joining.join(where, lambda: None, is_over)
+    team.close()
+    assert ([team.name], start) == (names, 0)
+
+
+def test_refresh_returns_a_view_that_is_just_being_adopted(tmp_path, is_adopting):
+    with contextlib.closing(Membership(where := seat(tmp_path, 0, 2))) as team:
+        where.rendezvous.propose(view := View(0, {0: team.name}, "started", 0, 1))
+        assert is_adopting.wait(60)
+        assert team.refresh() == view
 
 
 def test_only_one_proposal_for_a_view_is_accepted(tmp_path):

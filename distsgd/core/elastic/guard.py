@@ -115,9 +115,11 @@ class Guard:
             return None, size
         self._before_waiting()
         others = self._ask(name, step, ranks) if self.local.rank == 0 else []
-        if fault := self.local.of_first(soundness.fault_of(size, others, values, usual)):
+        verdict = soundness.fault_of(size, others, values, usual), self.membership.is_member
+        fault, could_ask = self.local.of_first(verdict)
+        if fault:
             return f"had {fault} in its {values.name} at step {step}", size
-        if self.local.of_first(not self.membership.is_member):  # it could not ask, so no process may send these values
+        if not could_ask:  # so no process may send these values
             self._withdraw("left")
             return None, size
         self.usual[name] = max(usual, soundness.median_of(others))

@@ -218,7 +218,7 @@ class _Wait:
         is_stuck = now_s - max(self.connected_s, attempt_s) > 2 * DEAD_AFTER * settings.detection_s
         if (is_stuck and not cut_off) or any(each.peer.is_lost for each in cut_off.values()):
             return False
-        if membership.stored.members.get(settings.rank) == membership.name and not membership.is_member:
+        if membership.stored.members.get(settings.rank) == membership.name and membership.is_left_out:
             return False
         self._check_rank(membership.name)
         self._report(view, reachable)

@@ -194,7 +194,8 @@ class Membership:
     def refresh(self) -> View:
         """Return the newest view, or the known one while the meeting place is away."""
         self._succeeds(self._read_view)
-        return self.view
+        with self.changed:  # another thread may be in the middle of adopting it
+            return self.view
 
     def close(self) -> None:
         if self._is_closed:
