@@ -69,7 +69,7 @@ class Pool:
                         f"ranks {[*busy.values()]} did not finish within {PATIENCE_S} s\n{self._stacks(folder)}"
                     )
                     for pipe in ready:
-                        replies[busy[pipe]] = self._reply(busy[pipe])
+                        replies[busy[pipe]] = self._reply(busy[pipe], folder)
             finally:
                 if [*replies.values()] != ["clean"] * len(self.pipes):
                     self.close()
@@ -78,17 +78,18 @@ class Pool:
     def _stacks(self, folder: str) -> str:
         """Return where each thread of each rank is."""
         for process in self.processes:
-            os.kill(process.pid, signal.SIGURG)
+            if process.is_alive():
+                os.kill(process.pid, signal.SIGURG)
         time.sleep(2)
         return "\n".join(f"rank {file.stem}: {file.read_text()}" for file in sorted(Path(folder).glob("*.stacks")))
 
-    def _reply(self, rank: int) -> str:
+    def _reply(self, rank: int, folder: str) -> str:
         try:
             reply = self.pipes[rank].recv()
         except (EOFError, ConnectionError):
             self.processes[rank].join()
             reply = f"exit status {self.processes[rank].exitcode}"
-        assert reply in ("clean", "dirty"), f"rank {rank} failed: {reply}"
+        assert reply in ("clean", "dirty"), f"rank {rank} failed: {reply}\n{self._stacks(folder)}"
         return reply
 
     def close(self) -> None:

@@ -1,14 +1,12 @@
 """No phase of a worker's life takes more memory than docs/memory.md says."""
 
 import re
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 import torch
-from memory.live_bytes import can_count
+from counting_ranks import counting_ranks
 from memory.worker_life import WIDTHS, adamw, network, phases, whole_life
-from rank_pool import Pool
 from torch.nn.parallel import DistributedDataParallel
 
 from distsgd import DistributedOptimizer
@@ -40,11 +38,8 @@ def cases():
 
 @pytest.fixture(scope="module")
 def ranks(tmp_path_factory):
-    """Two processes of their own, because counting changes malloc's settings."""
-    with closing(Pool(2)) as pool:
-        if not all(pool.run(can_count, ())):
-            pytest.skip("tensors are not allocated by glibc 2.33 or later")
-        pool.run(whole_life, (tmp_path_factory.mktemp("warm-up"), adamw, {"method": "allreduce"}))
+    warm_up = tmp_path_factory.mktemp("warm-up"), adamw, {"method": "allreduce"}
+    with counting_ranks(2, whole_life, *warm_up) as pool:
         yield pool
 
 

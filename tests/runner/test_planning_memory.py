@@ -1,16 +1,15 @@
 """Plans show each method's memory, as counted on real processes, and compare it with --gpu-memory."""
 
 import json
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from functools import cache, partial
 
 import count_memory
 import pytest
+from counting_ranks import counting_ranks
 from harness import configure
 from matplotlib.figure import Figure
-from memory.live_bytes import can_count
 from memory.worker_life import plain_sgd, short_life
-from rank_pool import Pool
 from refusals import refused
 from typer.testing import CliRunner
 
@@ -56,15 +55,12 @@ def test_every_method_that_can_compress_has_a_counted_figure(compression):
 
 @pytest.fixture(scope="module")
 def ranks(tmp_path_factory):
-    """Return a function that gives warmed-up processes. They serve no other file, because counting changes malloc."""
+    """Return a function that gives warmed-up processes."""
 
     @cache
     def of_size(size):
-        pool = pools.enter_context(closing(Pool(size)))
-        if not all(pool.run(can_count, ())):
-            pytest.skip("tensors are not allocated by glibc 2.33 or later")
-        pool.run(short_life, (tmp_path_factory.mktemp("warm-up"), plain_sgd, {"method": "allreduce"}, 1))
-        return pool
+        warm_up = tmp_path_factory.mktemp("warm-up"), plain_sgd, {"method": "allreduce"}, 1
+        return pools.enter_context(counting_ranks(size, short_life, *warm_up))
 
     with ExitStack() as pools:
         yield of_size

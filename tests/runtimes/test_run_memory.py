@@ -1,16 +1,15 @@
 """A process of `run-experiment` takes no more memory than docs/memory.md says, from its start to its end."""
 
 import re
-from contextlib import closing
 from pathlib import Path
 from unittest import mock
 
 import pytest
 import torch
 import torch.distributed as dist
+from counting_ranks import counting_ranks
 from harness import configure
-from memory.live_bytes import can_count, counting
-from rank_pool import Pool
+from memory.live_bytes import counting
 from small_pieces import small_pieces
 
 from distsgd.core import torch_shortcuts
@@ -56,11 +55,8 @@ def peaks(config, folder, as_on_gpus):
 
 @pytest.fixture(scope="module")
 def ranks(tmp_path_factory):
-    """Two processes of their own, because counting changes malloc's settings."""
-    with closing(Pool(2)) as pool:
-        if not all(pool.run(can_count, ())):
-            pytest.skip("tensors are not allocated by glibc 2.33 or later")
-        pool.run(peaks, (configure(*TASK.split(), "steps=1"), tmp_path_factory.mktemp("warm-up"), False))
+    warm_up = configure(*TASK.split(), "steps=1"), tmp_path_factory.mktemp("warm-up"), False
+    with counting_ranks(2, peaks, *warm_up) as pool:
         yield pool
 
 
