@@ -9,10 +9,11 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.own_loop import checkpoints
-from distsgd.own_loop.checkpoints import together, write
+from distsgd.own_loop.checkpoints import write
 from distsgd.own_loop.elastic.handover import plain_numbers
 from distsgd.own_loop.optimizer import DistributedOptimizer
 from distsgd.own_loop.saving import KEY
+from distsgd.own_loop.together import together
 
 NAME = "distsgd_rank{}.pt"
 State = dict[str, Any]

@@ -13,8 +13,8 @@ from transformers.trainer import OPTIMIZER_NAME, SCHEDULER_NAME
 from distsgd.algorithms.worker import Algorithm
 from distsgd.errors import require
 from distsgd.integrations import checks, rank_files
-from distsgd.own_loop.checkpoints import together
 from distsgd.own_loop.optimizer import DistributedOptimizer
+from distsgd.own_loop.together import together
 
 
 def distribute(trainer: Trainer, method: str | Algorithm = "allreduce", **settings: Any) -> "Distribution":

@@ -77,8 +77,8 @@ class BucketSaves(NamedTuple):
                 self.bucket.delete(self._key(f"{older}{MARK}"))
                 delete_all(self.bucket, self.bucket.sizes(self._key(str(older))))
 
-    def read(self, save: Save, rank: int, may_map: bool) -> tuple[State, bool]:
-        """Return a rank's state or one of the same shard, and whether it is its own. It is empty if a part is gone."""
+    def read(self, save: Save, rank: int, may_map: bool) -> State:
+        """Return a rank's state or one of the same shard. It is empty if a part is gone."""
         with contextlib.suppress(FileNotFoundError):
             if ranks := get_json(self.bucket, self._key(f"{save}{MARK}")).get("ranks"):
                 chosen = ranks[rank % len(ranks)]
@@ -86,8 +86,8 @@ class BucketSaves(NamedTuple):
                 pieces = (torch.frombuffer(bytearray(part), dtype=torch.uint8) for part in parts)
                 state = unpacked(pieces, _mapped if may_map else in_memory)
                 state["model"]._metadata = state.pop("versions")
-                return state, chosen == rank
-        return {}, False
+                return state
+        return {}
 
     def _found(self) -> list[tuple[Save, bool]]:
         matches = filter(None, map(NAME.fullmatch, self.bucket.names(self.folder)))

@@ -22,6 +22,7 @@ from distsgd.own_loop.checks import check_agreement, describe, differences
 from distsgd.own_loop.fingerprints import same_bits
 from distsgd.own_loop.flat_model import is_sharded
 from distsgd.own_loop.method import AUTO, Method
+from distsgd.own_loop.sharded_states import with_mesh, without_mesh
 from distsgd.own_loop.stepper import Boundary, Stepper
 
 KEY, FORMAT = "distsgd", 1
@@ -115,6 +116,9 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         _check(stepper, method := _method_for(stepper, ours), ours)
     problem = f"holds {len(states)} optimizers, but there are {len(stepper.inner.optimizers)}"
     require(len(states) == len(stepper.inner.optimizers), "state_dict", ..., problem)
+    is_from_here = bool(ours and (ours["rank"], ours["workers"]) == (layout.rank, [*map(list, layout.rows)]))
+    if ours and ours["shard"] and not is_from_here:  # its tensors name the process group of another worker
+        states = with_mesh(without_mesh(states), flat.parameters[0])
     for optimizer, state in zip(stepper.inner.optimizers, states, strict=True):
         optimizer.load_state_dict(state)
         optimizer.param_groups[0].pop(MARK, None)
@@ -129,7 +133,7 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         stepper.prepare(Boundary())
         return
 
-    is_own = all(layout.gather((ours["rank"], ours["workers"]) == (layout.rank, [*map(list, layout.rows)])))
+    is_own = all(layout.gather(is_from_here))
     ours = {key: ours[key] for key in ours.keys() - {"optimizers", "other_ranks"}}
     worker.faults.is_spoiled = stands_for_all and ours.get("is_spoiled", False)
     stepper.release()

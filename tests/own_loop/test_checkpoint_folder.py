@@ -259,6 +259,22 @@ def test_fsdp2_saves_whole_tensors_and_resumes_its_shards(tmp_path):
     assert torch.equal(train(other, resumed, range(4, 7)), train(model, optimizer, range(4, 7)))
 
 
+@on_ranks(4)
+def test_fsdp2_resumes_from_the_shards_of_another_worker(tmp_path):
+    mesh = init_device_mesh("cpu", (2, 2), mesh_dim_names=("workers", "shards"))["shards"]
+    (model, optimizer), (other, resumed) = (
+        wrapped("allreduce", fully_shard(network(seed=seed), mesh=mesh), worker=mesh) for seed in range(2)
+    )
+    train(model, optimizer, 2)
+    optimizer.save(tmp_path)
+    if (rank := dist.get_rank()) >= 2:
+        shutil.copy(tmp_path / f"2.rank{rank - 2}-of-4.pt", tmp_path / f"2.rank{rank}-of-4.pt")
+    assert resumed.load(tmp_path)
+    for states in zip(resumed.state.values(), optimizer.state.values(), strict=True):
+        assert torch.equal(*(each["momentum_buffer"].full_tensor() for each in states))
+    assert torch.equal(train(other, resumed, range(2, 4)), train(model, optimizer, range(2, 4)))
+
+
 @mock.patch.object(team, "LONGEST_BEAT_S", 0.02)
 @mock.patch.object(joining, "SHORTEST_DEATH_S", 0.1)
 def elastic_training(folder, name, stop, is_absent=False):

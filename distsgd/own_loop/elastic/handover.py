@@ -5,8 +5,7 @@ from collections.abc import Sequence
 from typing import Any, Protocol
 
 import numpy as np
-import torch
-from torch import Tensor, nn
+from torch import nn
 from torch.optim import Optimizer
 from torch.utils._pytree import tree_map_only
 
@@ -14,11 +13,9 @@ from distsgd.core.elastic import snapshot
 from distsgd.core.elastic.packing import State
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.own_loop.averaging import Weights, own_weights
-from distsgd.own_loop.flat_model import is_sharded, local
 from distsgd.own_loop.method import AUTO
+from distsgd.own_loop.sharded_states import with_mesh, without_mesh
 from distsgd.own_loop.stepper import Boundary, Stepper
-
-SHARD = "distsgd shard"
 
 
 class Stateful(Protocol):
@@ -41,7 +38,7 @@ def pack(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statefu
     states = [each.state_dict() for each in (*stepper.inner.optimizers, *shared)]
     return state | {
         "weights": (boundary.equal_to(x), statistics),
-        "states": _without_mesh(plain_numbers(states)),
+        "states": without_mesh(plain_numbers(states)),
         "strays": [each.detach() for each in stepper.reduction.wrappers.strays()],  # DDP would keep them equal
         "buffers_are_due": stepper.reduction.buffers.are_due,
         AUTO: stepper.chooser and stepper.chooser.state(),
@@ -72,7 +69,7 @@ def adopt(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statef
         stray.copy_(value)
     stepper.reduction.buffers.are_due = saved["buffers_are_due"]
     objects = *stepper.inner.optimizers, *shared
-    for each, own in zip(objects, _with_mesh(saved.pop("states"), stepper.flat.parameters[0]), strict=True):
+    for each, own in zip(objects, with_mesh(saved.pop("states"), stepper.flat.parameters[0]), strict=True):
         each.load_state_dict(own)
     state = snapshot.restore(transport, stepper.method.algorithm, saved, weights.x)
     del weights
@@ -88,30 +85,3 @@ def states_of(stepper: Stepper, shared: Sequence[Stateful]) -> list[Any]:
 def load_states(stepper: Stepper, shared: Sequence[Stateful], states: Sequence[Any]) -> None:
     for each, own in zip((*stepper.inner.optimizers, *shared), states, strict=True):
         each.load_state_dict(own if isinstance(each, Optimizer | nn.Module) else copy.deepcopy(own))  # it may change it
-
-
-def _without_mesh(states: Any) -> Any:
-    """Describe FSDP2's tensors without their process group, which another worker does not have."""
-
-    def plain(x: Any) -> Any:
-        if not is_sharded(x):
-            return x
-        return {SHARD: (local(x), [getattr(each, "dim", None) for each in x.placements], [*x.shape], x.stride())}
-
-    return tree_map_only(Tensor, plain, states)
-
-
-def _with_mesh(states: Any, parameter: Any) -> Any:
-    if not is_sharded(parameter):
-        return states
-    from torch.distributed.tensor import DTensor, Replicate, Shard
-
-    def is_shard(value: Any) -> bool:
-        return isinstance(value, dict) and SHARD in value
-
-    def sharded(value: Any) -> Tensor:
-        own, dims, shape, stride = value[SHARD]
-        placements = [Replicate() if dim is None else Shard(dim) for dim in dims]
-        return DTensor.from_local(own, parameter.device_mesh, placements, shape=torch.Size(shape), stride=stride)
-
-    return tree_map_only(is_shard, sharded, states, is_leaf=is_shard)

@@ -1,0 +1,71 @@
+"""A model's `state_dict` as a checkpoint holds it, without the traces of DDP, FSDP2 or torch.compile."""
+
+from collections import OrderedDict
+from collections.abc import Sequence
+from typing import Any
+
+from torch import Tensor, nn
+from torch.nn.parallel import DistributedDataParallel
+
+from distsgd.errors import require
+from distsgd.own_loop.flat_model import is_sharded, local, reshard
+
+
+def unwrapped_state(model: nn.Module) -> dict[str, Any]:
+    return _renamed(model.state_dict(), _wrappers(model))
+
+
+def untrained(weights: dict[str, Any], model: nn.Module, trained: Sequence[Tensor]) -> dict[str, Any]:
+    """Return the rest of the model, such as frozen weights. The optimizer's state holds those that it trains."""
+    parameters, known = _parameters(model), {*trained}
+    rest = _renamed(weights, ())
+    for key, value in weights.items():
+        if parameters.get(key) in known:
+            del rest[key]
+        elif is_sharded(value):
+            rest[key] = local(value)
+    return rest
+
+
+def load_untrained(rest: dict[str, Any], model: nn.Module) -> None:
+    for key, parameter in _parameters(model).items():
+        if is_sharded(parameter) and key in rest:
+            local(parameter).copy_(rest.pop(key))
+    wrapped = _renamed(rest, [(new, old) for old, new in reversed(_wrappers(model))])
+    unknown = model.load_state_dict(wrapped, strict=False).unexpected_keys
+    require(not unknown, "model", ..., f"lacks the checkpoint's {', '.join(unknown)}", "build the same model")
+
+
+def join_shards(weights: dict[str, Any], keep: bool) -> None:
+    """Replace FSDP2's shards with whole tensors in host memory. A GPU holds only one of them at a time."""
+    for key, value in weights.items():
+        if is_sharded(value):
+            whole = value.full_tensor()
+            weights[key] = whole.cpu() if keep else None
+
+
+def _wrappers(model: nn.Module) -> list[tuple[str, str]]:
+    """Return the prefix of the keys with and without each wrapper of DDP or torch.compile, inner ones first."""
+    prefixes = []
+    for name, module in model.named_modules(remove_duplicate=False):
+        child = "module" if isinstance(module, DistributedDataParallel) else "_orig_mod"
+        if child in module._modules:
+            prefixes.append((f"{name}.{child}.".lstrip("."), f"{name}.".lstrip(".")))
+    return prefixes[::-1]
+
+
+def _renamed(state: dict[str, Any], prefixes: Sequence[tuple[str, str]]) -> dict[str, Any]:
+    def rename(key: str) -> str:
+        for old, new in prefixes:
+            key = new + key.removeprefix(old) if key.startswith(old) else key
+        return key
+
+    result = OrderedDict((rename(key), value) for key, value in state.items())
+    versions = getattr(state, "_metadata", {})  # load_state_dict reads each module's version here
+    vars(result)["_metadata"] = {rename(f"{name}.".lstrip("."))[:-1]: each for name, each in versions.items()}
+    return result
+
+
+def _parameters(model: nn.Module) -> dict[str, Tensor]:
+    reshard(model)
+    return _renamed(dict(model.named_parameters(remove_duplicate=False)), _wrappers(model))
