@@ -12,7 +12,7 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from datetime import timedelta
 from multiprocessing import forkserver
 from multiprocessing.connection import Connection, wait
@@ -76,12 +76,16 @@ class Pool:
             return [torch.load(f"{folder}/{rank}.pt", weights_only=True) for rank in sorted(replies)]
 
     def _stacks(self, folder: str) -> str:
-        """Return where each thread of each rank is."""
+        """Return where each thread of each rank is, and the replies that nobody has read."""
         for process in self.processes:
             if process.is_alive():
                 os.kill(process.pid, signal.SIGURG)
         time.sleep(2)
-        return "\n".join(f"rank {file.stem}: {file.read_text()}" for file in sorted(Path(folder).glob("*.stacks")))
+        texts = [f"rank {file.stem}: {file.read_text()}" for file in sorted(Path(folder).glob("*.stacks"))]
+        for pipe in wait(self.pipes, 0):
+            with suppress(EOFError, ConnectionError):
+                texts.append(f"rank {self.pipes.index(pipe)} replied: {pipe.recv()}")
+        return "\n".join(texts)
 
     def _reply(self, rank: int, folder: str) -> str:
         try:
