@@ -130,7 +130,8 @@ def average_copies(stepper: Stepper, copies: Sequence[Copy]) -> list[tuple[Tenso
     named = {str(number): each for number, each in enumerate(dict.fromkeys(tensors)) if each not in own}
     with stepper.watch:
         stepper.worker.peers.check(COPIES, "average", map(local, named.values()))
-        entries = unequal(stepper, [Entry(name, Kind.FROZEN, each) for name, each in named.items()])
+        sharded = is_sharded(stepper.flat.parameters[0])  # a copy may then hold the results of `to_local()`
+        entries = unequal(stepper, [Entry(name, Kind.FROZEN, each, sharded) for name, each in named.items()])
         require(all(each.kind is Kind.FROZEN for each in entries), "copies", ..., "have other shapes on other ranks")
         changed = []
         for name, mean in _merged(stepper, entries):
@@ -149,10 +150,11 @@ def _content_of(copy: Copy) -> list[Any]:
 def _merged(stepper: Stepper, entries: Sequence[Entry]) -> Iterator[tuple[str, Tensor]]:
     """Yield one value for all workers: the mean, or the first rank's where DDP would take it or no mean exists."""
     groups: dict[tuple[bool, bool, torch.dtype], list[tuple[str, Tensor]]] = {}
-    for name, kind, value in entries:
+    for entry in entries:
+        name, kind, value, _ = entry
         if kind not in (Kind.UNTRAINED, Kind.UNEQUAL):
             has_mean = kind is not Kind.BROADCAST and (value.is_floating_point() or value.is_complex())
-            groups.setdefault((has_mean, is_sharded(value), value.dtype), []).append((name, local(value)))
+            groups.setdefault((has_mean, entry.is_shard, value.dtype), []).append((name, local(value)))
     for (has_mean, sharded, dtype), members in groups.items():
         while members:
             sizes = torch.tensor([value.numel() for _, value in members]).cumsum(0)

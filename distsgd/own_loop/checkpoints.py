@@ -34,7 +34,8 @@ from distsgd.own_loop.elastic.handover import Stateful, plain_numbers
 from distsgd.own_loop.flat_model import local
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.model_state import join_shards, load_untrained, untrained, unwrapped_state
-from distsgd.own_loop.saving import KEY
+from distsgd.own_loop.saving import KEY, is_from_here
+from distsgd.own_loop.sharded_states import on_mesh_of
 from distsgd.own_loop.together import NotSavedError, gather, saving_into, say, together
 
 if TYPE_CHECKING:
@@ -124,7 +125,10 @@ def load(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
     optimizer.load_state_dict(state["optimizer"])
     is_own = state["optimizer"][KEY]["rank"] == mesh.rank  # its file's name proves nothing, because it may be a copy
     with together(optimizer, f"load from {folder}"):
-        for each, saved in zip(objects, detach_from_files(state["objects"]), strict=True):
+        states = detach_from_files(state["objects"])
+        if not is_from_here(stepper, state["optimizer"][KEY]):
+            states = on_mesh_of(stepper.flat.parameters[0], states)
+        for each, saved in zip(objects, states, strict=True):
             if not isinstance(each, torch.Generator):
                 each.load_state_dict(saved)
             elif is_own:  # with another rank's random numbers, both would draw the same batches
@@ -228,7 +232,7 @@ def _choose(folder: Path, files: list[File], number: int, optimizer: "Distribute
         if file.rank is not None and file.ranks and (file.rank == rank or file.ranks != ranks or worker.mesh.is_elastic)
     ]
     problem = f"has no file {number}.rank{rank}-of-*.pt on the machine of rank {rank}"
-    remedy = "copy it there. If it is lost, copy the corresponding file of another worker to that name"
+    remedy = "copy it there. If it is lost or the rank is new, copy the matching file of another worker to that name"
     require(usable, "folder", folder, problem, remedy)
     return min(usable)[-1]
 

@@ -134,7 +134,7 @@ def _check_shards(method: Method, optimizers: Sequence[Optimizer], named: dict[s
         require(is_sharded(each), "model", ..., f"{name} is not sharded", "call fully_shard on the whole model too")
         if (ranks := sorted(each.device_mesh.mesh.flatten().tolist())) != sorted(layout.row):
             problem = f"{name} is sharded over the ranks {ranks}, but this worker has the ranks {[*layout.row]}"
-            remedy = "pass the same mesh to fully_shard(mesh=) and as worker=. The method replaces HSDP's replication"
+            remedy = "pass the same mesh to fully_shard(mesh=) and as worker=. With HSDP, pass only its shard dimension"
             raise ConfigError("worker", ..., problem, remedy)
         patterns.add(tuple(placement.is_replicate() for placement in each.placements))
     problem = "shards some parameters and replicates others, as tensor parallelism does"

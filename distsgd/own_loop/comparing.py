@@ -44,6 +44,12 @@ class Entry(NamedTuple):
     name: str
     kind: Kind
     value: Any
+    may_be_shard: bool = False  # even as a plain tensor
+
+    @property
+    def is_shard(self) -> bool:
+        """A shard is compared and averaged only with the same shard of the other workers."""
+        return self.may_be_shard or is_sharded(self.value)
 
 
 def differing(stepper: Stepper) -> list[Entry]:
@@ -61,9 +67,11 @@ def unequal(stepper: Stepper, entries: Sequence[Entry]) -> list[Entry]:
     found = []
     for entry in entries:
         rows = {rank: table.get(entry.name) for rank, table in tables.items()}
-        groups = [*zip(*worker.mesh.rows, strict=True)] if is_sharded(entry.value) else [[*rows]]
-        if any(len({rows[rank] for rank in group if rank in rows}) > 1 for group in groups):
-            has_equal_shapes = len({row and row[0] for row in rows.values()}) == 1
+        groups = [*zip(*worker.mesh.rows, strict=True)] if entry.is_shard else [[*rows]]
+        distinct = [{rows[rank] for rank in group if rank in rows} for group in groups]
+        if any(len(each) > 1 for each in distinct):
+            has_equal_shapes = all(len({row and row[0] for row in each}) <= 1 for each in distinct)
+            has_equal_shapes &= None not in rows.values()
             found.append(entry if has_equal_shapes else entry._replace(kind=Kind.UNEQUAL))
     only_theirs = {name for table in tables.values() for name in table} - {entry.name for entry in entries}
     return found + [Entry(name, Kind.UNEQUAL, None) for name in sorted(only_theirs)]

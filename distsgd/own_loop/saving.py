@@ -22,7 +22,7 @@ from distsgd.own_loop.checks import check_agreement, describe, differences
 from distsgd.own_loop.fingerprints import same_bits
 from distsgd.own_loop.flat_model import is_sharded
 from distsgd.own_loop.method import AUTO, Method
-from distsgd.own_loop.sharded_states import with_mesh, without_mesh
+from distsgd.own_loop.sharded_states import on_mesh_of
 from distsgd.own_loop.stepper import Boundary, Stepper
 
 KEY, FORMAT = "distsgd", 1
@@ -116,9 +116,8 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         _check(stepper, method := _method_for(stepper, ours), ours)
     problem = f"holds {len(states)} optimizers, but there are {len(stepper.inner.optimizers)}"
     require(len(states) == len(stepper.inner.optimizers), "state_dict", ..., problem)
-    is_from_here = bool(ours and (ours["rank"], ours["workers"]) == (layout.rank, [*map(list, layout.rows)]))
-    if ours and ours["shard"] and not is_from_here:  # its tensors name the process group of another worker
-        states = with_mesh(without_mesh(states), flat.parameters[0])
+    if ours and not is_from_here(stepper, ours):
+        states = on_mesh_of(flat.parameters[0], states)
     for optimizer, state in zip(stepper.inner.optimizers, states, strict=True):
         optimizer.load_state_dict(state)
         optimizer.param_groups[0].pop(MARK, None)
@@ -133,7 +132,7 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         stepper.prepare(Boundary())
         return
 
-    is_own = all(layout.gather(is_from_here))
+    is_own = all(layout.gather(is_from_here(stepper, ours)))
     ours = {key: ours[key] for key in ours.keys() - {"optimizers", "other_ranks"}}
     worker.faults.is_spoiled = stands_for_all and ours.get("is_spoiled", False)
     stepper.release()
@@ -164,6 +163,12 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         stepper.iterate = None if ours["iterate"] is None else ours["iterate"].to(flat.device, copy=True)
     stepper.reduction.replay(ours["first_order"])
     worker.breakdown.load(ours["counted"])
+
+
+def is_from_here(stepper: Stepper, ours: Saved) -> bool:
+    """Return whether this rank has saved the state, among the same workers."""
+    layout = stepper.worker.mesh
+    return (ours["rank"], ours["workers"]) == (layout.rank, [*map(list, layout.rows)])
 
 
 def warn_of_plain_loading(stepper: Stepper) -> None:
@@ -218,7 +223,8 @@ def _check(stepper: Stepper, method: Method, ours: Saved) -> None:
         raise ConfigError("state_dict", ..., problem, f'to change the method, delete its key "{KEY}"')
     require(ours["model"] == model, "state_dict", ..., f"has {ours['model']}, but the model has {model}")
     problem = f"holds {ours['shard'] or 'a whole model'}, but this process has {shard or 'a whole model'}"
-    require(ours["shard"] == shard, "state_dict", ..., problem, "let each rank save and load its own file")
+    remedy = "keep the number of shards per worker, and let each rank save and load its own file"
+    require(ours["shard"] == shard, "state_dict", ..., problem, remedy)
     if ours["settings"] != method.description:
         before, now = differences(ours["settings"], method.description)
         _warn(stepper, f"the state was saved with {before}, and training continues with {now}")

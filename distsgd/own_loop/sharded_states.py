@@ -6,9 +6,21 @@ import torch
 from torch import Tensor
 from torch.utils._pytree import tree_map_only
 
-from distsgd.own_loop.flat_model import is_sharded
+from distsgd.own_loop.flat_model import is_sharded, local
 
 SHARD = "distsgd shard"
+
+
+def on_mesh_of(parameter: Any, states: Any) -> Any:
+    """Give loaded tensors this parameter's mesh, if theirs has that shape. Theirs names the saver's process group."""
+
+    def moved(x: Any) -> Any:
+        if not is_sharded(x) or x.device_mesh.shape != parameter.device_mesh.shape:
+            return x
+        own = x.to_local().detach()  # an operation on x itself would leave its mesh in DTensor's cache
+        return x.from_local(own, parameter.device_mesh, x.placements, shape=x.shape, stride=x.stride())
+
+    return tree_map_only(Tensor, moved, states) if is_sharded(parameter) else states
 
 
 def without_mesh(states: Any) -> Any:
@@ -17,8 +29,7 @@ def without_mesh(states: Any) -> Any:
     def plain(x: Any) -> Any:
         if not is_sharded(x):
             return x
-        own = x.to_local().detach()  # an operation on x itself would leave its mesh in DTensor's cache
-        return {SHARD: (own, [getattr(each, "dim", None) for each in x.placements], [*x.shape], x.stride())}
+        return {SHARD: (local(x), [getattr(each, "dim", None) for each in x.placements], [*x.shape], x.stride())}
 
     return tree_map_only(Tensor, plain, states)
 

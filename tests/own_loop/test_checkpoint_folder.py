@@ -275,6 +275,23 @@ def test_fsdp2_resumes_from_the_shards_of_another_worker(tmp_path):
     assert torch.equal(train(other, resumed, range(2, 4)), train(model, optimizer, range(2, 4)))
 
 
+def with_sharded_copy(folder):
+    mesh = init_device_mesh("cpu", (dist.get_world_size() // 2, 2), mesh_dim_names=("workers", "shards"))["shards"]
+    model, copy = (fully_shard(network(seed=dist.get_world_size()), mesh=mesh) for _ in range(2))
+    _, optimizer = wrapped("allreduce", model, worker=mesh)
+    if not optimizer.load(folder, copy):
+        train(model, optimizer, 1)
+        optimizer.save(folder, copy)
+    optimizer.finish()
+    return vector(copy).tolist()
+
+
+@pytest.mark.multiproc
+def test_a_sharded_copy_resumes_with_fewer_workers(tmp_path):
+    saved = run_processes(with_sharded_copy, 4, tmp_path)
+    assert run_processes(with_sharded_copy, 2, tmp_path) == saved[:2]
+
+
 @mock.patch.object(team, "LONGEST_BEAT_S", 0.02)
 @mock.patch.object(joining, "SHORTEST_DEATH_S", 0.1)
 def elastic_training(folder, name, stop, is_absent=False):

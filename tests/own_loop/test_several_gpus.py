@@ -1,5 +1,6 @@
 """Two workers of two processes each train like two workers of one process with twice the batch."""
 
+import os
 from functools import cache
 
 import pytest
@@ -114,3 +115,15 @@ def test_the_batched_exchange_for_gpus_equals_the_direct_one():
     model, optimizer = wrapped("sgp")
     optimizer._stepper.worker.mesh.host_staged = False
     assert torch.equal(train(model, optimizer, 3), train(*wrapped("sgp"), 3))
+
+
+@pytest.mark.parametrize("is_elastic", [False, True])
+@on_ranks(4)
+def test_a_copy_of_local_shards_is_averaged_shard_by_shard(tmp_path, is_elastic):
+    os.environ["GLOO_SOCKET_IFNAME"] = "lo"
+    mesh = own_mesh()
+    model, optimizer = wrapped("local_sgd", sharded(mesh), worker=mesh, period=4, elastic=is_elastic and tmp_path)
+    train(model, optimizer, optimizer.steps(2))
+    copy = [each.detach().to_local().clone() for each in model.parameters()]
+    optimizer.finish(copy)
+    torch.testing.assert_close(copy, [each.to_local() for each in model.parameters()])
