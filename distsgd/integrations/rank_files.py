@@ -22,14 +22,14 @@ State = dict[str, Any]
 def save(optimizer: DistributedOptimizer, folder: Path, state: State) -> None:
     """Write this rank's file, and wait until all ranks have written theirs."""
     rank = optimizer._stepper.worker.mesh.rank
-    with together(optimizer, f"save into {folder}"):
+    with together(optimizer._stepper, f"save into {folder}"):
         folder.mkdir(parents=True, exist_ok=True)
         write(plain_numbers(state), folder / NAME.format(rank), rank)
 
 
 def load(optimizer: DistributedOptimizer, folder: Path) -> State:
     """Return this rank's state, or {} if it has no file. All ranks must call this."""
-    with together(optimizer, f"load from {folder}"):
+    with together(optimizer._stepper, f"load from {folder}"):
         return read(folder, optimizer._stepper.worker.mesh.rank)
 
 

@@ -113,7 +113,7 @@ class Distribution(TrainerCallback):
             return
         folder = Path(checkpoint)
         own = rank_files.load(self.optimizer, folder)
-        with together(self.optimizer, f"load from {folder}"):
+        with together(self.optimizer._stepper, f"load from {folder}"):
             if not own:
                 shared = torch.load(folder / OPTIMIZER_NAME, map_location="cpu", weights_only=True, mmap=True)
                 own = {"optimizers": [rank_files.own_part(shared, self.trainer.args.process_index)]}

@@ -36,6 +36,7 @@ from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.model_state import join_shards, load_untrained, untrained, unwrapped_state
 from distsgd.own_loop.saving import KEY, is_from_here
 from distsgd.own_loop.sharded_states import on_mesh_of
+from distsgd.own_loop.stepper import Stepper
 from distsgd.own_loop.together import NotSavedError, gather, saving_into, say, together
 
 if TYPE_CHECKING:
@@ -59,18 +60,18 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
     stepper, (path, saves) = optimizer._stepper, _checked(optimizer, folder, objects)
     mesh, model = stepper.worker.mesh, stepper.flat.model
     stepper.watch.meet("save()")
-    if all(gather(optimizer, _skips_epoch(optimizer))):
+    if all(gather(stepper, _skips_epoch(optimizer))):
         where = f"the loop is at step {optimizer._total}, which the training has already passed"
-        say(optimizer, f"does not save into {folder}, because {where}")
+        say(stepper, f"does not save into {folder}, because {where}")
         return
     if optimizer._membership:
         optimizer._membership.undo_skipped_epoch()
-    label = max(gather(optimizer, uuid.uuid4().hex))
+    label = max(gather(stepper, uuid.uuid4().hex))
     with optimizer._averaged(only_reads=True):
-        if any(gather(optimizer, stepper.worker.faults.is_spoiled)):  # as by NaN, so its last checkpoint stays
+        if any(gather(stepper, stepper.worker.faults.is_spoiled)):  # as by NaN, so its last checkpoint stays
             return
-        if mesh.is_elastic and any(gather(optimizer, size_of(map(local, stepper.flat.parameters)).has_nan)):
-            say(optimizer, f"DOES NOT SAVE step {stepper.worker.step}, because its weights have NaN")
+        if mesh.is_elastic and any(gather(stepper, size_of(map(local, stepper.flat.parameters)).has_nan)):
+            say(stepper, f"DOES NOT SAVE step {stepper.worker.step}, because its weights have NaN")
             return
         weights = unwrapped_state(model)
         state = {"format": FORMAT, "label": label, "optimizer": plain_numbers(optimizer.state_dict())}
@@ -78,15 +79,15 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
         leads = optimizer._membership.leads if optimizer._membership else 0 in mesh.row  # elastic's 0 may be absent
         if leads and path:
             join_shards(weights, keep=mesh.local_rank == 0)
-        with together(optimizer, f"save into {folder}"):
+        with together(stepper, f"save into {folder}"):
             state |= {"kinds": _kinds(objects), "objects": [*map(_state_of, objects)]}
             state["random"] = random_states.read(stepper.flat.device)
         if path:
             with suppress(NotSavedError):
-                _write_files(optimizer, path, state, weights if leads and mesh.local_rank == 0 else None)
-        if saves and (ranks := uploaders(optimizer, leads)):
+                _write_files(stepper, path, state, weights if leads and mesh.local_rank == 0 else None)
+        if saves and (ranks := uploaders(stepper, optimizer._membership, leads)):
             with suppress(NotSavedError):
-                upload(optimizer, saves, state, ranks, is_copy=path is not None)
+                upload(stepper, saves, state, ranks, is_copy=path is not None)
     if optimizer._membership:
         optimizer._membership.save_by_s = None
 
@@ -96,35 +97,35 @@ def load(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
     stepper, (path, saves) = optimizer._stepper, _checked(optimizer, folder, objects)
     mesh, is_elastic, folder = stepper.worker.mesh, stepper.worker.mesh.is_elastic, path or folder
     stepper.watch.meet("load()")
-    with together(optimizer, f"load from {folder}"):
+    with together(stepper, f"load from {folder}"):
         files = _files(path) if path else []
     if is_elastic:  # living workers change the folder, so all processes of this one go by the same list
-        files = _of_whole_workers(gather(optimizer, files)[0], mesh)
+        files = _of_whole_workers(gather(stepper, files)[0], mesh)
     complete = [file.number for file in files if is_elastic or file.rank is None]
-    number = max(gather(optimizer, max(complete, default=-1)))
+    number = max(gather(stepper, max(complete, default=-1)))
 
-    state = download(optimizer, saves, newer_than=number) if saves else {}
+    state = download(stepper, saves, newer_than=number) if saves else {}
     if not state:
         if path is None or number < 0:
             return False
-        with together(optimizer, f"load from {folder}"):
+        with together(stepper, f"load from {folder}"):
             file = _choose(path, [each for each in files if each.number == number], number, optimizer)
             with suppress(FileNotFoundError) if is_elastic else nullcontext():  # a living worker has just replaced it
                 state = read(file.path, may_map=not is_elastic)  # on NFS, that would break a mapped file
-        if not all(gather(optimizer, bool(state))):
+        if not all(gather(stepper, bool(state))):
             return load(optimizer, folder, objects)
-    with together(optimizer, f"load from {folder}"):
+    with together(stepper, f"load from {folder}"):
         require(state["format"] <= FORMAT, folder, ..., "comes from a newer distsgd", "upgrade distsgd")
         problem, remedy = f"were {state['kinds']} in {folder}", "pass the same objects to save() and load(), in order"
         require(state["kinds"] == _kinds(objects), "objects", _kinds(objects), problem, remedy)
     problem, remedy = "the ranks see files of different trainings", "give each training its own folder"
-    require(len({*gather(optimizer, state["label"])}) == 1, "folder", folder, problem, remedy)
+    require(len({*gather(stepper, state["label"])}) == 1, "folder", folder, problem, remedy)
 
-    with together(optimizer, f"load from {folder}"):
+    with together(stepper, f"load from {folder}"):
         load_untrained(state["model"], stepper.flat.model)
     optimizer.load_state_dict(state["optimizer"])
     is_own = state["optimizer"][KEY]["rank"] == mesh.rank  # its file's name proves nothing, because it may be a copy
-    with together(optimizer, f"load from {folder}"):
+    with together(stepper, f"load from {folder}"):
         states = detach_from_files(state["objects"])
         if not is_from_here(stepper, state["optimizer"][KEY]):
             states = on_mesh_of(stepper.flat.parameters[0], states)
@@ -171,13 +172,13 @@ def _skips_epoch(optimizer: "DistributedOptimizer") -> bool:
     return has_jumped and total is not None and total < step
 
 
-def _write_files(optimizer: "DistributedOptimizer", folder: Path, state: State, weights: State | None) -> None:
-    worker, mesh = optimizer._stepper.worker, optimizer._stepper.worker.mesh
-    saving = partial(saving_into, optimizer, folder, mesh.is_elastic and not worker.is_over)
+def _write_files(stepper: Stepper, folder: Path, state: State, weights: State | None) -> None:
+    worker, mesh = stepper.worker, stepper.worker.mesh
+    saving = partial(saving_into, stepper, folder, mesh.is_elastic and not worker.is_over)
     with saving():
         folder.mkdir(parents=True, exist_ok=True)
         used = 0 if mesh.is_elastic else max((file.number + 1 for file in _files(folder)), default=0)
-    number = max(gather(optimizer, max(used, worker.step)))
+    number = max(gather(stepper, max(used, worker.step)))
     with saving():
         write(state, folder / f"{number}.rank{mesh.rank}-of-{mesh.ranks}.pt", mesh.rank)
     with saving():

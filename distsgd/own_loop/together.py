@@ -4,15 +4,13 @@ import errno
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from distsgd.core.network.streams import reason
 from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.bucket_saves import BucketSaves
+from distsgd.own_loop.stepper import Stepper
 from distsgd.own_loop.watch import log
-
-if TYPE_CHECKING:
-    from distsgd.own_loop.optimizer import DistributedOptimizer
 
 AWAY = errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.ESTALE, errno.ETIMEDOUT  # a wrong path is none of them
 
@@ -22,25 +20,25 @@ class NotSavedError(Exception):
 
 
 @contextmanager
-def together(optimizer: "DistributedOptimizer", task: str) -> Iterator[None]:
+def together(stepper: Stepper, task: str) -> Iterator[None]:
     """Run a block that does not communicate, and wait for all ranks. If it fails on one, all raise an error."""
     try:
         yield
     except Exception as error:
-        text = f"rank {optimizer._stepper.worker.mesh.rank} could not {task}: {type(error).__name__}: {error}"
-        gather(optimizer, text)
+        text = f"rank {stepper.worker.mesh.rank} could not {task}: {type(error).__name__}: {error}"
+        gather(stepper, text)
         if isinstance(error, ConfigError):
             raise
         raise LoopError(text) from error
-    if texts := [*filter(None, gather(optimizer, None))]:
+    if texts := [*filter(None, gather(stepper, None))]:
         raise LoopError(texts[0])
 
 
 @contextmanager
-def saving_into(optimizer: "DistributedOptimizer", place: Path | BucketSaves, may_fail: bool) -> Iterator[None]:
+def saving_into(stepper: Stepper, place: Path | BucketSaves, may_fail: bool) -> Iterator[None]:
     """Like `together`. If it `may_fail`, a place that is full or away gives a warning and `NotSavedError`."""
     problem = None
-    with together(optimizer, f"save into {place}"):
+    with together(stepper, f"save into {place}"):
         try:
             yield
         except (OSError, RuntimeError) as error:
@@ -48,18 +46,16 @@ def saving_into(optimizer: "DistributedOptimizer", place: Path | BucketSaves, ma
             if not may_fail or not isinstance(cause, OSError) or (isinstance(place, Path) and cause.errno not in AWAY):
                 raise
             problem = reason(cause)
-    if may_fail and (problems := [*filter(None, gather(optimizer, problem))]):
-        say(
-            optimizer, f"COULD NOT SAVE step {optimizer._stepper.worker.step} into {place} ({problems[0]}), but goes on"
-        )
+    if may_fail and (problems := [*filter(None, gather(stepper, problem))]):
+        say(stepper, f"COULD NOT SAVE step {stepper.worker.step} into {place} ({problems[0]}), but goes on")
         raise NotSavedError
 
 
-def gather(optimizer: "DistributedOptimizer", value: Any) -> list[Any]:
-    with optimizer._stepper.watch:
-        return optimizer._stepper.worker.mesh.gather(value)
+def gather(stepper: Stepper, value: Any) -> list[Any]:
+    with stepper.watch:
+        return stepper.worker.mesh.gather(value)
 
 
-def say(optimizer: "DistributedOptimizer", text: str) -> None:
-    if optimizer._stepper.worker.mesh.local_rank == 0:
-        log.warning("distsgd: worker %d %s", optimizer.rank, text)
+def say(stepper: Stepper, text: str) -> None:
+    if stepper.worker.mesh.local_rank == 0:
+        log.warning("distsgd: worker %d %s", stepper.worker.rank, text)
