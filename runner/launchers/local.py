@@ -88,6 +88,7 @@ def launch_ranks(folder: Path, config: Config, store: Address | str | None = Non
     handlers = {number: signal.signal(number, stop) for number in STOP_SIGNALS}
     try:
         with (
+            _not_hiding(SignalException),
             hosts_of(config) if config.launcher.emulated else contextlib.nullcontext() as hosts,
             contextlib.nullcontext(store) if store else torch_store(is_private=True) as address,
             TemporaryDirectory(prefix="distsgd-", dir=util.get_temp_dir()) as scratch,
@@ -119,6 +120,20 @@ def launch_ranks(folder: Path, config: Config, store: Address | str | None = Non
         logging.disable(logging.NOTSET)
         for number, handler in handlers.items():
             signal.signal(number, handler)
+
+
+@contextlib.contextmanager
+def _not_hiding(kind: type[Exception]) -> Iterator[None]:
+    """Raise an exception of this kind instead of the errors that follow it. A signal can break any clean-up."""
+    try:
+        yield
+    except Exception as error:
+        earlier = error.__context__
+        while earlier is not None:
+            if isinstance(earlier, kind):
+                raise earlier from None
+            earlier = earlier.__context__
+        raise
 
 
 def launch_workers(folder: Path, config: Config, **more: Any) -> None:

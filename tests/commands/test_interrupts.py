@@ -7,9 +7,15 @@ import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from commandline import Done, content, finish, runs, session, start, the_run, type_in, until
+from harness import configure
+from rank_pool import run_processes
+
+from distsgd.runner.errors import InterruptedRunError
+from distsgd.runner.launchers.local import launch_ranks
 
 pytestmark = pytest.mark.multiproc
 
@@ -60,6 +66,30 @@ def test_ctrl_c_typed_twice(tmp_path: Path) -> None:
         os.killpg(process.pid, signal.SIGINT)  # as a terminal does: to all processes
         time.sleep(0.1)
     check_interrupted(finish(process), tmp_path, "SIGINT")
+
+
+def interrupt_the_clean_up(folder, config):
+    """Python 3.11's rmtree then closes its descriptor again, and raises an OSError."""
+    close = os.close
+
+    def close_and_interrupt(descriptor):
+        os.close = close
+        close(descriptor)
+        signal.raise_signal(signal.SIGINT)
+
+    def train(*_):
+        os.close = close_and_interrupt
+        signal.raise_signal(signal.SIGINT)
+
+    with (
+        mock.patch("torch.distributed.launcher.api.elastic_launch", return_value=train),
+        pytest.raises(InterruptedRunError, match="SIGINT"),
+    ):
+        launch_ranks(folder, config)
+
+
+def test_a_second_ctrl_c_that_breaks_the_clean_up_is_no_failure(tmp_path: Path) -> None:
+    run_processes(interrupt_the_clean_up, 1, tmp_path, configure(*LONG), fresh=True)
 
 
 def test_two_launchers_then_sigint_to_one_alone(tmp_path: Path, here: Callable[..., Done]) -> None:
