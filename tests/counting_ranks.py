@@ -1,4 +1,4 @@
-"""Processes for the tests of memory. They serve no other file, because counting changes malloc's settings."""
+"""Processes for memory tests. Other tests must not reuse them, because measuring changes malloc's settings."""
 
 from contextlib import closing, contextmanager
 

@@ -1,4 +1,4 @@
-"""A model's `state_dict` as a checkpoint holds it, without the traces of DDP, FSDP2 or torch.compile."""
+"""Converts a model's `state_dict` for checkpoints: strips DDP's and torch.compile's prefixes, and joins shards."""
 
 from collections import OrderedDict
 from collections.abc import Sequence

@@ -12,7 +12,10 @@ SHARD = "distsgd shard"
 
 
 def on_mesh_of(parameter: Any, states: Any) -> Any:
-    """Give loaded tensors this parameter's mesh, if theirs has that shape. Theirs names the saver's process group."""
+    """Move loaded DTensors to this parameter's mesh, so that they use this worker's process group.
+
+    Tensors on a mesh of another shape stay as they are.
+    """
 
     def moved(x: Any) -> Any:
         if not is_sharded(x) or x.device_mesh.shape != parameter.device_mesh.shape:

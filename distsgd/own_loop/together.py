@@ -36,7 +36,7 @@ def together(stepper: Stepper, task: str) -> Iterator[None]:
 
 @contextmanager
 def saving_into(stepper: Stepper, place: Path | BucketSaves, may_fail: bool) -> Iterator[None]:
-    """Like `together`. If it `may_fail`, a place that is full or away gives a warning and `NotSavedError`."""
+    """Like `together`. With `may_fail`, warn and raise `NotSavedError` if the storage is full or unreachable."""
     problem = None
     with together(stepper, f"save into {place}"):
         try:
