@@ -35,7 +35,7 @@ from distsgd.own_loop.flat_model import local
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.model_state import join_shards, load_untrained, untrained, unwrapped_state
 from distsgd.own_loop.saving import KEY, is_from_here
-from distsgd.own_loop.sharded_states import on_mesh_of
+from distsgd.own_loop.sharded_states import to_own_mesh
 from distsgd.own_loop.stepper import Stepper
 from distsgd.own_loop.together import NotSavedError, gather, saving_into, say, together
 
@@ -128,7 +128,7 @@ def load(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
     with together(stepper, f"load from {folder}"):
         states = detach_from_files(state["objects"])
         if not is_from_here(stepper, state["optimizer"][KEY]):
-            states = on_mesh_of(stepper.flat.parameters[0], states)
+            states = to_own_mesh(states, stepper.flat.parameters[0])
         for each, saved in zip(objects, states, strict=True):
             if not isinstance(each, torch.Generator):
                 each.load_state_dict(saved)

@@ -22,7 +22,7 @@ from distsgd.own_loop.checks import check_agreement, describe, differences
 from distsgd.own_loop.fingerprints import same_bits
 from distsgd.own_loop.flat_model import is_sharded
 from distsgd.own_loop.method import AUTO, Method
-from distsgd.own_loop.sharded_states import on_mesh_of
+from distsgd.own_loop.sharded_states import to_own_mesh
 from distsgd.own_loop.stepper import Boundary, Stepper
 
 KEY, FORMAT = "distsgd", 1
@@ -117,7 +117,7 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
     problem = f"holds {len(states)} optimizers, but there are {len(stepper.inner.optimizers)}"
     require(len(states) == len(stepper.inner.optimizers), "state_dict", ..., problem)
     if ours and not is_from_here(stepper, ours):
-        states = on_mesh_of(flat.parameters[0], states)
+        states = to_own_mesh(states, flat.parameters[0])
     for optimizer, state in zip(stepper.inner.optimizers, states, strict=True):
         optimizer.load_state_dict(state)
         optimizer.param_groups[0].pop(MARK, None)

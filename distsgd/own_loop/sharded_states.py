@@ -11,7 +11,7 @@ from distsgd.own_loop.flat_model import is_sharded, local
 SHARD = "distsgd shard"
 
 
-def on_mesh_of(parameter: Any, states: Any) -> Any:
+def to_own_mesh(states: Any, parameter: Any) -> Any:
     """Move loaded DTensors to this parameter's mesh, so that they use this worker's process group.
 
     Tensors on a mesh of another shape stay as they are.
