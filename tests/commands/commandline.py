@@ -8,6 +8,7 @@ import importlib
 import json
 import multiprocessing
 import os
+import runpy
 import signal
 import subprocess
 import sys
@@ -116,7 +117,11 @@ def _become(arguments: list[str], cwd: str, variables: dict[str, str], output: s
     for inherited in (forkserver._forkserver, resource_tracker._resource_tracker):
         type(inherited).__init__(inherited)  # forget the test session's servers
     fork_server.can_fork = lambda: True  # torch is imported, but has started no threads
-    importlib.import_module(ENTRIES[Path(arguments[0]).name]).main()
+    if (name := Path(arguments[0]).name) == "python":
+        sys.argv = arguments[1:]
+        runpy.run_path(arguments[1], run_name="__main__")
+    else:
+        importlib.import_module(ENTRIES[name]).main()
 
 
 def start(

@@ -1,7 +1,9 @@
 """`model=pretrained`, with tiny models in folders. What a run saves opens with transformers and has the run's score."""
 
 import json
+import re
 import shutil
+from pathlib import Path
 
 import huggingface_hub
 import numpy as np
@@ -104,6 +106,22 @@ def test_a_language_model_opens_with_its_tokenizer_and_has_the_score(line, tmp_p
     assert (folder / "model/tokenizer.json").read_bytes() == (made / "gpt/tokenizer.json").read_bytes()
     assert_has_score(folder, hf.AutoModelForCausalLM.from_pretrained(folder / "model", dtype=torch.float32))
     assert_has_score(folder, distsgd.Run(folder).model())
+
+
+def test_the_function_in_the_manual_trains_and_its_model_opens_as_shown(tmp_path, made, monkeypatch):
+    page = (Path(__file__).parents[2] / "docs/fine-tuning.md").read_text()
+    opening, function = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+    [typed] = re.findall(r"run-experiment model=net(:adapted.*)", page.replace(" lr=", " optimizer.lr="))
+    sizes = {"vocab_size": 12, "hidden_size": 8, "intermediate_size": 8, "num_hidden_layers": 1}
+    hf.LlamaForCausalLM(hf.LlamaConfig(**sizes, num_attention_heads=2)).save_pretrained(made / "my_model")
+    hf.AutoTokenizer.from_pretrained("gpt").save_pretrained("my_model")
+    shutil.copy("text.txt", "my.txt")
+    (tmp_path / "net_of_the_manual.py").write_text(function)
+    monkeypatch.syspath_prepend(tmp_path)
+    _, folder = finished(tmp_path, f"{SHORT} model=net_of_the_manual{typed} dataset.length=8")
+    exec(opening.replace("results/runs/diloco/<identity>", str(folder)), opened := {})
+    assert_has_score(folder, opened["model"])
+    assert opened["tokenizer"].encode("the quick") == [1, 2]
 
 
 @pytest.mark.parametrize(("change", "name"), [("tokens", "model"), ("head", "model.safetensors")])
