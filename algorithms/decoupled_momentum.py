@@ -69,7 +69,8 @@ class DeMo(Stepwise):
     async def step(self, worker: Worker, s: State) -> None:
         g = await worker.gradient(s.x)
         s.M, mean = await self.synchronised(worker, g, s.M)
-        s.x = worker.descend(s.x, torch.sign(mean).to(g))
+        signs = torch.sign(mean).add_(mean, alpha=0)  # adding 0 * mean keeps a NaN, which `sign` would hide as 0
+        s.x = worker.descend(s.x, signs.to(g))
 
     async def synchronised(self, worker: Worker, g: Vector, M: Vector | None) -> tuple[Vector, Vector]:
         """Add g to the momentum and exchange its largest components. Return the remainder and their mean."""

@@ -70,7 +70,7 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
     with optimizer._averaged(only_reads=True):
         if any(gather(stepper, stepper.worker.faults.is_spoiled)):  # as by NaN, so its last checkpoint stays
             return
-        if mesh.is_elastic and any(gather(stepper, size_of(map(local, stepper.flat.parameters)).has_nan)):
+        if any(gather(stepper, size_of(map(local, stepper.flat.parameters)).has_nan)):
             say(stepper, f"DOES NOT SAVE step {stepper.worker.step}, because its weights have NaN")
             return
         weights = unwrapped_state(model)

@@ -9,6 +9,7 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from distsgd.algorithms.compression.encoding import Nothing
 from distsgd.algorithms.pace import SPEEDS
 from distsgd.algorithms.worker import Group, Handle, Payload, Vector, Worker
 from distsgd.core.clock import clock_for
@@ -97,7 +98,8 @@ class LoopWorker(RealWorker):
 
     def use_method(self, method: Method, offload: bool) -> None:
         self.name = method.name
-        self.compress(method.compression, method.algorithm)
+        is_empty = len(self.inner.flat.home) == 0  # FSDP2 may leave a process no part of a small trained layer
+        self.compress(Nothing() if method.compression and is_empty else method.compression, method.algorithm)
         self.use_memory(method.algorithm, offload)
 
     def go_by_speed(self, periods: Sequence[int]) -> None:

@@ -143,6 +143,25 @@ def test_a_nan_is_reported_on_all_ranks_with_its_rank_and_step(method, bad_step,
     ]
 
 
+@pytest.mark.parametrize("method", ["sparseloco", "decoupled_momentum"])
+@on_ranks(2)
+def test_a_nan_does_not_replace_the_last_checkpoint(tmp_path, method):
+    model, optimizer = wrapped(method, make=lambda model: torch.optim.SGD(model.parameters(), lr=0.01))
+    train(model, optimizer, 2)
+    optimizer.save(tmp_path)
+    files, expected = {path: path.read_bytes() for path in tmp_path.iterdir()}, train(model, optimizer, 7)
+    with warnings.catch_warnings(record=True, action="always") as said, mock.patch.object(watch.log, "warning") as note:
+        (loss_of(model, 0) * (math.nan if dist.get_rank() else 1)).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+        optimizer.save(tmp_path)
+    assert "Go back to a checkpoint" in str(said[0].message)
+    assert "DOES NOT SAVE step 10" in str(note.call_args)
+    assert {path: path.read_bytes() for path in tmp_path.iterdir()} == files
+    assert optimizer.load(tmp_path)
+    assert torch.equal(train(model, optimizer, 7), expected)
+
+
 @on_ranks(2)
 def test_a_nan_in_one_weight_is_reported_and_an_overflow_of_gradscaler_is_not():
     model, optimizer = wrapped("diloco", period=2)

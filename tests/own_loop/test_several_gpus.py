@@ -6,7 +6,7 @@ from functools import cache
 import pytest
 import torch
 import torch.distributed as dist
-from loops import loss_of, network, on_ranks, stored, train, vector, wrapped
+from loops import loss_of, network, of_all, on_ranks, stored, train, vector, wrapped
 from rank_pool import run_processes
 from refusals import refused
 from torch.distributed.device_mesh import init_device_mesh
@@ -127,3 +127,29 @@ def test_a_copy_of_local_shards_is_averaged_shard_by_shard(tmp_path, is_elastic)
     copy = [each.detach().to_local().clone() for each in model.parameters()]
     optimizer.finish(copy)
     torch.testing.assert_close(copy, [each.to_local() for each in model.parameters()])
+
+
+@pytest.mark.parametrize(
+    ("method", "compression", "is_elastic"),
+    [
+        ("sparseloco", None, False),
+        ("sparseloco", None, True),
+        ("streaming_diloco", "int4", False),
+        ("allreduce", "random_k", False),
+        ("error_reset", "sign", False),
+        ("choco", "top_k", False),
+    ],
+)
+@on_ranks(4)
+def test_compression_works_if_a_process_holds_no_trained_weights(tmp_path, method, compression, is_elastic):
+    os.environ["GLOO_SOCKET_IFNAME"] = "lo"
+    model = sharded(mesh := own_mesh())
+    for layer in (model[0], model[2]):
+        layer.requires_grad_(False)
+    _, optimizer = wrapped(method, model, worker=mesh, compression=compression, elastic=is_elastic and tmp_path)
+    before = vector(model)
+    train(model, optimizer, optimizer.steps(9))
+    optimizer.finish()
+    after = of_all(vector(model))
+    assert (after == after[0]).all()
+    assert not torch.equal(after[0], before)
