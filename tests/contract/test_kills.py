@@ -156,9 +156,11 @@ class Process:
     def train(self, name, group, **elastic):
         torch.manual_seed(self.start)
         model = nn.Sequential(nn.Linear(6, 40), nn.Tanh(), nn.Linear(40, 21), nn.Tanh(), nn.Linear(21, 2))
-        if self.case.inside == "fsdp":
+        if self.case.inside.startswith("fsdp"):
             from torch.distributed.fsdp import fully_shard
 
+            if self.case.inside == "fsdp with an empty shard":
+                model = nn.Linear(6, 1)  # FSDP2 splits by rows
             fully_shard(model, mesh=(group := dist.device_mesh.DeviceMesh.from_group(group, "cpu")))
         settings = METHODS[self.case.method][0] | elastic | {"compression": self.case.compression, "timeout_s": 200}
         optimizer = torch.optim.AdamW(model.parameters(), lr=0.003, fused=self.case.inside == "fsdp")  # for speed
@@ -280,6 +282,16 @@ def test_survivors_share_one_state_whenever_a_process_dies(case, tmp_path):
         assert finals == finals[: 2 if case.inside == "fsdp" else 1] * (len(finals) // (1 + (case.inside == "fsdp")))
     else:
         assert 0 < read_json(tmp_path / "summary.json")["present_share"] < 1
+
+
+def test_a_worker_returns_even_if_a_process_holds_no_trained_weights(tmp_path):
+    training = Training(Case("diloco", "none", "fsdp with an empty shard", "loop"), tmp_path, victim=2)
+    try:
+        training.run()
+    finally:
+        training.stop(*range(WORKERS))
+    finals = [read_json(tmp_path / f"final-{rank}.json") for rank in training.ranks(*range(WORKERS))]
+    assert finals == finals[:2] * WORKERS
 
 
 def test_workers_that_go_by_speed_share_one_state_too(tmp_path):

@@ -77,7 +77,7 @@ class MeansInPieces:
         has_order = self.members > 2 and len(x) > self._piece  # two numbers have the same sum in any order
         rows = self._chunks_of(x) if has_order else Rows.of(x, 1, len(x))
         widest = max(1, self._piece // len(rows.places))
-        for start in range(0, rows.length, widest):
+        for start in range(0, max(1, rows.length), widest):  # even an empty shard: workers rejoin only after a mean
             width = padded = min(widest, rows.length - start)
             while has_order and padded != (chunk := ring_chunk(padded * self.members, x.dtype.itemsize, self.members)):
                 padded = chunk
