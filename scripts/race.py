@@ -2,7 +2,7 @@
 
     python scripts/race.py           # writes the tables and the figure, from the kept runs
     python scripts/race.py tune      # eight settings for each contestant; the machine may be busy
-    python scripts/race.py time      # the best ones with three new seeds; it takes two hours on a quiet machine
+    python scripts/race.py time      # the best ones with three new seeds; it takes 2.5 hours on a quiet machine
 
 The last two make only the runs that results/race/runs.jsonl lacks, so delete it after changing the task. They need
 Debian's dict-gcide, and `pip install torchft 'opentelemetry-sdk==1.39.*'`. docs/race.md has the rules.
@@ -11,11 +11,12 @@ Debian's dict-gcide, and `pip install torchft 'opentelemetry-sdk==1.39.*'`. docs
 import argparse
 import re
 import sys
+from contextlib import suppress
 from itertools import product
 from pathlib import Path
 
-from contest import report
-from contest.kept import Kept, refuse
+from contest import rematch, report
+from contest.kept import Kept, NotRunError, refuse
 from contest.rules import CONTESTANTS, LINKS, SEEDS, TUNED, entries
 from contest.standings import Standings
 from peers import with_torchft
@@ -40,6 +41,8 @@ def run(is_timed: bool) -> None:
         standings.alone_points(seed)
     for links, seed, contestant in product(LINKS if is_timed else (), SEEDS, CONTESTANTS):  # the contestants alternate
         standings.timed(contestant, links, seed)
+    if is_timed:
+        rematch.rows(standings)
 
 
 def show() -> None:
@@ -48,6 +51,8 @@ def show() -> None:
         sys.exit(f"{KEPT} has no timed runs; `python scripts/race.py time` makes them")
     print(timed := report.table(report.timed_rows(standings)))
     PAGE.write_text(re.sub(r"^\| links \|.*(\n\|.*)*", timed, PAGE.read_text(), flags=re.MULTILINE))
+    with suppress(NotRunError):  # it is run last
+        KEPT.with_name("rematch.md").write_text(report.table(rematch.rows(standings)) + "\n")
     KEPT.with_name("tuning.md").write_text(report.table(report.tuning_rows(standings)) + "\n")
     report.figure(standings).savefig(KEPT.with_name("race.png"), dpi=110)
 

@@ -12,7 +12,7 @@ from statistics import mean
 import pytest
 import torch
 from commandline import finish, start, type_in
-from contest import report, rules
+from contest import rematch, report, rules
 from contest.kept import Kept, refuse
 from contest.standings import Standings
 from networks.reserved_port import reserved_port
@@ -132,6 +132,7 @@ def test_links_lead_somewhere(page: Path) -> None:
 def test_the_first_screen_and_the_race_quote_the_kept_runs():
     standings = Standings(Kept(ROOT / "results/race/runs.jsonl", refuse))
     assert report.table(report.timed_rows(standings)) in (ROOT / "docs/race.md").read_text()
+    assert all(f"reached {row[1]}" in (ROOT / "docs/race.md").read_text() for row in rematch.rows(standings)[1:])
     speedups, links = report.speedups(standings), [rules.Links(1000), rules.Links(100)]
     measured = [f"{mean(speedups[each][name]):.1f}" for name in (rules.AUTO, rules.POWER_SGD) for each in links]
     assert re.findall(r"([\d.]+) times", README.partition("\n## ")[0]) == measured

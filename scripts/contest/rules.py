@@ -42,15 +42,16 @@ BUCKET_MB = 1  # DDP's default would hold the whole model, and nothing would ove
 class Links:
     megabits: int  # per second, on the real cluster
     kills: bool = False
+    slowdown: int = 1  # of links and gradients alike
 
     @property
     def bandwidth(self) -> float:
         """The bytes per second with which our model takes as many steps to send as the real one."""
-        return float(self.megabits * 1e6 / 8 * FASTER * MODEL_BYTES / REAL["message_bytes"])
+        return float(self.megabits * 1e6 / 8 * FASTER * MODEL_BYTES / REAL["message_bytes"] / self.slowdown)
 
     def __str__(self) -> str:
         speed = f"{self.megabits // 1000} Gbit/s" if self.megabits >= 1000 else f"{self.megabits} Mbit/s"
-        return speed + " with kills" * self.kills
+        return speed + " with kills" * self.kills + f" at 1/{self.slowdown} pace" * (self.slowdown > 1)
 
 
 def link_factor(rank: int | None) -> float:

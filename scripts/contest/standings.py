@@ -71,6 +71,10 @@ class Standings:
         """Return how many times as many steps one machine needs, with the tuning seed."""
         return self.alone_steps(self.kept.result(Run(entry, TUNING_STEPS)).loss, TUNING_SEED) / TUNING_STEPS
 
+    def steps_for(self, entry: Entry) -> int:
+        """Return the steps that should reach one machine's loss, in whole periods."""
+        return math.ceil(ALONE_STEPS / self.steps_saved(entry) / entry.period) * entry.period
+
     def predicted(self, entry: Entry, links: Links) -> float:
         """Return the speed-up over one machine that tuning and the simulator predict."""
         step_s = simulated_step_s(entry.choice, entry.accumulation, Links(links.megabits))
@@ -92,7 +96,7 @@ class Standings:
         If it was stopped with the first seed, that result stands for all seeds.
         """
         entry, guide = self.best(contestant, links), self.best(FIXED if contestant == AUTO else contestant, links)
-        steps = math.ceil(ALONE_STEPS / self.steps_saved(guide) / guide.period) * guide.period
+        steps = self.steps_for(guide)
         first = self.kept.result(Run(entry, steps, SEEDS[0], links), self.alone_s)
         return first if first.steps_done < steps else self.kept.result(Run(entry, steps, seed, links), self.alone_s)
 

@@ -33,7 +33,7 @@ def train(run: Run, rank: int, tell_step: Callable[[int], None]) -> End:
 
     def sleep_until(share: float) -> None:
         if run.links:
-            time.sleep(max(0.0, begun_s + share * GRADIENT_S - time.monotonic()))
+            time.sleep(max(0.0, begun_s + share * GRADIENT_S * run.links.slowdown - time.monotonic()))
 
     torch.manual_seed(run.seed)
     model, entry, rows = new_model(), run.entry, len(dictionary()[0])
