@@ -5,15 +5,13 @@ import uuid
 
 import pytest
 from networks.s3_proxy import proxy_before
-from networks.s3_server import INSTALL, IS_MISSING, S3Server
+from networks.s3_server import S3Server
 
 __all__ = ["proxy", "server", "url"]
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory):
-    if IS_MISSING:
-        pytest.skip(INSTALL)
+def server(minio, tmp_path_factory):
     with S3Server(tmp_path_factory.mktemp("s3")) as server:
         yield server
 

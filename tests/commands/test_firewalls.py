@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from commandline import environment
-from networks import internet, s3_server
+from networks import internet
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 SCRIPT = Path(internet.__file__).parents[1] / "firewalls.py"
@@ -19,7 +19,7 @@ def train(case):
     return subprocess.run(command, env=environment(), capture_output=True, text=True)
 
 
-@pytest.mark.skipif(s3_server.IS_MISSING, reason=s3_server.INSTALL)
+@pytest.mark.needs("minio", "firewall")
 def test_all_end_with_the_same_weights_over_one_open_port_and_over_none():
     if problem := internet.missing():
         pytest.skip(problem)

@@ -18,7 +18,7 @@ from refusals import refused
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.data import load, prepare
 from distsgd.runner.data.cifar import BINARY, PYTHON, cifar10, cifar100
-from distsgd.runner.data.fashion_mnist import DEBIAN, FILES, UNPACKED, fashion_mnist
+from distsgd.runner.data.fashion_mnist import FILES, UNPACKED, fashion_mnist
 from distsgd.runner.errors import DataError
 
 pytestmark = pytest.mark.usefixtures("one_thread")
@@ -176,7 +176,7 @@ def test_a_label_out_of_range_is_refused(broken):
         fashion_mnist(root=str(broken))
 
 
-@pytest.mark.skipif(not DEBIAN.exists(), reason="needs Debian's package dataset-fashion-mnist")
+@pytest.mark.needs("fashion_mnist")
 def test_the_real_fashion_mnist():
     data = fashion_mnist()
     assert data.train_labels.bincount().tolist() == [6000] * 10

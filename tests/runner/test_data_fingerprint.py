@@ -58,7 +58,7 @@ def test_what_comes_with_the_project_needs_none():
     assert synthetic(train_samples=20, test_samples=10).fingerprint() is None
 
 
-@pytest.mark.skipif(not fashion.DEBIAN.exists(), reason="needs Debian's package dataset-fashion-mnist")
+@pytest.mark.needs("fashion_mnist")
 def test_fashion_mnist_as_published_is_known():
     assert fashion.fashion_mnist(train_samples=10).fingerprint() is None
 

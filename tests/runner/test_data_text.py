@@ -85,7 +85,7 @@ def test_a_line_of_any_length(tmp_path):
 GCIDE = Path("/usr/share/dictd/gcide.dict.dz")
 
 
-@pytest.mark.skipif(not GCIDE.exists(), reason="needs Debian's package dict-gcide")
+@pytest.mark.needs("dictionary")
 def test_a_dictionary_of_forty_million_characters():
     data = text(root=str(GCIDE), length=256)
     assert len(data.train) + len(data.test) > 39_000_000

@@ -57,6 +57,7 @@ def test_of_lines_that_are_alike_the_one_on_as_many_nodes_is_held_against() -> N
     assert not [line for line in found if line.startswith(("batch_size", "nodes"))]
 
 
+@pytest.mark.needs("fashion_mnist")
 @pytest.mark.parametrize("name", ["sgp/accuracy", "gossip/error_against_time", "sasgd/accuracy"])
 def test_what_is_filled_in_for_a_run_is_no_difference(name: str) -> None:
     study = catalogue.load(name)

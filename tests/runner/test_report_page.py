@@ -336,7 +336,7 @@ def layouts(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[int]]:
     return json.loads(re.findall("<pre>(.*)</pre>", done.stdout)[0])
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="needs Chromium")
+@pytest.mark.needs("browser")
 @pytest.mark.parametrize("width", WIDTHS)
 @pytest.mark.parametrize("paper", PAPERS)
 def test_a_browser_cuts_nothing_and_complains_of_nothing(paper: str, width: int, layouts: dict[str, list[int]]) -> None:

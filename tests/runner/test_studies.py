@@ -21,8 +21,9 @@ from distsgd.runner.studies.study_runs import cells_of
 
 RESULTS = Path(__file__).parents[2] / "results/showcase"
 FILE = "conf/experiment/mine/one.yaml"
-CASES = [  # virtual studies have thousands of runs
-    pytest.param(name, scale, marks=[pytest.mark.slow] * (scale == "virtual" and name != "sgp/accuracy"))
+VIRTUAL = [pytest.mark.slow, pytest.mark.needs("fashion_mnist", "dictionary")]  # thousands of runs, with their data
+CASES = [
+    pytest.param(name, scale, marks=VIRTUAL if scale == "virtual" else [])
     for name in catalogue.names()
     for scale in catalogue.load(name).lines
 ]
