@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import torch
 import torch.distributed as dist
+from commandline import until
 from harness import run_processes
 
 from distsgd.core.elastic import joining
@@ -152,16 +153,79 @@ def test_results_are_kept_until_a_member_that_is_several_sums_behind_has_them(tm
         members[0].wait(lambda: len(sums[0].kept("0-2")) == 1 or None, "the others to confirm")
 
 
-def test_the_one_who_is_cut_off_loses_and_not_the_others(tmp_path):
-    with teams(tmp_path, 3, detection_s=3.0) as (pool, members):
-        for team in members:
-            send = team.links.send
-            team.links.send = lambda name, *message, send=send, own=team.name: (
-                members[0].name in (name, own) or send(name, *message)
-            )
+class Clock:
+    """Stands still until the test moves it."""
+
+    def __init__(self):
+        self.now_s = time.monotonic()
+
+    def monotonic(self):
+        return self.now_s
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    clock = Clock()
+    for module in ("membership", "connections", "joining"):
+        monkeypatch.setattr(f"distsgd.core.elastic.{module}.time", clock)
+    return clock
+
+
+@pytest.mark.parametrize(
+    ("silences_s", "left_out"),
+    [
+        ({"b": 5.9, "c": 0}, set()),
+        ({"b": 6.1, "c": 0}, {"b"}),  # a majority acts after 60 % of detection_s
+        ({"b": 9.9, "c": 9.9}, set()),  # a minority waits until one heartbeat before its end
+        ({"b": 10, "c": 10}, {"b", "c"}),
+    ],
+)
+def test_a_majority_leaves_out_a_silent_member_sooner_than_a_minority(tmp_path, clock, silences_s, left_out):
+    team = Membership(seat(tmp_path, 0, 3, detection_s=10.0))
+    team.close()  # so its threads do not act on the silence
+    team.view, team.has_state = View(0, {0: team.name, 1: "b", 2: "c"}), True
+    for name, silence_s in silences_s.items():
+        team.links.peer(name).heard_s = clock.now_s - silence_s
+    assert team._silent() == left_out
+
+
+@pytest.mark.parametrize(
+    ("silence_s", "is_lost", "is_silent"), [(9.9, False, False), (10.1, False, True), (0, True, True)]
+)
+def test_a_peer_is_silent_after_detection_s_or_once_it_is_lost(tmp_path, clock, silence_s, is_lost, is_silent):
+    with contextlib.closing(Membership(seat(tmp_path, 0, 2, detection_s=10.0))) as team:
+        peer = team.links.peer("other")
+        peer.heard_s, peer.is_lost = clock.now_s - silence_s, is_lost
+        assert team.is_silent(peer) == is_silent
+
+
+def cut_link(sender, receiver):
+    """Drop all further messages in this direction, and wait until the earlier ones have arrived."""
+    send = sender.links.send
+    sender.links.send = lambda name, *message: name == receiver.name or send(name, *message)
+    send(receiver.name, ("last",))
+    until(lambda: ("last",) in receiver.links.peer(sender.name).inbox, "the last message has arrived")
+
+
+def let_time_pass(clock, seconds, first, second):
+    """Move the clock in steps so small that these two members never miss a heartbeat of each other."""
+    peers, end_s = (first.links.peer(second.name), second.links.peer(first.name)), clock.now_s + seconds
+    while clock.now_s < end_s:
+        clock.now_s += first.beat_s
+        until(lambda: all(peer.heard_s >= clock.now_s for peer in peers), "they have heard each other")
+
+
+def test_the_one_who_is_cut_off_loses_and_not_the_others(tmp_path, clock):
+    with teams(tmp_path, 3, detection_s=1.0) as (pool, members):
+        for team in members[1:]:
+            cut_link(members[0], team)
+            cut_link(team, members[0])
         alone, *others = (pool.submit(Sums(team).of, torch.ones(3), range(3), 0) for team in members)
-        assert [each.result().present for each in others] == [[1, 2]] * 2
-        assert isinstance(alone.exception(), ExcludedError)
+        let_time_pass(clock, 0.5, *members[1:])
+        assert [len(team.refresh().members) for team in members] == [3] * 3
+        let_time_pass(clock, 0.4, *members[1:])
+        assert [each.result(60).present for each in others] == [[1, 2]] * 2
+        assert isinstance(alone.exception(60), ExcludedError)
 
 
 def test_a_returning_worker_gets_the_state_of_the_first(tmp_path):
