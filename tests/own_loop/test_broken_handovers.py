@@ -11,6 +11,8 @@ from distsgd.core.elastic import joining, packing
 from distsgd.core.elastic.connections import Connections
 from distsgd.own_loop.elastic import quorum
 
+DETECTION_S = 60  # no healthy worker misses this
+
 
 class KilledError(Exception):
     pass
@@ -27,8 +29,8 @@ def _small_and_quick(monkeypatch):
 class Worker:
     """All workers get the same batches, so two of them compute what one does alone."""
 
-    def __init__(self, folder, rank=0, workers=1, saved=None, detection_s=60):
-        place = {"elastic": folder, "rank": rank, "workers": workers, "detection_s": detection_s}
+    def __init__(self, folder, rank=0, workers=1, saved=None):
+        place = {"elastic": folder, "rank": rank, "workers": workers, "detection_s": DETECTION_S}
         self.model, self.optimizer = wrapped("diloco", network(seed=rank), period=2, **place)
         if saved:
             self.optimizer.load_state_dict(saved)
@@ -74,11 +76,17 @@ def kill_halfway(worker, monkeypatch):
     monkeypatch.setattr(Connections, "send", dying)
 
 
+def skip_detection_time(monkeypatch):
+    """Spare a lone worker the wait of detection_s that follows the death of all members."""
+    dead_for_s = joining._SignsOfLife.dead_for_s
+    monkeypatch.setattr(joining._SignsOfLife, "dead_for_s", lambda *arguments: dead_for_s(*arguments) + DETECTION_S)
+
+
 def test_the_last_worker_goes_on_from_its_own_state_if_its_donor_dies(tmp_path, monkeypatch):
     saved, weights = trained_alone(tmp_path)
     monkeypatch.setattr(joining, "START_S", 0.0)
     monkeypatch.setattr(quorum, "START_S", 0.0)
-    donor, last = Worker(tmp_path, 0, 2, saved[6]), Worker(tmp_path, 1, 2, saved[4], detection_s=3)
+    donor, last = Worker(tmp_path, 0, 2, saved[6]), Worker(tmp_path, 1, 2, saved[4])
     kill_halfway(donor, monkeypatch)
     donor.train(7)
     with contextlib.closing(donor), contextlib.closing(last), ThreadPoolExecutor() as pool:
@@ -86,6 +94,7 @@ def test_the_last_worker_goes_on_from_its_own_state_if_its_donor_dies(tmp_path, 
         while not (donor.membership.waiting() or result.done()):
             time.sleep(0.005)
         assert donor.train(12) is None
+        skip_detection_time(monkeypatch)
         assert result.result() == (4, weights)
 
 

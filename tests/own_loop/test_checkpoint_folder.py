@@ -297,7 +297,7 @@ def test_a_sharded_copy_resumes_with_fewer_workers(tmp_path):
 def elastic_training(folder, name, stop, is_absent=False):
     with mock.patch.dict(os.environ, GLOO_SOCKET_IFNAME="lo"):
         place = {"rank": dist.get_rank(), "workers": 2} if name != "alone" else {"rank": 0, "workers": 1}
-        model, optimizer = diloco(elastic=folder / name, detection_s=0.3, **place)
+        model, optimizer = diloco(elastic=folder / name, detection_s=60, **place)
     optimizer.load(folder / "checkpoint")
     for step in optimizer.steps(stop):
         if is_absent and step == 3:

@@ -1,5 +1,6 @@
 """`elastic=True` without failures, and its refusals. test_failing_loops.py kills and freezes workers."""
 
+import contextlib
 import os
 import warnings
 from concurrent.futures import ThreadPoolExecutor
@@ -17,6 +18,7 @@ from distsgd import DistributedOptimizer
 from distsgd.core.elastic import joining
 from distsgd.core.elastic import membership as team
 from distsgd.errors import LoopError
+from distsgd.own_loop.elastic import quorum
 from distsgd.own_loop.elastic.place import Place
 
 METHODS = {
@@ -44,7 +46,14 @@ def _on_this_machine(monkeypatch):
 
 
 def alone(folder, method="diloco", **settings):
-    return wrapped(method, **{"elastic": folder, "rank": 0, "workers": 1} | settings)
+    return wrapped(method, **{"elastic": folder, "rank": 0, "workers": 1, "detection_s": 60} | settings)
+
+
+@contextlib.contextmanager
+def not_waiting_for_others():
+    """Let a worker begin at once. A short timeout_s would do that too, but a slow machine could miss it."""
+    with mock.patch.object(joining, "START_S", 0), mock.patch.object(quorum, "START_S", 0):
+        yield
 
 
 def train(model, optimizer, total, *shared):
@@ -80,7 +89,7 @@ def test_without_failures_nothing_changes(tmp_path):
     with mock.patch.dict(os.environ, LOCAL_WORLD_SIZE="2"), mock.patch.object(team, "LONGEST_BEAT_S", 0.02):
         for method, settings in METHODS.items():  # they share the folder, one after the other
             plain, counted = everything_seen(method, **settings)
-            elastic, stats = everything_seen(method, **settings, elastic=tmp_path)
+            elastic, stats = everything_seen(method, **settings, elastic=tmp_path, detection_s=60)
             assert torch.equal(plain, elastic), method
             assert (stats["steps"], stats["present_share"], stats["steps_lost"]) == (8, 1, 0)
             assert stats["bytes_sent"] == pytest.approx(counted["bytes_sent"], rel=0.02), method
@@ -123,11 +132,12 @@ def test_the_default_folder(tmp_path, monkeypatch):
     assert (tmp_path / "elastic-team/training-0/final.pt").exists()
 
 
+@not_waiting_for_others()
 def test_a_late_worker_takes_the_final_model(tmp_path):
-    model, optimizer = alone(tmp_path, workers=2, timeout_s=0.3)  # it starts without rank 1
+    model, optimizer = alone(tmp_path, workers=2)  # it starts without rank 1
     train(model, optimizer, 10)
     optimizer.finish()
-    late_model, late = alone(tmp_path, rank=1, workers=2, timeout_s=0.3)
+    late_model, late = alone(tmp_path, rank=1, workers=2)
     with pytest.warns(UserWarning, match="has finished"):
         assert [*late.steps(10)] == []
     late.finish()
@@ -135,18 +145,20 @@ def test_a_late_worker_takes_the_final_model(tmp_path):
     assert [late.stats()[key] for key in ("steps", "present_share", "steps_lost")] == [10, 0.5, 10]
 
 
+@not_waiting_for_others()
 def abandoned(folder):
     """Leave a training whose workers are all gone, and return a checkpoint of it."""
-    model, optimizer = alone(folder, workers=2, timeout_s=0.3)
+    model, optimizer = alone(folder, workers=2)
     train(model, optimizer, 5)
     return stored(optimizer.state_dict())
 
 
+@not_waiting_for_others()
 def test_a_lone_worker_needs_a_checkpoint_to_revive_a_training(tmp_path):
     saved = abandoned(tmp_path)
     with pytest.raises(LoopError, match="no checkpoint"):
         next(alone(tmp_path, workers=2, timeout_s=0.3, detection_s=0.2)[1].steps(10))
-    _, optimizer = alone(tmp_path, rank=1, workers=2, timeout_s=0.3, detection_s=0.2)
+    _, optimizer = alone(tmp_path, rank=1, workers=2, detection_s=0.2)
     optimizer.load_state_dict(saved)
     assert next(optimizer.steps(10)) == 5
     optimizer.finish()
@@ -233,8 +245,9 @@ def test_all_end_with_the_weights_that_the_first_has_loaded(tmp_path):
         assert all(torch.equal(x, vector(best[0])) for x in pool.map(run, range(2)))
 
 
+@not_waiting_for_others()
 def test_another_number_of_workers_is_refused_at_once(tmp_path):
-    _, first = alone(tmp_path, rank=1, workers=2, timeout_s=0.3)
+    _, first = alone(tmp_path, rank=1, workers=2)
     next(first.steps(1))
     with refused("workers", 1, mentions="workers=2"):
         next(alone(tmp_path)[1].steps(1))
@@ -321,8 +334,9 @@ def test_workers_must_have_equally_many_processes(tmp_path):
     with mock.patch.dict(os.environ, GLOO_SOCKET_IFNAME="lo"):
         with refused("rank", mentions="count workers"):  # or each machine would train as rank 0 of 1
             wrapped("diloco", elastic=tmp_path, worker="node")
-        _, pair = alone(tmp_path, workers=2, worker="node", timeout_s=3)
-        next(pair.steps(1))
+        _, pair = alone(tmp_path, workers=2, worker="node")
+        with not_waiting_for_others():
+            next(pair.steps(1))
         with refused("worker", mentions="1 processes"):
             next(alone(tmp_path, rank=1, workers=2)[1].steps(1))
         dist.barrier()
@@ -373,9 +387,10 @@ def test_workers_with_checkpoints_of_different_steps_take_the_newest(tmp_path):
 
 @on_ranks(2)
 def test_the_processes_of_a_worker_load_the_same_save_while_others_replace_it(tmp_path):
-    place = {"workers": 2, "worker": "node", "timeout_s": 3}
+    place = {"workers": 2, "worker": "node"}
     model, first = alone(tmp_path / "first", **place)
-    train(model, first, 2)
+    with not_waiting_for_others():
+        train(model, first, 2)
     first.save(tmp_path / "saves")
     first.finish()
     _, second = alone(tmp_path / "second", rank=1, **place)

@@ -11,6 +11,7 @@ from unittest import mock
 import pytest
 import torch
 import torch.distributed as dist
+from commandline import until
 from loops import loss_of, network, on_ranks, sgd, train, wrapped
 from refusals import refused
 
@@ -238,6 +239,24 @@ def test_only_one_rank_evaluates_at_the_end():
                 pass
 
 
+@pytest.mark.parametrize("name", ["allreduce", "sgp", "diloco"])
+@on_ranks(2)
+def test_a_worker_says_whom_it_waits_for_and_goes_on_when_that_one_comes(name, tmp_path):
+    def note(*arguments):
+        if "in step 8, but rank 0 has only reached step 7" in arguments[-1]:
+            (tmp_path / "said").touch()
+
+    with impatient(), mock.patch.object(watch.log, "warning", note):
+        model, optimizer = wrapped(name)
+        train(model, optimizer, 7)
+        if dist.get_rank() == 0:
+            until((tmp_path / "said").exists, "rank 1 says whom it waits for")
+        train(model, optimizer, 1)
+        optimizer.finish()
+    assert optimizer.stats()["steps"] == 8
+
+
+@pytest.mark.slow  # on a busy machine, the first seven steps may miss this real time limit too
 @pytest.mark.parametrize("name", ["allreduce", "sgp", "diloco"])
 @on_ranks(2)
 def test_a_worker_says_whom_it_waits_for_and_then_gives_up(name):
