@@ -11,8 +11,10 @@ from typing import Any
 import pytest
 import torch
 from harness import configure
+from omegaconf import OmegaConf
 from torch import Tensor
 
+from distsgd.core.conf.build import locate
 from distsgd.runner.config import conf_dir, select, servers, workers
 from distsgd.runner.configuration.factories import make_model, make_sampler
 from distsgd.runner.data import load as load_dataset
@@ -146,6 +148,21 @@ def exact(config: Config) -> Config:
         if "merge" in node:
             node["merge"] = "exact"
     return config
+
+
+def _defaults(option: str) -> Any:
+    """Read a method's file. That is much faster than composing a configuration."""
+    return OmegaConf.to_container(OmegaConf.load(conf_dir() / "algorithm" / f"{option}.yaml"))
+
+
+def is_synchronous(option: str) -> bool:
+    return bool(locate(_defaults(option)["_target_"], "algorithm").synchronous)
+
+
+def merges_on_arrival(option: str) -> bool:
+    """Return whether a method's defaults let the clock decide when it merges a message."""
+    config = {"algorithm": _defaults(option)}
+    return config != exact(config)
 
 
 # A run, watched --------------------------------------------------------------------------------------------------
