@@ -9,10 +9,11 @@ that takes half of the steps counts half.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import torch
 
+from distsgd.algorithms import also_by_position
 from distsgd.algorithms.worker import Handle, Vector, Worker
 
 ROUNDING = 0.5 - 1e-6
@@ -48,6 +49,7 @@ def loop_of(worker: Worker) -> Loop:
     return getattr(worker, "loop", None) or Loop(worker)
 
 
+@also_by_position("untimed", "speeds", "last_steps")
 @dataclass
 class Pace:
     """One worker's pace. It is part of the method's state."""
@@ -56,9 +58,9 @@ class Pace:
     steps: int = 0  # in this block so far
     taken: int = 0
     since_s: float = 0.0  # `worker.compute_s` at the start of the block, or after an interruption
-    untimed: int = 0  # the steps that were taken before that
-    speeds: Handle[Vector] | None = None  # the pending mean
-    last_steps: int = 1  # in the block that it describes
+    untimed: int = field(default=0, kw_only=True)  # the steps that were taken before that
+    speeds: Handle[Vector] | None = field(default=None, kw_only=True)  # the pending mean
+    last_steps: int = field(default=1, kw_only=True)  # in the block that it describes
 
     def takes_next(self, free_steps: int | None = None) -> bool:
         """Return whether the worker takes the next step. One that it must take replaces the one that was due before."""

@@ -10,6 +10,7 @@ from typing import Any, Self, cast
 
 from omegaconf import MISSING
 
+from distsgd.algorithms import also_by_position
 from distsgd.core.conf.build import Node as Node
 from distsgd.core.elastic.rendezvous import DETECTION_S as DETECTION_S
 from distsgd.models import PRETRAINED
@@ -40,6 +41,7 @@ class RecordingSchema:
     tracker: str | None = "none"
 
 
+@also_by_position("offload", "save_model")
 @dataclass
 class Schema:
     """Types of the top-level keys, checked by Hydra as they are typed. Groups bring their own keys."""
@@ -68,13 +70,13 @@ class Schema:
     backend: str = "auto"
     precision: str = "auto"
     threads_per_worker: int = 1
-    offload: bool = False
+    offload: bool = field(default=False, kw_only=True)
     evaluation: EvaluationSchema = field(default_factory=EvaluationSchema)
     server: ServerSchema = field(default_factory=ServerSchema)
     results_dir: str = "results"
     rerun: bool = False
     dry_run: bool = False
-    save_model: bool | None = None
+    save_model: bool | None = field(default=None, kw_only=True)
     checkpoint_every: Count = None
     record_every: Count = None
     warmup_iterations: Count = None

@@ -14,6 +14,7 @@ from random import Random
 import torch
 from torch import Tensor
 
+from distsgd.algorithms import also_by_position
 from distsgd.algorithms.compression.encoding import Encoding, Memory
 from distsgd.algorithms.compression.largest import largest_places
 from distsgd.algorithms.compression.number_types import narrowed, plus, widened
@@ -45,6 +46,7 @@ class Sparse(Encoding):
         return max(1, round(self.kept * rows.shape[1]))
 
 
+@also_by_position("torch_topk")
 @dataclass
 class TopK(Sparse):
     """Sends the entries of the largest magnitude, with their indices.
@@ -53,7 +55,7 @@ class TopK(Sparse):
         torch_topk: always search with `torch.topk`. It is slower on long vectors, and chooses others among equal ones.
     """
 
-    torch_topk: bool = field(default=False, repr=False)
+    torch_topk: bool = field(default=False, repr=False, kw_only=True)
 
     is_coarse = piecewise = True
 

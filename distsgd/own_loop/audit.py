@@ -2,7 +2,6 @@
 
 import warnings
 
-from distsgd.errors import LoopError
 from distsgd.own_loop.comparing import differing, has_drifted, listed
 from distsgd.own_loop.fingerprints import fingerprint
 from distsgd.own_loop.flat_model import local
@@ -16,6 +15,7 @@ class Audit:
     def __init__(self, stepper: Stepper) -> None:
         self.stepper = stepper
         self._collectives = foreign_collectives(stepper.worker.mesh.row)
+        self._has_warned = False  # of averaged gradients
 
     @property
     def is_due(self) -> bool:
@@ -38,11 +38,14 @@ class Audit:
             stepper.report_nans()
             has_drifted(stepper)
             differing(stepper)
-        if not reduction.averages_workers and stepper.worker.size > 1:
+        if not reduction.averages_workers and stepper.worker.size > 1 and not self._has_warned:
             self._check_own_gradients()
 
     def _check_own_gradients(self) -> None:
-        """Refuse gradients that the backward passes have left different, and that communication has made equal."""
+        """Warn of gradients that the backward passes have left different, and that communication has made equal.
+
+        A script may do that on purpose in some steps, as in a warm-up.
+        """
         stepper, layout = self.stepper, self.stepper.worker.mesh
         before, self._collectives = self._collectives, foreign_collectives(layout.row)
         gradients = [local(each.grad) for each in stepper.flat.parameters if each.grad is not None]
@@ -53,8 +56,11 @@ class Audit:
         of_all = layout.gather(own)
         firsts = [each for row in layout.rows if (each := of_all[row[0]]) is not None]
         if len(firsts) == layout.workers and len({now for _, now in firsts}) == 1 < len({then for then, _ in firsts}):
-            raise LoopError(
-                f"something has averaged the gradients of step {stepper.worker.step + 1} between the workers, so "
-                f"{stepper.method.name} would save no traffic; remove your own all_reduce of gradients, or create "
-                "DistributedOptimizer before gc.freeze() hides the DDP wrapper from it"
+            self._has_warned = True
+            warnings.warn(
+                f"something has averaged the gradients of step {stepper.worker.step + 1} between the workers, and "
+                f"{stepper.method.name} saves no traffic in such steps; remove your own all_reduce of gradients, or "
+                "create DistributedOptimizer before gc.freeze() hides the DDP wrapper from it. For a synchronous "
+                "warm-up, you can ignore this warning, or use allreduce_then_diloco",
+                stacklevel=2,
             )

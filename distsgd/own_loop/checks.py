@@ -85,8 +85,13 @@ def check_fit(method: Method, optimizers: Sequence[Optimizer], named: dict[str, 
     if any(map(is_sharded, named.values())):
         _check_shards(method, optimizers, named, layout)
     if not method.steps_in_place and (pair := overlapping(named)):
-        problem = f"{pair[0]} and {pair[1]} share memory, and {method.name} would treat them as two"
-        raise ConfigError("model", ..., problem, "tie them as one Parameter, or use allreduce, local_sgd or diloco")
+        one, other = named[pair[0]], named[pair[1]]
+        problem = f"share memory, and {method.name} would treat them as two"
+        remedy = "tie them as one Parameter, or use allreduce, local_sgd or diloco"
+        if one.data_ptr() == other.data_ptr() or (one.is_contiguous() and other.is_contiguous()):
+            raise ConfigError("model", ..., f"{pair[0]} and {pair[1]} {problem}", remedy)
+        # Views with gaps, such as columns of one matrix, may have no element in common.
+        warnings.warn(f"{pair[0]} and {pair[1]} may {problem}; if they do, {remedy}", stacklevel=3)
 
 
 def checked_behaviours(
@@ -103,7 +108,10 @@ def _check_behaviour(method: Method, optimizer: Optimizer, behaviour: Behaviour)
     if behaviour.communicates and not method.shares_gradients:
         raise communicating(optimizer)
     if behaviour.undoes_moves and not method.shares_gradients:
-        raise with_own_weights(optimizer, "rebuilds")
+        if not behaviour.may_be_constraint:
+            raise with_own_weights(optimizer, "rebuilds")
+        warning = with_own_weights(optimizer, "may rebuild")
+        warnings.warn(f"{warning}. If it only clips or projects the weights, ignore this warning", stacklevel=4)
     if behaviour.calls_closure and method.reads_gradients:
         problem = f"needs several gradients per step, and {method.name} gives it one"
         remedy = "use allreduce without compression, local_sgd, diloco or sgp"

@@ -19,12 +19,12 @@ from distsgd.own_loop.traffic import foreign_collectives
 DECAY_GRADIENTS = (optim.SGD, optim.Adam, optim.Adagrad, optim.RMSprop, optim.Adamax, optim.NAdam, optim.RAdam)
 """These add the weight decay to the gradient, unless a group sets `decoupled_weight_decay`, as AdamW does."""
 WATCHED_STEPS = 3  # an optimizer that could not be tried beforehand is watched in its first steps
+USE_LOCAL = 'use its local version (AdamW for ZeRO, torch.optim.Muon for a distributed Muon), or method="allreduce"'
 
 
 def communicating(optimizer: optim.Optimizer) -> ConfigError:
     problem = "communicates between workers, so it needs the same gradient on all of them, and they have their own"
-    remedy = 'use its local version (AdamW for ZeRO, torch.optim.Muon for a distributed Muon), or method="allreduce"'
-    return ConfigError("optimizer", type(optimizer).__name__, problem, remedy)
+    return ConfigError("optimizer", type(optimizer).__name__, problem, USE_LOCAL)
 
 
 def with_own_weights(optimizer: optim.Optimizer, keeps: str) -> ConfigError:
@@ -57,6 +57,7 @@ class Inner:
         self._steps = [*map(quick_step, optimizers)]  # the profiler and global hooks already see the outer step
         self._own: tuple[Vector, int] | None = None  # the vector that equals the parameters' `.grad`, and its version
         self._is_empty = False
+        self._has_warned = False  # that an optimizer communicates
         self._missing: list[Tensor] = []  # parameters that have a gradient only for this step
         self._placeholder = torch.empty(0)
         self._writes = -1  # the model's count when the optimizers' master weights were last updated
@@ -132,7 +133,15 @@ class Inner:
         before = foreign_collectives(worker)
         step()
         if foreign_collectives(worker) != before:
-            raise communicating(optimizer)
+            if hasattr(optimizer, "consolidate_state_dict"):  # like ZeRO, it divides the parameters among the ranks
+                raise communicating(optimizer)
+            if not self._has_warned:
+                self._has_warned = True
+                warnings.warn(
+                    f"{type(optimizer).__name__} seems to communicate between workers, which have their own gradients. "
+                    f"That is fine for a statistic, such as a norm. If it divides its work among them, {USE_LOCAL}",
+                    stacklevel=2,
+                )
         if self._taken == WATCHED_STEPS and holds_a_copy(optimizer):
             warnings.warn(str(with_own_weights(optimizer, "may rebuild")), stacklevel=2)
 

@@ -13,7 +13,7 @@ import warnings
 from collections import OrderedDict
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from types import FunctionType, MethodType
 from typing import Any
 
@@ -40,6 +40,7 @@ class Behaviour:
     master_keys: tuple[str, ...] = ()  # the entries of its state that equal the weights, and that it continues from
     undoes_moves: bool = False  # it returns to its own weights, even if the masters are moved too
     is_known: bool = True
+    may_be_constraint: bool = field(default=False, kw_only=True)  # it undoes moves, but no copy was found
 
 
 def behaviour_of(optimizer: Optimizer, worker: Collection[int], device: torch.device) -> Behaviour:
@@ -54,9 +55,11 @@ def behaviour_of(optimizer: Optimizer, worker: Collection[int], device: torch.de
             twin.run(2)
         found.calls_closure = twin.calls_closure
         twin.run(STEPS)  # some make their copy late, or begin with steps that do nothing
+        has_copy = holds_a_copy(twin.optimizer)
         if twin.undoes_a_move(()):
             found.master_keys = tuple(sorted(twin.master_keys))
             found.undoes_moves = not found.master_keys or twin.undoes_a_move(found.master_keys)
+            found.may_be_constraint = found.undoes_moves and not has_copy
         found.is_known = True
     found.communicates = silence.was_broken
     return found

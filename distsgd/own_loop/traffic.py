@@ -7,8 +7,11 @@ from typing import Any
 import torch
 import torch.distributed as dist
 from torch.utils._python_dispatch import TorchDispatchMode
+from torch.utils._pytree import tree_leaves
 
 from distsgd.own_loop.layout import OURS
+
+FEW = 4  # a message with at most so many numbers may be a statistic, such as a norm
 
 
 def foreign_collectives(worker: Collection[int]) -> int:
@@ -22,7 +25,7 @@ def foreign_collectives(worker: Collection[int]) -> int:
 
 
 class Silence(TorchDispatchMode):
-    """Raises an error instead of communicating. `was_broken` tells whether a message would have left these ranks."""
+    """Raises an error instead of communicating. `was_broken` tells whether a vector would have left these ranks."""
 
     def __init__(self, worker: Collection[int]) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
@@ -32,6 +35,7 @@ class Silence(TorchDispatchMode):
         if "c10d" not in function.namespace:
             return function(*arguments, **options or {})
         boxed = next((each for each in arguments if isinstance(each, torch.ScriptObject)), None)
-        if boxed is not None:
+        is_vector = any(isinstance(each, torch.Tensor) and each.numel() > FEW for each in tree_leaves(arguments))
+        if boxed is not None and is_vector:
             self.was_broken |= not {*dist.get_process_group_ranks(dist.ProcessGroup.unbox(boxed))} <= {*self.worker}
         raise RuntimeError(f"{function} would communicate")

@@ -3,10 +3,11 @@
 import math
 import statistics
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from functools import wraps
 from typing import Any, Literal, ParamSpec
 
+from distsgd.algorithms import also_by_position
 from distsgd.runner.claims.assumptions import COSTS
 from distsgd.runner.claims.evidence import Evidence, Values
 from distsgd.runner.claims.systems import LABELS
@@ -37,6 +38,7 @@ class Effect:
         return self.words.format(" to ".join(ends))
 
 
+@also_by_position("system", "effects")
 @dataclass(frozen=True)
 class Answer:
     """The result for one part of a claim, under one assumption about the cluster."""
@@ -49,8 +51,8 @@ class Answer:
     why: str = ACROSS  # the reason if it is undecided
     beside: bool = False  # shown for information, and not counted in the verdict
     cost: str = ""  # one of COSTS, if the answer depends on it
-    system: str = ""  # the paper's or today's, if the answer is about one of them
-    effects: tuple[Effect, ...] = ()  # the numbers that decide the verdict
+    system: str = field(default="", kw_only=True)  # the paper's or today's, if the answer is about one of them
+    effects: tuple[Effect, ...] = field(default=(), kw_only=True)  # the numbers that decide the verdict
 
     def as_json(self) -> dict[str, Any]:
         return asdict(self) | {"why": self.why if self.verdict == "undecided" else ""}

@@ -13,6 +13,7 @@ from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import Any
 
+from distsgd.algorithms import also_by_position
 from distsgd.core.conf.build import dotted
 from distsgd.runner.errors import MissingRunsError
 from distsgd.runner.identity import as_typed, content, is_outside
@@ -90,6 +91,7 @@ def of_common_seeds(*sides: Values) -> list[Values]:
     return [Values({seed: side.of[seed] for seed in by_seed(*sides)}) for side in sides]
 
 
+@also_by_position("matches")
 @dataclass
 class Evidence:
     """The finished runs of one preset."""
@@ -101,7 +103,8 @@ class Evidence:
     curves: dict[Path, Heights] = field(default_factory=dict)
     spare: dict[str, Run] = field(default_factory=dict)  # copies from later folders, used if a run is unreadable
     cost: str = ""  # selects runs unless the conditions name a cost
-    matches: dict[str, list[tuple[Run, dict[str, Any]]]] = field(default_factory=dict)  # by the first few conditions
+    # by the first few conditions
+    matches: dict[str, list[tuple[Run, dict[str, Any]]]] = field(default_factory=dict, kw_only=True)
 
     @classmethod
     def of(cls, preset: str, results_dirs: Sequence[Path], own: Callable[[], Sequence[Run]] | None = None) -> Evidence:

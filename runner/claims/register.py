@@ -8,6 +8,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
+from distsgd.algorithms import also_by_position
 from distsgd.runner.claims import ethernet
 from distsgd.runner.claims.answers import Answer, Verdict, by_cost
 from distsgd.runner.claims.checks import CHECKS as CHECKS
@@ -27,6 +28,7 @@ from distsgd.runner.studies.study_runs import runs_of
 SCALE = "virtual"  # the only scale at which claims are checked
 
 
+@also_by_position("about_time", "by_system", "explanation")
 @dataclass(frozen=True)
 class Judged:
     """A claim with its verdicts. `verdict` and `reason` are those on the paper's own system."""
@@ -46,9 +48,9 @@ class Judged:
     command: str = ""  # makes the runs that the claim needs
     problems: list[str] = field(default_factory=list)
     by_cost: dict[str, Verdict] = field(default_factory=dict)  # under general assumptions, for both costs of ResNet-50
-    about_time: bool = False  # if not, both systems have the same outcome
-    by_system: dict[str, Outcome] = field(default_factory=dict)  # empty if it could not be judged
-    explanation: str = ""
+    about_time: bool = field(default=False, kw_only=True)  # if not, both systems have the same outcome
+    by_system: dict[str, Outcome] = field(default_factory=dict, kw_only=True)  # empty if it could not be judged
+    explanation: str = field(default="", kw_only=True)
 
     @property
     def outcomes(self) -> dict[str, Outcome]:

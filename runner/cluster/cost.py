@@ -1,14 +1,16 @@
 """The workload that the virtual clock times. It may differ from the model that is actually trained."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from distsgd.algorithms import also_by_position
 from distsgd.runner.cluster.checks import FRACTION, POSITIVE, SPEED, check_numbers
 from distsgd.runner.errors import ConfigError, require
 
 Pause = tuple[float, float, int]  # start, end, and the index of the paused worker within the reduction
 
 
+@also_by_position("compress_on", "compress_bandwidth", "gpu_memory_bandwidth")
 @dataclass
 class Cost:
     """Message size, compute time, gradient buckets and compression. conf/cost/none.yaml explains the settings."""
@@ -20,9 +22,9 @@ class Cost:
     backward_share: float = 2 / 3
     bucket_bytes: int = 25 * 2**20
     first_bucket_bytes: int = 2**20
-    compress_on: str | None = None
-    compress_bandwidth: float | None = None
-    gpu_memory_bandwidth: float = 1.5e12
+    compress_on: str | None = field(default=None, kw_only=True)
+    compress_bandwidth: float | None = field(default=None, kw_only=True)
+    gpu_memory_bandwidth: float = field(default=1.5e12, kw_only=True)
 
     def __post_init__(self) -> None:
         check_numbers("cost", vars(self), optional=True, message_bytes=POSITIVE, seconds_per_gradient=POSITIVE)

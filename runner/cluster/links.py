@@ -17,11 +17,12 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from statistics import fmean
 from typing import Any, Literal
 
+from distsgd.algorithms import also_by_position
 from distsgd.runner.cluster import doubling
 from distsgd.runner.cluster.checks import (
     BANDWIDTH,
@@ -113,6 +114,7 @@ def make_link(node: Any, key: str, base: Link | None = None) -> Link:
 LinkChange = Callable[[Link], Link]  # applies the failure plan to a link
 
 
+@also_by_position("add_bandwidth")
 @dataclass
 class Network:
     """All links of a cluster, and how long each is busy. conf/cluster/10gbe.yaml explains the settings.
@@ -132,7 +134,8 @@ class Network:
     reduction_link: Link | None = None
     server_nodes: Sequence[int] = ()  # the node of each server; the servers' ranks follow the workers'
     protocol: Literal["eager", "rendezvous"] = "eager"
-    add_bandwidth: float | None = None  # bytes per second that a node adds in a textbook all-reduce
+    # bytes per second that a node adds in a textbook all-reduce
+    add_bandwidth: float | None = field(default=None, kw_only=True)
 
     def __post_init__(self) -> None:
         workers = self.nodes * self.workers_per_node

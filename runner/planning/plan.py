@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
+from distsgd.algorithms import also_by_position
 from distsgd.core.conf.build import targets
 from distsgd.errors import ConfigError, as_typed
 from distsgd.runner.cluster import make
@@ -45,6 +46,7 @@ class Budget:
     watts: float | None = None  # per node
 
 
+@also_by_position("footprints", "gpu_bytes", "variant")
 @dataclass
 class Way:
     """One row of the plan: methods that take the same time on this cluster."""
@@ -54,9 +56,9 @@ class Way:
     fixed: list[str] = field(default_factory=list)  # the methods whose interval `--intervals` does not change
     outlook: Outlook | None = None  # under failures, if the plan has any
     restart: Outlook | None = None  # the same with checkpoints alone
-    footprints: dict[str, memory.Footprint] = field(default_factory=dict)  # by name
-    gpu_bytes: float | None = None  # the memory that they may take
-    variant: str = ""  # what the plan has set for this row only, such as a compression
+    footprints: dict[str, memory.Footprint] = field(default_factory=dict, kw_only=True)  # by name
+    gpu_bytes: float | None = field(default=None, kw_only=True)  # the memory that they may take
+    variant: str = field(default="", kw_only=True)  # what the plan has set for this row only, such as a compression
 
     @property
     def fitting(self) -> list[str]:

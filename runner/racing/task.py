@@ -3,12 +3,13 @@
 import math
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import NamedTuple
 
 import torch
 
+from distsgd.algorithms import also_by_position
 from distsgd.algorithms.compression.power_sgd import PowerSGD
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.codecs import speeds_of
@@ -61,6 +62,7 @@ class RealRun(NamedTuple):
     steps: int  # per machine, as typed or else by default
 
 
+@also_by_position("pretrained_optimizer", "pretrained_samples")
 @dataclass(frozen=True)
 class Task:
     typed: list[str]  # the user's settings, with the cluster and the cost
@@ -68,8 +70,9 @@ class Task:
     config: Config  # of `raced`
     parameters: int  # of the raced model
     is_replaced: bool  # the raced model is not the one that the user named
-    pretrained_optimizer: Node | None = None  # of the real run, if that fine-tunes
-    pretrained_samples: int | None = None  # in its training data, which has the model's own tokens
+    pretrained_optimizer: Node | None = field(default=None, kw_only=True)  # of the real run, if that fine-tunes
+    # in its training data, which has the model's own tokens
+    pretrained_samples: int | None = field(default=None, kw_only=True)
 
     @property
     def is_text(self) -> bool:
@@ -203,7 +206,15 @@ def make_task(typed: list[str], only_raced: Sequence[str] = ()) -> Task:
     config = resolve(composed(words))
     words = overridden(words, [f"batch_size={config.batch_size}"])  # its default depends on the number of machines
     parameters = _parameters(make_model(config, prepare(config.dataset)))
-    return Task(typed, words, config, parameters, is_replaced, pretrained_optimizer, pretrained_samples)
+    return Task(
+        typed,
+        words,
+        config,
+        parameters,
+        is_replaced,
+        pretrained_optimizer=pretrained_optimizer,
+        pretrained_samples=pretrained_samples,
+    )
 
 
 def _only_optimizer(words: Sequence[str]) -> list[str]:

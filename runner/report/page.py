@@ -9,6 +9,7 @@ from typing import Any
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from matplotlib.figure import Figure
 
+from distsgd.algorithms import also_by_position
 from distsgd.runner.report.figures import rendered
 from distsgd.runner.report.formats import Table
 
@@ -35,6 +36,7 @@ class Section:
     unread: Sequence[str] = ()  # messages about unreadable runs
 
 
+@also_by_position("systems", "maps")
 @dataclass(frozen=True)
 class Page:
     """The values that fill in page.html.j2."""
@@ -50,8 +52,8 @@ class Page:
     scale: str = ""
     costs: Mapping[str, str] = field(default_factory=dict)  # labels of the costs under which the claims were judged
     costs_note: str = ""
-    systems: Table | None = None  # the paper's system and today's, with sources
-    maps: Mapping[str, Picture] = field(default_factory=dict)  # by claim
+    systems: Table | None = field(default=None, kw_only=True)  # the paper's system and today's, with sources
+    maps: Mapping[str, Picture] = field(default_factory=dict, kw_only=True)  # by claim
 
     def html(self) -> str:
         loader = FileSystemLoader(Path(__file__).parent)

@@ -168,14 +168,14 @@ def test_a_wrapper_can_be_copied_saved_and_compiled():
 
 
 @on_ranks(2)
-def test_gradients_that_something_else_averages_are_refused():
+def test_gradients_that_something_else_averages_give_a_warning():
     ddp = DistributedDataParallel(network())
     gc.freeze()
     try:
         _, optimizer = wrapped("diloco", ddp.module)
     finally:
         gc.unfreeze()
-    with pytest.raises(LoopError, match="averaged the gradients of step 1 "):
+    with pytest.warns(UserWarning, match="averaged the gradients of step 1 "):
         train(ddp, optimizer, 1)
 
     model, optimizer = wrapped("diloco")
@@ -185,7 +185,7 @@ def test_gradients_that_something_else_averages_are_refused():
     loss_of(model, 9).backward()
     for each in model.parameters():
         dist.all_reduce(each.grad)
-    with pytest.raises(LoopError, match="averaged the gradients of step 10 "):
+    with pytest.warns(UserWarning, match="averaged the gradients of step 10 "):
         optimizer.step()
 
 

@@ -15,6 +15,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from distsgd.algorithms import also_by_position
 from distsgd.core.network.dialling import Dialler, Link, Relay
 from distsgd.core.network.sockets import Address
 from distsgd.core.network.streams import ProtocolError, Stream, framed_json, in_background, interrupt, read_json
@@ -27,6 +28,7 @@ MOST_BYTES = MEMORY_BYTES // 2  # of one message
 DTYPES = {name: each for name, each in vars(torch).items() if isinstance(each, torch.dtype) and name[0] != "q"}
 
 
+@also_by_position("excuses", "link")
 @dataclass(eq=False)
 class Peer:
     """One life of another worker."""
@@ -36,11 +38,11 @@ class Peer:
     outbox: "queue.SimpleQueue[list[Any] | None]" = field(default_factory=queue.SimpleQueue)
     status: dict[str, Any] = field(default_factory=dict)  # from its last heartbeat
     heard_s: float = field(default_factory=time.monotonic)
-    excuses: int = 0  # outages of its relay since its last message
+    excuses: int = field(default=0, kw_only=True)  # outages of its relay since its last message
     is_dialled: bool = False
     is_lost: bool = False  # its connection has broken
     sockets: list[Stream] = field(default_factory=list)
-    link: Link = field(default_factory=Link)
+    link: Link = field(default_factory=Link, kw_only=True)
 
 
 class Connections:
