@@ -35,7 +35,11 @@ class Braked(nn.Linear):
         return super().forward(x.flatten(1))
 """
 CONTINUE = "failures.collective=continue"
-RUN = (CONTINUE, "model=braked:Braked", "device=cpu", "gpus_per_node=1", "steps=600", "evaluation.every_steps=200")
+PATIENT = "failures.detection_s=60"  # no healthy worker misses this, and a killed one is noticed at once
+RUN = (
+    *(CONTINUE, PATIENT, "model=braked:Braked", "device=cpu", "gpus_per_node=1"),
+    *("steps=600", "evaluation.every_steps=200"),
+)
 DILOCO = ("algorithm=diloco", "algorithm.period=4", "nodes=2")
 STREAMING = ("algorithm=streaming_diloco", "algorithm.period=4")
 
@@ -71,7 +75,9 @@ class Braking:
     ("typed", "victim", "number"),
     [
         (DILOCO, 0, signal.SIGKILL),
-        (("algorithm=allreduce", "nodes=2", "failures.detection_s=4"), 1, signal.SIGSTOP),
+        pytest.param(  # on a busy machine, the healthy worker may miss this real time limit too
+            ("algorithm=allreduce", "nodes=2", "failures.detection_s=4"), 1, signal.SIGSTOP, marks=pytest.mark.slow
+        ),
         pytest.param((*STREAMING, "compression=int4", "nodes=2"), 0, signal.SIGKILL, marks=pytest.mark.slow),
         pytest.param(("algorithm=eager_diloco", *DILOCO[1:]), 1, signal.SIGKILL, marks=pytest.mark.slow),
         pytest.param((*DILOCO[:2], "compression=top_k", "nodes=3"), 1, signal.SIGKILL, marks=pytest.mark.slow),
@@ -160,7 +166,7 @@ def test_a_worker_that_is_always_killed_fails_the_run(tmp_path):
 
 
 def test_a_run_that_loses_all_workers_does_not_start_again_from_scratch(tmp_path):
-    run = Braking(tmp_path, *DILOCO, "failures.detection_s=4")
+    run = Braking(tmp_path, *DILOCO)
     for number in (signal.SIGSTOP, signal.SIGKILL):
         for rank in (0, 1):
             run.signal(rank, number)

@@ -14,7 +14,7 @@ from commandline import SMALL, content, finish, rows, runs, session, start, the_
 from networks.reserved_port import reserved_port
 from safetensors.torch import load_file
 from saved_scores import assert_has_score
-from test_real_failures import MODEL
+from test_real_failures import MODEL, PATIENT
 from test_several_machines import on_node, scores
 from torch import nn
 
@@ -110,10 +110,10 @@ def assert_whole(run):
 
 def test_node_0_returns_with_an_empty_disk_and_gets_the_whole_run(machines):
     for node in (1, 0):
-        machines.start(node, *SURVIVING, is_slow=True)
+        machines.start(node, *SURVIVING, PATIENT, is_slow=True)
     machines.reach(1, 22)
     machines.kill(0, loses_disk=True)
-    machines.start(0, *SURVIVING)
+    machines.start(0, *SURVIVING, PATIENT)
     until(lambda: any(each.stat().st_size for each in machines.files(0, "rank-00000.jsonl")), "it trains again")
     _, second = machines.finish()
     assert_whole(run := the_run(machines.disk(0)))
@@ -136,8 +136,10 @@ def test_the_newest_checkpoint_wins_wherever_it_is(machines, place, monkeypatch,
         request.addfinalizer((stack := contextlib.ExitStack()).close)
         server = stack.enter_context(s3.S3Server(machines.disk("bucket")))
         machines.place, machines.variables = f"{server.url}/run", machines.variables | server.environment
+    # A bucket keeps the records of the killed workers, so the new ones wait for three times detection_s.
+    typed = SURVIVING if place == "bucket" else (*SURVIVING, PATIENT)
     for node in (0, 1):
-        machines.start(node, *SURVIVING, "checkpoint_every=8", is_slow=True)
+        machines.start(node, *typed, "checkpoint_every=8", is_slow=True)
     machines.reach(1, 12)
     if place == "bucket":
         until(lambda: any(re.search(r"checkpoints/\d+-\d+$", key) for key in server.keys()), "it is stored")  # noqa: SIM118
@@ -145,7 +147,7 @@ def test_the_newest_checkpoint_wins_wherever_it_is(machines, place, monkeypatch,
         machines.kill(node, loses_disk=node == 0 or place == "bucket")
     machines.hurry()
     for node in (0, 1):
-        machines.start(node, *SURVIVING, "checkpoint_every=300")
+        machines.start(node, *typed, "checkpoint_every=300")
     assert all("with the state of a checkpoint" in output for output in machines.finish())
     assert_whole(the_run(machines.disk(0)))
 

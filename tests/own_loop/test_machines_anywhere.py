@@ -15,6 +15,7 @@ from networks.reserved_port import reserved_port
 from refusals import refused
 
 from distsgd.core.elastic import joining
+from distsgd.core.elastic.outage import Outage
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.core.meeting import client
 from distsgd.core.meeting.folder import Folder
@@ -22,7 +23,7 @@ from distsgd.core.meeting.server import Server
 from distsgd.core.network import dialling
 from distsgd.core.network.sockets import Address
 from distsgd.errors import ConfigError, LoopError
-from distsgd.own_loop.elastic import membership
+from distsgd.own_loop.elastic import membership, quorum
 
 NEVER = 10**9
 
@@ -55,7 +56,7 @@ class Team:
 
     def start(self, *ranks, saved=None, **settings):
         for rank in ranks:
-            place = {"elastic": self.place, "rank": rank, "workers": self.size, "timeout_s": 60, "detection_s": 20}
+            place = {"elastic": self.place, "rank": rank, "workers": self.size, "timeout_s": 60, "detection_s": 60}
             method = {"period": 4, "compression": "int4"}
             model, optimizer = wrapped("streaming_diloco", network(seed=rank), **place | method | settings)
             if saved:
@@ -163,26 +164,33 @@ def test_a_server_may_restart_and_gives_a_late_worker_the_final_model(team, addr
     with contextlib.closing(Server(address)):
         final = team.finish()
         assert "ENDS WITHOUT worker 2" in caplog.text
+        monkeypatch.setattr(quorum, "START_S", 0)  # it does not wait for the others to begin a new training
         with pytest.warns(UserWarning, match="has finished"):  # noqa: PT031
-            team.start(2, timeout_s=1)
+            team.start(2)
             assert team.finish() == final
 
 
 @pytest.mark.parametrize("fault", ["full", "stalled", "emptied"])
 def test_a_failing_folder_ends_no_training(team, tmp_path, fault, caplog):
     team.place, recovered = tmp_path / "place", threading.Event()
-    team.start(0, 1, 2, detection_s=6)
+    team.start(0, 1, 2)
     team.train()
 
     def failing(*_):
         recovered.wait(60 * (fault == "stalled"))
         raise OSError(errno.ENOSPC, "No space left on device")
 
+    def tick_faster(outage, seconds, tick=Outage.tick):
+        """A stalled place is noticed after half of detection_s, which would take 30 s."""
+        tick(outage, 20 * seconds)
+
     with contextlib.ExitStack() as outage:
         if fault == "emptied":
             shutil.rmtree(team.place, ignore_errors=True)
         else:
             outage.callback(recovered.set)
+            if fault == "stalled":
+                outage.enter_context(mock.patch.object(Outage, "tick", tick_faster))
             for method in ("put", "create"):
                 outage.enter_context(mock.patch.object(Folder, method, failing))
         team.kill(0)
@@ -246,6 +254,7 @@ def test_another_learning_rate_is_refused_and_disturbs_nobody(team, tmp_path):
     assert team.steps[0] == [*range(team.last)]
 
 
+@pytest.mark.slow  # a real time limit, which may pass before the worker has tried to connect
 def test_a_worker_says_whom_it_cannot_reach(team, tmp_path, monkeypatch, caplog):
     close_all_ports(monkeypatch)
     monkeypatch.setattr(joining, "START_S", 0)
@@ -304,6 +313,7 @@ def test_a_worker_with_fewer_steps_is_told_so(team, tmp_path):
     team.train()
 
 
+@pytest.mark.slow  # a real time limit, which may pass before the server answers
 def test_rank_0_does_not_begin_alone_while_the_server_of_another_machine_is_away(team, address, monkeypatch):
     monkeypatch.setattr(Address, "is_loopback", False)
     monkeypatch.setattr(client, "Server", lambda _: Server(address))
