@@ -5,7 +5,6 @@ import os
 import random
 import signal
 import subprocess
-import time
 from pathlib import Path
 
 import pytest
@@ -118,16 +117,48 @@ def test_a_lone_worker_has_checkpoints_too(tmp_path: Path) -> None:
     assert reached(tmp_path) > 0
 
 
+HELD_MODEL = """
+import os
+import time
+from pathlib import Path
+
+from torch import nn
+
+from distsgd.core.real.messages import Post
+
+
+def leave(post, usual=Post.leave):
+    Path(f"rank {os.environ['RANK']} has finished").touch()
+    usual(post)
+
+
+Post.leave = leave
+
+
+class Held(nn.Linear):
+    def __init__(self):
+        super().__init__(64, 10)
+
+    def forward(self, x):
+        while self.training and os.environ.get("RANK") == "1" and os.path.exists("hold"):
+            time.sleep(0.01)
+        return super().forward(x.flatten(1))
+"""
+"""A model that holds up worker 1 while the file `hold` exists. Each process says when it has taken its last step."""
+
+
 def test_a_signal_stops_it_also_when_worker_0_waits_for_the_others_to_finish(tmp_path: Path) -> None:
-    typed = (*WITHOUT_CHECKPOINTS, "algorithm=easgd", "algorithm.tau=3", "algorithm.budget=equal")
+    (tmp_path / "held.py").write_text(HELD_MODEL)
+    (tmp_path / "hold").touch()
+    typed = (
+        *(word for word in WITHOUT_CHECKPOINTS if not word.startswith("model.")),
+        *("model=held:Held", "algorithm=easgd", "algorithm.tau=3", "algorithm.budget=equal"),
+    )
     process = start(*typed, cwd=tmp_path)
-    until(lambda: list(tmp_path.glob("results/runs/*/*/rank-00001.jsonl")), "worker 1 begins")
+    until((tmp_path / "rank 0 has finished").exists, "worker 0 waits for worker 1")
     run = the_run(tmp_path)
-    frozen = pid_of(1, process, run)
-    os.kill(frozen, signal.SIGSTOP)
-    time.sleep(3)  # lets worker 0 finish; on a machine too busy for that, the test still passes
     os.kill(pid_of(0, process, run), signal.SIGUSR2)
-    os.kill(frozen, signal.SIGCONT)
+    (tmp_path / "hold").unlink()
     finish(process)
     assert content(run / "state.json")["status"] == "interrupted"
     assert "after SIGUSR2" in content(run / "state.json")["reason"]
