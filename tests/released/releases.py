@@ -1,4 +1,4 @@
-"""The files of the releases, from git."""
+"""The files of the releases from git, and the files that they wrote from `archives/`."""
 
 import io
 import os
@@ -8,7 +8,13 @@ from pathlib import Path
 
 import pytest
 
-FIRST, SECOND, THIRD = "1f304987", "512cb8e8", "e11851f4"
+RELEASES = FIRST, SECOND, THIRD, FOURTH = "1f304987", "512cb8e8", "e11851f4", "57859a6d"
+ARCHIVES = Path(__file__).parent / "archives"
+
+
+def written_by(commit: str) -> tarfile.TarFile:
+    """Open the files that a release wrote. `make_archives.py` has stored them."""
+    return tarfile.open(ARCHIVES / f"{commit}.tar.xz")
 
 
 def archive(commit, *parts):

@@ -1,23 +1,28 @@
-"""Classes and functions of the second and third release are still there, and take the same arguments.
+"""Classes and functions of the releases are still there, and take the same arguments.
 
 That covers everything public in algorithms/ and models/, the exported names, and all public top-level functions and
 classes of runner/ and distsgd/. Their methods and constants count if the release used them in its manual, YAML files,
-scripts or tests.
+scripts or tests. Of the first release's runner/, only the names in its manual and YAML files count.
 """
 
 import ast
 import importlib
 import inspect
+import json
+import pkgutil
 import re
+from functools import cache
 
 import pytest
-from releases import SECOND, THIRD, archive
+from archived import positional_fields
+from releases import FIRST, FOURTH, RELEASES, SECOND, THIRD, archive, written_by
 
 import distsgd
 
 INTERNAL = ("runner/", "distsgd/")
+FRAMEWORKS = ("accelerate", "lightning", "transformers")  # they are slow to import
 # The only exceptions: parts of a running worker whose design has changed.
-REPLACED = {}
+REPLACED = {FOURTH: {}}
 REPLACED[SECOND] = {
     "runner.data.loading": "Stream.__init__",
     "runner.emulation.cabling": "End.__init__",
@@ -43,6 +48,15 @@ REPLACED[THIRD] = {
     "runner.runtimes.elastic.worker": "Alone Exchange Communicating ElasticWorker",
     "runner.training.elastic_evaluation": "evaluate table_of",
 }
+# The first release's DESIGN.md explains these internals. They have moved without a forwarding import.
+MOVED = "checkpoints config.resolve halting jobs.settle keeper parts results runtimes.cut simulation studies.expand"
+# A later release put a field between those of these dataclasses, or renamed one. Its order stays.
+REORDERED = {
+    FIRST: "Cosine Curve Check Network Section Steps",
+    SECOND: "Check Letter Pace Schema Settings",
+    THIRD: "Peer Schema",
+    FOURTH: "",
+}
 
 
 def released_files(commit):
@@ -65,19 +79,20 @@ def used_names(path, text):
 
 
 def exported(files):
-    return re.findall(r'"(\w+)"', "".join(re.findall("__all__ = .*", files["distsgd/__init__.py"])))
+    return re.findall(r'"(\w+)"', "".join(re.findall(r"__all__ \+?= .*", files.get("distsgd/__init__.py", ""))))
 
 
 def released_definitions(files):
     outside = {path: text for path, text in files.items() if not path.startswith(INTERNAL)}
     attributes = {"__init__", *re.findall(r"\.(\w+)", "".join(outside.values()))}
     used = set().union(*(used_names(path, text) for path, text in outside.items()))
+    exports = exported(files)
     for path, text in files.items():
         if path.endswith(".py") and path.startswith(("algorithms/", "models/", *INTERNAL)):
             module = f"distsgd/{path.removeprefix('distsgd/')}".removesuffix(".py").removesuffix("/__init__")
             module = module.replace("/", ".")
             for name, node in public(ast.parse(text)):
-                if path in outside or f"{module}.{name}" in used or name in exported(files):
+                if path in outside or f"{module}.{name}" in used or name in exports:
                     yield module, name, node, attributes
                 elif hasattr(node, "name"):
                     yield module, name, node, {"__init__"}
@@ -89,6 +104,11 @@ def public(scope):
         name = getattr(node, "name", None) or getattr(target, "id", "_")
         if not name.startswith("_") or name == "__init__":
             yield name, node
+
+
+@cache
+def definitions_of(commit):
+    return list(released_definitions(released_files(commit)))
 
 
 def losses(owner, name, node, attributes):
@@ -115,19 +135,82 @@ def imported(module):
         return None
 
 
-@pytest.mark.parametrize("commit", [SECOND, THIRD])
+@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH])
 def test_no_released_name_or_argument_is_lost(commit):
-    definitions = list(released_definitions(released_files(commit)))
+    definitions = definitions_of(commit)
     assert len(definitions) > 1000
     lost = {
         f"{module}.{each.partition('(')[0]}"
         for module, *definition in definitions
+        if module.removeprefix("distsgd.integrations.") not in FRAMEWORKS
         for each in losses(imported(module), *definition)
     }
     assert lost == {f"distsgd.{module}.{name}" for module, names in REPLACED[commit].items() for name in names.split()}
 
 
-def test_all_that_the_third_release_exported_is_still_exported():
-    names = exported(released_files(THIRD))
+@pytest.mark.slow
+@pytest.mark.parametrize("framework", FRAMEWORKS)
+def test_no_name_or_argument_of_an_integration_is_lost(framework):
+    pytest.importorskip(framework)
+    module = f"distsgd.integrations.{framework}"
+    definitions = [definition for name, *definition in definitions_of(FOURTH) if name == module]
+    assert definitions
+    assert [each for definition in definitions for each in losses(imported(module), *definition)] == []
+
+
+def find(name):
+    try:
+        return pkgutil.resolve_name(name)
+    except (ImportError, AttributeError):
+        return None
+
+
+def test_the_first_releases_documented_names_are_still_there():
+    with archive(FIRST, "algorithms", "models", "conf", "README.md", "DESIGN.md") as found:
+        files = {each.name: found.extractfile(each).read().decode() for each in found if each.isfile()}
+    definitions = list(released_definitions(files))
+    assert len(definitions) > 80
+    assert [each for module, *definition in definitions for each in losses(imported(module), *definition)] == []
+
+    manual = "\n".join(text for path, text in files.items() if not path.endswith(".py"))
+    names = {*re.findall(r"\b(?:algorithms|models|runner)(?:\.\w+)+", manual)}
+    assert {"algorithms.stepwise", "runner.schedules.Cosine"} <= names
+    assert {name for name in names if not find(f"distsgd.{name}")} == {f"runner.{name}" for name in MOVED.split()}
+
+
+def has_generated_init(kind):
+    return "__dataclass_params__" in vars(kind) and kind.__dataclass_params__.init
+
+
+def released_fields(commit):
+    """Return the positional fields that today's dataclasses had in a release. Other tests notice a lost class."""
+    with written_by(commit) as files:
+        stored = json.load(files.extractfile("fields.json"))
+    found = {kind: names for name, names in stored.items() if (kind := find(name))}
+    return {kind: names for kind, names in found.items() if has_generated_init(kind)}
+
+
+@pytest.mark.parametrize("commit", RELEASES)
+def test_dataclasses_take_their_fields_in_the_released_order(commit):
+    released = released_fields(commit)
+    assert len(released) > 40
+    reordered = set()
+    for kind, names in released.items():
+        parameters = inspect.signature(kind).parameters.values()
+        takes = [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
+        if takes[: len(names)] != names:
+            reordered.add(kind.__name__)
+    assert reordered == {*REORDERED[commit].split()}
+
+
+def test_new_fields_do_not_shift_those_of_a_subclass():
+    """If this fails, give the new field `kw_only=True`. Where releases conflict, the third one's order wins."""
+    released = released_fields(FOURTH) | released_fields(THIRD)
+    assert {kind: positional_fields(kind) for kind in released} == released
+
+
+@pytest.mark.parametrize("commit", [THIRD, FOURTH])
+def test_all_that_a_release_exported_is_still_exported(commit):
+    names = exported(released_files(commit))
     assert "DistributedOptimizer" in names
     assert {*names} <= {*distsgd.__all__}

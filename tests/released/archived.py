@@ -1,0 +1,143 @@
+"""What the releases ran to fill `archives/`. The tests run the same with today's code.
+
+`python archived.py COMMIT`, with that release on PYTHONPATH, leaves its files in the current folder.
+Nothing here quantizes, because another CPU's rounding could then change a result by a whole level.
+"""
+
+import dataclasses
+import json
+import multiprocessing
+import os
+import sys
+from contextlib import closing
+from importlib import import_module
+from pathlib import Path
+from typing import Any
+
+from releases import FIRST, FOURTH, SECOND, THIRD
+from typed import PRESET, said
+
+STEPS, SAVED_STEP = 12, 7  # that step lies between two means
+LOCAL = ("launcher=local", "device=cpu", "nodes=2", f"checkpoint_every={SAVED_STEP}")
+SMALL = (*LOCAL, "model.hidden=[4]", "batch_size=64", "epochs=1")
+DILOCO = (*SMALL, "algorithm=diloco", "algorithm.period=3")
+RUNS = {
+    FIRST: {
+        "sgp": (*SMALL, "algorithm=sgp", "algorithm.overlap=1", "algorithm.merge=exact"),
+        "own": (*LOCAL, "epochs=1", *PRESET),
+    },
+    SECOND: {"diloco": (*DILOCO, "compression=top_k")},
+    THIRD: {"power_sgd": (*SMALL, "algorithm=allreduce", "compression=power_sgd")},
+    FOURTH: {"diloco": (*DILOCO, "compression=top_k")},
+}
+
+
+class Loop:
+    """A user's own loop with DiLoCo. Its data need no random numbers."""
+
+    def __init__(self, **settings: Any) -> None:
+        import torch
+        from torch import nn
+
+        from distsgd import DistributedOptimizer
+
+        torch.manual_seed(0)
+        self.model = nn.Sequential(nn.Linear(4, 8), nn.Tanh(), nn.Linear(8, 4))
+        inner = torch.optim.SGD(self.model.parameters(), lr=0.1, momentum=0.9)
+        self.optimizer = DistributedOptimizer(inner, self.model, "diloco", period=3, **settings)
+        self.scheduler = torch.optim.lr_scheduler.StepLR(self.optimizer, 4, 0.5)
+
+    def train(self, until: int) -> list[int]:
+        """Return the steps that were taken."""
+        import torch
+
+        taken = []
+        for step in self.optimizer.steps(until, self.scheduler):
+            x = (torch.arange(32.0).view(8, 4) * (1 + 2 * step + self.optimizer.rank)).cos()
+            (self.model(x) - x.sin()).square().mean().backward()
+            self.optimizer.step()
+            self.optimizer.zero_grad()
+            self.scheduler.step()
+            taken.append(step)
+        return taken
+
+    def finish(self) -> list[int]:
+        taken = self.train(STEPS)
+        self.optimizer.finish()
+        return taken
+
+    def weights(self) -> list[float]:
+        return [value for each in self.model.parameters() for value in each.flatten().tolist()]
+
+
+def loops(rank: int, commit: str, server: str | None) -> None:
+    import torch
+
+    torch.distributed.init_process_group("gloo", init_method=Path("store").absolute().as_uri(), rank=rank, world_size=2)
+    loop = Loop(compression="top_k")
+    loop.train(SAVED_STEP)
+    weights = {"saved": loop.weights()}
+    torch.save([loop.optimizer.state_dict(), loop.scheduler.state_dict()], f"state-{rank}.pt")
+    if commit == FOURTH:
+        loop.optimizer.save("saved", loop.scheduler)
+        loop.optimizer.save(os.environ["BUCKET"], loop.scheduler)
+        with loop.optimizer.averaged():
+            weights["average"] = loop.weights()
+    loop.finish()
+    weights["end"] = loop.weights()
+    for name, place in {"folder": "finished", "server": server}.items():
+        if place is not None:
+            loop = Loop(elastic=place)
+            loop.finish()
+            weights[name] = loop.weights()
+    torch.save(weights, f"weights-{rank}.pt")
+
+
+def run_loops(commit: str, server: str | None = None) -> None:
+    context = multiprocessing.get_context("forkserver")
+    processes = [context.Process(target=loops, args=[rank, commit, server], daemon=True) for rank in range(2)]
+    for process in processes:
+        process.start()
+    for process in processes:
+        process.join()
+    assert not any(process.exitcode for process in processes)
+
+
+def positional_fields(kind: type) -> list[str]:
+    """Return the fields that come before those of a subclass."""
+    return [each.name for each in dataclasses.fields(kind) if each.init and not each.kw_only]
+
+
+def all_fields(tree: Path, commit: str) -> dict[str, list[str]]:
+    """Return the positional fields of a release's public dataclasses, by today's names of its modules."""
+    found = {}
+    for folder in ("algorithms", "models", "runner", "distsgd/api", "distsgd/core", "distsgd/own_loop"):
+        for path in sorted((tree / folder).rglob("[a-z]*.py")):
+            short = ".".join(path.relative_to(tree).with_suffix("").parts).removeprefix("distsgd.")
+            module = import_module(short if commit == FIRST else f"distsgd.{short}")
+            for name, each in vars(module).items():
+                is_public = isinstance(each, type) and each.__module__ == module.__name__ and name[0] != "_"
+                if is_public and dataclasses.is_dataclass(each):
+                    found[f"distsgd.{short}.{name}"] = positional_fields(each)
+    return found
+
+
+def main(commit: str) -> None:
+    tree = Path(os.environ["PYTHONPATH"].split(":")[0])
+    command = import_module("runner.main" if commit == FIRST else "distsgd.runner.main")
+    assert Path(str(command.__file__)).is_relative_to(tree)
+    for name, line in RUNS[commit].items():
+        said(command.main, *line, f"results_dir={name}")
+    if commit == THIRD:
+        run_loops(commit)
+    if commit == FOURTH:
+        from distsgd.core.meeting.server import Server
+        from distsgd.core.network.sockets import Address
+
+        with closing(Server(Address("127.0.0.1", 0), Path("served").absolute())) as server:
+            run_loops(commit, f"tcp://127.0.0.1:{server.port}")
+    Path("fields.json").write_text(json.dumps(all_fields(tree, commit)))
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

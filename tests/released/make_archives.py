@@ -1,0 +1,85 @@
+"""Runs releases from git, and stores the files that they write in `archives/`.
+
+    python tests/released/make_archives.py COMMIT...
+
+Run it once for a new release, with minio on the PATH. Never replace an archive to make a test pass.
+The files are as the release wrote them, except for what describes this machine.
+"""
+
+import getpass
+import io
+import json
+import os
+import re
+import secrets
+import shutil
+import socket
+import subprocess
+import sys
+import tarfile
+import tempfile
+from contextlib import closing
+from pathlib import Path
+
+from releases import ARCHIVES, FOURTH, unpack
+
+from distsgd.core.meeting.bucket import Bucket
+
+HERE = Path(__file__).absolute().parent
+LEFT_OUT = {"__pycache__", "team", "store"}  # the last two hold the workers' addresses
+NEUTRAL = {"host": "host", "working_folder": ".", "platform": "Linux"}
+
+
+def run(commit: str, tree: Path, folder: Path) -> None:
+    environment = unpack(commit, tree) | {"GLOO_SOCKET_IFNAME": "lo", "OMP_NUM_THREADS": "1"}
+    command = [sys.executable, str(HERE / "archived.py"), commit]
+    subprocess.run(command, cwd=folder, env=environment, check=True, timeout=600)
+
+
+def run_with_a_bucket(commit: str, tree: Path, folder: Path) -> None:
+    """Also copy the bucket's objects into the folder."""
+    sys.path.append(str(HERE.parents[1] / "scripts"))
+    from networks.s3_server import S3Server
+
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        del os.environ[name]
+    with S3Server(folder.with_name("s3")) as server:
+        os.environ.update(server.environment, BUCKET=f"{server.url}/saved", DISTSGD_SECRET=secrets.token_hex(32))
+        run(commit, tree, folder)
+        with closing(Bucket(server.url)) as bucket:
+            for key in server.keys("saved"):
+                (path := folder / "bucket" / key).parent.mkdir(parents=True, exist_ok=True)
+                path.write_bytes(bucket.get(f"saved/{key}") or b"")
+
+
+def anonymous(path: Path, scratch: Path) -> bytes:
+    """Return a file's content without this machine's names."""
+    content = path.read_bytes()
+    if path.name in ("environment.json", "attempts.json"):
+        record = json.loads(content)
+        content = json.dumps(record | {key: NEUTRAL[key] for key in NEUTRAL if key in record}, indent=2).encode()
+    for folder in (scratch, HERE.parents[1], Path(sys.prefix), Path(sys.base_prefix)):
+        assert os.fsencode(folder) not in content, f"{path} names {folder}"
+    for name in (socket.gethostname(), getpass.getuser()):
+        assert not re.search(rf'["/ ]{re.escape(name)}["/\n]'.encode(), content), f"{path} names {name}"
+    return content
+
+
+def make(commit: str, scratch: Path) -> None:
+    folder = shutil.copytree(HERE / "users", scratch / "user")
+    given = {*folder.rglob("*")}
+    (run_with_a_bucket if commit == FOURTH else run)(commit, scratch / "release", folder)
+    written = {path.relative_to(folder): path for path in sorted({*folder.rglob("*")} - given) if path.is_file()}
+    contents = {name: anonymous(path, scratch) for name, path in written.items() if LEFT_OUT.isdisjoint(name.parts)}
+    ARCHIVES.mkdir(exist_ok=True)
+    with tarfile.open(ARCHIVES / f"{commit}.tar.xz", "w:xz") as files:
+        for name, content in contents.items():
+            entry = tarfile.TarInfo(str(name))  # it has no owner and no time
+            entry.size = len(content)
+            files.addfile(entry, io.BytesIO(content))
+
+
+if __name__ == "__main__":
+    for each in sys.argv[1:]:
+        with tempfile.TemporaryDirectory() as temporary:
+            make(each, Path(temporary))
