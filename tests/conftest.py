@@ -11,8 +11,10 @@ import garbage
 import pytest
 from hypothesis import HealthCheck, settings
 
-settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("untimed")
+UNTIMED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
+settings.register_profile("random", **UNTIMED, derandomize=False)  # --hypothesis-profile=random tries new examples
+settings.register_profile("seeded", **UNTIMED, derandomize=True, database=None)
+settings.load_profile("seeded")
 
 os.environ["DISTSGD_LAUNCHER"] = "local"  # even if SLURM is installed; its tests pass launcher=slurm
 os.environ["OMP_NUM_THREADS"] = "1"  # Tests run in parallel, so extra threads would only compete for the cores.

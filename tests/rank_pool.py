@@ -1,18 +1,15 @@
 """Run a function on real processes. The processes stay alive and serve the next test too."""
 
 import atexit
-import faulthandler
 import multiprocessing
 import os
 import pickle
-import signal
 import sys
 import tempfile
 import threading
-import time
 import traceback
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import closing, suppress
 from datetime import timedelta
 from multiprocessing import forkserver
 from multiprocessing.connection import Connection, wait
@@ -23,15 +20,16 @@ from unittest import mock
 import garbage
 import torch
 import torch.distributed as dist
+from quick_start import stack_dumps
 
 TESTS = Path(__file__).parent
-PATIENCE_S = 300
 
 
 def serve() -> None:
     """Start the server that ranks and commands are forked from, unless it is already running."""
     multiprocessing.set_forkserver_preload(["preloaded"])
-    with mock.patch.dict(os.environ, PYTHONPATH=f"{TESTS.parent}:{TESTS}"):  # The server ignores our sys.path.
+    path = f"{TESTS.parent}:{TESTS}:{TESTS / 'quick_start'}"  # The server ignores our sys.path.
+    with mock.patch.dict(os.environ, PYTHONPATH=path):
         forkserver.ensure_running()
 
 
@@ -58,42 +56,34 @@ class Pool:
     def run(self, function: Callable[..., Any], arguments: tuple[Any, ...]) -> list[Any]:
         """Return each rank's result. Close the pool if a rank fails or leaves a thread or a process running."""
         call, replies = pickle.dumps((function, arguments)), {}
-        deadline = time.monotonic() + PATIENCE_S
         with tempfile.TemporaryDirectory() as folder:
             try:
                 for pipe in self.pipes:
                     pipe.send((sys.path, Path.cwd(), folder, call))
                 while busy := {pipe: rank for rank, pipe in enumerate(self.pipes) if rank not in replies}:
-                    ready = wait(busy, deadline - time.monotonic())
-                    assert ready, (
-                        f"ranks {[*busy.values()]} did not finish within {PATIENCE_S} s\n{self._stacks(folder)}"
-                    )
-                    for pipe in ready:
-                        replies[busy[pipe]] = self._reply(busy[pipe], folder)
+                    for pipe in wait(busy):
+                        replies[busy[pipe]] = self._reply(busy[pipe])
             finally:
                 if [*replies.values()] != ["clean"] * len(self.pipes):
                     self.close()
             return [torch.load(f"{folder}/{rank}.pt", weights_only=True) for rank in sorted(replies)]
 
-    def _stacks(self, folder: str) -> str:
+    def _stacks(self) -> str:
         """Return where each thread of each rank is, and the replies that nobody has read."""
-        for process in self.processes:
-            if process.is_alive():
-                os.kill(process.pid, signal.SIGURG)
-        time.sleep(2)
-        texts = [f"rank {file.stem}: {file.read_text()}" for file in sorted(Path(folder).glob("*.stacks"))]
+        living = {rank: process.pid for rank, process in enumerate(self.processes) if process.is_alive()}
+        texts = [f"rank {rank}: {stack_dumps.ask(pid)}" for rank, pid in living.items()]
         for pipe in wait(self.pipes, 0):
             with suppress(EOFError, ConnectionError):
                 texts.append(f"rank {self.pipes.index(pipe)} replied: {pipe.recv()}")
         return "\n".join(texts)
 
-    def _reply(self, rank: int, folder: str) -> str:
+    def _reply(self, rank: int) -> str:
         try:
             reply = self.pipes[rank].recv()
         except (EOFError, ConnectionError):
             self.processes[rank].join()
             reply = f"exit status {self.processes[rank].exitcode}"
-        assert reply in ("clean", "dirty"), f"rank {rank} failed: {reply}\n{self._stacks(folder)}"
+        assert reply in ("clean", "dirty"), f"rank {rank} failed: {reply}\n{self._stacks()}"
         return reply
 
     def close(self) -> None:
@@ -114,7 +104,7 @@ def _work(pipe: Connection, rank: int, size: int) -> None:
             return
         try:
             os.chdir(cwd)
-            with mock.patch.dict(os.environ), torch.random.fork_rng(devices=[]), _showing_stacks(folder, rank):
+            with mock.patch.dict(os.environ), torch.random.fork_rng(devices=[]):
                 _call_in_group(call, rank, size, folder)
         except BaseException:
             pipe.send(traceback.format_exc())
@@ -127,16 +117,6 @@ def _work(pipe: Connection, rank: int, size: int) -> None:
         else:
             garbage.collect()  # closes the sockets of the old process groups
             pipe.send("clean")
-
-
-@contextmanager
-def _showing_stacks(folder: str, rank: int) -> Iterator[None]:
-    with Path(folder, f"{rank}.stacks").open("w") as file:
-        faulthandler.register(signal.SIGURG, file)  # a rank that has finished ignores this signal
-        try:
-            yield
-        finally:
-            faulthandler.unregister(signal.SIGURG)
 
 
 def _call_in_group(call: bytes, rank: int, size: int, folder: str) -> None:

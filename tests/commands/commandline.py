@@ -27,7 +27,7 @@ from rank_pool import TESTS, serve
 from distsgd.runner.launchers import fork_server
 
 BIN = Path(sys.executable).parent
-PATIENCE_S = 300  # generous, because the machine may be busy
+PATIENCE_S = 900  # longer than a test's time limit, which also shows the stacks
 
 SMALL = ("device=cpu", "epochs=2", "model.hidden=[16]")
 """Overrides that make a run short."""

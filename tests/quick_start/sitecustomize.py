@@ -2,4 +2,7 @@
 
 import gc
 
+import stack_dumps
+
 gc.set_threshold(100_000)
+stack_dumps.listen()
