@@ -1,18 +1,23 @@
 # make install  create .venv and install distsgd and its development tools
 # make demo     compare three methods on 4 local processes and four on up to 32 simulated nodes, and plot the results
-# make test     run the tests, except the slow ones; `make test MARKS=slow` runs those
+# make test     run the tests, except the slow ones; `make test GROUP=failures` runs a group (see CONTRIBUTING.md)
 # make docs     build the manual as a site in build/site; a broken link fails the build
-# make check    run the linter, the type checker, `make docs` and all tests, as CI does
+# make check    run the linter, the type checker, `make docs` and all tests
 
 BIN := .venv/bin
+RUNS := .venv/.runs
 INSTALLED := .venv/.installed
-MARKS := not slow
+GROUP :=
+MARKS := $(if $(GROUP),,not slow)
 # Test files that run at once. Many tests only wait for a process or a timer, so 2 would leave 2 cores partly idle.
 JOBS := 3
 
+# With this variable set, every command would compile its imports again.
+unexport PYTHONDONTWRITEBYTECODE
+
 .PHONY: install demo test lint types docs check clean
 
-demo: $(INSTALLED)
+demo: $(RUNS)
 	@$(BIN)/run-experiment -m experiment=demo algorithm=allreduce,dpsgd,sgp seed=0,1 launcher=local device=cpu
 	@$(BIN)/experiments table demo
 	@$(BIN)/experiments plot demo
@@ -21,11 +26,16 @@ demo: $(INSTALLED)
 	@$(BIN)/experiments table demo_virtual --where nodes=32
 	@$(BIN)/experiments plot demo_virtual --where nodes=32 --x time
 	@$(BIN)/experiments plot demo_virtual --x nodes
+	@echo
+	@echo "The demo compared AllReduce with gossip (D-PSGD and SGP), on handwritten digits:"
+	@echo "  1. on 4 real processes of this machine;"
+	@echo "  2. on 4 to 32 simulated nodes, timed like ResNet-50 on 10 Gbit/s Ethernet."
+	@echo "To see which method learns fastest on 32 nodes, open results/figures/demo_virtual-nodes=32-top1-time.png"
 
 install: $(INSTALLED)
 
 test: $(INSTALLED)
-	@$(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder -m "$(MARKS)"
+	@$(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder -m "$(MARKS)" $(GROUP:%=--group=%)
 
 lint: $(INSTALLED)
 	@$(BIN)/ruff check .
@@ -45,6 +55,9 @@ check: lint types docs
 
 clean:
 	rm -rf .venv build/site build/doctrees .pytest_cache .mypy_cache .ruff_cache .hypothesis
+
+$(RUNS): pyproject.toml constraints.txt scripts/install.sh
+	@sh scripts/install.sh demo
 
 $(INSTALLED): pyproject.toml constraints.txt scripts/install.sh
 	@sh scripts/install.sh

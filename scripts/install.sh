@@ -1,11 +1,20 @@
 #!/bin/sh
 # Make .venv and install distsgd with its development tools into it, at the versions of constraints.txt.
+# `install.sh demo` leaves out the development tools. uv does the work if it is on the PATH, and otherwise pip.
 # PYTHON names the interpreter to use; without it, the newest of Python 3.11 to 3.13 on the PATH.
 set -eu
 cd "$(dirname "$0")/.."
 
 fits() {
     "$1" -c 'import sys; sys.exit(not (3, 11) <= sys.version_info[:2] <= (3, 13))' 2>/dev/null
+}
+
+install() {
+    if command -v uv >/dev/null; then
+        uv pip install --quiet --python .venv "$@" && return
+        echo "uv has failed. Trying pip, which has its own settings for mirrors." >&2
+    fi
+    .venv/bin/python -m pip install --quiet --disable-pip-version-check --no-compile "$@"
 }
 
 python=""
@@ -18,21 +27,29 @@ done
 if [ -z "$python" ]; then
     found=$("${PYTHON:-python3}" --version 2>&1 || true)
     echo "distsgd needs Python 3.11, 3.12 or 3.13; found: ${found:-no python3}." >&2
-    echo "Install one (e.g. apt-get install python3.11 python3.11-venv) and run: make PYTHON=python3.11 $*" >&2
+    echo "Install one (e.g. apt-get install python3.11 python3.11-venv) and run: make PYTHON=python3.11 ${1:-install}" >&2
     exit 1
 fi
 
-"$python" -m venv --clear .venv || {
-    echo "$python cannot make virtual environments: install its venv module (e.g. apt-get install python3-venv)." >&2
-    exit 1
-}
-echo "Installing into .venv with $("$python" --version); torch is large, this takes some minutes the first time."
-if ! .venv/bin/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt --editable '.[dev]'
-then
-    rm -rf .venv
+# Keep what `make demo` has installed, unless it was for another Python.
+if [ ! -e .venv/.runs ] || [ "$(.venv/bin/python -VV 2>&1)" != "$("$python" -VV)" ]; then
+    "$python" -m venv --clear .venv || {
+        echo "$python cannot make virtual environments: install its venv module (e.g. apt-get install python3-venv)." >&2
+        exit 1
+    }
+fi
+if [ "${1:-}" = demo ]; then
+    package=. done=.venv/.runs
+else
+    package='.[dev]' done=".venv/.runs .venv/.installed"
+fi
+echo "Installing $package into .venv with $("$python" --version); torch is large, so this can take some minutes."
+if ! install --constraint constraints.txt --editable "$package"; then
     echo >&2
     echo "The packages could not be installed. If the registry cannot be reached, check the network or a proxy" >&2
     echo "(HTTPS_PROXY), or point pip at a mirror (PIP_INDEX_URL) or a folder of wheels (PIP_FIND_LINKS)." >&2
     exit 1
 fi
-touch .venv/.installed
+# Compile only the modules that runs import. All of them would take minutes.
+env -u PYTHONDONTWRITEBYTECODE .venv/bin/python -c 'import matplotlib.figure, pandas, torch._dynamo, torchvision'
+touch $done
