@@ -19,7 +19,8 @@ def also_by_position(*names: str) -> Callable[[_Class], _Class]:
     def decorate(kind: Any) -> Any:
         order = [each.name for each in dataclasses.fields(kind) if not each.kw_only or each.name in names]
         generated = _positional(kind.__init__)
-        kind.__init__, kind.__match_args__ = _taking(order, kind.__init__), tuple(order)
+        kind.__init__ = _taking(order, kind.__init__)
+        kind.__match_args__ = tuple(order)  # type: ignore[misc]
 
         @wraps(kind.__init__)
         def new(cls: Any, *arguments: Any, **_: Any) -> Any:

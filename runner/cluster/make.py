@@ -93,8 +93,19 @@ def network(config: Config) -> Network:
     overrides |= _overrides(node.get("links") or [], nodes, inter, reduction_link or inter)
     changes = failures(config).link_changes(nodes)
     shape = nodes, workers_per_node(config), config.gpus_per_worker
-    links = inter, intra, overrides, core, reduction, changes, reduction_link
-    return Network(*shape, *links, servers, protocol, add_bandwidth=adding)
+    return Network(
+        *shape,
+        inter,
+        intra,
+        overrides,
+        core,
+        reduction,
+        changes,
+        reduction_link,
+        servers,
+        protocol,
+        add_bandwidth=adding,
+    )
 
 
 def _overrides(entries: Any, nodes: int, inter: Link, reduction_link: Link) -> dict[tuple[int, int], Link]:
