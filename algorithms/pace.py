@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 
 import torch
 
-from distsgd.algorithms import also_by_position
 from distsgd.algorithms.worker import Handle, Vector, Worker
+from distsgd.positional import also_by_position
 
 ROUNDING = 0.5 - 1e-6
 """Just below one half, so that rounding errors of the clock do not matter at a share of exactly 1/2."""

@@ -10,10 +10,10 @@ from typing import Any, Self, cast
 
 from omegaconf import MISSING
 
-from distsgd.algorithms import also_by_position
 from distsgd.core.conf.build import Node as Node
 from distsgd.core.elastic.rendezvous import DETECTION_S as DETECTION_S
 from distsgd.models import PRETRAINED
+from distsgd.positional import also_by_position
 
 Count = int | float | str | None
 """A whole number that may be written as 10k."""

@@ -14,13 +14,13 @@ from random import Random
 import torch
 from torch import Tensor
 
-from distsgd.algorithms import also_by_position
 from distsgd.algorithms.compression.encoding import Encoding, Memory
 from distsgd.algorithms.compression.largest import largest_places
 from distsgd.algorithms.compression.number_types import narrowed, plus, widened
 from distsgd.algorithms.hashing import hashed
 from distsgd.algorithms.worker import Group, Vector, Worker
 from distsgd.errors import ConfigError
+from distsgd.positional import also_by_position
 
 CPU = torch.device("cpu")
 LONG_ROW = 1 << 20  # up to this length, top-k uses torch.topk

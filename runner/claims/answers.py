@@ -7,7 +7,7 @@ from dataclasses import asdict, dataclass, field, replace
 from functools import wraps
 from typing import Any, Literal, ParamSpec
 
-from distsgd.algorithms import also_by_position
+from distsgd.positional import also_by_position
 from distsgd.runner.claims.assumptions import COSTS
 from distsgd.runner.claims.evidence import Evidence, Values
 from distsgd.runner.claims.systems import LABELS

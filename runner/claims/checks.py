@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 
-from distsgd.algorithms import also_by_position
+from distsgd.positional import also_by_position
 from distsgd.runner.claims import diloco, ethernet, gossip, hier_avg, sasgd, sgp, systems
 from distsgd.runner.claims.answers import Answer, Combine, either, every
 from distsgd.runner.claims.evidence import Evidence

@@ -13,8 +13,8 @@ from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import Any
 
-from distsgd.algorithms import also_by_position
 from distsgd.core.conf.build import dotted
+from distsgd.positional import also_by_position
 from distsgd.runner.errors import MissingRunsError
 from distsgd.runner.identity import as_typed, content, is_outside
 from distsgd.runner.report.curves import Heights, mean_height, not_before, time_to, top1_curve

@@ -8,7 +8,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
-from distsgd.algorithms import also_by_position
+from distsgd.positional import also_by_position
 from distsgd.runner.claims import ethernet
 from distsgd.runner.claims.answers import Answer, Verdict, by_cost
 from distsgd.runner.claims.checks import CHECKS as CHECKS

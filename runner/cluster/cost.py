@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from distsgd.algorithms import also_by_position
+from distsgd.positional import also_by_position
 from distsgd.runner.cluster.checks import FRACTION, POSITIVE, SPEED, check_numbers
 from distsgd.runner.errors import ConfigError, require
 

@@ -22,7 +22,7 @@ from functools import partial
 from statistics import fmean
 from typing import Any, Literal
 
-from distsgd.algorithms import also_by_position
+from distsgd.positional import also_by_position
 from distsgd.runner.cluster import doubling
 from distsgd.runner.cluster.checks import (
     BANDWIDTH,

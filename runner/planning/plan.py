@@ -8,9 +8,9 @@ from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
-from distsgd.algorithms import also_by_position
 from distsgd.core.conf.build import targets
 from distsgd.errors import ConfigError, as_typed
+from distsgd.positional import also_by_position
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.caveats import caveats
 from distsgd.runner.cluster.codecs import described

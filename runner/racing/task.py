@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 import torch
 
-from distsgd.algorithms import also_by_position
 from distsgd.algorithms.compression.power_sgd import PowerSGD
+from distsgd.positional import also_by_position
 from distsgd.runner.cluster import make
 from distsgd.runner.cluster.codecs import speeds_of
 from distsgd.runner.configuration.compose import compose

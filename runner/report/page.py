@@ -9,7 +9,7 @@ from typing import Any
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from matplotlib.figure import Figure
 
-from distsgd.algorithms import also_by_position
+from distsgd.positional import also_by_position
 from distsgd.runner.report.figures import rendered
 from distsgd.runner.report.formats import Table
 

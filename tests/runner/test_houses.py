@@ -24,7 +24,7 @@ from distsgd.runner.optimizer import OURS
 
 ROOT = Path(__file__).parents[2]
 MAY_IMPORT = {
-    "algorithms": {"torch", "errors"},
+    "algorithms": {"torch", "errors", "positional"},
     "models": {"torch", "torchvision", "errors"},
     "runner": {"algorithms", "models"},
     "scripts": {"runner", "algorithms", "models"},
@@ -119,7 +119,7 @@ def test_nothing_below_the_python_interfaces_imports_them():
 
 @pytest.mark.parametrize("folder", LIBRARY)
 def test_the_library_needs_only_torch_numpy_and_yaml(folder):
-    allowed = {"torch", "numpy", "yaml", "algorithms", "errors", folder, *LIBRARY[folder]}
+    allowed = {"torch", "numpy", "yaml", "algorithms", "errors", "positional", folder, *LIBRARY[folder]}
     for path in (ROOT / "distsgd" / folder).rglob("*.py"):
         assert not imported(path) - allowed - {ON_DEMAND.get(path.name)}, path
 

@@ -15,10 +15,10 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from distsgd.algorithms import also_by_position
 from distsgd.core.network.dialling import Dialler, Link, Relay
 from distsgd.core.network.sockets import Address
 from distsgd.core.network.streams import ProtocolError, Stream, framed_json, in_background, interrupt, read_json
+from distsgd.positional import also_by_position
 
 Key = tuple[Any, ...]  # identifies a message; it holds only text and numbers
 Padding = Callable[[list[Tensor]], list[Tensor]]  # returns the zeros that give a message its modelled size
