@@ -9,7 +9,6 @@ state from just before that, for checkpoints and for the end of training.
 
 import contextlib
 import warnings
-import weakref
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
@@ -25,11 +24,12 @@ from distsgd.own_loop.flat_model import local
 from distsgd.own_loop.method import Method
 from distsgd.own_loop.nans import Cause, sum_of
 from distsgd.own_loop.reduction import Reduction
+from distsgd.own_loop.registry import Registry
 from distsgd.own_loop.watch import NoWatch, Watch, log
 from distsgd.own_loop.worker import Backward, LoopWorker
 from distsgd.own_loop.wrappers import Wrappers
 
-STEPPERS: "weakref.WeakSet[Stepper]" = weakref.WeakSet()
+STEPPERS: "Registry[Stepper]" = Registry()
 PLAIN = {int, float, bool, str, type(None)}
 
 

@@ -20,10 +20,11 @@ from torch.nn.parallel import DistributedDataParallel
 from distsgd.errors import ConfigError, require
 from distsgd.own_loop import uneven
 from distsgd.own_loop.guarded_reducer import GuardedReducer
+from distsgd.own_loop.registry import Registry
 
 REPLACED = {"_pre_forward": "before", "_post_forward": "after", "join_hook": "join_hook"}
 """The wrapper's methods, and those of `Gate` that replace them. Hooks would miss `forward(x)` and `replicate`."""
-LIVING: "weakref.WeakSet[Wrappers]" = weakref.WeakSet()
+LIVING: "Registry[Wrappers]" = Registry()
 
 
 def around(parameters: Sequence[Tensor]) -> list[DistributedDataParallel]:
