@@ -53,6 +53,17 @@ def pytest_addoption(parser):
     parser.addoption("--no-skips", action="store_true", help="a skipped test fails, unless tests/groups.py allows it")
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem():
+    made = yield
+    if isinstance(made, list):  # the cases of one function
+        quick = [item for item in made if not item.get_closest_marker("slow")]
+        for item in quick[1:]:
+            if item.get_closest_marker("slow_after_first"):
+                item.add_marker("slow")
+    return made
+
+
 def pytest_collection_modifyitems(config, items):
     groups = {item: group_of(item) for item in items}
     if config.option.group:

@@ -29,6 +29,7 @@ def typed(command):
     return sorted({shlex.join(shlex.split(line, comments=True)) for line in lines})
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("line", typed("run-experiment"))
 def test_run_experiment_knows_every_key_and_option(line, tmp_path, monkeypatch):
     if re.search(r"launcher\.(partition|array_parallelism)", line):  # typed on a login node
@@ -42,6 +43,7 @@ def test_run_experiment_knows_every_key_and_option(line, tmp_path, monkeypatch):
     assert catalogue.asked(words) or any(main.parse(words).composed)  # test_composing_sweeps.py composes the studies
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("line", [line for line in typed("run-experiment") if not NEEDS_MORE.search(line)])
 def test_a_training_runs(line):
     words = [word for word in shlex.split(line) if not word.startswith(("launcher=", "steps=", "seed=", "--baseline"))]

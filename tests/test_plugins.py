@@ -52,7 +52,7 @@ def test_goes_on():
 def pytest_on(source, folder, *options, file="test_it.py"):
     (folder / file).parent.mkdir(exist_ok=True)
     (folder / file).write_text(source)
-    (folder / "pytest.ini").write_text("[pytest]\nmarkers =\n slow\n gate\n needs\n")
+    (folder / "pytest.ini").write_text("[pytest]\nmarkers =\n slow\n slow_after_first\n gate\n needs\n")
     plugins = ["-p", "needs", "-p", "groups", "-p", "time_limit"]
     variables = {"PYTHONPATH": str(ROOT / "tests"), "PYTEST_ADDOPTS": "", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     command = [sys.executable, "-m", "pytest", "-v", *plugins, *options]
@@ -93,6 +93,13 @@ def test_a_test_that_hangs_ends_with_all_stacks_and_leaves_no_process(name, endi
 def test_a_skip_fails_unless_it_is_listed(source, status, tmp_path):
     done = pytest_on(f"import pytest\n{source}", tmp_path, "--no-skips")
     assert (done.returncode, "runs in no group" in done.stdout) == (status, status != 0)
+
+
+@pytest.mark.parametrize(("options", "cases"), [(["-m", "not slow"], ["0"]), (["--group=commands"], ["1", "2"])])
+def test_each_case_is_in_one_group(options, cases, tmp_path):
+    source = "import pytest\n@pytest.mark.slow_after_first\n"
+    source += "@pytest.mark.parametrize('n', range(3))\ndef test_it(n): pass"
+    assert re.findall(r"test_it\[(\d)\] PASSED", pytest_on(source, tmp_path, *options).stdout) == cases
 
 
 def test_a_slow_test_outside_of_all_groups_is_refused(tmp_path):

@@ -22,7 +22,6 @@ from typing import Self
 from networks.reserved_port import reserved_port
 
 PROGRAM = shutil.which("minio")
-IS_MISSING = not PROGRAM and not os.environ.get("CI")  # tests are skipped then
 INSTALL = "needs minio on the PATH: micromamba create -p DIR -c conda-forge minio-server"
 BUCKET, START_S = "distsgd", 60
 QUIET = {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "MINIO_CALLHOME_ENABLE": "off"}

@@ -78,6 +78,7 @@ def strongly_connected(graph: Topology) -> bool:
 # What every topology holds ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", TABLE)
 @settings(deadline=None)
 @given(n=st.integers(1, 40))

@@ -29,6 +29,7 @@ def test_every_preset_has_one_row_with_a_source():
     assert all(row["source"] and row["mark"] == "text" for row in ROWS)
 
 
+@pytest.mark.slow_after_first
 @each_row
 def test_a_preset_equals_its_row(row):
     cost = configure(*ONE_STEP, f"cost={row['cost']}").cost

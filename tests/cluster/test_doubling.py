@@ -20,6 +20,7 @@ def network(nodes, link=FAST, reduction="recursive_doubling", overrides=None, **
     return Network(nodes, 1, 1, link, Link(0.0, 1e11), overrides or {}, reduction=reduction, **settings)
 
 
+@pytest.mark.slow
 @given(st.integers(1, 200))
 def test_every_member_ends_with_each_vector_once(n):
     held = [Counter([member]) for member in range(n)]

@@ -94,6 +94,7 @@ def test_a_simulated_run_takes_what_is_written(tmp_path: Path, monkeypatch: pyte
     assert summary["wait_s"] > 0
 
 
+@pytest.mark.slow
 def test_one_process_has_no_messages_to_measure(tmp_path: Path) -> None:
     done = type_in("calibrate", "mine", "nodes=1", cwd=tmp_path, command="experiments")
     assert done.status == 2

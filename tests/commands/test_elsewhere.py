@@ -29,6 +29,7 @@ def test_inside_another_checkout(tmp_path: Path) -> None:
     assert not [package for package in packages if (package / "imported").exists()]
 
 
+@pytest.mark.slow
 def test_in_a_project_whose_modules_have_the_names_of_ours(tmp_path: Path) -> None:
     """The user's modules win over ours, and the built-in options keep working.
 

@@ -58,6 +58,7 @@ def begin(folder: Path) -> subprocess.Popen[str]:
     return process
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "method",
     [
@@ -85,6 +86,7 @@ def test_the_numbers_are_those_of_local_processes(method: tuple[str, ...], tmp_p
     assert sent[1] > 10 * sent[0]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("role", ["launcher", "switch", "fork server", "rank"])
 def test_nothing_is_left_behind_where_one_process_is_killed(role: str, tmp_path: Path) -> None:
     before = surroundings()
@@ -101,6 +103,8 @@ def test_nothing_is_left_behind_where_one_process_is_killed(role: str, tmp_path:
         assert surroundings() == before
 
 
+@pytest.mark.slow
+@pytest.mark.gate
 def test_what_is_sent_stays_between_the_hosts(tmp_path: Path) -> None:
     process = begin(tmp_path)
     try:
@@ -183,6 +187,7 @@ def with_jumping_clocks(folder: Path, ranks: list[int], times: dict[int, float])
     return "model=jumping:Net", "launcher=emulated", "device=cpu", "evaluation.every=1000"
 
 
+@pytest.mark.slow
 def test_a_pause_and_a_slow_node_are_kept(tmp_path: Path) -> None:
     """Steps take at least their configured time, and waiting is recorded as waiting."""
     plan = "failures.plan=[{worker: 1, pauses_at_s: 3600.009, resumes_at_s: 3600.509}, "
@@ -203,6 +208,7 @@ def test_a_pause_and_a_slow_node_are_kept(tmp_path: Path) -> None:
     assert sum(row["wait_s"] for row in paused) >= 0.5
 
 
+@pytest.mark.slow
 def test_the_others_go_on_without_a_worker_that_is_away(tmp_path: Path) -> None:
     """The slow worker 0 is away from step 7 to step 14. Before and after that, the others wait for it."""
     plan = ("failures.collective=continue", "failures.plan=[{worker: 0, dies_at_s: 3600, returns_at_s: 7200}]")
@@ -250,6 +256,7 @@ def interpreter() -> str | None:
 OWN = {"PYTHONPATH": os.pathsep.join(path for path in sys.path if path), "PYTHONDONTWRITEBYTECODE": "1"}
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="the other tests are run by an ordinary user already")
 def test_an_ordinary_user_may_do_it_too(tmp_path_factory: pytest.TempPathFactory) -> None:
     python = interpreter()

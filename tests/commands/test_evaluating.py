@@ -20,6 +20,7 @@ class Net(torch.nn.Linear):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 @pytest.mark.parametrize("kind", ["launcher=simulated", "launcher=local", "algorithm=downpour"])
 def test_evaluations_are_announced_while_they_last(tmp_path: Path, kind: str) -> None:

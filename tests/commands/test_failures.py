@@ -71,6 +71,7 @@ def told(broken: tuple[Path, Done], how: str) -> tuple[Path, str, list[str]]:
     return run, state["reason"], done.lines[first + 1 : after[0]]
 
 
+@pytest.mark.slow
 def test_one_that_raises_is_named_with_its_traceback(broken: tuple[Path, Done]) -> None:
     run, reason, lines = told(broken, "raises")
     assert reason.startswith("rank 1: RuntimeError: the disk is full\nTraceback (most recent call last):")
@@ -133,6 +134,7 @@ def test_a_disk_that_fills_up_is_named_where_no_process_could(
     assert (state["status"], state["reason"]) == ("failed", done.lines[-1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "typed",
     [
@@ -164,6 +166,7 @@ def test_one_whose_image_cannot_be_read_says_so_in_a_line_and_leaves_no_loader_b
     assert "Traceback" not in done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_a_rank_that_fails_before_it_has_a_log_shows_its_error(tmp_path):
     (tmp_path / "sitecustomize.py").write_text(
         "from distsgd.runner.launchers import fork_server\nfork_server.accept_ctrl_c = lambda: 1 / 0\n"

@@ -22,6 +22,7 @@ def status(folder: Path) -> dict[str, Any]:
     return row
 
 
+@pytest.mark.slow
 def test_a_run_is_followed_to_its_end(tmp_path: Path) -> None:
     process = start(*LONG, cwd=tmp_path)
     evaluations = "results/runs/sgp/*/evaluations.jsonl"
@@ -55,6 +56,7 @@ def test_a_run_is_followed_to_its_end(tmp_path: Path) -> None:
     assert status(tmp_path)["reason"] == "stopped by SIGINT"
 
 
+@pytest.mark.slow
 def test_a_stopped_run_is_run_again_as_it_was_configured(tmp_path: Path) -> None:
     """The configuration comes from the run's folder, not from the command line or the YAML files."""
     done = type_in(*SMALL, "algorithm=dpsgd", "nodes=2", cwd=tmp_path)

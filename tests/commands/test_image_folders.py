@@ -30,6 +30,7 @@ def make(root: Path, names: tuple[str, ...] = ("dark", "light"), white: int = 25
     return root
 
 
+@pytest.mark.slow
 def test_pictures_of_16_bits_a_folder_deeper_beside_clutter_are_learnt(tmp_path: Path) -> None:
     """Virtual workers use loader processes, and these end with the run."""
     root = make(tmp_path / "images", white=65535, inside="images")

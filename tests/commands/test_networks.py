@@ -40,6 +40,7 @@ def why_not() -> str | None:
     return done.stderr.strip() if done.returncode else None
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 @pytest.mark.parametrize(
     ("addresses", "first", "hosts"),

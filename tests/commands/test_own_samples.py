@@ -37,6 +37,7 @@ def test_a_table_with_columns_of_any_scale_is_learnt(tmp_path: Path) -> None:
     assert "top-1 100.00 %" in done.lines[-1]
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_a_flat_folder_is_learnt_and_its_loader_runs_before_the_first_step(tmp_path: Path) -> None:
     for name, grey in (("dark", 30), ("light", 200)):

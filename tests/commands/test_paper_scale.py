@@ -38,6 +38,7 @@ SHORT = {
 """Overrides that shorten each study."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("study", STUDIES)
 def test_it_composes_for_slurm(study: str, here: Callable[..., Done], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent))  # see test_dry_run

@@ -9,6 +9,7 @@ import pytest
 SCRIPTS = Path(__file__).parents[2] / "scripts"
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_each_kind_of_row_fills_its_columns() -> None:
     command = [sys.executable, str(SCRIPTS / "benchmark_peers.py"), "written DiLoCo|distsgd diloco( elastic)?$"]

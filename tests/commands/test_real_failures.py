@@ -71,6 +71,7 @@ class Braking:
         return finish(self.process)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("typed", "victim", "number"),
     [
@@ -109,6 +110,7 @@ def test_the_simulator_gives_the_same_bits_for_the_same_absence(tmp_path, monkey
     assert all(key in table for key in ("present_share", "steps_lost", "time_lost_s"))
 
 
+@pytest.mark.slow
 def test_gossip_loses_a_neighbour_and_gets_it_back(tmp_path):
     run = Braking(tmp_path, "algorithm=osgp", "nodes=3")
     run.wait_for_return(run.signal(1, signal.SIGKILL))
@@ -118,6 +120,7 @@ def test_gossip_loses_a_neighbour_and_gets_it_back(tmp_path):
     assert summary["consensus_distance_max"] < 0.01
 
 
+@pytest.mark.slow
 def test_a_signal_to_all_saves_a_checkpoint_from_which_all_resume(tmp_path):
     run = Braking(tmp_path, *DILOCO)
     for rank in (0, 1):
@@ -139,6 +142,7 @@ def test_the_last_worker_saves_at_once_and_admits_nobody_after_a_signal(tmp_path
     assert 4 < checkpoints.newest(run.folder)["step"] < 590
 
 
+@pytest.mark.slow
 def test_a_worker_saves_before_it_leaves_if_the_first_is_frozen(tmp_path):
     run = Braking(tmp_path, "algorithm=diloco", "algorithm.period=590", "nodes=2", "failures.detection_s=200")
     run.signal(0, signal.SIGSTOP)
@@ -151,6 +155,7 @@ def test_a_worker_saves_before_it_leaves_if_the_first_is_frozen(tmp_path):
     assert saved["step"] > 0
 
 
+@pytest.mark.slow
 def test_the_first_checkpoint_follows_the_first_average(tmp_path):
     run = Braking(tmp_path, *DILOCO, "checkpoint_every=500")
     until(lambda: checkpoints.newest(run.folder), "it has saved")
@@ -158,6 +163,7 @@ def test_the_first_checkpoint_follows_the_first_average(tmp_path):
     assert sorted(each.name for each in run.folder.glob("checkpoints/*")) == ["step-00000004", "step-00000500"]
 
 
+@pytest.mark.slow
 def test_a_worker_that_is_always_killed_fails_the_run(tmp_path):
     (tmp_path / "braked.py").write_text(f"{MODEL}\nif 'RANK' in os.environ:\n    os.kill(os.getpid(), 9)")
     done = type_in(*RUN, *DILOCO, cwd=tmp_path)
@@ -165,6 +171,7 @@ def test_a_worker_that_is_always_killed_fails_the_run(tmp_path):
     assert "SIGKILL" in done.stdout
 
 
+@pytest.mark.slow
 def test_a_run_that_loses_all_workers_does_not_start_again_from_scratch(tmp_path):
     run = Braking(tmp_path, *DILOCO)
     for number in (signal.SIGSTOP, signal.SIGKILL):
@@ -201,6 +208,7 @@ def test_a_run_that_may_lose_workers_is_another_run():
         configure(CONTINUE, "failures.detection_s=-1")
 
 
+@pytest.mark.slow
 def test_a_disk_that_is_full_for_a_while_loses_nothing(tmp_path):
     run = Braking(tmp_path, *DILOCO, "checkpoint_every=4", "evaluation.every_steps=4", "steps=160")
     usual, pids = resource.getrlimit(resource.RLIMIT_FSIZE), [run.board.record(rank)["pid"] for rank in (0, 1)]

@@ -33,6 +33,7 @@ def resubmit(results: Path, cwd: Path) -> Done:
     return type_in("resubmit", "--yes", "--results-dir", str(results), cwd=cwd, command="experiments")
 
 
+@pytest.mark.slow
 def test_own_code_of_two_projects_is_resubmitted_from_a_third_folder(tmp_path: Path) -> None:
     for name in "ab":
         (tmp_path / name).mkdir()
@@ -43,6 +44,7 @@ def test_own_code_of_two_projects_is_resubmitted_from_a_third_folder(tmp_path: P
     assert len([*tmp_path.glob("results/runs/mine.Mine/*/summary.json")]) == 2
 
 
+@pytest.mark.slow
 def test_own_code_that_a_release_filed_under_allreduce_is_resubmitted_and_found(tmp_path: Path) -> None:
     (tmp_path / "mine.py").write_text(METHOD)
     stopped(tmp_path, *OWN)
@@ -60,6 +62,7 @@ def test_own_code_that_a_release_filed_under_allreduce_is_resubmitted_and_found(
     assert the_run(tmp_path) == run.path
 
 
+@pytest.mark.slow
 def test_edited_data_are_refused_until_they_are_restored(tmp_path: Path) -> None:
     (tmp_path / "a.txt").write_text("one two three\n" * 100)
     stopped(tmp_path, *TEXT)
@@ -74,6 +77,7 @@ def test_edited_data_are_refused_until_they_are_restored(tmp_path: Path) -> None
     assert run.status() == "finished"
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("launcher", ["local", "simulated"])
 def test_data_edited_while_a_run_waits_are_refused_by_its_process(tmp_path: Path, launcher: str) -> None:
     """The graph is built after the launcher has read the text, so it stands in for a user who edits it then."""

@@ -69,6 +69,7 @@ def run(request: pytest.FixtureRequest, swept: tuple[Path, Done]) -> Path:
     return found[0]
 
 
+@pytest.mark.slow
 def test_the_files(run: Path) -> None:
     ranks = range(2 * content(run / "summary.json")["gpus_per_node"])
     assert {path.name for path in run.iterdir()} == {

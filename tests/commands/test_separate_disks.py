@@ -108,6 +108,7 @@ def assert_whole(run):
     assert_has_score(trained(run), run)
 
 
+@pytest.mark.slow
 def test_node_0_returns_with_an_empty_disk_and_gets_the_whole_run(machines):
     for node in (1, 0):
         machines.start(node, *SURVIVING, PATIENT, is_slow=True)
@@ -127,12 +128,12 @@ def test_node_0_returns_with_an_empty_disk_and_gets_the_whole_run(machines):
         assert not any(each.encode() in file.read_bytes() for each in hidden), file
 
 
-@pytest.mark.parametrize("place", ["address", pytest.param("bucket", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("place", ["address", pytest.param("bucket", marks=pytest.mark.needs("minio"))])
 def test_the_newest_checkpoint_wins_wherever_it_is(machines, place, monkeypatch, request):
     if place == "bucket":
         monkeypatch.syspath_prepend(conf_dir().parent / "scripts")
-        if (s3 := importlib.import_module("networks.s3_server")).IS_MISSING:
-            pytest.skip(s3.INSTALL)
+        s3 = importlib.import_module("networks.s3_server")
         request.addfinalizer((stack := contextlib.ExitStack()).close)
         server = stack.enter_context(s3.S3Server(machines.disk("bucket")))
         machines.place, machines.variables = f"{server.url}/run", machines.variables | server.environment
@@ -169,6 +170,7 @@ def test_a_run_that_ended_without_node_0_reaches_it_later(machines):
     assert_has_score(trained(machines.folder(0)), machines.folder(0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["own", pytest.param("gloo", marks=pytest.mark.slow)])
 def test_a_run_that_needs_all_machines_resumes_with_the_bits_of_one_machine(machines, way):
     if way == "gloo":
@@ -192,6 +194,7 @@ def test_a_run_that_needs_all_machines_resumes_with_the_bits_of_one_machine(mach
     assert steps(two / "rank-00001.jsonl") == steps(one / "rank-00001.jsonl")
 
 
+@pytest.mark.slow
 def test_a_machine_that_differs_is_refused_and_the_sweep_waits_for_the_right_one(machines):
     machines.place, machines.variables = machines.place.removeprefix("tcp://"), {}
     typed = "-m", *SMALL, "algorithm=local_sgd", "seed=0,1"

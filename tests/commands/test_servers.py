@@ -9,6 +9,7 @@ from commandline import SMALL, type_in
 pytestmark = pytest.mark.multiproc
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("typed", "workers", "servers"),
     [

@@ -35,6 +35,7 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, list[Done]]:
     return folder, [finish(launcher) for launcher in reversed(launchers)]
 
 
+@pytest.mark.slow
 def test_they_make_one_run(both: tuple[Path, list[Done]]) -> None:
     folder, [node_0, node_1] = both
     assert (node_0.status, node_0.stderr) == (0, "")
@@ -74,6 +75,7 @@ def test_node_0_keeps_the_store_until_the_others_have_left_it(tmp_path: Path) ->
     assert not is_there()
 
 
+@pytest.mark.slow
 def test_it_is_the_run_of_one_launcher(both: tuple[Path, list[Done]], tmp_path: Path) -> None:
     assert type_in(*RUN, cwd=tmp_path).status == 0
     one, two = the_run(tmp_path), the_run(both[0])

@@ -45,6 +45,7 @@ def timed(folder: Path, begun: float, ended: float) -> Run:
     return Run(folder, "", "finished")
 
 
+@pytest.mark.slow
 def test_what_has_finished_is_kept_and_nothing_else(
     showcase: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

@@ -21,6 +21,7 @@ def recorded(folder: Path) -> dict[str, bytes]:
     return {f"{run.name}/{name}": (run / name).read_bytes() for run in folder.glob("runs/*/*") for name in names}
 
 
+@pytest.mark.slow
 def test_runs_are_the_same_one_at_a_time_and_three(tmp_path: Path, here: Here) -> None:
     found = []
     for at_once in (1, 3):

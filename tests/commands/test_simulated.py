@@ -32,6 +32,7 @@ def written(folder: Path) -> dict[str, bytes]:
     return {file.name: file.read_bytes() for file in files}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", METHODS)
 def test_the_same_seed_gives_the_same_bytes_and_another_gives_others(method: str, tmp_path: Path, here: Here) -> None:
     again = {"once": (), "twice": (), "on one thread": ("launcher.threads=1",), "other seed": ("seed=1",)}

@@ -63,6 +63,7 @@ def test_cfg_prints_the_whole_configuration(quick: Quick) -> None:
 METHODS = {f"algorithm={path.stem}" for path in (Path(__file__).parents[2] / "conf/algorithm").glob("*.yaml")}
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("line", "completions"),
     [
@@ -82,6 +83,7 @@ def test_completion_can_be_installed(quick: Quick) -> None:
     assert "complete -o nospace" in quick("-sc", "install=bash").stdout
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 @pytest.mark.parametrize(
     ("arguments", "shown"),
@@ -93,6 +95,7 @@ def test_experiments(arguments: list[str], shown: list[str], quick: Quick, swept
     assert all(fragment in printed for fragment in shown), printed
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("code", "absent"),
     [
@@ -123,6 +126,7 @@ def test_what_takes_long_to_load_is_left_out(code: str, absent: str) -> None:
     subprocess.run([BIN / "python", "-c", code], check=True, cwd=Path(__file__).parents[2])
 
 
+@pytest.mark.slow
 def test_files_of_networks_are_there_after_import_models() -> None:
     code = "from distsgd import models as m; m.layers.Dropout, m.small.mlp, m.cifar.vgg19_cifar, m.resnet.resnet20"
     subprocess.run([BIN / "python", "-c", code], check=True, cwd=Path(__file__).parents[2])

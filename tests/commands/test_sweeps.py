@@ -70,6 +70,7 @@ def test_a_rerun_keeps_the_earlier_attempt(copy: Path) -> None:
     assert again["top1_mean_model"] == content(earlier / "summary.json")["top1_mean_model"]
 
 
+@pytest.mark.slow
 def test_a_failed_cell_stops_no_other_and_runs_again(tmp_path: Path) -> None:
     (tmp_path / "fragile.py").write_text(FRAGILE)
     (tmp_path / "conf/algorithm").mkdir(parents=True)

@@ -49,6 +49,7 @@ def on_a_terminal(*arguments: str, cwd: Path) -> tuple[int, str]:
     return process.exitcode, text
 
 
+@pytest.mark.slow
 def test_a_bar_on_a_terminal(tmp_path: Path) -> None:
     board = ("tensorboard=true",) if importlib.util.find_spec("tensorboard") else ()
     status, drawn = on_a_terminal(*RUN, *board, cwd=tmp_path)
@@ -92,6 +93,7 @@ def test_lines_elsewhere(swept: tuple[Path, Done]) -> None:
 VIRTUAL = ("algorithm=sgp", "nodes=4", "gpus_per_node=2", "launcher=simulated", "device=cpu")
 
 
+@pytest.mark.slow
 def test_a_bar_of_a_virtual_run(tmp_path: Path) -> None:
     status, drawn = on_a_terminal(*VIRTUAL, "epochs=40", "evaluation.every=10", "model.hidden=[16]", cwd=tmp_path)
     assert status == 0, drawn
@@ -101,6 +103,7 @@ def test_a_bar_of_a_virtual_run(tmp_path: Path) -> None:
     assert "images/s" not in drawn
 
 
+@pytest.mark.slow
 def test_a_bar_of_a_run_for_the_time_only(tmp_path: Path) -> None:
     samples = "problem.train_samples=6400"  # 25 iterations
     typed = (*VIRTUAL, "problem=none", "cost=resnet50_v100", samples, "epochs=200")

@@ -45,6 +45,7 @@ def test_the_race_of_the_demo(tmp_path: Path, here: Callable[..., Done]) -> None
         assert (last["clock"], last["time_s"]) == ("virtual", pytest.approx(summary["training_time_s"], rel=0.05))
 
 
+@pytest.mark.slow
 def test_runs_for_the_time_only(tmp_path: Path, here: Callable[..., Done]) -> None:
     timing = ("problem=none", "cost=resnet50_v100", "launcher=simulated", "epochs=1", "problem.train_samples=100000")
     done = here("-m", "algorithm=allreduce,sgp", "nodes=8,64", *timing)

@@ -38,6 +38,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return wheel
 
 
+@pytest.mark.slow
 def test_it_holds_what_a_run_needs(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
         names = set(archive.namelist())
@@ -53,6 +54,8 @@ def test_it_holds_what_a_run_needs(wheel: Path) -> None:
     assert "experiments = distsgd.entry_points:experiments" in entry_points
 
 
+@pytest.mark.slow
+@pytest.mark.gate
 def test_it_trains_away_from_the_checkout(wheel: Path, tmp_path: Path) -> None:
     site = tmp_path / "site"
     python("-m", "pip", "install", "--quiet", "--no-deps", "--target", site, wheel, cwd=tmp_path)

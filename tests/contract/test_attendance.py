@@ -35,6 +35,7 @@ def typed_for(option):
     return (*SURVIVORS[option], "algorithm.worker=gpu")
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("option", SURVIVORS)
 def test_where_nobody_leaves_nothing_changes(option):
     typed = (*VIRTUAL, *typed_for(option), "nodes=3", "epochs=1")
@@ -53,6 +54,7 @@ def attended(configs):
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_both_runtimes_go_on_alike(monkeypatch):
     """The worker that stays agrees bit for bit throughout. The absent worker agrees after it returns."""
@@ -78,6 +80,7 @@ def test_the_mean_is_of_those_that_are_there(monkeypatch):
     assert torch.equal(left[0], alone[0])
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("optimizer", ["sgd", "adamw", "muon"])
 def test_allreduce_workers_are_equal_again_after_a_return(monkeypatch, optimizer):
     monkeypatch.setattr(simulation, "Attendance", ByStep)
@@ -88,6 +91,7 @@ def test_allreduce_workers_are_equal_again_after_a_return(monkeypatch, optimizer
     assert torch.equal(stayed[12:], returned[12:])
 
 
+@pytest.mark.slow
 def test_evaluations_leave_out_who_is_away(monkeypatch, tmp_path):
     """The absent worker has different parameters, so the consensus distance is zero only if it is left out."""
     monkeypatch.setattr(simulation, "Attendance", ByStep)
@@ -101,6 +105,7 @@ def test_evaluations_leave_out_who_is_away(monkeypatch, tmp_path):
     assert all(row["consensus_distance_max"] < 1e-6 for row in evaluations)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("option", COMPRESSED)
 def test_compressed_workers_end_equal_after_a_return(monkeypatch, option):
     monkeypatch.setattr(simulation, "Attendance", ByStep)
@@ -112,6 +117,7 @@ def test_compressed_workers_end_equal_after_a_return(monkeypatch, option):
     assert [rank for rank, *_ in run.members[0].missed.absences] == [1]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("compression", [TopK(), Sign(), Quantized(bits=4, feedback=True), RandomK()], ids=repr)
 def test_what_a_worker_has_not_sent_outlasts_a_change_of_members(monkeypatch, compression):
     """Worker 0's changes are either sent or held back, also when its vector is cut into other slices."""
@@ -132,6 +138,7 @@ def test_what_a_worker_has_not_sent_outlasts_a_change_of_members(monkeypatch, co
     assert all(checked[1:])
 
 
+@pytest.mark.slow
 def test_power_sgd_takes_no_false_step_when_a_worker_leaves(monkeypatch):
     """Its workers' errors grow and cancel each other. Kept without worker 1, they would be sent as a gradient."""
     monkeypatch.setattr(simulation, "Attendance", ByStep)

@@ -69,6 +69,7 @@ def summary_of(typed, folder, *fault):
     return RunFolder(folder).summary()
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("typed", "culprit", "bad_step", "factor", "back_at"),
     [

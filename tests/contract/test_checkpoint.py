@@ -105,6 +105,7 @@ def is_synchronous(option: str) -> bool:
     return bool(locate(config["algorithm"]["_target_"], "algorithm").synchronous)
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_on_processes_too() -> None:
     configs = {option: configured(option) for option in [*OPTIONS, *COMPRESSED] if is_synchronous(option)}

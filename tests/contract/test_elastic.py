@@ -51,6 +51,7 @@ def both_ways(configs, folder):
         elastically(config, elastic)
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_without_failures_three_processes_compute_the_same_bits(tmp_path):
     shared = ("nodes=3", "algorithm.worker=gpu", "evaluation.every_steps=6", "failures.collective=continue")

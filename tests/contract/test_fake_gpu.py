@@ -114,12 +114,14 @@ def test_a_method_stays_on_the_gpu(monkeypatch, option):
     assert not rehearse(monkeypatch, f"algorithm={option}")["blocking copies"]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", COMPRESSIONS)
 def test_a_compression_stays_on_the_gpu(monkeypatch, name):
     method = ["algorithm=sparseloco", "algorithm.period=2"] * (name == "sparse_2bit")  # it takes no gradients
     assert not rehearse(monkeypatch, *method, f"compression={name}")["blocking copies"]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", OPTIMIZERS)
 def test_an_optimizer_stays_on_the_gpu(monkeypatch, name):
     assert not rehearse(monkeypatch, f"optimizer={name}")
@@ -165,6 +167,7 @@ def rehearse_offload(configs):
             assert {each.device.type for each in large} == {"cpu"}, config["algorithm"]
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_with_offload_only_the_model_stays_on_the_gpu():
     common = "launcher=local nodes=2 device=cpu model.hidden=[64,64] steps=4 offload=true"

@@ -22,6 +22,7 @@ from methods import (
     exact,
     gap,
     is_built_in,
+    mostly_slow,
     optimizers,
     simulated,
 )
@@ -43,7 +44,11 @@ SLOW_LEARNERS = {
     *("easgd", "easgd_sync", "error_reset", "gossip_pull", "gossip_push", "muloco", "noloco", "qg_dsgdm"),
     *("slowmo", "slowmo_osgp", "slowmo_sgp", "sparseloco", "streaming_diloco"),
 }
-COMBINED = [(option, name) for option in OPTIONS for name in optimizers(option)]
+COMBINED = [
+    pytest.param(*option.values, name, marks=option.marks)
+    for option in mostly_slow(OPTIONS)
+    for name in optimizers(*option.values)
+]
 
 # Settings that no file of conf/algorithm has.
 VARIANTS = {
@@ -114,6 +119,7 @@ def test_reaches_the_optimum_of_a_convex_problem(option, optimizer):
     check_end(simulation)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_a_variant_reaches_it_too(variant):
     option, *settings = VARIANTS[variant]
@@ -124,7 +130,7 @@ def test_a_variant_reaches_it_too(variant):
     check_end(simulation)
 
 
-@pytest.mark.parametrize("option", OPTIONS)
+@pytest.mark.parametrize("option", mostly_slow(OPTIONS))
 def test_trains_digits_with_its_own_defaults(option, tmp_path):
     simulate(shortened(digits(option)), tmp_path, CPU)
     assert top1(tmp_path) >= TOP1
@@ -136,7 +142,7 @@ def top1(folder: Path) -> float:
     return float(summary["top1_centre" if summary["evaluated_model"] == "centre" else "top1_mean_model"])
 
 
-@pytest.mark.parametrize("option", OPTIONS)
+@pytest.mark.parametrize("option", mostly_slow(OPTIONS))
 def test_same_seed_same_bytes(option):
     # Vary the workers' speeds, because some methods depend on when messages arrive.
     uneven = {"cluster__compute__distribution": "lognormal", "cluster__compute__sigma": 0.3, "epochs": 10}

@@ -33,6 +33,7 @@ def three_ways(configs, root):
         elastically(config, resumed, 9)
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_a_run_and_its_resumption_have_the_bits_of_gloo(tmp_path):
     shared = (*SMALL, "nodes=4", "steps=14", "checkpoint_every=9")

@@ -118,6 +118,7 @@ def test_the_same_bits(option, nodes):
     check(option, nodes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("option", "compression"),
     [("allreduce", "power_sgd"), ("diloco", "top_k"), ("streaming_diloco", "int4"), ("allreduce_then_diloco", "int8")],
@@ -146,10 +147,12 @@ def test_the_same_bits_with_blocks_that_follow_a_warm_up():
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("option", ["allreduce", "streaming_diloco", "sgp", "lsgd"])
 def test_the_same_bits_with_two_processes_per_worker(option):
     check(option, 2, "gpus_per_node=2", "algorithm.worker=node", worker="node")
 
 
+@pytest.mark.slow
 def test_the_same_bits_with_two_workers_per_node():
     check("hier_avg", 2, "gpus_per_node=2")

@@ -37,6 +37,7 @@ def dpsgd_of_two(r: Reference) -> Tensor:
     return torch.stack(iterates)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("budget", ["equal", "shared"])
 @pytest.mark.parametrize("optimizer", OPTIMIZERS)
 def test_adpsgd_of_two_in_lockstep_is_dpsgd(optimizer, budget):
@@ -75,6 +76,7 @@ def test_easgd_without_elastic_force_is_independent_sgd_on_processes():
     assert (server["iterates"] == server["iterates"][0]).all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("optimizer", OPTIMIZERS)
 def test_grouping_sgd_reduces_to_synchronous_or_asynchronous_sgd(optimizer):
     """One group of all workers is synchronous SGD. Groups of one worker are asynchronous SGD."""

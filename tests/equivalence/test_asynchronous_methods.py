@@ -310,6 +310,7 @@ def nodes_of(method: str) -> int:
     return 4 if method.startswith("adpsgd") else 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", METHODS)
 @settings(max_examples=12)
 @given(data=st.data())
@@ -354,6 +355,7 @@ def audited(cases: list[tuple[str, Config]], start: Tensor) -> list[dict[str, An
     return results
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 @pytest.mark.parametrize("shards", [0, 1, 2])
 def test_on_four_processes_whatever_the_seed(shards: int) -> None:

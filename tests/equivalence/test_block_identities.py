@@ -171,6 +171,7 @@ def iterates(method: Method, workers: int, constant: bool, optimizer: str) -> Te
     return simulated(Simulation(config, torch.device("cpu")), STEPS)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("name", "optimizer"),
     [(name, optimizer) for name, identity in IDENTITIES.items() for optimizer in identity.optimizers],
@@ -223,6 +224,7 @@ def test_the_global_gradient_is_the_same_with_gpus_or_nodes_as_workers():
     assert torch.equal(of_gpus, of_nodes)
 
 
+@pytest.mark.slow
 def test_methods_differ_outside_their_special_cases():
     how = (4, True, "nesterov")
     between = iterates(hier_avg(3, 6, 2), *how)
@@ -277,6 +279,7 @@ def of_all(configs: list[Config]) -> dict[str, Any]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_on_real_processes():
     configs = [configured(method, 4, True, "nesterov") for method in ON_PROCESSES.values()]

@@ -72,6 +72,7 @@ def two_means(codec, xs):
     return asyncio.run(everyone())
 
 
+@pytest.mark.slow
 @QUICK
 @given(st.integers(2, 7), st.integers(60_000, 70_000), st.sampled_from([4, 8]), st.sampled_from([6, 256]))
 def test_the_fast_integer_phases_give_the_same_bits_for_any_float(workers, length, bits, block):
@@ -87,6 +88,7 @@ def test_the_fast_integer_phases_give_the_same_bits_for_any_float(workers, lengt
     assert fast.bytes_sent == whole.bytes_sent
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", CODECS)
 @settings(QUICK, max_examples=8)
 @given(st.integers(2, 6), st.integers(1, 50_000), st.sampled_from([torch.float32, torch.bfloat16, torch.float64]))

@@ -138,6 +138,7 @@ def drawn(workers: int, length: int, seed: int) -> list[Tensor]:
     return [torch.randint(-(2**20), 2**20, (length,), generator=stream).double() / 2**20 for _ in range(workers)]
 
 
+@pytest.mark.slow
 @given(st.sampled_from(["top_k", "random_k", "int8", "int4"]), st.integers(1, 300), st.integers(0, 99))
 def test_error_feedback_keeps_the_exact_residual(name, length, seed):
     way = ENCODINGS[name].__class__(feedback=True)
@@ -262,6 +263,7 @@ def choco(r: Reference, c: float, way: Encoding, stream: Any) -> Tensor:
     return torch.stack(iterates)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", ENCODINGS)
 def test_choco_equals_its_formula(name):
     config = configure("algorithm=choco", "algorithm.consensus=0.4", f"compression={name}", *SETTINGS)
@@ -301,6 +303,7 @@ def test_each_vector_has_its_own_residual(method, shares):
 FRAGMENTS = "streaming_diloco algorithm.period=4 algorithm.fragments=4 compression=int4"
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     "name", ["allreduce", *(f"allreduce compression={each}" for each in ("int8", "random_k")), FRAGMENTS]
 )

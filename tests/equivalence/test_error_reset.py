@@ -34,6 +34,7 @@ def test_without_compression_it_is_local_sgd_that_averages_at_every_step():
     assert torch.equal(ours, theirs)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("compression", ["sign", "top_k", "random_k"])
 def test_workers_share_one_model_and_each_sees_its_own_unsent_steps(compression):
     simulation = Simulation(configure("algorithm=error_reset", f"compression={compression}", *ADAMW), CPU)

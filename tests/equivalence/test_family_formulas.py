@@ -161,6 +161,7 @@ CASES: dict[str, tuple[str, tuple[str, ...], Callable[[Reference], Tensor]]] = {
 }
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("case", CASES)
 def test_method_equals_its_formula(case):
     method, overrides, formula = CASES[case]
@@ -192,6 +193,7 @@ def test_blocks_of_qsr_grow_as_the_learning_rate_falls():
     assert [k for k in alike if k < STEPS] == [end for end in ends[1:] if end < STEPS]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("fragments", "overlap", "keep", "way"),
     [(1, 0, 0.5, Nothing()), (2, 0, 0.5, Nothing()), (2, 3, 0.5, Nothing()), (3, 5, 0.0, Nothing()), (2, 3, 0.5, INT4)],
@@ -257,6 +259,7 @@ def fast_part(m: Tensor, kept: int) -> dict[tuple[int, int], tuple[Tensor, Tenso
     return dict(sorted(waves.items(), key=lambda each: -abs(float(each[1][0])))[:kept])
 
 
+@pytest.mark.slow
 def test_decoupled_momentum_equals_its_formula():
     """On layers (6, 64), (6,), (10, 6) and (10,), in chunks of sides 3 and 4, 3, 2 and 3, and 2."""
     simulation, r = begun(

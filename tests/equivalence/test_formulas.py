@@ -282,6 +282,7 @@ def begun(method: str, *overrides: str) -> tuple[Simulation, Reference]:
     return Simulation(config, torch.device("cpu")), Reference(config)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("case", CASES)
 def test_method_equals_its_formula(case):
     method, overrides, formula = CASES[case]
@@ -289,6 +290,7 @@ def test_method_equals_its_formula(case):
     assert relative(simulated(simulation, STEPS), formula(reference).permute(2, 0, 1)) <= 1e-9
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("nodes", [2, 3, 4])
 def test_noloco_equals_its_formula(nodes):
     size = (f"nodes={nodes}", f"dataset.train_samples={HALF * nodes * 8}")
@@ -306,6 +308,7 @@ def test_noloco_equals_its_formula(nodes):
         assert len({tuple(partners(k)) for k in range(3, STEPS + 1, 3)}) > 1
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("dropped", [0.3, 0.9])
 def test_diloco_without_some_of_its_outer_gradients(dropped):
     simulation, reference = begun(f"diloco period=3 dropped={dropped}", *ADAMW)

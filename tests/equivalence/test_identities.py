@@ -14,6 +14,7 @@ NESTEROV = ("optimizer.weight_decay=0.01",)
 PLAIN = ("optimizer.nesterov=false", "optimizer.momentum=0", "optimizer.weight_decay=0.01")
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("optimizer", [PLAIN, HEAVY_BALL, NESTEROV], ids=["plain", "heavy-ball", "nesterov"])
 def test_sgp_on_the_complete_graph_is_allreduce(optimizer):
     sgp = run("algorithm=sgp", "topology=complete", "nodes=3", *EXACT, *optimizer, steps=STEPS)
@@ -44,6 +45,7 @@ def test_allreduce_on_k_workers_is_one_worker_with_k_times_the_batch(k):
     assert relative(many, one.expand_as(many)) <= 1e-9
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     "method",
     [
@@ -71,6 +73,7 @@ def test_merging_on_arrival_keeps_a_workers_processes_identical():
     assert torch.equal(workers[2], workers[3])
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     "method",
     [

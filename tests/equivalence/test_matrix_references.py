@@ -74,6 +74,7 @@ CASES: dict[str, tuple[tuple[str, ...], Callable[[Reference], Tensor]]] = {
 }
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("optimizer", ["nesterov=true", "nesterov=false"])
 @pytest.mark.parametrize("case", CASES)
 def test_method_equals_its_matrix_form(case: str, optimizer: str) -> None:

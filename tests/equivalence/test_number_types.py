@@ -79,6 +79,7 @@ def drawn(dtype=torch.float32):
     return torch.randn(2, LENGTH, dtype=dtype, generator=torch.Generator().manual_seed(0))
 
 
+@pytest.mark.slow_after_first
 @each_way
 @pytest.mark.parametrize("dtype", [torch.bfloat16, torch.float16])
 @pytest.mark.parametrize("scale", [1e-5, 1.0, 300.0])

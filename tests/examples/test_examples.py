@@ -111,11 +111,13 @@ def test_diloco_adds_three_lines_to_the_ddp_script():
     assert [line[0] for line in difflib.ndiff(*scripts) if line[0] in "+-" and line[2:]] == ["+"] * 3
 
 
+@pytest.mark.gate
 @every_script
 def test_the_loss_falls_well_below_that_of_guessing(run, script):
     assert run(script).loss < math.log(256) - 1.5
 
 
+@pytest.mark.gate
 @every_script
 def test_workers_are_equal_only_after_a_mean(run, script):
     weights = run(script).weights

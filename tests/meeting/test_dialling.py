@@ -39,6 +39,7 @@ def pair(reachable):
         yield a, b, arrived
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("secret", ["", "the secret of these tests"])
 @pytest.mark.parametrize("streams", [1, 3])
 @pytest.mark.parametrize("reachable", ["ab", "a", "b", ""])

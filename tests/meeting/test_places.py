@@ -127,6 +127,7 @@ def test_an_address_needs_a_secret(monkeypatch):
         places.store_at("tcp://127.0.0.1:1", "elastic")
 
 
+@pytest.mark.slow
 def test_rank_0_uses_the_server_of_the_command(tmp_path):
     address = f"127.0.0.1:{reserved_port()}"
     command = [sys.executable, "-m", "distsgd.runner.experiments", "serve", address, "--folder", tmp_path]

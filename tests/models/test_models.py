@@ -71,6 +71,7 @@ def test_parameter_count_is_exact_and_stands_in_the_docstring(name):
     assert f"{count:,} parameters" in inspect.getdoc(getattr(models, name))
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", USUAL)
 def test_forward_and_backward(name):
     shape, classes, _ = USUAL[name]
@@ -211,6 +212,7 @@ def last_gammas(model: nn.Module) -> list[Tensor]:
     return [(b.bn2 if isinstance(b, BasicBlock) else b.bn3).weight for b in blocks]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", RESNETS)
 def test_residual_init_options(name):
     on = build(name, zero_init_last_gamma=True, fc_std=0.01)
@@ -325,6 +327,7 @@ def test_every_model_has_its_file():
     assert sorted(built) == sorted([*models.__all__, "pretrained"])
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", USUAL)
 def test_a_file_names_its_builder_and_all_its_options_at_their_defaults(name):
     options = OmegaConf.to_container(OmegaConf.load(CONF / f"{name}.yaml"))

@@ -60,6 +60,7 @@ def python(code, folder):
     return subprocess.run([sys.executable, "-c", WITHOUT + code], cwd=folder, capture_output=True, text=True)
 
 
+@pytest.mark.slow
 def test_it_trains_without_the_runner_and_changes_nothing(tmp_path):
     (tmp_path / "mine.py").write_text(MINE)
     done = python(TRAIN, tmp_path)

@@ -106,6 +106,7 @@ def test_the_printed_call_does_the_same():
     assert torch.equal(train(first, chosen, range(8, 30)), train(model, explicit, range(8, 30)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("saved_at", [0, 3, TRIAL, TRIAL + 3])
 @on_ranks(2)
 def test_a_checkpoint_keeps_the_choice_also_on_other_links(tmp_path, saved_at):
@@ -158,6 +159,7 @@ def test_it_says_where_machines_do_not_pay_and_where_memory_is_short():
     assert optimizer.choice.keys() == {"method", "period"}
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("has_scaler", [False, True])
 @on_ranks(2)
 def test_long_steps_lead_from_a_compressed_trial_to_plain_allreduce_unless_scales_may_differ(has_scaler):
@@ -186,6 +188,7 @@ def test_an_optimizer_that_rebuilds_its_weights_only_gets_shared_gradients():
     assert are_equal(model)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["replicas", "shards", "elastic shards"])
 @on_ranks(4)
 def test_workers_of_two_processes(tmp_path, kind):
@@ -201,6 +204,7 @@ def test_workers_of_two_processes(tmp_path, kind):
     assert are_equal(model)
 
 
+@pytest.mark.slow
 @on_ranks(2)
 def test_unequal_workers_go_by_speed_only_if_the_user_allows_it():
     for by_speed in (False, True):
@@ -212,6 +216,7 @@ def test_unequal_workers_go_by_speed_only_if_the_user_allows_it():
         assert are_equal(model)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("link", [FAST, SLOW])
 @on_ranks(2)
 def test_elastic_changes_no_bit(tmp_path, link):
@@ -225,6 +230,7 @@ def test_elastic_changes_no_bit(tmp_path, link):
     assert results[0] == results[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leaves_at", [2, 12])
 def test_a_worker_that_returns_has_the_same_choice(tmp_path, leaves_at):
     """Worker 0 ends 30 steps after the other is back. If it is alone before the choice, it waits with that."""
@@ -262,6 +268,7 @@ def test_steps_without_the_others_do_not_count_as_fast_communication():
     assert (found.step_s, found.measured_s) == (1, {Choice(): 5})
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("megabits", [1, 30, 1000, 100_000])
 @pytest.mark.parametrize("latency_s", [1e-4, 0.1, 2])
 def test_measuring_finds_a_link_s_rate_in_bounded_time(megabits, latency_s):
@@ -295,6 +302,7 @@ def test_a_later_ddp_wrapper_with_another_optimizer_s_parameters_keeps_plain_all
     assert are_equal(model)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("waits", [False, True])
 @on_ranks(2)
 def test_it_names_the_loop_s_own_collectives(waits):

@@ -106,6 +106,7 @@ def survive(folder, method, settings, culprit, bad_step, factor, model=None):
     assert optimizer.stats()["steps_lost"] or (method in ("osgp", "dpsgd", "noloco") and optimizer.workers > 2)
 
 
+@pytest.mark.slow
 @on_ranks(3)
 def test_each_kind_of_method_leaves_out_a_bad_worker(tmp_path):
     cases = zip(METHODS, itertools.cycle([0, 2, 1]), itertools.cycle([0, 3, 3, 0]), itertools.cycle([math.nan, 1e8]))
@@ -114,12 +115,14 @@ def test_each_kind_of_method_leaves_out_a_bad_worker(tmp_path):
             survive(tmp_path / str(number), *method, *case)
 
 
+@pytest.mark.slow
 @on_ranks(2)
 def test_two_workers_find_the_culprit_in_their_first_round(tmp_path):
     for number, factor in {0: 1e8, 1: math.nan, 4: 1e30, 10: 1e8}.items():
         survive(tmp_path / str(number), *METHODS[number], 0, 0, factor)
 
 
+@pytest.mark.slow
 @on_ranks(4)
 def test_one_bad_process_takes_its_whole_worker_out(tmp_path):
     from torch.distributed.fsdp import fully_shard
@@ -132,6 +135,7 @@ def test_one_bad_process_takes_its_whole_worker_out(tmp_path):
         survive(tmp_path / str(number), method, settings | {"worker": worker}, 3 - number, 2, math.nan, model)
 
 
+@pytest.mark.slow
 @on_ranks(4)
 def test_a_bad_worker_sends_nothing_if_its_first_process_can_ask_nobody(tmp_path):
     group, ask = dist.new_subgroups(2)[0], Guard._ask
@@ -154,6 +158,7 @@ def test_a_bad_worker_sends_nothing_if_its_first_process_can_ask_nobody(tmp_path
         assert is_sound(vector(model))
 
 
+@pytest.mark.slow
 @on_ranks(2)
 def test_averages_and_checkpoints_in_the_middle_of_a_round_stay_sound(tmp_path):
     for call, name in itertools.product(("save", "finish"), ("weight", "running_var")):
@@ -215,6 +220,7 @@ def test_a_spoiled_checkpoint_loses_against_an_older_one(tmp_path):
         assert is_sound(vector(model))
 
 
+@pytest.mark.slow
 @on_ranks(2)
 def test_an_overflow_is_left_to_the_scaler_unless_it_never_ends(tmp_path):
     for number, (compression, bad_steps) in enumerate([(None, range(0, 24, 2)), ("int8", [1]), (None, range(24))]):
@@ -262,6 +268,7 @@ def test_a_worker_that_is_always_bad_stays_away(tmp_path):
     assert sum("had NaN" in each for each in said) == 2
 
 
+@pytest.mark.slow
 @on_ranks(2)
 def test_unusual_but_healthy_training_leaves_nobody_out(tmp_path):
     for method, has_mask in (("allreduce", False), ("eager_diloco", False), ("local_sgd", False), ("local_sgd", True)):

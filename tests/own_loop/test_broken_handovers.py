@@ -82,6 +82,7 @@ def skip_detection_time(monkeypatch):
     monkeypatch.setattr(joining._SignsOfLife, "dead_for_s", lambda *arguments: dead_for_s(*arguments) + DETECTION_S)
 
 
+@pytest.mark.slow
 def test_the_last_worker_goes_on_from_its_own_state_if_its_donor_dies(tmp_path, monkeypatch):
     saved, weights = trained_alone(tmp_path)
     monkeypatch.setattr(joining, "START_S", 0.0)
@@ -98,6 +99,7 @@ def test_the_last_worker_goes_on_from_its_own_state_if_its_donor_dies(tmp_path, 
         assert result.result() == (4, weights)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(("victim", "first"), [(1, 4), (0, 6), (2, 6)], ids=["donor", "middle", "end"])
 def test_a_common_start_takes_the_newest_state_of_those_who_stay(tmp_path, monkeypatch, victim, first):
     saved, weights = trained_alone(tmp_path)

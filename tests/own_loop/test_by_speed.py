@@ -72,6 +72,7 @@ class WithCommonSteps(Loop):
         return CommonSteps([12]).distance(self.worker.progress)
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 @pytest.mark.parametrize(
     ("method", "compression"),
@@ -112,6 +113,7 @@ def epochs(folder, method, totals, **settings):
     return seen, optimizer.stats()["steps_taken"], vector(model).tolist()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "compression"), [("diloco", "none"), ("streaming_diloco", "int4")])
 @on_ranks(2)
 def test_schedules_evaluations_checkpoints_and_changing_speeds(method, compression, tmp_path):
@@ -125,6 +127,7 @@ def test_schedules_evaluations_checkpoints_and_changing_speeds(method, compressi
     assert [step for step in after if step > 84] == [step for step in seen if step > 84]
 
 
+@pytest.mark.slow
 @on_ranks(4)
 def test_the_processes_of_a_worker_go_at_the_speed_of_the_slowest(tmp_path):
     from torch.distributed.fsdp import fully_shard
@@ -230,6 +233,7 @@ def script(folder, rank, workers, method, settings, limits):
     torch.save((vector(model), optimizer.stats()), folder / f"final-{rank}.pt")
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 @pytest.mark.parametrize("method", ["streaming_diloco", pytest.param("diloco", marks=pytest.mark.slow)])
 def test_a_returning_worker_finds_its_own_pace(workers, method, monkeypatch):

@@ -77,6 +77,7 @@ def narrow(method, lr, dtype=torch.bfloat16, steps=17, **settings):
     return vector(model).float(), optimizer.stats()["bytes_sent"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["diloco", "streaming_diloco", "eager_diloco", "slowmo", "sasgd", "hier_avg"])
 @on_ranks(3)
 def test_16_bit_weights_move_only_as_far_as_the_optimizer_moves_them(method):

@@ -55,6 +55,7 @@ def script(folder, method, settings, seed, stop):
     return has_resumed, vector(model).tolist(), model[1].running_var.tolist(), scaler.get_scale()
 
 
+@pytest.mark.slow
 @on_ranks(2)
 def test_the_same_script_starts_and_resumes_bit_for_bit_without_a_shared_disk(tmp_path):
     for method, settings in {"allreduce": {}, "diloco": {"period": 3}, "osgp": {"merge": "exact"}}.items():
@@ -106,6 +107,7 @@ class Outer(nn.Module):
         return self.module(x)
 
 
+@pytest.mark.slow
 @on_ranks(2)
 def test_the_plain_class_loads_the_average_and_resumes(tmp_path):
     model = Outer()
@@ -142,6 +144,7 @@ def test_saving_inside_averaged_twice_in_a_step_and_after_finish(tmp_path):
     torch.testing.assert_close(torch.load(tmp_path / "model.pt"), model.state_dict(), rtol=0, atol=0)
 
 
+@pytest.mark.slow
 @on_ranks(2)
 def test_a_save_that_stops_anywhere_leaves_a_complete_checkpoint(tmp_path):
     """Copy each machine's folder whenever a file is about to change, and resume from each pair that can occur."""
@@ -225,6 +228,7 @@ def with_other_workers(folder, saves):
     return result
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_another_number_of_workers_resumes(tmp_path):
     two = run_processes(with_other_workers, 2, tmp_path, True)
@@ -259,6 +263,7 @@ def test_fsdp2_saves_whole_tensors_and_resumes_its_shards(tmp_path):
     assert torch.equal(train(other, resumed, range(4, 7)), train(model, optimizer, range(4, 7)))
 
 
+@pytest.mark.slow
 @on_ranks(4)
 def test_fsdp2_resumes_from_the_shards_of_another_worker(tmp_path):
     mesh = init_device_mesh("cpu", (2, 2), mesh_dim_names=("workers", "shards"))["shards"]

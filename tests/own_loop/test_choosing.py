@@ -4,6 +4,7 @@ import math
 from dataclasses import replace
 from statistics import fmean, geometric_mean
 
+import pytest
 import study_intervals
 from harness import configure
 from hypothesis import given, settings
@@ -43,6 +44,7 @@ FACTS = st.builds(
 )
 
 
+@pytest.mark.slow
 @settings(derandomize=True, deadline=None, max_examples=100)
 @given(FACTS)
 def test_the_choice_can_be_built_fits_and_is_no_slower_than_allreduce(facts):
@@ -73,6 +75,7 @@ def test_the_rules_fit_the_kept_runs():
     assert fmean(errors) < 0.1
 
 
+@pytest.mark.slow
 def test_no_choice_needs_more_memory_than_the_rules_expect():
     def counted(choice, is_elastic):
         found = footprint(configure(*choice.words, "nodes=8", "gpus_per_node=1", "launcher=simulated"), optimizer=0)

@@ -185,6 +185,7 @@ def by_hand(script, method):
     return torch.stack(seen)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "method",
     [pytest.param("allreduce", marks=pytest.mark.slow), pytest.param("local_sgd", marks=pytest.mark.slow), "diloco"],

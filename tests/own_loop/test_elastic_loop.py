@@ -84,6 +84,7 @@ def everything_seen(method, **settings):
     return torch.cat([*seen, vector(model), model[1].running_var]), optimizer.stats()
 
 
+@pytest.mark.slow
 @on_ranks(2)
 def test_without_failures_nothing_changes(tmp_path):
     with mock.patch.dict(os.environ, LOCAL_WORLD_SIZE="2"), mock.patch.object(team, "LONGEST_BEAT_S", 0.02):
@@ -385,6 +386,7 @@ def test_workers_with_checkpoints_of_different_steps_take_the_newest(tmp_path):
         [*pool.map(DistributedOptimizer.finish, optimizers)]
 
 
+@pytest.mark.slow
 @on_ranks(2)
 def test_the_processes_of_a_worker_load_the_same_save_while_others_replace_it(tmp_path):
     place = {"workers": 2, "worker": "node"}

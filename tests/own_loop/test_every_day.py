@@ -29,6 +29,7 @@ def whole_script(method):
     return vector(model)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("method", ["allreduce", "diloco", "streaming_diloco", "sgp", "lsgd", "gossip_pull"])
 def test_a_plain_process_trains_like_a_group_of_one(method):
     alone = whole_script(method)
@@ -124,6 +125,7 @@ def test_skipping_before_the_backward_pass_is_refused_where_the_others_need_it()
         (optimizer.skip if dist.get_rank() else optimizer.step)()
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("method", ["allreduce", "diloco", "sgp"])
 @pytest.mark.parametrize("bad_step", [3, 8])
 @pytest.mark.parametrize("large", [nans.LARGE, 0])
@@ -143,6 +145,7 @@ def test_a_nan_is_reported_on_all_ranks_with_its_rank_and_step(method, bad_step,
     ]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("method", ["sparseloco", "decoupled_momentum"])
 @on_ranks(2)
 def test_a_nan_does_not_replace_the_last_checkpoint(tmp_path, method):

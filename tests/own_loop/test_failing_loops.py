@@ -147,6 +147,7 @@ def workers(tmp_path):
     workers.kill(*workers.processes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "settings", "equal_every"),
     [
@@ -183,6 +184,7 @@ def test_a_killed_and_a_frozen_worker_return(workers, method, settings, equal_ev
         assert len(met) == len(dict(met))
 
 
+@pytest.mark.slow
 def test_the_newest_checkpoint_serves_when_all_were_gone(workers):
     workers.begin(2, "diloco", period=3)
     workers.kill(0)

@@ -64,6 +64,7 @@ def ranks_in(url):
     return sorted(name for key in Bucket(url).sizes("") if (name := key.rpartition("/")[2]).startswith("rank"))
 
 
+@pytest.mark.gate
 @on_ranks(2)
 def test_a_script_resumes_bit_for_bit_without_pickle(url, variables):
     os.environ.update(variables)

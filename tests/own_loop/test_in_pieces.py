@@ -74,6 +74,7 @@ def life(method, settings):
     return torch.stack([evaluated, vector(model)])
 
 
+@pytest.mark.slow
 @on_ranks(3)
 def test_every_method_gets_the_bits_of_whole_vectors():
     for method, settings in CASES:
@@ -83,6 +84,7 @@ def test_every_method_gets_the_bits_of_whole_vectors():
             assert torch.equal(life(method, settings), expected), (method, settings)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["diloco", "streaming_diloco"])
 @on_ranks(6)
 def test_so_do_workers_of_several_processes(method):

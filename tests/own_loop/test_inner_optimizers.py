@@ -26,6 +26,7 @@ def of(kind, **settings):
     return lambda model: kind(model.parameters(), **settings)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("kind", "expected"),
     [
@@ -54,6 +55,7 @@ def test_a_twin_shows_how_an_optimizer_behaves_and_changes_nothing(kind, expecte
     assert (optimizer.state, optimizer.param_groups[0]["lr"]) == ({}, 0)
 
 
+@pytest.mark.slow
 @on_ranks(2)
 def test_an_optimizer_that_communicates_needs_the_same_gradient_on_all_workers():
     zero = of(ZeroRedundancyOptimizer, optimizer_class=torch.optim.SGD, lr=0.05, parameters_as_bucket_view=True)
@@ -77,6 +79,7 @@ def test_an_optimizer_may_communicate_inside_its_worker():
     assert torch.equal(*results)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("method", ["local_sgd", "sgp", "streaming_diloco"])
 @on_ranks(2)
 def test_master_weights_follow_the_method(method):
@@ -149,6 +152,7 @@ def test_the_state_and_the_groups_of_several_optimizers_can_be_changed():
     assert [(len(each.state), each.param_groups[0]["lr"]) for each in optimizer.optimizers] == [(2, 0.5), (4, 0.5)]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("method", ["sasgd", "slowmo", "qg_dsgdm", "gradient_tracking"])
 @on_ranks(2)
 def test_maximizing_equals_minimizing_the_negative(method):

@@ -77,6 +77,7 @@ def busy_script(method, kind):
     return vector(model)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("kind", ["fused", "foreach"])
 @pytest.mark.parametrize(
     ("method", "peer"), [("allreduce", "DDP"), (LocalSGD(3), "by hand"), (CopyingLocalSGD(3), "by hand")]
@@ -86,6 +87,7 @@ def test_a_script_with_everything(method, peer, kind):
     assert torch.equal(busy_script(method, kind), busy_script(peer, kind))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["allreduce", "diloco", "dpsgd"])
 @on_ranks(2)
 def test_a_model_is_compiled_once_and_as_one_graph(method):
@@ -96,6 +98,7 @@ def test_a_model_is_compiled_once_and_as_one_graph(method):
     assert len(graphs) == 1
 
 
+@pytest.mark.slow
 @on_ranks(2)
 def test_a_compiled_step_and_hooks_on_both_optimizers():
     (model, optimizer), calls = wrapped("sgp"), []
@@ -106,6 +109,7 @@ def test_a_compiled_step_and_hooks_on_both_optimizers():
     assert calls == ["outer", "inner"] * 3
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("when", ["before", "after"])
 @pytest.mark.parametrize("method", ["allreduce", "diloco"])
 @on_ranks(2)
@@ -265,6 +269,7 @@ def test_averaged_shows_the_mean_and_restores_the_model_even_after_an_error():
     assert torch.equal(train(model, optimizer, range(3, 9)), train(*wrapped("diloco", network(nn.BatchNorm1d(9))), 9))
 
 
+@pytest.mark.slow
 @on_ranks(3)
 def test_models_that_are_equal_are_not_sent_to_average_them():
     for method, settings in (("diloco", {}), ("sparseloco", {}), ("allreduce", {"compression": "int8"})):
@@ -287,6 +292,7 @@ def test_stats_show_the_saving():
     assert stats == {"steps": 10, "bytes_sent": 2 * size, "allreduce_bytes": 10 * size}
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("method", ["adpsgd", "gossip_pull", "gossip_push", "async_lsgd"])
 @on_ranks(2)
 def test_asynchronous_workers_take_different_numbers_of_steps(method):

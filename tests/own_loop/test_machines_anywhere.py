@@ -116,6 +116,7 @@ def team(monkeypatch):
         monkeypatch.setattr(joining._Wait, "_goes_on", mock.Mock(side_effect=KeyboardInterrupt))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [2, 3])
 @pytest.mark.parametrize("ports", ["open", "closed"])
 def test_each_worker_may_die_even_that_with_the_server(team, address, size, ports, monkeypatch, caplog):
@@ -138,6 +139,7 @@ def test_each_worker_may_die_even_that_with_the_server(team, address, size, port
     assert ("through tcp://" in caplog.text) == (ports == "closed")
 
 
+@pytest.mark.slow
 def test_an_address_gives_the_bits_of_a_folder_in_each_training(address, tmp_path):
     def three_trainings(rank):
         for model, place in zip(models[rank], (tmp_path, *[f"tcp://{address}"] * 2), strict=True):
@@ -170,6 +172,7 @@ def test_a_server_may_restart_and_gives_a_late_worker_the_final_model(team, addr
             assert team.finish() == final
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("fault", ["full", "stalled", "emptied"])
 def test_a_failing_folder_ends_no_training(team, tmp_path, fault, caplog):
     team.place, recovered = tmp_path / "place", threading.Event()

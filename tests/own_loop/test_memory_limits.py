@@ -48,6 +48,7 @@ def test_every_row_of_the_table_is_read():
     assert len(table.splitlines()) == len(ROWS) + 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "settings", "is_elastic", "limit"), [*cases()])
 def test_a_worker_stays_within_its_limit(method, settings, is_elastic, limit, ranks, tmp_path):
     period = {"period": PERIODS[method]} if method in PERIODS else {}
@@ -73,6 +74,7 @@ def beside_ddp(method, settings, comes_first):
     return peaks["all"]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(("method", "comes_first"), [("allreduce", True), ("local_sgd", True), ("diloco", False)])
 def test_a_switched_off_wrapper_takes_no_memory(method, comes_first, ranks):
     [limit] = [float(limit) for *row, limit in ROWS if row == [method, ""]]

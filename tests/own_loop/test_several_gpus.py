@@ -65,6 +65,7 @@ def with_one_process_per_worker(method):
 SLOW = [pytest.param(method, marks=pytest.mark.slow) for method in ("diloco", "sgp", "local_sgd", "gradient_tracking")]
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 @pytest.mark.parametrize("inside", ["FSDP2", "DDP"])
 @pytest.mark.parametrize("method", ["allreduce", "streaming_diloco", *SLOW])
@@ -129,6 +130,7 @@ def test_a_copy_of_local_shards_is_averaged_shard_by_shard(tmp_path, is_elastic)
     torch.testing.assert_close(copy, [each.to_local() for each in model.parameters()])
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("method", "compression", "is_elastic"),
     [

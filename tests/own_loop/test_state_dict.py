@@ -32,6 +32,7 @@ def test_one_file_saved_inside_averaged_resumes_all_ranks_exactly(method):
     torch.testing.assert_close(other.state_dict(), model.state_dict(), rtol=0, atol=0)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("method", ["allreduce", "streaming_diloco", "choco"])
 @on_ranks(3)
 def test_only_rank_0_saves(method):

@@ -103,6 +103,7 @@ def test_two_optimizers_share_a_wrapper_and_give_it_back():
     assert torch.equal(train(ddp, sgd(ddp), 2), train(reference, sgd(reference), 2))
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("before", ["nothing", "gradients", "forward", "compiled forward"])
 @on_ranks(2)
 def test_a_wrapper_gets_its_buckets_back_when_it_trains_again(before):

@@ -281,6 +281,7 @@ def test_finish_leaves_no_thread_and_no_hook():
         assert optimizer.stats()["bytes_sent"] == optimizer.stats()["allreduce_bytes"]
 
 
+@pytest.mark.slow
 @on_ranks(4)
 def test_a_sweep_in_one_script_opens_no_more_files_and_repeats_its_results():
     def run(name, **settings):

@@ -53,6 +53,7 @@ def answer(worth, runs=math.inf, methods=(), **limits):
     return Answer(race, race.run())
 
 
+@pytest.mark.slow
 @given(st.sampled_from(["diloco", "sgp", "adpsgd", "noloco", "error_reset"]), st.floats(1.2, 4))
 def test_the_fastest_method_wins_with_its_true_speedup(method, worth):
     found = answer({method: worth})
@@ -66,6 +67,7 @@ def test_an_interval_between_those_of_the_starters_is_found():
     assert found.winner.title == "diloco (every 16 steps, int4)"
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("worth", [0, 0.1, 0.8, 1.05])
 def test_one_machine_wins_if_several_do_not_pay(worth):
     found = answer(lambda each, seed: worth)
@@ -254,6 +256,7 @@ def answer_within(sizes, worth):
     return Answer(race, race.run())
 
 
+@pytest.mark.slow
 def test_a_method_that_does_not_fit_is_named_but_not_raced():
     found = answer_within(5, {"noloco": 4, "diloco": 2})
     assert found.sentence().startswith(f"Use {found.winner.title} with offload=true:")

@@ -88,6 +88,7 @@ def test_one_machine_is_not_the_slow_one():
     assert (pace.seconds, pace.bytes_sent) == pytest.approx((0.3 + 1.44 / 16, 180e6 / 16))
 
 
+@pytest.mark.slow
 def test_both_printed_lines_build_the_method_that_was_raced():
     def wrap(optimizer, model, method, compression=None, **settings):
         return make_method(method, settings, None, compression, 4, None)
@@ -188,6 +189,7 @@ def trained_by(code):
     return model, names["optimizer"], len(losses)
 
 
+@pytest.mark.slow
 def test_without_time_there_is_an_answer_from_a_measured_cluster_and_its_command_and_code_run(tmp_path):
     (file := tmp_path / "calibrated/cluster/mine.yaml").parent.mkdir(parents=True)
     file.write_text(cluster_file([], Link(1e-4, 1e7), Spread(0.25, 0.0)))
@@ -325,6 +327,7 @@ def test_failures_lengthen_the_times_of_a_race_and_its_command_has_the_strategy(
         assert ("elastic=True" in (usage.own_loop(task, each, outlook) or "")) == (key == "failures.collective")
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("gpus", [1, 2])
 @pytest.mark.parametrize("method", ["allreduce", "error_reset", "streaming_diloco", "eager_diloco"])
 def test_a_compressed_winner_survives_on_machines_of_any_size(method, gpus):

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from harness import configure
 
 from distsgd.runner.config import conf_dir
@@ -54,6 +55,7 @@ assert run_folder(configure()) != run_folder(config)
 """
 
 
+@pytest.mark.slow
 def test_two_files_give_a_method_its_runs_and_its_row(tmp_path: Path):
     for name in ("algorithms", "models", "runner", "conf", "scripts", "distsgd"):
         shutil.copytree(conf_dir().parent / name, tmp_path / name, symlinks=True)

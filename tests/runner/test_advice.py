@@ -40,6 +40,7 @@ def beats_one_machine(config):
     return all(loss < losses("allreduce", 1)[seed] for seed, loss in four.items())
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("line", LINES)
 def test_a_method_beats_one_machine_or_says_what_does(line):
     config = configure(EXAMPLE, line)

@@ -70,6 +70,7 @@ def watched(config: Config, seconds: list[float]) -> tuple[Simulation, list[Any]
 # Who does how much --------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("seconds", [[1.0, 1.0, 1.0, 1.0], [0.3, 1.0, 4.0, 0.01]], ids=["alike", "different"])
 @pytest.mark.parametrize("method", METHODS)
 def test_together_the_workers_take_the_mini_batches_of_equal_shares_once_each(
@@ -237,6 +238,7 @@ def virtual(tmp_path_factory: pytest.TempPathFactory) -> dict[Case, Records]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 @pytest.mark.parametrize("case", CASES[:-1], ids=str)
 def test_each_epoch_is_evaluated_as_that_of_a_synchronous_method_is(

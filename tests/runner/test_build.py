@@ -101,6 +101,7 @@ def test_what_does_not_fit_is_refused(settings, key, value, facts):
         build(node(**settings), "algorithm")
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.integers() | st.floats() | st.booleans() | st.none() | st.text(max_size=3))
 def test_a_plain_type_takes_its_own_values_only(value):

@@ -70,6 +70,7 @@ def pilot(differences):
     return [value for seed, value in differences.of.items() if seed < FIRST_SEED]
 
 
+@pytest.mark.slow
 def test_the_seeds_that_count_are_as_many_as_the_pilot_asks_for():
     evidence = Evidence.of("hier_avg/virtual", [SHOWCASE])
     for sides, seeds in zip([hier_avg.BY_K2, *hier_avg.BY_K1_AND_S], (21, 4, 5), strict=True):
@@ -107,6 +108,7 @@ def test_a_claim_fails_if_it_fails_at_every_corner_for_different_reasons():
     assert [outcome.verdict, *(each.verdict for each in outcome.statements)] == ["does not hold", *2 * ["undecided"]]
 
 
+@pytest.mark.slow
 def test_sgps_times_on_its_own_system_follow_from_the_sources():
     evidence, model = Evidence.of("sgp/virtual", [SHOWCASE]), 102228128
     message_s = model / (0.956 * 1.25e9)

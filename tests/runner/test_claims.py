@@ -259,6 +259,7 @@ def kept() -> list[Judged]:
     return judge([SHOWCASE], "virtual")
 
 
+@pytest.mark.slow
 def test_other_scales_and_folders_without_runs(tmp_path: Path, kept: list[Judged]) -> None:
     (tmp_path / "runs/sgp/virtual/not-a-run").mkdir(parents=True)
     (tmp_path / "runs/gossip/virtual").mkdir(parents=True)
@@ -303,6 +304,7 @@ def test_how_far_apart_two_methods_lie_is_held_against_the_spread_of_seeds(tmp_p
     assert found.points - found.low == pytest.approx(found.high - found.points)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("table_format", ["terminal", "markdown", "latex", "csv"])
 def test_the_command_in_words(table_format: str, tmp_path: Path) -> None:
     arguments = ["claims", "sgp", "--details", "--format", table_format, "--results-dir", str(SHOWCASE.parent)]
@@ -322,6 +324,7 @@ def test_a_claim_has_a_row_of_its_own_before_those_of_its_answers() -> None:
     assert len(answers) > 3
 
 
+@pytest.mark.slow
 def test_a_claim_that_a_run_which_diverged_left_open_is_not_called_not_run(tmp_path: Path) -> None:
     place = tmp_path / "showcase/runs/sgp/virtual"
     with tarfile.open(SHOWCASE / "runs/sgp/virtual.tar.xz", "r|xz") as kept:
@@ -335,6 +338,7 @@ def test_a_claim_that_a_run_which_diverged_left_open_is_not_called_not_run(tmp_p
     assert "diverged" in row["numbers"]
 
 
+@pytest.mark.slow
 def test_the_command_in_brief() -> None:
     arguments = ["claims", "--brief", "--format", "markdown", "--results-dir", str(SHOWCASE)]
     lines = CliRunner().invoke(app, arguments).stdout.splitlines()
@@ -344,6 +348,7 @@ def test_the_command_in_brief() -> None:
     assert [line for line in page if line in rows] == rows, "the page's table is what this command prints"
 
 
+@pytest.mark.slow
 def test_where_there_are_no_kept_runs_those_that_come_along_answer(tmp_path: Path) -> None:
     asked = ["claims", "sgp", "--format", "json"]
     here, there = (
@@ -354,6 +359,7 @@ def test_where_there_are_no_kept_runs_those_that_come_along_answer(tmp_path: Pat
     assert all("distsgd package" in row["runs"] for row in here)
 
 
+@pytest.mark.slow
 def test_the_command_for_programs() -> None:
     done = CliRunner().invoke(app, ["claims", "--format", "json", "--results-dir", str(SHOWCASE.parent)])
     rows = json.loads(done.stdout)

@@ -107,6 +107,7 @@ def test_waiting_for_data_is_neither_compute_nor_communication() -> None:
     assert fast["data_s"] < slow["data_s"]
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_arrived_messages_are_merged_early_and_none_later_than_tau() -> None:
     method = ("algorithm=sgp", "algorithm.overlap=3", "algorithm.merge=arrived", "nodes=2")

@@ -36,6 +36,7 @@ def composed(typed: str) -> list[object] | str:
         return str(error)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("typed", [*SWEEPS, *REFUSED])
 def test_a_cell_is_what_it_would_be_alone(typed: str, monkeypatch: pytest.MonkeyPatch) -> None:
     quickly = composed(typed)
@@ -45,6 +46,7 @@ def test_a_cell_is_what_it_would_be_alone(typed: str, monkeypatch: pytest.Monkey
     assert isinstance(quickly, list) == (typed in SWEEPS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("study", ["sgp/assumptions", "gossip/failures", "hier_avg/time_per_iteration"])
 def test_a_line_of_a_study_is_what_hydra_makes_of_each_cell(study: str) -> None:
     lines = catalogue.load(study).commands("virtual")[::5]

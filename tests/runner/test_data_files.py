@@ -160,6 +160,7 @@ def nothing(content):
     return b""
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("file", FILES[2:])
 @pytest.mark.parametrize(
     "damage", [truncated_gzip, not_gzip, flipped_bytes, wrong_magic, wrong_count, truncated_data, nothing]
@@ -176,6 +177,7 @@ def test_a_label_out_of_range_is_refused(broken):
         fashion_mnist(root=str(broken))
 
 
+@pytest.mark.gate
 @pytest.mark.needs("fashion_mnist")
 def test_the_real_fashion_mnist():
     data = fashion_mnist()
@@ -239,6 +241,7 @@ def write(root, name, version, last_label=None):
     return folder
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("version", [BINARY, PYTHON], ids=["binary", "python"])
 @pytest.mark.parametrize("name", CIFAR)
 def test_cifar(name, version, tmp_path):
@@ -258,6 +261,7 @@ def test_cifar(name, version, tmp_path):
     shutil.rmtree(tmp_path)
 
 
+@pytest.mark.slow
 def test_cifar_prefers_the_binary_version(tmp_path):
     write(tmp_path, "cifar100", BINARY, last_label=1)
     write(tmp_path, "cifar100", PYTHON, last_label=2)

@@ -170,6 +170,7 @@ def leave_open(root):
     leave_open.batches = batches
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_a_process_ends_though_nobody_has_closed_its_batches(tree):
     process = multiprocessing.get_context("forkserver").Process(target=leave_open, args=(tree,))
@@ -237,6 +238,7 @@ def training(tree):
     process.join()
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_a_warning_to_all_processes_of_a_job_leaves_the_loaders_alone(training):
     process, pipe, _ = training
@@ -249,6 +251,7 @@ def test_a_warning_to_all_processes_of_a_job_leaves_the_loaders_alone(training):
     assert process.exitcode == 0
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_loader_processes_end_when_their_training_process_is_killed(training):
     process, _, pid = training

@@ -292,6 +292,7 @@ TOKENIZER = byte_pairs._learnt([STORY], 300)
 TOKENIZER.encode_special_tokens = True
 
 
+@pytest.mark.slow
 @given(st.lists(st.text() | st.sampled_from([STORY, "<|endoftext|>", "a\n\n b \n\tc\r\n"]), max_size=5))
 def test_learnt_tokens_decode_to_the_text_again(texts):
     whole, begins = byte_pairs._encode(TOKENIZER, texts, np.uint16, whole=True)

@@ -26,12 +26,14 @@ def test_what_differs_from_the_paper_is_said() -> None:
     assert not [line for line in differences(timing, paper) if line.startswith(("model", "schedule"))]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", [name for name in catalogue.names() if "paper" in catalogue.load(name).lines])
 def test_the_papers_own_runs_differ_in_nothing(name: str) -> None:
     study = catalogue.load(name)
     assert deviations_of(study, cells_of(study, "paper")) == []
 
 
+@pytest.mark.slow
 def test_a_method_that_a_study_has_not_at_the_papers_scale_is_held_against_other_studies_of_the_paper() -> None:
     study = catalogue.load("sasgd/downpour_speedup")  # Downpour defaults to Adagrad, which this paper does not use
     found = deviations_of(study, cells_of(study, "virtual"))
@@ -44,6 +46,7 @@ def test_a_method_that_a_study_has_not_at_the_papers_scale_is_held_against_other
     assert "batch_size 32 (scale=paper: 2): 128 nodes" in found
 
 
+@pytest.mark.slow
 def test_of_lines_that_are_alike_the_one_on_as_many_nodes_is_held_against() -> None:
     study = catalogue.load("gossip/contention")
     found = deviations_of(study, [cell for cell in cells_of(study, "virtual") if cell["nodes"] == 16])
@@ -57,6 +60,7 @@ def test_of_lines_that_are_alike_the_one_on_as_many_nodes_is_held_against() -> N
     assert not [line for line in found if line.startswith(("batch_size", "nodes"))]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.needs("fashion_mnist")
 @pytest.mark.parametrize("name", ["sgp/accuracy", "gossip/error_against_time", "sasgd/accuracy"])
 def test_what_is_filled_in_for_a_run_is_no_difference(name: str) -> None:
@@ -66,6 +70,7 @@ def test_what_is_filled_in_for_a_run_is_no_difference(name: str) -> None:
     assert deviations_of(study, [*map(Resolver(), cells)]) == found
 
 
+@pytest.mark.slow
 def test_a_difference_names_the_runs_that_it_is_of() -> None:
     study = catalogue.load("sgp/accuracy")
     found = deviations_of(study, cells_of(study, "virtual"))

@@ -31,6 +31,7 @@ def levels(findings: Iterator[Finding]) -> dict[str, str]:
     return {finding.what.split(":")[0].split()[0]: finding.level for finding in findings}
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_here_runs_can_run(tmp_path: Path, bin_only: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert doctor.examine(tmp_path / "results") == 0
@@ -44,6 +45,7 @@ def test_here_runs_can_run(tmp_path: Path, bin_only: Path, capsys: pytest.Captur
     assert not (tmp_path / "results").exists()  # the checks create no files
 
 
+@pytest.mark.slow
 def test_processes_that_cannot_meet_are_told() -> None:
     said = doctor._all_reduce("no_such0")
     assert said is not None

@@ -222,6 +222,7 @@ def test_the_processes_of_one_worker_share_the_work_and_find_the_same():
         assert row["consensus_distance"] == row["consensus_distance_max"] == row["top1_workers_std"] == 0
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     "method",
     [

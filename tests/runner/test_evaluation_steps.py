@@ -49,6 +49,7 @@ def evaluations(*overrides: str) -> list[Row]:
         return [json.loads(line) for line in Path(folder, "evaluations.jsonl").read_text().splitlines()]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.multiproc
 @pytest.mark.parametrize("launcher", ["local", "simulated"])
 @pytest.mark.parametrize("method", METHODS)

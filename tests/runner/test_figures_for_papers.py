@@ -93,6 +93,7 @@ def test_lines_of_one_course_are_widened_a_little(alike: int, widest: float) -> 
     assert widths[:-4] == [1.5] * len(widths[:-4])  # widening cannot reveal a line under so many others
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("form", ["png", "pdf", "svg"])
 def test_the_command(form: str, results: Path) -> None:
     path = results / f"figure.{form}"

@@ -96,6 +96,7 @@ def as_the_model_expects(images, dataset):
     return (images * std + mean - own_mean) / own_std
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line", ["", "model.lora=2", f"model={__name__}:own_function dataset.tokenizer=gpt/tokenizer.json"]
 )
@@ -132,6 +133,7 @@ def test_a_model_that_its_function_has_changed_has_the_score(change, name, tmp_p
     assert_has_score(folder, distsgd.Run(folder).model())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["timm", "dino"])
 def test_the_saved_processor_prepares_images_as_the_run_did(name, tmp_path, made):
     for part in ("train", "val"):
@@ -160,6 +162,7 @@ def test_only_adapters_travel(tmp_path):
     assert RunFolder(folder).summary()["bytes_sent"] == 2 * 4 * adapters  # two means between two workers
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("name", "lora", "sizes"), [("timm", "null", (32, 40)), ("timm", 2, (32, 40)), ("dino", 2, (16, 20))]
 )

@@ -56,6 +56,7 @@ def done(tmp_path_factory: pytest.TempPathFactory) -> subprocess.CompletedProces
     return subprocess.run([sys.executable, script], capture_output=True, text=True, cwd=script.parent)
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_a_rank_has_torch_and_nothing_else_of_its_launcher(done: subprocess.CompletedProcess[str]) -> None:
     assert done.stdout.splitlines()[:1] == ["True True 1 False 0"], done.stderr

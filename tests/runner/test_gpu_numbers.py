@@ -21,6 +21,7 @@ def test_those_whose_numbers_follow_from_the_time_are_left_out():
     assert not found & {"osgp", "slowmo_osgp", "adpsgd", "easgd", "downpour"}
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_methods_that_agree(monkeypatch, tmp_path):
     def run(command, **_):  # forks the command, which saves importing torch twice

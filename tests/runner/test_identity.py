@@ -285,6 +285,7 @@ def test_of_an_option_of_ones_own_settings_name_what_was_typed(tmp_path):
     assert settings(slow) == ""
 
 
+@pytest.mark.slow
 def test_of_a_compression_a_method_names_what_is_not_the_options_own(tmp_path):
     (tmp_path / "compression").mkdir()
     (tmp_path / "compression" / "mine.yaml").write_text("defaults: [power_sgd]\nrank: 2\n")

@@ -84,6 +84,7 @@ def test_gains_and_biases_do_not_decay() -> None:
     assert local.prepared(x, g, plain=True).tolist() == pytest.approx([0.1] * 4 + [0.0] * 3)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.multiproc
 @pytest.mark.parametrize("optimizer", ["adamw_matrices", "muon"])
 def test_both_runtimes_give_the_same_bits(optimizer: str) -> None:

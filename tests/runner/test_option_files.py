@@ -38,6 +38,7 @@ SAVED = {
 }
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("how", SAVED)
 def test_a_preset_as_it_may_be_saved(how: str, tmp_path: Path) -> None:
     write(tmp_path, "experiment/mine.yaml", SAVED[how])

@@ -65,6 +65,7 @@ def test_a_step_takes_its_gradient_and_its_part_of_a_meeting():
     assert asked("allreduce").step_s() == pytest.approx(0.1 / 3 + SYNC_S, rel=0.02)  # overlaps the backward pass
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("share", [0.5, 0.9, 0.99])
 @pytest.mark.parametrize("method", ["local_sgd", "allreduce", "sgp", "osgp", "streaming_diloco"])
 def test_the_bandwidth_that_is_needed_is_enough_and_no_more(method, share):
@@ -97,6 +98,7 @@ def test_compressed_means_whose_steps_never_repeat_are_soon_timed(monkeypatch):
     assert sum(steps) < 300
 
 
+@pytest.mark.slow
 def test_methods_that_cannot_have_a_compression_are_named():
     left_out = {}
     found = ways([*CLUSTER, "compression=int8"], None, [1, 100], left_out)
@@ -142,6 +144,7 @@ def test_a_method_that_takes_turns_is_timed_after_its_switch():
     assert way.names == ["diloco", "allreduce_then_diloco after its switch"]
 
 
+@pytest.mark.slow
 def test_the_figure_says_how_its_lines_were_chosen():
     few = ways(CLUSTER, ["allreduce", "local_sgd"], [10, 100])
     many = ways(CLUSTER, ["allreduce", "local_sgd"], range(2, 11))
@@ -184,6 +187,7 @@ def experiments(*arguments):
     return CliRunner().invoke(app, ["plan", *arguments])
 
 
+@pytest.mark.slow
 def test_the_command(tmp_path):
     figure = tmp_path / "plan.png"
     typed = ("--nodes", "4", "--bandwidth", "1 Gbit/s", "--parameters", "30M", "--seconds", "0.1", "--steps", "36k")
@@ -199,6 +203,7 @@ def test_the_command(tmp_path):
     assert figure.stat().st_size > 10_000
 
 
+@pytest.mark.slow
 def test_a_budget_in_tokens_is_shared_by_the_machines(tmp_path, no_figure):
     typed = ("--nodes", "4", "--methods", "local_sgd,noloco", "--intervals", "10,50", "--format", "json", *WORKLOAD)
     answers = [
@@ -263,6 +268,7 @@ def test_mistakes(typed, subject, fact, tmp_path):
     assert not [*tmp_path.iterdir()]
 
 
+@pytest.mark.slow
 def test_what_is_typed_for_the_cluster_counts(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     done = experiments("nodes=16", "--methods", "allreduce, local_sgd", "--intervals", "10", *WORKLOAD)
@@ -273,6 +279,7 @@ def test_what_is_typed_for_the_cluster_counts(tmp_path, monkeypatch):
     assert [path.name for path in tmp_path.iterdir()] == ["plan.png"]
 
 
+@pytest.mark.slow
 def test_a_method_that_needs_named_layers_is_told_that_there_are_none(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     (tmp_path / "by_layer.py").write_text(
@@ -319,6 +326,7 @@ def test_built_in_methods_share_a_row_even_with_a_users_topology(tmp_path, monke
     assert [row.names for row in rows] == [["dpsgd", "twin"]]
 
 
+@pytest.mark.slow
 def test_the_time_of_a_gradient_decides_between_allreduce_and_sgp(tmp_path, no_figure):
     def answer(*typed):
         choice = ("--methods", "allreduce,sgp", "--format", "json", "--figure", str(tmp_path / "a.png"))

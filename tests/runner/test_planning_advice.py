@@ -39,6 +39,7 @@ def plan(typed):
     return done.stdout
 
 
+@pytest.mark.slow
 def test_a_plan_is_short_and_its_advice_first_row_and_figure_are_the_choice_of_auto(drawn):
     typed = "--nodes 2 --bandwidth 1G --parameters 30M --seconds 0.1 cluster=10gbe --steps 50k --intervals 100"
     text = plan(f"{typed} topology=ring --format markdown")
@@ -94,6 +95,7 @@ def test_adpsgd_waits_on_no_link():
     assert [way.asked.step_s(each) for each in (1e6, 3e7, 1e8)] == pytest.approx([0.1] * 3)
 
 
+@pytest.mark.slow
 def test_the_bandwidth_also_changes_the_all_reduces_of_a_measured_cluster(tmp_path, drawn):
     (file := tmp_path / "cluster/mine.yaml").parent.mkdir()
     file.write_text(cluster_file([], Link(0, 1e7), Spread(1, 0.0), reduction=Link(0, 5e6)))

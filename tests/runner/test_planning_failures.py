@@ -46,6 +46,7 @@ def outages(hazard, nodes, until_s):
     return found
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(("method", "interval", "restart_s"), [("local_sgd", 8, 5), ("allreduce", 1, 40)])
 def test_surviving_agrees_with_the_simulator(method, interval, restart_s):
     config, steps, present = configured(method), 1200, []
@@ -103,6 +104,7 @@ def test_the_time_to_notice_a_failure_can_be_typed():
     assert hazard_of(1, None, None, ["failures.detection_s=0"]).detection_s == 10  # as in a run
 
 
+@pytest.mark.slow
 def test_the_handover_has_the_state_and_the_last_mean():
     assert job_of(Asked(configured("diloco"), 100)).handover_s == pytest.approx(4)
     assert job_of(Asked(configured("allreduce"))).handover_s == pytest.approx(4)  # with Adam's two vectors
@@ -144,6 +146,7 @@ def test_methods_share_a_row_only_if_failures_cost_them_the_same():
     assert [[way.names for way in each] for each in rows] == [[["local_sgd", "diloco"]], [["local_sgd"], ["diloco"]]]
 
 
+@pytest.mark.slow
 def test_a_plan_names_each_strategy_and_its_hours_include_failures(tmp_path):
     typed = "--nodes 4 --parameters 30M --seconds 1 --steps 3600 --intervals 10 --methods eager_diloco,gossip_pga"
     more = ["--failures-per-hour", "0.5", "--format", "json", "--figure", str(tmp_path / "plan.svg")]

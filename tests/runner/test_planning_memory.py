@@ -66,6 +66,7 @@ def ranks(tmp_path_factory):
         yield of_size
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 @pytest.mark.parametrize(
     "typed",

@@ -178,6 +178,7 @@ def test_the_learning_rate_can_be_scaled_before_resolving():
     assert scaled_lr(composed) == pytest.approx(0.2)
 
 
+@pytest.mark.slow
 def test_a_batch_of_one_is_refused_only_if_batch_norm_cannot_train_on_it():
     line = ("dataset=synthetic", "dataset.shape=[3,32,32]", "device=cpu")
     with refused("batch_size", 1, mentions="batch_size=2"):

@@ -156,6 +156,7 @@ def test_histograms_of_seeds_add_up(every: list[dict[int, int]]) -> None:
         assert staleness.mean(total) == pytest.approx(ages.mean())
 
 
+@pytest.mark.slow
 def test_the_histogram_shows_shares_by_method(tmp_path: Path) -> None:
     write_run(tmp_path, identity="a", algorithm="async_sgd", staleness="0:10,3:30")
     write_run(tmp_path, identity="b", algorithm="async_sgd", seed=1, staleness="1:40")

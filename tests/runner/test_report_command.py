@@ -157,6 +157,7 @@ def test_shell_completion_knows_the_experiments(results: Path) -> None:
     assert done.stdout.split() == ["sgp"]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("arguments", "absent"),
     [

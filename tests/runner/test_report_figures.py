@@ -215,6 +215,7 @@ def test_a_combination_that_does_not_exist_is_refused(results: Path) -> None:
         figures.draw(find_runs(results), x=None, y=None, by=["algoritm"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["png", "pdf", "svg"])
 def test_files(results: Path, form: str) -> None:
     path = results / "figures" / f"a.{form}"
@@ -230,6 +231,7 @@ def test_files(results: Path, form: str) -> None:
         assert b">sgp, 8 nodes</text>" in content
 
 
+@pytest.mark.slow
 def test_nothing_is_cut_with_many_methods_and_long_names(tmp_path: Path) -> None:
     for index in range(9):
         write_run(

@@ -12,6 +12,7 @@ from distsgd.runner.report import frames, tables
 finite = st.floats(-1e6, 1e6)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from(["sgp", "dpsgd"]), finite), min_size=1, max_size=12))
 def test_means_over_seeds_agree_with_numpy(rows: list[tuple[str, float]]) -> None:
     frame = frames.summaries([finished(algorithm=a, seed=i, loss_mean_model=x) for i, (a, x) in enumerate(rows)])

@@ -73,6 +73,7 @@ def page(made: Path) -> str:
     return (made / "sgp.html").read_text()
 
 
+@pytest.mark.slow
 def test_its_tables_are_those_of_the_showcase(made: Path) -> None:
     kept = sorted((RESULTS / "showcase/tables").glob("sgp-*.md"))
     assert len(kept) == 8
@@ -98,6 +99,7 @@ def test_published_values_are_hollow_markers() -> None:
         assert mark.get_markerfacecolor() == "none"
 
 
+@pytest.mark.slow
 def test_each_cost_has_its_own_panels_and_a_method_looks_the_same_in_all() -> None:
     study = catalogue.load("gossip/error_against_time")
     cells = [cell for cell in cells_of(study, "virtual") if (cell["nodes"], cell["seed"]) == (8, 0)]
@@ -108,6 +110,7 @@ def test_each_cost_has_its_own_panels_and_a_method_looks_the_same_in_all() -> No
     assert len({*looks}) == 4
 
 
+@pytest.mark.slow
 def test_both_costs_share_an_axis_that_shows_all_times():
     study = catalogue.load("sgp/scaling")
     runs, _ = found(cells_of(study, "virtual"), study.preset("virtual"), [RESULTS / "showcase"])
@@ -233,6 +236,7 @@ def run_elsewhere(config: Config, results: Path, **measured: Any) -> None:
     (folder / "config.yaml").write_text(freeze(config))
 
 
+@pytest.mark.slow
 def test_runs_of_a_cluster_are_reported_where_they_could_not_run(tmp_path: Path) -> None:
     study = catalogue.load("sgp/slow_nodes")
     for cell in cells_of(study, "paper"):
@@ -283,6 +287,7 @@ def test_accuracies_of_the_papers_own_tasks_are_held_against_the_published_ones(
     assert ["76.2 % †", "77.00 %", "+0.80 points"] in [[str(cell.value) for cell in row[1:4]] for row in table.rows]
 
 
+@pytest.mark.slow
 def test_the_runs_of_the_showcase_can_be_listed() -> None:
     done = CliRunner().invoke(app, ["list", "--results-dir", str(RESULTS / "showcase")])
     assert done.exit_code == 0, done.output

@@ -29,6 +29,7 @@ def write(path: Path, content: list[dict[str, Any]]) -> None:
     writer.close()
 
 
+@pytest.mark.slow
 @patient
 @given(rows, rows)
 def test_rows_are_appended_and_come_back(first, second):
@@ -41,6 +42,7 @@ def test_rows_are_appended_and_come_back(first, second):
         assert list(read_rows(path)) == first + second
 
 
+@pytest.mark.slow
 @patient
 @given(rows, st.data())
 def test_a_file_cut_anywhere_gives_the_rows_that_are_whole(content, data):

@@ -45,6 +45,7 @@ def loaded(folder):
     return model
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.multiproc
 @pytest.mark.parametrize(
     ("line", "of"),

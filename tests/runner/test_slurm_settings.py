@@ -86,6 +86,7 @@ def in_files(folder: Path, *texts: str) -> list[Config]:
     return [resolve(config) for config, _ in cells]
 
 
+@pytest.mark.slow
 def test_files_say_what_slurm_would_take_them_to_say(tmp_path: Path) -> None:
     plain = asked(script())
     for (text, options), config in zip(FILES.items(), in_files(tmp_path, *FILES), strict=True):

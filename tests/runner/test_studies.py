@@ -32,6 +32,7 @@ SIMULATED_TOO = {("gossip/failures", "laptop"), ("sgp/slow_nodes", "laptop")}
 """These need the simulator to slow down or kill a node."""
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(("name", "scale"), CASES)
 def test_every_line_composes(name: str, scale: str) -> None:
     study = catalogue.load(name)

@@ -109,6 +109,7 @@ def stopped_midway(config: Config, folder: str) -> None:
     train(config, Path(folder), torch.device("cpu"))
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_a_stopped_process_of_a_run(tmp_path):
     config = configure("algorithm=sgp", "nodes=2", *SMALL, "dataset.train_samples=320", "epochs=1")

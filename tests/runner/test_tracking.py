@@ -186,6 +186,7 @@ def test_a_row_is_read_once_and_only_when_it_is_complete(tmp_path):
     assert points == whole != []
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     "code", ["raise OSError", "import os; os.kill(os.getpid(), 9)", "import time; time.sleep(999)"]
 )
@@ -217,6 +218,7 @@ def test_wandb_is_offline_and_reports_no_errors_before_it_is_imported(tmp_path, 
     assert "WANDB_MODE" not in os.environ
 
 
+@pytest.mark.slow
 def test_a_wandb_sweep_around_the_run_changes_none_of_its_settings(tmp_path, monkeypatch):
     (tmp_path / "sweep.yaml").write_text("optimizer: {value: adam}\nnodes: {value: 7}\n")
     variables = {"SWEEP_ID": "sweep", "RUN_ID": "theirs", "SWEEP_PARAM_PATH": tmp_path / "sweep.yaml", "RESUME": "must"}
@@ -227,6 +229,7 @@ def test_a_wandb_sweep_around_the_run_changes_none_of_its_settings(tmp_path, mon
     assert not [*run.glob("wandb/*theirs")]
 
 
+@pytest.mark.slow
 def test_a_journal_still_writes_event_files(tmp_path):
     _, run = simulated(tmp_path / "results")
     with closing(Journal(tmp_path, 0, True)) as journal:

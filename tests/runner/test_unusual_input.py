@@ -83,6 +83,7 @@ def test_the_predictions_for_ones_own_rows_have_no_formula(monkeypatch, capsys):
     assert "\n'=1+1," in capsys.readouterr().out
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("typed", "subject", "fact"),
     [

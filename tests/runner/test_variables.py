@@ -22,6 +22,7 @@ def test_what_says_nothing_to_a_run_goes(monkeypatch: pytest.MonkeyPatch) -> Non
     variables.settle()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["TORCH_LOGS", "TORCH_DISTRIBUTED_DEBUG"])
 def test_what_torch_does_not_load_with_is_named(name: str) -> None:
     code = (

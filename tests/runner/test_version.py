@@ -63,6 +63,7 @@ def test_an_installed_one_has_it_in_its_version(version: str, right: tuple[str, 
     assert told(tmp_path)[1] == right
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("command", [["-m", "distsgd"], ["-c", "from distsgd.runner.experiments import main; main()"]])
 def test_both_commands_tell_it(command: list[str]) -> None:
     done = subprocess.run([sys.executable, *command, "--version"], cwd=ROOT, capture_output=True, text=True, check=True)

@@ -52,6 +52,7 @@ def really() -> list[list[dict[str, Any]]]:
     return run_processes(trajectories, 2, [method(name) for name in SYNCHRONOUS])
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.multiproc
 @pytest.mark.parametrize("name", SYNCHRONOUS)
 def test_both_runtimes_give_the_same_bits(name):
@@ -121,6 +122,7 @@ def test_a_run_ends_with_what_was_yielded(tmp_path):
     assert last["loss_mean_model"] != pytest.approx(math.log(10), abs=1e-4)  # of a network that is all 0
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("option", ["bmuf", "diloco", "eager_diloco", "noloco", "qsr", "slowmo", "streaming_diloco"])
 def test_in_place_steps_do_not_change_the_start_of_a_block(option):
     config = configure(f"algorithm={option}", *SMALL, *VIRTUAL, "nodes=2", "gpus_per_node=1", "steps=20")

@@ -53,6 +53,7 @@ def short(*typed):
     return config
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_steps_in_place_equal_flat_steps():
     names = sorted(path.stem for path in (conf_dir() / "algorithm").glob("*.yaml") if path.stem != "muloco")
@@ -198,6 +199,7 @@ def synchronizations(config, folder):
     return gpu.calls["synchronize"]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.multiproc
 @pytest.mark.parametrize("method", ["allreduce", "sgp"])
 def test_the_host_waits_once_per_record(tmp_path, method):

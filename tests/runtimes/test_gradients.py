@@ -96,6 +96,7 @@ def replicas(request):
         each.close()
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", NETWORKS)
 def test_the_pool_gives_the_bits_of_a_process(name, replicas):
     """Each rank keeps its own BatchNorm statistics and dropout masks when gradients run in parallel."""

@@ -224,6 +224,7 @@ def check(results):
             assert max(phases.values()) <= METHODS[method][1]
 
 
+@pytest.mark.slow
 def test_in_a_loop(tmp_path):
     check(run_processes(peaks_of_loops, 2, tmp_path, [*METHODS], "one", fresh=True))
 
@@ -235,12 +236,14 @@ def test_with_two_processes_in_each_worker(tmp_path, inside):
     check(run_processes(peaks_of_loops, 4, tmp_path, ["diloco"], inside, fresh=True))
 
 
+@pytest.mark.slow
 def test_an_offloaded_state_never_passes_through_the_gpu(tmp_path):
     for is_equal, peak in run_processes(offloaded, 2, tmp_path, fresh=True):
         assert is_equal
         assert 4 <= peak <= 4.5
 
 
+@pytest.mark.slow
 def test_in_a_run(tmp_path):
     typed = (*SMALL, f"model.hidden={WIDTHS}", "optimizer=adamw", "nodes=2", "steps=9")
     typed += ("failures.collective=continue", "checkpoint_every=8")

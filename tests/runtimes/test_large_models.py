@@ -46,6 +46,7 @@ def whole_and_in_pieces(configs):
     return results
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_steps_in_pieces_have_the_bits_of_whole_steps():
     names = sorted(path.stem for path in (conf_dir() / "algorithm").glob("*.yaml") if path.stem != "muloco")

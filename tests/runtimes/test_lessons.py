@@ -62,6 +62,7 @@ def run(folder: Path, config: Config, dirty: bool = False) -> dict[str, str]:
     return {name: (folder / name).read_text() for name in ("rank-00000.jsonl", "evaluations.jsonl", "summary.json")}
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("name", "gpus"), [*((name, 1) for name in METHODS), ("allreduce", 2), ("sgp", 2), ("hier_avg", 2), ("diloco", 2)]
 )
@@ -82,6 +83,7 @@ def test_reusing_training_from_another_cluster_gives_the_same_run(
         assert not computed
 
 
+@pytest.mark.slow
 def test_training_is_not_reused_if_its_results_could_differ(tmp_path: Path, computed: list[int]) -> None:
     config = configure(*TASK)
 

@@ -131,6 +131,7 @@ def entries(draw: st.DrawFn) -> dict[str, Any]:
     return {"worker": draw(st.integers(0, 3)), **dict(zip(keys, (start, start + draw(lengths)), strict=False))}
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(
     st.sampled_from(sorted(TORMENTED)),

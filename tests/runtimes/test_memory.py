@@ -37,6 +37,7 @@ def in_place_and_flat(configs):
     return in_place, [trajectory(config)["iterates"] for config in configs]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.multiproc
 @pytest.mark.parametrize("typed", ["algorithm=allreduce", "algorithm=allreduce problem.accumulate=2", "algorithm=sgp"])
 def test_processes_train_moved_parameters(typed):

@@ -132,6 +132,7 @@ REAL = ("launcher=simulated", *SMALL, "nodes=4", "gpus_per_node=1", "epochs=1", 
 RETURNS_S = 14.25
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("state", ["neighbour", "checkpoint", "initial"])
 @pytest.mark.parametrize("overrides", [SGP, DPSGD], ids=["sgp", "dpsgd"])
 def test_the_starting_point_of_a_returning_worker(overrides, state):

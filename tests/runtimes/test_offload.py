@@ -67,6 +67,7 @@ def check_run_experiment(config, folder):
             assert gpu.pinned
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 @pytest.mark.parametrize("typed", CASES)
 def test_run_experiment_has_the_same_bits(tmp_path, typed):
@@ -82,6 +83,7 @@ def peaks(config, folder, by_layer):
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 @pytest.mark.parametrize("by_layer", [True, *slow(False)])
 def test_the_gpu_holds_hardly_more_than_adamw_needs(tmp_path, by_layer):
@@ -128,12 +130,14 @@ def check_own_loop(typed, dtype):
             assert gpu.pinned
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 @pytest.mark.parametrize("typed", CASES)
 def test_a_users_loop_has_the_same_bits(typed):
     run_processes(check_own_loop, 2, typed, torch.float32)
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 @pytest.mark.parametrize("typed", [OFFLOADING[0], *slow(OFFLOADING[1], OFFLOADING[6])])
 def test_a_16_bit_model_has_the_same_bits(typed):
@@ -146,6 +150,7 @@ def peak_of_own_loop():
     return gpu.peak / x.nbytes
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_in_a_users_loop_the_gpu_holds_hardly_more_than_adamw_needs():
     assert all(4 <= peak <= 4.3 for peak in run_processes(peak_of_own_loop, 2))

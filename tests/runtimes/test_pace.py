@@ -105,6 +105,7 @@ def test_paced_training_is_not_reused_on_another_cluster(tmp_path):
     assert found[0] != found[1]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("steps", [20, 24, 25])
 def test_without_pacing_stragglers_do_not_change_the_last_means(steps):
     typed = (*SMALL, "launcher=simulated", "cluster=laptop", "nodes=3", "algorithm=streaming_diloco", f"steps={steps}")

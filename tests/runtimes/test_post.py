@@ -192,6 +192,7 @@ def check_pushes(noted: list[Any]) -> None:
             assert [number for sender, number in notes if sender == j] == list(range(MANY))
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("n", [2, 4])
 def test_messages_and_shutdown(n: int) -> None:
     config = configure(*PLAIN, f"nodes={n}")
@@ -201,6 +202,7 @@ def test_messages_and_shutdown(n: int) -> None:
         globals()[f"check_{name}"]([notes[case] for notes in noted])
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(("n", "shards"), [(1, 1), (2, 3)])
 def test_servers_hear_everything_and_end(n: int, shards: int) -> None:
     config = configure(*SERVED, f"nodes={n}", f"server.shards={shards}")
@@ -258,6 +260,7 @@ def test_a_download_holds_up_neither_local_nor_small_messages_of_other_senders()
     assert noted[0] == [[1.0, 3.0, False, 2.0, 2.5]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["in_order", "late_question", "pushes"])
 def test_messages_and_shutdown_between_hosts(name: str) -> None:
     config = configure(*SERVED, "nodes=3") if name == "pushes" else configure(*PLAIN, "nodes=4")

@@ -61,6 +61,7 @@ def reduce_without_rank_1() -> tuple[list[float], str]:
     return [timeout_s(mesh.inside), timeout_s(mesh.orders)], message
 
 
+@pytest.mark.slow
 @pytest.mark.multiproc
 def test_an_all_reduce_gives_up_on_a_silent_worker_but_idle_processes_keep_waiting() -> None:
     [(timeouts, message), _] = run_processes(reduce_without_rank_1, 2)

@@ -68,6 +68,7 @@ def compare(config):
         np.testing.assert_array_equal(extrapolated[:, 2], simulated[:, 2])
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("method", METHODS)
 @pytest.mark.parametrize("more", [{}, {"cluster__compute__slow": {1: 1.3}, "cluster__inter__latency_s": 0.003}])
 def test_extrapolated_step_times_match_the_full_simulation(method, more):
@@ -85,6 +86,7 @@ def test_a_growing_backlog_is_not_a_steady_state():
         compare(config)
 
 
+@pytest.mark.slow
 def test_pacing_by_speed_ignores_rounding_errors_in_times():
     speed = ("algorithm.base.by_speed=true", "algorithm.period=3", "cluster.compute.slow={1: 2.0}")
     compare(timing(2000, 4, "algorithm=diloco", *speed))
@@ -94,6 +96,7 @@ def test_pacing_by_speed_ignores_rounding_errors_in_times():
 UNEVEN = 0.1 * 2**0.5
 
 
+@pytest.mark.slow
 @settings(max_examples=15)
 @given(
     nodes=st.integers(2, 9),

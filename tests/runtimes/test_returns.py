@@ -22,6 +22,7 @@ SETTINGS = {
 }
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("dies", "returns"), [(0.5, 0.6), *itertools.product([8.5, 9.5], [9.7, 11.5, 13.0]), (12.5, 12.6), (12.5, 13.0)]
 )
@@ -37,6 +38,7 @@ def test_a_returning_worker_joins_the_means_in_flight(method: tuple[str, ...], d
     assert max(float(torch.linalg.vector_norm(x - last[0])) for x in last) <= 1e-5
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("method", [*IN_BLOCKS, "noloco", "allreduce_then_sgp"])
 def test_a_returning_worker_catches_up_with_the_others(method: str) -> None:
     played = play(configure(f"algorithm={method}", *RUN, *SETTINGS.get(method, ()), DEATH))

@@ -67,6 +67,7 @@ def cases():
             yield pytest.param(method, settings, as_on_gpus, float(limit), marks=marks)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "settings", "as_on_gpus", "limit"), [*cases()])
 def test_a_run_stays_within_its_limit(method, settings, as_on_gpus, limit, ranks, tmp_path):
     given = eval(f"dict({settings})") | ({"period": PERIODS[method]} if method in PERIODS else {})

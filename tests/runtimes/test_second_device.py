@@ -56,10 +56,12 @@ def test_synchronous_methods():
     agree([small(name) for name in METHODS if name not in ASYNCHRONOUS], host_staged=[False])
 
 
+@pytest.mark.slow
 def test_compressed_messages():
     agree([small(*typed) for typed in COMPRESSED])
 
 
+@pytest.mark.slow
 def test_workers_of_two_gpus():
     agree([small(method, "gpus_per_node=2") for method in ("sgp", "diloco", "allreduce")], 4)
 
@@ -68,6 +70,7 @@ def of_one_worker(configs: list[Config]) -> list[torch.Tensor]:
     return [on_second_device(iterates, config, host_staged=True) for config in configs]
 
 
+@pytest.mark.slow
 def test_asynchronous_methods():
     by_processes: dict[int, list[Config]] = {}
     for name in ASYNCHRONOUS:

@@ -55,6 +55,7 @@ def against_gloo(folder, lengths):
     return equal
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.multiproc
 @pytest.mark.parametrize("size", [3, 4])
 def test_a_sum_has_the_bits_of_gloo(tmp_path, size):
@@ -81,6 +82,7 @@ def die_before_message(team, number):
     team.links.send = dying
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("victim", [0, 2])
 @pytest.mark.parametrize("number", range(8))  # a sum of four members takes six messages
 def test_all_who_stay_agree_whenever_a_member_dies(tmp_path, victim, number):
@@ -128,6 +130,7 @@ def overlapping(sums, size, count, ahead):
         return [(place, total.tolist(), present) for place, total, present in results]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(("size", "number"), [(2, 2), *((3, n) for n in range(1, 20, 2)), (4, 10), (4, 17), (4, 29)])
 def test_sums_that_overlap_agree_whenever_a_member_dies(tmp_path, size, number):
     with teams(tmp_path, size) as (pool, members):

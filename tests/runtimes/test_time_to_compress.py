@@ -100,6 +100,7 @@ def test_gossip_encodes_one_difference_and_decodes_its_own_and_those_of_its_neig
     )
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     "method",
     [

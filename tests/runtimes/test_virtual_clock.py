@@ -259,6 +259,7 @@ def test_sgp_goes_on_without_the_messages_that_are_lost():
     assert (apart < 0.5 * torch.linalg.vector_norm(last, dim=1)).all()
 
 
+@pytest.mark.slow
 def test_the_same_seed_loses_the_same_messages():
     first, again = play(configure(*LOSSY, *SGP)), play(configure(*LOSSY, *SGP))
     assert first.times == again.times

@@ -21,5 +21,5 @@ def test_both_launchers_learn_the_same_and_appear_in_the_table(slurm):
     succeeds("wait", command="experiments")
 
     table = succeeds("table", "sgp", "--by", "launcher", "--values", "top1", "--format", "json", command="experiments")
-    top1 = {row["launcher"]: row["top1"] for row in json.loads(table)["rows"]}
+    top1 = {row["launcher"]: row["top1"]["mean"] for row in json.loads(table)["rows"]}
     assert top1["slurm"] == top1["local"] > 0.7
