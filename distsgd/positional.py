@@ -26,7 +26,7 @@ def also_by_position(*names: str) -> Callable[[_Class], _Class]:
         def new(cls: Any, *arguments: Any, **_: Any) -> Any:
             # `@dataclass` generates an `__init__` also for a subclass that adds no field, and calls no hook after that.
             if cls is not kind and len(arguments) > len(generated) and _positional(cls.__init__) == generated:
-                cls.__init__ = _taking(order, cls.__init__)
+                cls.__init__ = _taking(order, cls.__init__, usual=len(generated))
             return super(kind, cls).__new__(cls)
 
         kind.__new__ = staticmethod(new)
@@ -40,16 +40,18 @@ def _positional(init: Callable[..., None]) -> list[str]:
     return [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
 
 
-def _taking(order: list[str], init: Callable[..., None]) -> Callable[..., None]:
-    """Return an `__init__` that takes its positional arguments in this order."""
+def _taking(order: list[str], init: Callable[..., None], usual: int = 0) -> Callable[..., None]:
+    """Return an `__init__` that takes its positional arguments in this order, if there are more than `usual`."""
     others = dict(inspect.signature(init).parameters)
     first = [others.pop(name).replace(kind=inspect.Parameter.POSITIONAL_OR_KEYWORD) for name in ["self", *order]]
 
     @wraps(init)
     def reordered(self: Any, *arguments: Any, **named: Any) -> None:
+        if len(arguments) <= usual:
+            return init(self, *arguments, **named)
         if len(arguments) > len(order):
             raise TypeError(f"{type(self).__name__} takes at most {len(order)} positional arguments")
-        init(self, **dict(zip(order, arguments, strict=False)), **named)
+        return init(self, **dict(zip(order, arguments, strict=False)), **named)
 
     vars(reordered)["__signature__"] = inspect.Signature([*first, *others.values()])
     return reordered

@@ -53,6 +53,8 @@ def behaviour_of(optimizer: Optimizer, worker: Collection[int], device: torch.de
         twin = Twin(optimizer)
         with silence:
             twin.run(2)
+        if silence.has_skipped:  # its further steps would really communicate
+            return found
         found.calls_closure = twin.calls_closure
         twin.run(STEPS)  # some make their copy late, or begin with steps that do nothing
         has_copy = holds_a_copy(twin.optimizer)

@@ -25,17 +25,25 @@ def foreign_collectives(worker: Collection[int]) -> int:
 
 
 class Silence(TorchDispatchMode):
-    """Raises an error instead of communicating. `was_broken` tells whether a vector would have left these ranks."""
+    """Raises an error instead of communicating. `was_broken` tells whether a vector would have left these ranks.
+
+    The sum of a statistic is skipped instead, because a vector may follow it.
+    """
 
     def __init__(self, worker: Collection[int]) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
-        self.worker, self.was_broken = worker, False
+        self.worker, self.was_broken, self.has_skipped = worker, False, False
 
     def __torch_dispatch__(self, function: Any, types: Any, arguments: Any = (), options: Any = None) -> Any:
         if "c10d" not in function.namespace:
             return function(*arguments, **options or {})
         boxed = next((each for each in arguments if isinstance(each, torch.ScriptObject)), None)
         is_vector = any(isinstance(each, torch.Tensor) and each.numel() > FEW for each in tree_leaves(arguments))
+        if function is torch.ops.c10d.allreduce_.default and not is_vector:
+            self.has_skipped = True
+            done: torch.futures.Future[Any] = torch.futures.Future()
+            done.set_result(arguments[0])
+            return arguments[0], torch._C._distributed_c10d._create_work_from_future(done).boxed()
         if boxed is not None and is_vector:
             self.was_broken |= not {*dist.get_process_group_ranks(dist.ProcessGroup.unbox(boxed))} <= {*self.worker}
         raise RuntimeError(f"{function} would communicate")

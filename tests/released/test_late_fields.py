@@ -2,11 +2,12 @@
 
 import copy
 import pickle
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 import pytest
 
 from distsgd.algorithms.compression.sparsification import OuterTopK, TopK
+from distsgd.positional import also_by_position
 from distsgd.runner.claims.answers import Answer
 
 
@@ -47,3 +48,20 @@ def test_wrong_arguments_are_refused():
 @pytest.mark.parametrize("made", [TopK(0.5, True, True), Answer("holds", "1.0", 3, system="paper")])
 def test_an_instance_can_be_copied(made):
     assert replace(made) == copy.deepcopy(made) == pickle.loads(pickle.dumps(made)) == made
+
+
+def test_a_long_call_does_not_change_what_a_short_one_means():
+    @also_by_position("late")
+    @dataclass
+    class Released:
+        first: int = 0
+        late: int = field(default=1, kw_only=True)
+        last: int = 2
+
+    @dataclass
+    class Same(Released):
+        pass
+
+    before = Same(10, 20)
+    assert Same(10, 20, 30) == Same(first=10, late=20, last=30)
+    assert Same(10, 20) == before == Same(first=10, last=20)

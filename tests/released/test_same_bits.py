@@ -7,13 +7,14 @@ import sys
 import long_vectors
 import pytest
 from rank_pool import run_processes
-from releases import THIRD, unpack
+from releases import FOURTH, THIRD, unpack
 
 
 @pytest.mark.multiproc
 @pytest.mark.slow
-def test_a_long_float32_model_gets_the_bits_of_the_third_release(tmp_path):
-    release = unpack(THIRD, tmp_path / "release") | {"GLOO_SOCKET_IFNAME": "lo"}
+@pytest.mark.parametrize("commit", [THIRD, FOURTH])
+def test_a_long_float32_model_gets_the_bits_of_the_release(commit, tmp_path):
+    release = unpack(commit, tmp_path / "release") | {"GLOO_SOCKET_IFNAME": "lo"}
     command = [sys.executable, long_vectors.__file__]
     printed = subprocess.run(command, cwd=tmp_path, env=release, check=True, timeout=600, stdout=subprocess.PIPE).stdout
     expected = json.loads(printed)

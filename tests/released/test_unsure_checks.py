@@ -87,3 +87,14 @@ def test_an_optimizer_may_clip_the_weights():
 def test_parameters_may_be_columns_of_one_matrix():
     expected, _ = run_processes(trained, 2, Plain, "sasgd")[0]
     torch.testing.assert_close(warned_once("may share memory", method="sasgd", columns=True), expected)
+
+
+class SharesItsUpdate(LogsANorm):
+    def step(self):
+        super().step()
+        torch.distributed.broadcast(self.param_groups[0]["params"][0].data, 0)
+
+
+def test_a_vector_that_follows_a_statistic_is_still_refused():
+    with pytest.raises(AssertionError, match=r"ConfigError: .*communicates"):
+        run_processes(trained, 2, SharesItsUpdate)
