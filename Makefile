@@ -10,7 +10,8 @@ INSTALLED := .venv/.installed
 GROUP :=
 MARKS := $(if $(GROUP),,not slow)
 # Test files that run at once. Many tests only wait for a process or a timer, so 2 would leave 2 cores partly idle.
-JOBS := 3
+# SLURM's tests share one cluster, so they run in turn.
+JOBS := $(if $(filter slurm,$(GROUP)),0,3)
 
 # With this variable set, every command would compile its imports again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -34,8 +35,9 @@ demo: $(RUNS)
 
 install: $(INSTALLED)
 
+# xdist hangs if it replaces a process that has crashed, so a crash ends the run.
 test: $(INSTALLED)
-	@$(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder -m "$(MARKS)" $(GROUP:%=--group=%)
+	@$(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder --max-worker-restart=0 -m "$(MARKS)" $(GROUP:%=--group=%)
 
 lint: $(INSTALLED)
 	@$(BIN)/ruff check .

@@ -12,8 +12,9 @@ from commandline import until
 from groups import GROUPS
 
 ROOT = Path(__file__).parents[1]
+AS_MAKE_TEST = ["-p", "xdist.plugin", "-n1", *re.search("(--dist .*) -m ", (ROOT / "Makefile").read_text())[1].split()]
 HANGING = """
-import os, signal, subprocess, sys, time
+import os, signal, subprocess, sys, threading, time
 from pathlib import Path
 
 def stuck_in_{name}():
@@ -33,16 +34,27 @@ def start_family(request):
     while len([file for file in Path().glob("*.pid") if file.read_text()]) < 2:
         time.sleep(0.02)
     [limit] = [each for each in request.config.pluginmanager.get_plugins() if hasattr(each, "watchdog")]
-    limit.allow(0.1, request.node.name)  # only now, so that a slow machine gives the same result
+    return limit
 
 def test_waits(request):
-    start_family(request)
+    start_family(request).allow(0.1, "test_waits")  # only now, so that a slow machine gives the same result
     time.sleep(999)
 
 def test_is_deaf(request):
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGRTMAX])  # like a wait in C code
-    start_family(request)
+    start_family(request).allow(0.1, "test_is_deaf")
     time.sleep(999)
+
+def never_ends():
+    time.sleep(999)
+
+def test_leaves_a_thread(request):
+    start_family(request).limit_s = 0.1
+    threading.Thread(target=never_ends).start()
+
+def test_crashes(request):
+    start_family(request)
+    os.kill(os.getpid(), signal.SIGKILL)
 
 def test_goes_on():
     pass
@@ -67,19 +79,36 @@ def is_gone(pid):
         return True
 
 
-@pytest.mark.parametrize(
-    ("name", "ending"),
-    [("test_waits", "1 failed, 1 passed"), pytest.param("test_is_deaf", "is killed", marks=pytest.mark.slow)],
-)
-def test_a_test_that_hangs_ends_with_all_stacks_and_leaves_no_process(name, ending, tmp_path):
-    done = pytest_on(FAMILY, tmp_path, "--time-limit=60", "-k", f"{name} or goes_on")
-    assert done.returncode != 0
-    assert ending in done.stdout
-    assert f"'{name}' did not end within 0.1 s" in done.stdout
-    assert {name, "stuck_in_fork", "stuck_in_orphan"} <= {*re.findall(r"line \d+ in (\w+)", done.stdout)}
-    pids = [int(file.read_text()) for file in tmp_path.glob("*.pid")]
+def check_nothing_is_left(folder):
+    pids = [int(file.read_text()) for file in folder.glob("*.pid")]
     assert len(pids) == 2
     until(lambda: all(map(is_gone, pids)), "its processes have ended")
+
+
+@pytest.mark.parametrize(
+    ("options", "stuck", "ending"),
+    [
+        (["-k", "waits or goes_on"], "test_waits", "1 failed, 1 passed"),
+        (["-k", "leaves_a_thread"], "never_ends", "'leaving Python' did not end"),
+        pytest.param(["-k", "is_deaf", *AS_MAKE_TEST], "test_is_deaf", "is killed", marks=pytest.mark.slow),
+    ],
+    ids=["in Python", "at the end", "in C"],
+)
+def test_a_hang_ends_with_all_stacks_and_leaves_no_process(options, stuck, ending, tmp_path):
+    done = pytest_on(FAMILY, tmp_path, "--time-limit=60", *options)
+    assert done.returncode == 1
+    assert ending in done.stdout
+    assert "did not end within 0.1 s" in done.stdout
+    assert {stuck, "stuck_in_fork", "stuck_in_orphan"} <= {*re.findall(r"line \d+ in (\w+)", done.stdout)}
+    check_nothing_is_left(tmp_path)
+
+
+def test_a_crash_ends_the_run_and_leaves_no_process(tmp_path):
+    (tmp_path / "test_earlier.py").write_text("def test_goes_on(): pass")
+    done = pytest_on(FAMILY, tmp_path, "-k", "crashes or goes_on", *AS_MAKE_TEST)
+    assert done.returncode == 1
+    assert "crashed while running 'test_it.py::test_crashes'" in done.stdout
+    check_nothing_is_left(tmp_path)
 
 
 @pytest.mark.parametrize(

@@ -32,11 +32,12 @@ class TimeLimit:
         descriptor, os.environ[stack_dumps.FILE] = tempfile.mkstemp(prefix="stacks-")
         os.close(descriptor)
         self.file = Path(os.environ[stack_dumps.FILE])
-        command = [sys.executable, TESTS / "watchdog.py", str(limit_s / 4)]
+        command = [sys.executable, TESTS / "watchdog.py", str(os.getpid()), str(limit_s / 4)]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         self.watchdog = subprocess.Popen(command, **pipes, bufsize=0, start_new_session=True)  # safe from Ctrl-C
         paths = [*filter(None, [os.environ.get("PYTHONPATH")]), str(TESTS / "quick_start")]
         os.environ["PYTHONPATH"] = os.pathsep.join(paths)
+        os.register_at_fork(after_in_child=self.watchdog.stdin.close)  # so that it closes when this process ends
         stack_dumps.listen()
         signal.signal(signal.SIGRTMAX, self.fail)  # distsgd itself uses SIGALRM
 
@@ -46,6 +47,11 @@ class TimeLimit:
     def fail(self, *_):
         self.watchdog.stdout.readline()
         pytest.fail(self.file.read_text(), pytrace=False)
+
+    def abort(self, *_):
+        self.watchdog.stdout.readline()
+        print(self.file.read_text(), file=sys.stderr, flush=True)
+        os._exit(1)
 
     @pytest.hookimpl(wrapper=True)
     def pytest_collection(self):
@@ -67,6 +73,5 @@ class TimeLimit:
         self.allow(0, "")
 
     def pytest_unconfigure(self):
-        self.watchdog.kill()
-        self.watchdog.communicate()
-        self.file.unlink()
+        signal.signal(signal.SIGRTMAX, self.abort)
+        self.allow(self.limit_s, "leaving Python")
