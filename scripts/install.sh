@@ -1,7 +1,7 @@
 #!/bin/sh
 # Make .venv and install distsgd with its development tools into it, at the versions of constraints.txt.
 # `install.sh demo` leaves out the development tools. uv does the work if it is on the PATH, and otherwise pip.
-# PYTHON names the interpreter to use; without it, the newest of Python 3.11 to 3.13 on the PATH.
+# PYTHON names the interpreter to use; without it, that of .venv, or else the newest of Python 3.11 to 3.13 on the PATH.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -9,16 +9,22 @@ fits() {
     "$1" -c 'import sys; sys.exit(not (3, 11) <= sys.version_info[:2] <= (3, 13))' 2>/dev/null
 }
 
+# uv does not read pip's settings, so it would bypass a mirror that only pip knows.
+only_pip_has_a_mirror() {
+    [ -z "${UV_DEFAULT_INDEX:-}${UV_INDEX_URL:-}" ] && .venv/bin/python -m pip config list | grep -q '\.index-url='
+}
+
 install() {
-    if command -v uv >/dev/null; then
+    if command -v uv >/dev/null && ! only_pip_has_a_mirror; then
         uv pip install --quiet --python .venv "$@" && return
         echo "uv has failed. Trying pip, which has its own settings for mirrors." >&2
     fi
     .venv/bin/python -m pip install --quiet --disable-pip-version-check --no-compile "$@"
 }
 
-python=""
-for candidate in ${PYTHON:-python3.13 python3.12 python3.11 python3}; do
+python="" kept=""
+[ ! -e .venv/.runs ] || kept=.venv/bin/python
+for candidate in ${PYTHON:-$kept python3.13 python3.12 python3.11 python3}; do
     if fits "$candidate"; then
         python=$candidate
         break
