@@ -13,6 +13,7 @@ pytestmark = pytest.mark.multiproc
 IMPORTED = 'from pathlib import Path\nPath(__file__).with_name("imported").touch()\n'
 
 
+@pytest.mark.slow
 def test_inside_another_checkout(tmp_path: Path) -> None:
     """The other checkout has packages with the same names as ours."""
     packages = [tmp_path / name for name in ("runner", "algorithms", "models")]

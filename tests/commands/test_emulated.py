@@ -86,7 +86,7 @@ def test_the_numbers_are_those_of_local_processes(method: tuple[str, ...], tmp_p
     assert sent[1] > 10 * sent[0]
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["launcher", "switch", "fork server", "rank"])
 def test_nothing_is_left_behind_where_one_process_is_killed(role: str, tmp_path: Path) -> None:
     before = surroundings()

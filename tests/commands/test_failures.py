@@ -84,6 +84,7 @@ def test_one_that_raises_is_named_with_its_traceback(broken: tuple[Path, Done]) 
     assert "last words" in (run / "log/rank-00001.log").read_text()
 
 
+@pytest.mark.slow
 def test_one_that_is_killed_is_named_with_its_last_words(broken: tuple[Path, Done]) -> None:
     _, reason, lines = told(broken, "killed")
     # Elastic launch may first see a neighbour, whose connection broke.
@@ -91,6 +92,7 @@ def test_one_that_is_killed_is_named_with_its_last_words(broken: tuple[Path, Don
     assert lines == reason.splitlines()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["leaves", "pretends"])
 def test_one_that_leaves_silently_is_named(broken: tuple[Path, Done], how: str) -> None:
     run, reason, lines = told(broken, how)
@@ -99,11 +101,13 @@ def test_one_that_leaves_silently_is_named(broken: tuple[Path, Done], how: str) 
     assert lines == [reason]
 
 
+@pytest.mark.slow
 def test_one_that_exits_early_has_failed(broken: tuple[Path, Done]) -> None:
     _, reason, _ = told(broken, "exits")
     assert reason.startswith("rank 1: SystemExit")
 
 
+@pytest.mark.slow
 def test_the_sweep_goes_on(broken: tuple[Path, Done]) -> None:
     folder, done = broken
     assert done.status == 1

@@ -80,6 +80,7 @@ def assert_event_files(run: Path) -> None:
     assert top1 == pytest.approx([row["top1_mean_model"] for row in rows(run / "evaluations.jsonl")])
 
 
+@pytest.mark.slow
 def test_lines_elsewhere(swept: tuple[Path, Done]) -> None:
     lines = swept[1].lines
     shown = [

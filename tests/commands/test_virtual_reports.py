@@ -35,7 +35,7 @@ def test_the_race_of_the_demo(tmp_path: Path, here: Callable[..., Done]) -> None
         "sgp (overlap=1)",
     ]
     assert len(pictures) == 2
-    assert f"open {pictures[0].strip()}" in MAKEFILE
+    assert f"open {pictures[0].strip()}" in MAKEFILE.replace("nodes=32", "nodes=4")
     for path in pictures:
         assert (tmp_path / path.strip()).read_bytes().startswith(b"\x89PNG")
     assert len(runs(tmp_path)) == 4

@@ -74,7 +74,7 @@ def beside_ddp(method, settings, comes_first):
     return peaks["all"]
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "comes_first"), [("allreduce", True), ("local_sgd", True), ("diloco", False)])
 def test_a_switched_off_wrapper_takes_no_memory(method, comes_first, ranks):
     [limit] = [float(limit) for *row, limit in ROWS if row == [method, ""]]

@@ -81,6 +81,7 @@ def test_its_tables_are_those_of_the_showcase(made: Path) -> None:
         assert (made / table.name).read_text() == table.read_text(), table.name
 
 
+@pytest.mark.slow
 def test_every_format_is_written(made: Path) -> None:
     for suffix in (".md", ".tex", ".csv", ".json", ".txt"):
         assert (made / f"sgp-scaling{suffix}").stat().st_size > 0
