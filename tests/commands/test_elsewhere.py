@@ -58,6 +58,7 @@ def test_in_a_project_whose_modules_have_the_names_of_ours(tmp_path: Path) -> No
     assert content(summary)["model"] == "models.resnet.resnet18"
 
 
+@pytest.mark.slow
 def test_options_in_a_folder_of_their_own(tmp_path: Path) -> None:
     (tmp_path / "conf/algorithm/mine").mkdir(parents=True)
     shutil.copy(conf_dir() / "algorithm/sgp.yaml", tmp_path / "conf/algorithm/mine/copied.yaml")

@@ -79,6 +79,7 @@ def test_in_a_small_folder_it_is_told_before_the_run(tmp_path: Path, here: Calla
     assert not runs(tmp_path)
 
 
+@pytest.mark.slow
 def test_a_folder_is_packed_checked_and_trained_on(tmp_path: Path) -> None:
     root = make(tmp_path / "images")
     first, again = (

@@ -165,6 +165,7 @@ class Reader(HTMLParser):
         assert self.open.pop() == tag
 
 
+@pytest.mark.slow
 def test_it_is_whole_and_needs_nothing_else(page: str) -> None:
     reader = Reader()
     reader.feed(page)
@@ -175,6 +176,7 @@ def test_it_is_whole_and_needs_nothing_else(page: str) -> None:
         assert not source.startswith("#") or f'id="{source[1:]}"' in page
 
 
+@pytest.mark.slow
 def test_it_says_what_is_claimed_and_how_it_was_measured(page: str) -> None:
     for row in rows("claims"):
         assert (f"· {row['id']}" in page) == (row["paper"] == "sgp")
@@ -188,6 +190,7 @@ def test_it_says_what_is_claimed_and_how_it_was_measured(page: str) -> None:
     assert all(html.escape(row["source"]).replace("&#x27;", "&#39;") in page for row in rows("systems")[:11])
 
 
+@pytest.mark.slow
 def test_nothing_recalled_is_shown_as_published(page: str) -> None:
     table = beside_measured("sgp", "virtual", [RESULTS / "showcase"])
     assert table is not None
