@@ -1,0 +1,1 @@
+"""The trainings and reports of benchmark_learning.py."""
