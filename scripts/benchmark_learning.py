@@ -8,6 +8,7 @@ They need Debian's dict-gcide and dataset-fashion-mnist, and download two models
 """
 
 import argparse
+import os
 from pathlib import Path
 
 import torch
@@ -26,6 +27,7 @@ def main() -> None:
     parser.add_argument("--only-others", action="store_true", help='leave out sparseloco and "auto"')
     arguments = parser.parse_args()
     torch.set_num_threads(1)
+    os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))  # with more workers than cores, this is a third faster
     kept, (trainings, seeds) = Kept(KEPT, may_train=True), HALVES[arguments.half]
     if arguments.again:
         kept.forget(OURS, trainings)

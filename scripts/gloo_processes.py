@@ -26,14 +26,16 @@ T = TypeVar("T")
 TIMEOUT_S = 300
 
 
-def run_in_group(function: Callable[..., T], processes: int, *arguments: Any, hosts: Hosts | None = None) -> list[T]:
+def run_in_group(
+    function: Callable[..., T], processes: int, *arguments: Any, hosts: Hosts | None = None, forks: bool = False
+) -> list[T]:
     """Return the result of function(*arguments) for each rank.
 
     The function must be importable. Without `hosts`, the processes use the loopback interface. If one process fails,
-    all are stopped and a RuntimeError is raised.
+    all are stopped and a RuntimeError is raised. If it `forks`, the processes inherit this one's imports and data.
     """
     multiprocessing.set_forkserver_preload(["distsgd.runner.training.preload"])
-    context = multiprocessing.get_context("forkserver")
+    context = multiprocessing.get_context("fork") if forks else multiprocessing.get_context("forkserver")
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
         pipes = []
         for rank in range(processes):
