@@ -1,24 +1,29 @@
 """SparseLoCo: local steps, sparse updates, and no outer momentum. After Sarfi et al. 2025, arXiv:2508.15706.
 
-    H inner steps (AdamW), from theta, change the model by -Delta_j
-    e_j <- decay e_j + Delta_j ;  theta <- theta - lr gain mean_j C(e_j) ;  e_j <- e_j - C(e_j)
+    H inner steps (AdamW), from theta - lookahead e_j, change the model by -Delta_j
+    e_j <- decay e_j + Delta_j ;  send C(e_j) ;  e_j <- e_j - C(e_j)
+    theta <- theta - lr sum_j C(e_j) / n      n: for each weight, the number of workers that have sent it
 
-The compression C keeps the unsent changes e, which act as a momentum. Two things are not in the paper. The `gain` makes
-up for what C drops, so lr = 1 suits any compression and a worker that is left alone. And after a block's first step, a
-worker trains at its model minus `lookahead` e_j, as in `error_reset`, so it repeats less of what it has yet to send.
+The compression C keeps the unsent changes e, which act as a momentum. That is the paper's rule, if lookahead = 0.
+With a lookahead, a worker repeats less of what it has yet to send. The default rule also clears a worker's e at the
+weights that only others have sent. Otherwise it would send the same change again later, and the model would overshoot.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
-from typing import ClassVar, cast
+from typing import ClassVar, Literal, cast
 
 import torch
 
 from distsgd.algorithms.blocks import Blocks, BlockState, refuse_blocks
+from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.worker import Symbols, Vector, Worker
 from distsgd.errors import require
+
+RULES = "clear", "paper", "gain"
+RELEASED = {"period": 8, "lookahead": 0.3, "rule": "gain", "flush": False}  # the defaults of commit 57859a6d
 
 
 @dataclass
@@ -31,10 +36,16 @@ class SparseLoCo(Blocks):
         base: the method that takes the inner steps.
         outer_lr: lr.
         lookahead: the share of its unsent changes that a worker applies during a block (the paper: 0).
+        rule: "clear", or "paper", which clears nothing. "gain" is the rule of commit 57859a6d: it multiplies the mean
+            over all workers by `worker.gain()`, and looks ahead only after a block's first step.
+        flush: a run that is too short to send most changes ends with more rounds, without steps.
     """
 
+    period: int = 4
     outer_lr: float = 1.0
-    lookahead: float = 0.3
+    lookahead: float = 0.6
+    rule: Literal["clear", "paper", "gain"] = field(default="clear", kw_only=True)
+    flush: bool = field(default=True, kw_only=True)
 
     paper_symbols: ClassVar[Symbols] = {"H": "period"}
     steps_in_place = reuses_memory = True
@@ -43,10 +54,19 @@ class SparseLoCo(Blocks):
         super().__post_init__()
         refuse_blocks(self.base)
         require(0 <= self.lookahead <= 1, "algorithm.lookahead", self.lookahead, "must be from 0 to 1")
+        require(self.rule in RULES, "algorithm.rule", self.rule, f"must be one of {', '.join(RULES)}")
+
+    def adapt_compression(self, compression: Compression) -> Compression:
+        return compression if self.rule == "gain" else compression.over_senders(clears=self.rule == "clear")
 
     async def inner_step(self, worker: Worker, s: BlockState) -> None:
         await super().inner_step(worker, s)
-        if s.k % self.period == 0:  # not sooner, so that all workers have the same model between blocks
+        if self.rule == "gain" and s.k % self.period == 0:
+            self._apply_unsent(worker, s, self.lookahead)
+
+    async def end_block(self, worker: Worker, s: BlockState) -> None:
+        await super().end_block(worker, s)
+        if self.rule != "gain":
             self._apply_unsent(worker, s, self.lookahead)
 
     async def meet(self, worker: Worker, s: BlockState) -> Vector:
@@ -54,7 +74,28 @@ class SparseLoCo(Blocks):
         return await super().meet(worker, s)
 
     def outer(self, worker: Worker, s: BlockState, mean: Vector) -> Vector:
-        lr = self.outer_lr * worker.gain()
+        return self._moved(worker, s, mean, self.outer_lr * worker.gain())
+
+    async def settle(self, worker: Worker, s: BlockState) -> bool:
+        has_changed = await super().settle(worker, s)
+        missing = worker.backlog() - -(-worker.progress // self.period)
+        if not (self.flush and self.lookahead and worker.progress and missing > 0):
+            return has_changed
+        if self.rule != "gain":
+            self._apply_unsent(worker, s, -self.lookahead)
+        for _ in range(missing):  # no step follows to correct an overshoot, so this adds only what workers trained with
+            mean = await worker.average(self.base.mass(s.inner), worker.everyone, since=s.x)
+            x = self._moved(worker, s, mean, self.lookahead * self.outer_lr * worker.gain())
+            s.x = worker.stored(x, over=s.x)
+            self.base.move(s.inner, worker.kept(x, over=self.base.mass(s.inner)))
+        return True
+
+    def iterate(self, s: BlockState) -> Vector:
+        """Between two blocks, that is the shared model, although each worker has already looked ahead."""
+        is_ahead = self.rule != "gain" and self.lookahead and s.k % self.period == 0
+        return s.x if is_ahead else super().iterate(s)
+
+    def _moved(self, worker: Worker, s: BlockState, mean: Vector, lr: float) -> Vector:
         return cast("Vector", worker.update(lambda x, mean: torch.add(x, mean - x, alpha=lr), s.x, mean))
 
     def _apply_unsent(self, worker: Worker, s: BlockState, share: float) -> None:

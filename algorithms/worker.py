@@ -248,6 +248,9 @@ class Worker(Protocol):
     def gain(self, of: str = "") -> float:
         """Return the factor that makes up for what compression has dropped from the last mean. All get the same."""
 
+    def backlog(self) -> int:
+        """Return the number of means for which compression holds back a usual change, or 0. All get the same."""
+
     def compressed(self, x: Vector) -> Payload:
         """Encode x with the run's `compression`. Use this to send differences to neighbours."""
 
@@ -295,6 +298,7 @@ class Algorithm(Protocol):
         sends: the set of its kinds of message: "gradients" (`gradient` with `mean_over`), "changes" (`all_reduce`
             with `since`, awaited at once), "early changes" (awaited steps later) or "differences" (`compressed`).
             These can be compressed. The default, "parameters", cannot.
+        adapt_compression(compression): returns the compression that its workers use instead of the given one.
         goes_on: it can continue while workers are absent, because it only takes means. With "early changes" in
             `sends`, they go on in the background until they are awaited.
         gossips: it can do so because it only exchanges with neighbours, and copes with a missing message.

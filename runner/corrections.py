@@ -7,8 +7,10 @@ Add an entry in the commit that fixes such a bug, and never change it: run folde
 the content of data files goes into OF_DATA, and a dataset lists those that apply in its attribute `corrections`.
 """
 
-from collections.abc import Callable
+import copy
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from typing import Any
 
 from distsgd.core.conf.build import targets
 from distsgd.runner.schema import Settings
@@ -49,6 +51,29 @@ def _evaluated_late(config: Settings) -> bool:
     return config.launcher.simulated and config.shares_work and not config.timing_only and evaluates_meanwhile(config)
 
 
+def _without_rule(node: Any) -> Iterator[dict[str, Any]]:
+    """Yield the nodes of SparseLoCo that name no rule, also inside other methods."""
+    if isinstance(node, dict):
+        if node.get("_target_") == "distsgd.algorithms.sparseloco.SparseLoCo" and "rule" not in node:
+            yield node
+        for inner in node.values():
+            yield from _without_rule(inner)
+
+
+def _has_no_rule(config: Settings) -> bool:
+    return any(_without_rule(config["algorithm"]))
+
+
+def method_as_begun(config: Settings) -> dict[str, Any]:
+    """Return the method's node. A run that began before SparseLoCo had several rules keeps the one of that time."""
+    from distsgd.algorithms.sparseloco import RELEASED  # it imports torch
+
+    method: dict[str, Any] = copy.deepcopy(config["algorithm"])
+    for node in () if "sparseloco_rule" in config.get("corrections", ()) else _without_rule(method):
+        node |= RELEASED | node
+    return method
+
+
 def evaluates_meanwhile(config: Settings) -> bool:
     """Return whether the run is evaluated before its end."""
     config = Settings.of(config)
@@ -61,6 +86,7 @@ CORRECTIONS: tuple[Correction, ...] = (
     Correction("sasgd_weight_decay", "SASGD with sums=gradients left weight decay out", _sasgd_decays),
     Correction("downpour_weight_decay", "Downpour applied weight decay per push, not per gradient", _downpour_decays),
     Correction("evaluated_late", "evaluations waited for the slowest virtual worker to end its step", _evaluated_late),
+    Correction("sparseloco_rule", "SparseLoCo overshot where its workers agreed", _has_no_rule),
 )
 OF_READING = {
     "text_markup": "JSON or a table was misread, for example as plain text with its markup",

@@ -42,7 +42,11 @@ PROVENANCE = ("corrections", "code", "data_fingerprint")  # most runs have none 
 UNKNOWN = "unknown"  # stands for a fingerprint that an earlier version did not record, and is not hashed
 ALWAYS = {"nodes", "gpus_per_node", "epochs", "batch_size", "seed", "device", "backend"}
 LEDGER = Path(__file__).with_name("ledger.yaml")
-DEFAULTS_SINCE = {"diloco": {"outer_momentum": 0.9}}  # today's defaults, where they differ from the ledger's
+DEFAULTS_SINCE: dict[str, dict[str, Any]] = {
+    "diloco": {"outer_momentum": 0.9},
+    "sparseloco": {"period": 4, "lookahead": 0.6, "rule": "clear", "flush": True},
+}
+"""Today's defaults, where they differ from the ledger's."""
 
 
 @cache

@@ -1798,3 +1798,5 @@ algorithm/sparseloco:
   lookahead: 0.3
   base._target_: algorithms.stepwise.LocalSteps
   base.by_speed: false
+  rule: gain
+  flush: false

@@ -69,6 +69,18 @@ class Compression(ABC):
         """Return by how much a method may lengthen a mean, to make up for what is never sent."""
         return 1.0
 
+    def over_senders(self, clears: bool) -> Compression:
+        """Return a version that averages each value only over the workers that have sent it, if it can tell.
+
+        If it `clears`, a worker forgets its unsent changes of the values that only others have sent.
+        """
+        return self
+
+    @property
+    def backlog(self) -> int:
+        """The number of means for which a usual change waits before it is sent, or 0."""
+        return 0
+
     def drop_stale(self, memory: Memory) -> None:  # noqa: B027 - most errors are still worth sending later
         """Drop what gets stale while a worker trains alone."""
 

@@ -10,6 +10,7 @@ The mean has no second phase, which would drop most of what the first has kept. 
 
 from __future__ import annotations
 
+import copy
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -21,7 +22,7 @@ from torch import Tensor
 from distsgd.algorithms.compression.coder import Coder
 from distsgd.algorithms.compression.encoding import Encoding, Memory, in_blocks
 from distsgd.algorithms.compression.number_types import as_real, in_type_of, widened
-from distsgd.algorithms.compression.pieces import Room, Sliced
+from distsgd.algorithms.compression.pieces import Room, Sliced, staged
 from distsgd.algorithms.worker import Group, Payload, Vector, Worker
 from distsgd.errors import require
 
@@ -44,6 +45,7 @@ class Sparse2Bit(Encoding):
 
     suits = frozenset({"changes"})
     piecewise = is_blockwise = sends_to_all = True
+    _is_over_senders = _clears = False
 
     def __post_init__(self) -> None:
         fits = isinstance(self.one_in, int) and 1 <= self.one_in <= PLACE + 1
@@ -58,7 +60,18 @@ class Sparse2Bit(Encoding):
 
     def gain_for(self, senders: int) -> float:
         """A step is the sum of the messages. The upper bound, and that two workers need more, were found by trial."""
+        if self._is_over_senders:
+            return 1.0
         return min(3 if senders == 2 else senders, max(1.0, math.sqrt(self.one_in) / 2))
+
+    def over_senders(self, clears: bool) -> Sparse2Bit:
+        changed = copy.copy(self)
+        changed._is_over_senders, changed._clears = True, clears and self.feedback
+        return changed
+
+    @property
+    def backlog(self) -> int:
+        return self.one_in // 2 if self.feedback else 0
 
     def drop_stale(self, memory: Memory) -> None:
         memory.pop("vectors", None)
@@ -76,7 +89,8 @@ class Sparse2Bit(Encoding):
         return codes.to(torch.uint8), levels.flatten(1).bfloat16().view(torch.uint8)
 
     def decode(self, sent: Sequence[Tensor], like: Tensor, stream: Random) -> Tensor:
-        return self._mean_of([sent], like)
+        places, values = _decoded([sent], divisor=1)
+        return in_type_of(like, _cut_to(like, self._sum(places, values)))
 
     def part(self, sent: Sequence[Tensor], columns: slice) -> Sequence[Tensor]:
         first, end = columns.start // self.block, -(-columns.stop // self.block)
@@ -100,18 +114,38 @@ class Sparse2Bit(Encoding):
         like = torch.empty((), dtype=x.dtype, device=x.device).expand(1, len(x))  # it holds no memory
         for piece in coder.cut(whole):
             parts = [each if piece == whole else self.part(each, piece) for each in messages]
-            out[piece] = self._mean_of(parts, like[:, piece])[0]
+            places, values = _decoded(parts, divisor=1 if self._is_over_senders else len(parts))
+            if self._is_over_senders:
+                is_sent = (values != 0).to(torch.int16)  # a zero stands for weights that this worker has not changed
+                senders = self._sum(places, is_sent)
+                values /= senders.expand(len(parts), -1, -1, -1).gather(3, places).clamp_(min=1)
+                if self._clears:
+                    place = group.ranks.index(worker.rank)
+                    senders.scatter_(2, places[place], senders.gather(2, places[place]) * (1 - is_sent[place]))
+                    unsent = as_real(memory["vectors"][:, piece])
+                    unsent.masked_fill_(staged(_cut_to(like[:, piece], senders).bool(), unsent.device), 0)
+            out[piece] = in_type_of(like, _cut_to(like[:, piece], self._sum(places, values)))[0]
 
-    def _mean_of(self, messages: Sequence[Sequence[Tensor]], like: Tensor) -> Tensor:
-        """The messages are added one after the other, so that all GPUs round alike."""
-        codes, levels = (torch.stack(parts) for parts in zip(*messages, strict=True))
-        levels = widened(levels.view(torch.bfloat16)).unflatten(2, (-1, 2)) / len(messages)
-        kinds = in_blocks(codes >> 6, CODES).unflatten(2, (-1, CODES)).long()
-        values = torch.cat([levels, -levels], 3).gather(3, kinds).flatten(2)[..., : codes.shape[2]]
-        groups = values.new_zeros(*codes.shape[1:], self.one_in)
-        for places, numbers in zip((codes & PLACE).long(), values, strict=True):
-            groups.scatter_add_(2, places[..., None], numbers[..., None])
-        return in_type_of(like, groups.flatten(1)[:, : like.shape[1] * (1 + like.is_complex())])
+    def _sum(self, places: Tensor, values: Tensor) -> Tensor:
+        """Return (rows, groups, one_in). The messages are added one after the other, so that all GPUs round alike."""
+        groups = values.new_zeros(*values.shape[1:3], self.one_in)
+        for where, numbers in zip(places, values, strict=True):
+            groups.scatter_add_(2, where, numbers)
+        return groups
+
+
+def _decoded(messages: Sequence[Sequence[Tensor]], divisor: int) -> tuple[Tensor, Tensor]:
+    """Return the places and the divided values, both as (messages, rows, groups, 1)."""
+    codes, levels = (torch.stack(parts) for parts in zip(*messages, strict=True))
+    levels = widened(levels.view(torch.bfloat16)).unflatten(2, (-1, 2)) / divisor
+    kinds = in_blocks(codes >> 6, CODES).unflatten(2, (-1, CODES)).long()
+    values = torch.cat([levels, -levels], 3).gather(3, kinds).flatten(2)[..., : codes.shape[2]]
+    return (codes & PLACE).long()[..., None], values[..., None]
+
+
+def _cut_to(like: Tensor, groups: Tensor) -> Tensor:
+    """Join the groups to real rows, without the padding of the last group."""
+    return groups.flatten(1)[:, : like.shape[1] * (1 + like.is_complex())]
 
 
 def _largest_places(groups: Tensor) -> Tensor:

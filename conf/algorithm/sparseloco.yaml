@@ -6,10 +6,12 @@ defaults:
 
 _target_: distsgd.algorithms.sparseloco.SparseLoCo
 worker: gpu
-period: 8                  # H: inner steps in a block; below 8, halve outer_lr
+period: 4                  # H: inner steps in a block (the paper: 15)
 momentum: keep             # the inner optimizer's state at the end of a block: keep | reset
-outer_lr: 1.0              # with sparse_2bit, it is multiplied by the number of workers (two count as 3), up to sqrt(one_in) / 2
-lookahead: 0.3             # the share of its unsent changes that a worker applies during a block (the paper: 0)
+outer_lr: 1.0
+lookahead: 0.6             # the share of its unsent changes that a worker applies during a block (the paper: 0)
+rule: clear                # clear: drop unsent changes of weights that others have sent | paper: keep them | gain: as in 57859a6d
+flush: true                # a run of fewer than compression.one_in / 2 rounds makes up for them at its end
 base:
   _target_: distsgd.algorithms.stepwise.LocalSteps
   by_speed: false          # slower workers take fewer steps

@@ -39,6 +39,8 @@ class Choice:
     offload: bool = False
     by_speed: bool = False
     kept: float | None = None  # of top_k
+    one_in: int | None = field(default=None, kw_only=True)  # of sparse_2bit
+    flush: bool | None = field(default=None, kw_only=True)
 
     @property
     def codec(self) -> str | None:
@@ -53,7 +55,7 @@ class Choice:
     @property
     def settings(self) -> dict[str, Any]:
         """The method's own settings."""
-        keys = "period", "overlap", "outer_lr", "outer_momentum"
+        keys = "period", "overlap", "outer_lr", "outer_momentum", "flush"
         return {key: value for key in keys if (value := getattr(self, key)) is not None}
 
     @property
@@ -78,7 +80,7 @@ class Choice:
 
     @property
     def _of_compression(self) -> dict[str, float]:
-        return {key: value for key in ("rank", "kept") if (value := getattr(self, key))}
+        return {key: value for key in ("rank", "kept", "one_in") if (value := getattr(self, key))}
 
     @property
     def title(self) -> str:

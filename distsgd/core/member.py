@@ -22,6 +22,7 @@ from distsgd.core.missed import Missed
 from distsgd.core.seeds import stream_seed
 from distsgd.core.serialization import decode, encode
 from distsgd.core.stand_in import STAND_IN, StandIn
+from distsgd.core.survival import methods_in
 from distsgd.core.vectors import as_it_is
 from distsgd.errors import RunFailedError
 
@@ -298,6 +299,9 @@ class Member(ABC):
 
     def compress(self, compression: Compression | None, algorithm: object) -> None:
         """Set the compression of what the algorithm sends. Call this before it starts."""
+        for part in methods_in(algorithm):
+            if compression is not None and hasattr(part, "adapt_compression"):
+                compression = part.adapt_compression(compression)
         self.compression = compression
         self.overlaps_means = "early changes" in getattr(algorithm, "sends", ())
         self._uses_compression = type(algorithm).__module__.startswith("distsgd.")
@@ -355,6 +359,9 @@ class Member(ABC):
     def gain(self, of: str = "") -> float:
         senders = self.error_feedback.get(changes_of(of), {}).get(MEMBERS, self.everyone.ranks)
         return 1.0 if self.compression is None else self.compression.gain_for(len(senders))
+
+    def backlog(self) -> int:
+        return 0 if self.compression is None or self.size == 1 else self.compression.backlog
 
     def note_alone(self, kind: str) -> None:
         """Record that no other worker was there for a mean, so nothing was compressed."""

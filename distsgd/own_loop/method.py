@@ -112,12 +112,16 @@ def make_method(
     if built is not None:
         check_compression(built, algorithm, workers, kind, name)
 
-    description = re.sub(r" at 0x\w+", "", f"{algorithm!r}, topology={label}, compression={built!r}")
+    description = without_addresses(f"{algorithm!r}, topology={label}, compression={built!r}")
     made = Method(name, algorithm, graph, built, description)
     for period in made.paced_periods:
         problem = "leaves by_speed nothing to skip, because all workers take the first and the last step of a round"
         require(period > 2, "period", period, problem, "use 3 or more, such as 20")
     return made
+
+
+def without_addresses(text: str) -> str:
+    return re.sub(r" at 0x\w+", "", text)
 
 
 def _algorithm(method: str | Algorithm, settings: Mapping[str, Any]) -> tuple[str, Algorithm, dict[str, str]]:

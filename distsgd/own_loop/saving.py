@@ -19,6 +19,7 @@ from distsgd.core.serialization import decode, encode, instances_in
 from distsgd.errors import ConfigError, LoopError, require
 from distsgd.own_loop.averaging import Weights
 from distsgd.own_loop.checks import check_agreement, describe, differences
+from distsgd.own_loop.earlier_rule import continuing, migrated
 from distsgd.own_loop.fingerprints import same_bits
 from distsgd.own_loop.flat_model import is_sharded
 from distsgd.own_loop.method import AUTO, Method
@@ -27,6 +28,10 @@ from distsgd.own_loop.stepper import Boundary, Stepper
 
 KEY, FORMAT = "distsgd", 1
 MARK = "from_distsgd"  # in the first parameter group, where it outlasts loading by a plain optimizer
+EARLIER_RULE = (
+    'the state was saved with sparseloco\'s earlier rule, so the training keeps rule="gain" and the settings that it '
+    f'had. The default rule learns more; to change to it, delete the key "{KEY}" from the state'
+)
 Saved = dict[str, Any]
 
 
@@ -112,8 +117,12 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
     check_agreement(layout, state_dict=kind if ours else "a plain optimizer's state")
     states = [{key: value for key, value in saved.items() if key != KEY}, *(ours["optimizers"] if ours else ())]
     if ours:
-        ours = _without_private(stepper, ours)
-        _check(stepper, method := _method_for(stepper, ours), ours)
+        ours = dict(_without_private(stepper, ours))
+        ours["settings"] = migrated(ours["settings"])
+        method = continuing(named := _method_for(stepper, ours), ours["settings"])
+        _check(stepper, method, ours)
+        if method is not named:
+            _warn(stepper, EARLIER_RULE)
     problem = f"holds {len(states)} optimizers, but there are {len(stepper.inner.optimizers)}"
     require(len(states) == len(stepper.inner.optimizers), "state_dict", ..., problem)
     if ours and not is_from_here(stepper, ours):
@@ -124,6 +133,8 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         detach_from_files([*optimizer.state.values()])  # the next checkpoint may overwrite the file
     if ours and stepper.chooser:
         stepper.chooser.restore(ours[AUTO])
+    if ours:
+        stepper.continue_training(ours["settings"])
     if not ours and not method.keeps_workers_equal and (worker.step or not stepper.chooser):
         _warn(stepper, f"the state comes from a plain optimizer, so {method.name} starts without its own memory")
     if not ours or (method.synchronous and not ours["steps"]):

@@ -19,6 +19,7 @@ from distsgd.algorithms.worker import Vector
 from distsgd.core.serialization import instances_in, state_of
 from distsgd.core.torch_shortcuts import version
 from distsgd.errors import LoopError
+from distsgd.own_loop.earlier_rule import continuing
 from distsgd.own_loop.fingerprints import checksum, same_bits
 from distsgd.own_loop.flat_model import local
 from distsgd.own_loop.method import Method
@@ -135,7 +136,8 @@ class Stepper:
     def shows_own_model(self) -> bool:
         """Whether the model may differ from that of other workers."""
         worker = self.worker
-        is_average = self.is_closed or worker.is_over or self.reduction.is_paused or worker.met_at == worker.step
+        has_met = worker.met_at == worker.step and (self.iterate is None or self.flat.shows(self.iterate))
+        is_average = self.is_closed or worker.is_over or self.reduction.is_paused or has_met
         return worker.size > 1 and not (is_average or self.method.shares_gradients or self.reduction.spans_all)
 
     @property
@@ -186,6 +188,11 @@ class Stepper:
         self.release()
         self.method = method
         self.worker.use_method(method, offload)
+
+    def continue_training(self, description: str) -> None:
+        """Take over the earlier rule of the described training, if it has one. The caller starts the method."""
+        if (method := continuing(self.method, description)) is not self.method:
+            self.replace_method(method, self.worker.offload)
 
     def _abandon(self) -> None:
         if self._requests is not None:

@@ -97,7 +97,7 @@ class LoopWorker(RealWorker):
             self.go_by_speed(method.paced_periods)
 
     def use_method(self, method: Method, offload: bool) -> None:
-        self.name = method.name
+        self.name, self.offload = method.name, offload
         is_empty = len(self.inner.flat.home) == 0  # FSDP2 may leave a process no part of a small trained layer
         self.compress(Nothing() if method.compression and is_empty else method.compression, method.algorithm)
         self.use_memory(method.algorithm, offload)

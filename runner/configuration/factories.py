@@ -8,6 +8,7 @@ from distsgd.core.conf import names
 from distsgd.core.conf.build import build
 from distsgd.core.conf.options import RUNNER_KEYS
 from distsgd.core.survival import methods_in, steps_in_place  # noqa: F401 - released here
+from distsgd.runner.corrections import method_as_begun
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.schedules import Span
 from distsgd.runner.schema import Config
@@ -43,7 +44,7 @@ def make_sampler(config: Config, dataset: Dataset) -> Sampler:
 def make_algorithm(config: Config) -> Algorithm:
     config = Config.of(config)
     names.install()  # a user's code may import short names at any time
-    node = {key: value for key, value in config.algorithm.items() if key not in RUNNER_KEYS}
+    node = {key: value for key, value in method_as_begun(config).items() if key not in RUNNER_KEYS}
     algorithm = build(node, "algorithm")
     if not hasattr(algorithm, "run") or not hasattr(algorithm, "topology"):
         problem = "an algorithm needs a `topology` and an async generator `run(worker)`, see algorithms/worker.py"

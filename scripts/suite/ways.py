@@ -6,8 +6,9 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
+from distsgd.algorithms.sparseloco import RELEASED
 from distsgd.core.accounting import all_reduce_bytes
-from distsgd.core.choosing import Facts
+from distsgd.core.choosing import SPARSE, Choice, Facts
 from distsgd.own_loop.auto import chooser, facts
 from distsgd.own_loop.auto.links import Link
 from distsgd.own_loop.worker import LoopWorker
@@ -26,14 +27,31 @@ class Way(NamedTuple):
 ALL_REDUCE = Way("AllReduce", {"method": "allreduce"})
 OTHERS = (
     ALL_REDUCE,
-    Way("DiLoCo", {"method": "diloco", "period": 8}),
+    Way("DiLoCo", {"method": "diloco", "period": 8, "outer_momentum": 0.5}),
     Way("PowerSGD", {"method": "allreduce", "compression": {"name": "power_sgd", "rank": 4}}),
 )
+EARLIER = Way("earlier rule", {"method": "sparseloco", **RELEASED})
 OURS = (
     Way("sparseloco", {"method": "sparseloco"}),
     Way("auto, 14", {"method": "auto"}, link=14),
     Way("auto, 140", {"method": "auto"}, link=140),
 )
+
+
+STUDIED = (  # on the tuned half, for the rules of "auto"
+    *(
+        Choice("sparseloco", SPARSE, period=period, one_in=one_in)
+        for period, densities in {2: (64, 16), 4: (64, 16), 8: (64, 16, 4), 16: (64, 16), 32: (64, 16, 4)}.items()
+        for one_in in densities
+    ),
+    *(Choice("local_sgd", period=period) for period in (2, 8, 32)),
+    *(Choice("diloco", period=period, outer_lr=0.7, outer_momentum=0.5) for period in (8, 32)),
+    Choice(compression="power_sgd", rank=4),
+)
+
+
+def way_of(choice: Choice) -> Way:
+    return Way(" ".join(choice.words), {"method": choice.method, **choice.arguments})
 
 
 def train_with(way: Way, training: Training, lr: float, seed: int) -> End:

@@ -60,9 +60,52 @@ def test_a_message_has_the_size_that_plans_assume():
     assert sum(part.nbytes for part in codec.encode(x, Random())) == codec.share * x.nbytes
 
 
+@pytest.mark.parametrize(("nodes", "rule", "lookahead"), [(2, "clear", 0.6), (4, "clear", 0.6), (4, "paper", 0)])
+@pytest.mark.parametrize("one_in", [64, 4])
+def test_it_equals_its_formula(nodes, rule, lookahead, one_in):
+    typed = "algorithm=sparseloco", f"nodes={nodes}", f"compression.one_in={one_in}"
+    typed += f"algorithm.rule={rule}", f"algorithm.lookahead={lookahead}", f"epochs={nodes // 2}"
+    r = Reference(configure(*ADAMW, *typed))
+
+    def round_with(changes, share):
+        sent = compressed(changes.T.contiguous(), one_in).T
+        senders = (sent != 0).sum(1, keepdim=True)
+        unsent = (changes - sent) * ((sent != 0) | (senders == 0) | (rule == "paper"))
+        return theta - share * sent.sum(1, keepdim=True) / senders.clamp(min=1), unsent
+
+    theta, X, E, expected = r.X, r.X, torch.zeros_like(r.X), []
+    for k in range(STEPS):
+        X = r.stepped(X, X, k)
+        if k % 3 == 2:
+            theta, E = round_with(0.95 * E + theta - lookahead * E - X, 1)
+            X = theta - lookahead * E
+        expected.append(theta if k % 3 == 2 else X)
+    if lookahead and (missing := one_in // 2 - STEPS // 3) > 0:
+        for _ in range(missing):
+            theta, E = round_with(0.95 * E, lookahead)
+        expected.append(theta)
+    found = simulated(Simulation(configure(*ADAMW, *typed), torch.device("cpu")))
+    assert relative(found, torch.stack(expected).permute(2, 0, 1)) <= 1e-6
+
+
+def test_what_all_workers_send_alike_counts_once():
+    codec, x = Sparse2Bit(8).over_senders(clears=True), drawn()[0]
+    mean, _ = on_both(lambda peer: codec.mean(peer, x, peer.everyone, {}))
+    assert torch.equal(mean, compressed(x[None], 8)[0])
+
+
+def test_a_worker_without_changes_neither_dilutes_nor_clears_those_of_another():
+    codec, x = Sparse2Bit(8).over_senders(clears=True), drawn()[0]
+    memories = {}, {}
+    mean, _ = on_both(lambda peer: codec.mean(peer, x * peer.rank, peer.everyone, memories[peer.rank]))
+    assert torch.equal(mean, compressed(x[None], 8)[0])
+    assert torch.equal(memories[1]["vectors"][0], x - mean)
+
+
 @pytest.mark.parametrize(("nodes", "gain"), [(2, 3), (4, 4)])
-def test_it_equals_its_formula(nodes, gain):
-    typed = "algorithm=sparseloco", f"nodes={nodes}"
+def test_the_earlier_rule_equals_its_formula(nodes, gain):
+    typed = "algorithm=sparseloco", f"nodes={nodes}", "algorithm.rule=gain", "algorithm.lookahead=0.3"
+    typed += ("algorithm.flush=false",)
     r = Reference(configure(*ADAMW, *typed))
     theta, X, E, expected = r.X, r.X, torch.zeros_like(r.X), []
     for k in range(STEPS):

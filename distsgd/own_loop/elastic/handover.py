@@ -42,6 +42,7 @@ def pack(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statefu
         "strays": [each.detach() for each in stepper.reduction.wrappers.strays()],  # DDP would keep them equal
         "buffers_are_due": stepper.reduction.buffers.are_due,
         AUTO: stepper.chooser and stepper.chooser.state(),
+        "method": stepper.method.description,
     }
 
 
@@ -63,6 +64,7 @@ def adopt(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statef
     """Continue from a state that `pack` has returned. This takes its tensors, and removes them from `saved`."""
     if stepper.chooser:
         stepper.chooser.restore(saved[AUTO])
+    stepper.continue_training(saved.get("method", ""))
     weights = Weights(*saved.pop("weights"))
     weights.put_into(stepper.flat)
     for stray, value in zip(stepper.reduction.wrappers.strays(), saved.pop("strays"), strict=True):

@@ -1,0 +1,36 @@
+"""Lets a training that has begun with SparseLoCo's earlier rule keep it, although the script names no rule."""
+
+import copy
+import re
+from dataclasses import replace
+
+from distsgd.algorithms.sparseloco import RELEASED, SparseLoCo
+from distsgd.core.survival import methods_in
+from distsgd.own_loop.method import Method, without_addresses
+
+BEFORE_RULES = re.compile(r"(lookahead=[\d.e-]+)(?=[,)])(?!, rule=)")  # in a description from commit 57859a6d
+
+
+def migrated(description: str) -> str:
+    """Add the settings that commit 57859a6d did not have yet.
+
+    >>> migrated("SparseLoCo(period=8, lookahead=0.3), topology=none")
+    "SparseLoCo(period=8, lookahead=0.3, rule='gain', flush=False), topology=none"
+    """
+    return BEFORE_RULES.sub(r"\1, rule='gain', flush=False", description)
+
+
+def continuing(method: Method, description: str) -> Method:
+    """Return the method that continues the described training. Settings that the script has changed stay changed."""
+    description = migrated(description)
+    if "rule='gain'" not in description or "rule='clear'" not in method.description:
+        return method
+    algorithm = copy.deepcopy(method.algorithm)
+    for part in (part for part in methods_in(algorithm) if isinstance(part, SparseLoCo)):
+        then = description.partition(f"{type(part).__name__}(")[2]
+        for key in ("period", "lookahead"):
+            if getattr(part, key) == getattr(SparseLoCo, key) and (found := re.search(rf"{key}=([\d.e-]+)", then)):
+                setattr(part, key, type(RELEASED[key])(found[1]))
+        part.rule, part.flush = "gain", False
+    before, after = (without_addresses(repr(each)) for each in (method.algorithm, algorithm))
+    return replace(method, algorithm=algorithm, description=method.description.replace(before, after))
