@@ -5,8 +5,9 @@
     theta <- theta - lr sum_j C(e_j) / n      n: for each weight, the number of workers that have sent it
 
 The compression C keeps the unsent changes e, which act as a momentum. That is the paper's rule, if lookahead = 0.
-With a lookahead, a worker repeats less of what it has yet to send. The default rule also clears a worker's e at the
-weights that only others have sent. Otherwise it would send the same change again later, and the model would overshoot.
+With a lookahead, a worker repeats less of what it has yet to send. The default rule also clears some of a worker's e at
+the weights that only others have sent: the more, the better the workers agree (see `Sparse2Bit`). Otherwise each would
+send the same change again later, and the model would overshoot.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
 """Measure how many steps a method saves on 17 small trainings, written as users write them.
 
-    python scripts/benchmark_learning.py tuned       # the trainings on which you may try out changes
-    python scripts/benchmark_learning.py held-out    # the others. Use them only to judge the final version
+    python scripts/benchmark_learning.py             # writes the tables and the figure, from the kept runs
+    python scripts/benchmark_learning.py tuned       # runs the trainings on which you may try out changes
+    python scripts/benchmark_learning.py held-out    # runs the others. Use them only to judge a final version
+    python scripts/benchmark_learning.py rules       # runs many settings on the tuned half, beside the rules of "auto"
 
-Each makes only the runs that results/learning/runs.jsonl lacks. After changing sparseloco or "auto", add --again.
-They need Debian's dict-gcide and dataset-fashion-mnist, and download two models of under 60 MB from Hugging Face.
+The last three make only the runs that results/learning/runs.jsonl lacks. After changing sparseloco or "auto", add
+--again. They need Debian's dict-gcide and dataset-fashion-mnist, and download two small models from Hugging Face.
 """
 
 import argparse
@@ -12,29 +14,51 @@ import os
 from pathlib import Path
 
 import torch
-from suite import held_out, tuned
+from suite import report
+from suite.halves import HALVES, TUNED, Half
 from suite.kept import Kept
-from suite.ways import OTHERS, OURS
+from suite.ways import BESIDE, OURS, STUDIED, way_of
 
-KEPT = Path(__file__).parents[1] / "results/learning/runs.jsonl"
-HALVES = {"tuned": (tuned.TRAININGS, (0, 1)), "held-out": (held_out.TRAININGS, (2, 3, 4))}
+ROOT = Path(__file__).parents[1]
+KEPT, PAGE = ROOT / "results/learning/runs.jsonl", ROOT / "docs/learning.md"
+
+
+def run(half: Half, again: bool) -> None:
+    kept = Kept(KEPT, may_train=True)
+    kept.forget(OURS if again else (), half.trainings)
+    for training in half.trainings:
+        for way in (*OURS, *BESIDE):
+            speedups = report.speedups(kept, half, training, way)
+            print(f"{training.name}, {way.name}:", *(f"{each:.2f}" for each in speedups), flush=True)
+
+
+def check_rules(again: bool) -> None:
+    kept = Kept(KEPT, may_train=True)
+    kept.forget([way_of(each) for each in STUDIED if again and each.method == "sparseloco"], TUNED.trainings)
+    print(table := report.table(report.rule_rows(kept)))
+    KEPT.with_name("rules.md").write_text(table + "\n")
+
+
+def show() -> None:
+    kept = Kept(KEPT)
+    PAGE.write_text(report.with_tables(PAGE.read_text(), kept))
+    report.figure(kept).savefig(KEPT.with_name("learning.png"), dpi=110)
+    print(f"Wrote {PAGE} and {KEPT.with_name('learning.png')}")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("half", choices=HALVES)
+    parser.add_argument("stage", nargs="?", choices=[*HALVES, "rules"])
     parser.add_argument("--again", action="store_true", help='repeat the runs of sparseloco and "auto"')
-    parser.add_argument("--only-others", action="store_true", help='leave out sparseloco and "auto"')
     arguments = parser.parse_args()
     torch.set_num_threads(1)
     os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))  # with more workers than cores, this is a third faster
-    kept, (trainings, seeds) = Kept(KEPT, may_train=True), HALVES[arguments.half]
-    if arguments.again:
-        kept.forget(OURS, trainings)
-    for training in trainings:
-        for way in OTHERS if arguments.only_others else OTHERS + OURS:
-            speedups = [kept.speedup(training, end.loss, seeds) for end in kept.together(training, way, seeds)]
-            print(f"{training.name}, {way.name}:", *(f"{each:.2f}" for each in speedups), flush=True)
+    if arguments.stage is None:
+        show()
+    elif arguments.stage == "rules":
+        check_rules(arguments.again)
+    else:
+        run(HALVES[arguments.stage], arguments.again)
 
 
 if __name__ == "__main__":

@@ -116,15 +116,35 @@ class Sparse2Bit(Encoding):
             parts = [each if piece == whole else self.part(each, piece) for each in messages]
             places, values = _decoded(parts, divisor=1 if self._is_over_senders else len(parts))
             if self._is_over_senders:
-                is_sent = (values != 0).to(torch.int16)  # a zero stands for weights that this worker has not changed
-                senders = self._sum(places, is_sent)
-                values /= senders.expand(len(parts), -1, -1, -1).gather(3, places).clamp_(min=1)
-                if self._clears:
-                    place = group.ranks.index(worker.rank)
-                    senders.scatter_(2, places[place], senders.gather(2, places[place]) * (1 - is_sent[place]))
-                    unsent = as_real(memory["vectors"][:, piece])
-                    unsent.masked_fill_(staged(_cut_to(like[:, piece], senders).bool(), unsent.device), 0)
-            out[piece] = in_type_of(like, _cut_to(like[:, piece], self._sum(places, values)))[0]
+                is_sent = values != 0  # a zero stands for weights that this worker has not changed
+                senders = _at(places, self._sum(places, is_sent.to(torch.int16))).clamp_(min=1)
+                values /= senders
+            mean = self._sum(places, values)
+            if self._clears:
+                place = group.ranks.index(worker.rank)
+                is_foreign = is_sent & ~((places == places[place]) & is_sent[place])
+                self._clear(as_real(memory["vectors"][:, piece]), places, values * is_foreign, _at(places, mean))
+            out[piece] = in_type_of(like, _cut_to(like[:, piece], mean))[0]
+
+    def _clear(self, unsent: Tensor, places: Tensor, foreign: Tensor, mean: Tensor) -> None:
+        """Shrink the unsent values where only others have sent. `foreign` holds each message's part of the mean there.
+
+        In each block, `agreement` is the slope of the unsent values on that mean. All n - 1 others would send that
+        part of it again. Where that is little, it is worth sending, so the share that is cleared is its square.
+        """
+
+        def block_sums(values: Tensor) -> Tensor:
+            return in_blocks(sum(values[1:], values[0])[..., 0].double(), CODES).unflatten(1, (-1, CODES)).sum(2)
+
+        groups = in_blocks(staged(unsent, places.device), self.one_in).unflatten(1, (-1, self.one_in))
+        own = _at(places, groups)
+        agreement = block_sums(foreign * own) / block_sums(foreign * mean)
+        cleared = ((len(places) - 1) * agreement).nan_to_num_(0).clamp_(0, 1).square_().float()
+        kept = 1 - cleared.repeat_interleave(CODES, 1)[:, : groups.shape[1], None]
+        for where, values, is_foreign in zip(places, (own * kept).to(groups.dtype), foreign != 0, strict=True):
+            groups.scatter_(2, where, torch.where(is_foreign, values, groups.gather(2, where)))
+        if groups.data_ptr() != unsent.data_ptr():  # it was padded, or is in host memory
+            unsent.copy_(groups.flatten(1)[:, : unsent.shape[1]])
 
     def _sum(self, places: Tensor, values: Tensor) -> Tensor:
         """Return (rows, groups, one_in). The messages are added one after the other, so that all GPUs round alike."""
@@ -141,6 +161,11 @@ def _decoded(messages: Sequence[Sequence[Tensor]], divisor: int) -> tuple[Tensor
     kinds = in_blocks(codes >> 6, CODES).unflatten(2, (-1, CODES)).long()
     values = torch.cat([levels, -levels], 3).gather(3, kinds).flatten(2)[..., : codes.shape[2]]
     return (codes & PLACE).long()[..., None], values[..., None]
+
+
+def _at(places: Tensor, groups: Tensor) -> Tensor:
+    """Return the groups' values at the places of each message."""
+    return groups.expand(len(places), -1, -1, -1).gather(3, places)
 
 
 def _cut_to(like: Tensor, groups: Tensor) -> Tensor:

@@ -17,13 +17,21 @@ from distsgd.algorithms.compression.sparse_2bit import Sparse2Bit
 USUAL_STEPS = 10_000  # for a training whose length is not known
 CLEAR = 1.1  # a smaller lead is within the error of these rules
 INTEGERS = {"int8": 1.016, "int4": 0.516}  # the bytes that are sent for a value, with its part of a scale
-SPARSE, SPARSE_PERIOD, SPARSE_ROUNDS = "sparse_2bit", 8, 32
+SPARSE, SPARSE_PERIOD = "sparse_2bit", 4
+DENSITIES = None, 32, 16, 8  # its `one_in`; None is the default
 EARLY_INT4 = "early int4"  # in a mean that overlaps with training
 RANKS, PERIODS, FEWEST_ROUNDS, FRAGMENTS = (4, 16), (2, 4, 8, 16, 32, 64, 128, 256, 512), 8, 2
 OVERLAPPED = 0.5  # the part of a step in which DDP can already send, which is most of the backward pass
 FIRST_BUCKET, LAST_BUCKET = 1 << 20, 25 << 20  # bytes. DDP sends the last one only after the backward pass
-BATCH_POWER = 0.75  # AllReduce on n machines needs n ** BATCH_POWER times fewer steps than one machine
-QUALITY = {None: 1.0, "int8": 0.97, "power_sgd 4": 0.79, "power_sgd 16": 0.96}  # the part of that power that remains
+AGREEMENT = 0.15  # the part of a worker's gradient, by squared length, that all other workers compute too
+QUALITY = {
+    None: 1.0,
+    "int8": 0.97,
+    "power_sgd 4": 0.68,
+    "power_sgd 16": 0.96,
+}  # the power of AllReduce's gain that remains
+SPREAD, STUDIED_WORKERS = 2.5, 8  # the ratio between the ends of a range, and the most workers for which one is known
+MEASURED_SPREAD = 2.0  # once the workers' agreement is measured
 STUDIED_PARAMETERS, LONG_RUN = 200_000, 1000
 
 
@@ -40,7 +48,6 @@ class Choice:
     by_speed: bool = False
     kept: float | None = None  # of top_k
     one_in: int | None = field(default=None, kw_only=True)  # of sparse_2bit
-    flush: bool | None = field(default=None, kw_only=True)
 
     @property
     def codec(self) -> str | None:
@@ -55,7 +62,7 @@ class Choice:
     @property
     def settings(self) -> dict[str, Any]:
         """The method's own settings."""
-        keys = "period", "overlap", "outer_lr", "outer_momentum", "flush"
+        keys = "period", "overlap", "outer_lr", "outer_momentum"
         return {key: value for key in keys if (value := getattr(self, key)) is not None}
 
     @property
@@ -85,6 +92,7 @@ class Choice:
     @property
     def title(self) -> str:
         parts = [f"every {self.period} steps" if self.period else None, self.compression]
+        parts += [f"1 value in {self.one_in}"] * bool(self.one_in)
         return f"{self.method} ({', '.join(filter(None, parts))})" if any(parts) else self.method
 
 
@@ -109,18 +117,21 @@ class Facts:
     speeds: Sequence[float] = (1.0,)  # of the workers, relative to the slowest
     by_speed: bool = False  # the user lets slower workers take fewer steps
     is_elastic: bool = False
-    trains_embeddings: bool = True
-
-    @property
-    def momentum_steps(self) -> int:
-        """The length that decides on the outer momentum. It has harmed only short runs that train a language model."""
-        return self.total_steps if self.trains_embeddings else max(LONG_RUN, self.total_steps)
 
 
 class Estimate(NamedTuple):
     choice: Choice
     step_s: float
-    speedup: float  # over one machine, to the same loss
+    speedup: float  # over one machine, to the same loss. It ranks the choices; tell users only its `span`
+    throughput: float = math.nan  # in samples per second, relative to the fastest machine
+    span: tuple[float, float] | None = None  # the speed-up's range, if it is known
+
+    @property
+    def in_words(self) -> str:
+        """The speed-up, as in "1.3 to 3.2 times"."""
+        if self.span is None:
+            return "unknown"
+        return " to ".join(f"{each:.{1 + (self.span[1] < 1)}f}" for each in self.span) + " times"
 
     @property
     def pays(self) -> bool:
@@ -152,25 +163,50 @@ def estimate(choice: Choice, facts: Facts, step_s: float | None = None) -> Estim
     if choice.by_speed:
         facts, machines = replace(facts, step_s=fastest_s), machines * fmean(facts.speeds) / max(facts.speeds)
     step_s = step_s or facts.measured_s.get(choice) or facts.step_s + added_s(choice, facts)
-    steps = facts.momentum_steps if choice.outer_momentum else facts.total_steps
-    saved = steps_saved(choice, machines, steps, facts.nbytes / facts.itemsize)
-    return Estimate(choice, step_s, saved * fastest_s / step_s)
+    pace = fastest_s / step_s
+    speedup = pace * steps_saved(choice, machines, facts.total_steps, facts.nbytes / facts.itemsize)
+    span = span_around(speedup, pace * machines, SPREAD) if facts.workers <= STUDIED_WORKERS else None
+    return Estimate(choice, step_s, speedup, pace * machines, span)
+
+
+def span_around(speedup: float, throughput: float, spread: float) -> tuple[float, float]:
+    """Machines cannot be expected to learn faster than they compute."""
+    return speedup / math.sqrt(spread), min(throughput, speedup * math.sqrt(spread))
+
+
+def with_worth(expected: Estimate, worth: float, workers: int) -> Estimate:
+    """Correct an estimate by the measured `worth` of the workers' changes, which takes the place of `batch_gain`."""
+    speedup = min(expected.throughput, expected.speedup * worth / batch_gain(workers))
+    span = expected.span and span_around(speedup, expected.throughput, MEASURED_SPREAD)
+    return expected._replace(speedup=speedup, span=span)
+
+
+def batch_gain(workers: float) -> float:
+    """Return how many times fewer steps AllReduce needs than one machine. It levels off (McCandlish et al. 2018)."""
+    return workers / (1 + (workers - 1) * AGREEMENT)
 
 
 def steps_saved(choice: Choice, workers: float, total_steps: int, parameters: float = STUDIED_PARAMETERS) -> float:
     """Return how many times as many steps one machine needs for the same loss.
 
-    The numbers are fitted to results/choosing/intervals.csv and the study sizes/methods. docs/auto.md explains them.
+    The numbers are fitted to the tuned half of scripts/benchmark_learning.py, to results/choosing/intervals.csv and to
+    the study sizes/methods. docs/auto.md explains them.
     """
+    for_length = 0.1 * math.log2(total_steps / 400)
     if choice.period is None:
-        quality = QUALITY[choice.codec] - 0.05 * bool(choice.rank) * math.log10(max(1, parameters / STUDIED_PARAMETERS))
+        quality = QUALITY[choice.codec] - 0.15 * bool(choice.rank) * math.log10(max(1, parameters / STUDIED_PARAMETERS))
     elif choice.compression == SPARSE:
-        quality = min(0.9, 1.55 - 0.25 * math.log2(choice.period) + 0.1 * math.log2(total_steps / 400))
+        period, one_in = math.log2(choice.period), math.log2(_sparse(choice).one_in)
+        quality = min(
+            2.24 - 0.3 * period - 0.14 * one_in + for_length,  # changes wait too long to be sent
+            0.88 - 0.07 * period + max(for_length, for_length / 2),  # the workers drift apart within a round
+            0.92 - 0.03 * period - 0.01 * one_in,  # even in a long run
+        )
     else:
         quality = 0.88 - 0.1 * math.log2(choice.period)
     if choice.outer_lr:  # the outer momentum harms a short run, and helps a long one
-        quality = min(0.78, quality + 0.1 * math.log2(total_steps / 400)) - 0.08 * bool(choice.overlap)
-    return float(workers ** (BATCH_POWER * quality))
+        quality = min(0.78, quality + for_length) - 0.08 * bool(choice.overlap)
+    return float(batch_gain(workers) ** quality)
 
 
 def outer_momentum(method: str, period: int, total_steps: int) -> float:
@@ -179,9 +215,10 @@ def outer_momentum(method: str, period: int, total_steps: int) -> float:
     return 0.8 if is_long and (period >= 32 or method == "streaming_diloco") else 0.5
 
 
-def suits_sparseloco(period: int, total_steps: int) -> bool:
-    """Its outer step overshoots after shorter rounds, and fewer rounds leave too much unsent."""
-    return SPARSE_PERIOD <= period <= total_steps / SPARSE_ROUNDS
+def suits_sparseloco(period: int, total_steps: int, one_in: int | None = None) -> bool:
+    """Too few rounds leave too much unsent. Dense messages after very short rounds were unstable."""
+    codec = Sparse2Bit(one_in or Sparse2Bit.one_in)
+    return total_steps / period >= codec.backlog and period * codec.one_in >= Sparse2Bit.one_in
 
 
 def added_s(choice: Choice, facts: Facts) -> float:
@@ -221,14 +258,20 @@ def more_memory(choice: Choice, facts: Facts) -> float:
         sizes = 2.5 + in_flight * facts.workers * _share(choice, facts) if is_compressed else 2 + in_flight
     else:
         sizes = 1.2 * is_compressed if choice.method == "local_sgd" else 2.5
+    if choice.one_in:  # the messages of all workers
+        sizes += facts.workers * _share(choice, facts)
     return sizes + facts.is_elastic * surviving
+
+
+def _sparse(choice: Choice) -> Sparse2Bit:
+    return Sparse2Bit(choice.one_in or Sparse2Bit.one_in)
 
 
 def _share(choice: Choice, facts: Facts) -> float:
     if choice.rank:
         return facts.thin_shares[choice.rank]
     if choice.compression == SPARSE:
-        return Sparse2Bit().share * 4 / facts.itemsize
+        return _sparse(choice).share * 4 / facts.itemsize
     if choice.kept:
         return choice.kept * (1 + 4 / facts.itemsize)  # each value has an index
     return INTEGERS[choice.compression] / facts.itemsize if choice.compression else 1.0
@@ -256,13 +299,14 @@ def _candidates(facts: Facts) -> Iterator[Choice]:
             break
         local = Choice("local_sgd", compression, period=period, by_speed=facts.by_speed and period > 2)
         diloco, streaming = (
-            replace(local, method=name, outer_lr=0.7, outer_momentum=outer_momentum(name, period, facts.momentum_steps))
+            replace(local, method=name, outer_lr=0.7, outer_momentum=outer_momentum(name, period, facts.total_steps))
             for name in ("diloco", "streaming_diloco")
         )
         yield from (local, diloco)
-        sparse = replace(local, method="sparseloco", compression=SPARSE)
-        if compression and suits_sparseloco(period, facts.total_steps) and traffic(sparse, facts) < 1:
-            yield sparse
+        for one_in in DENSITIES if compression else ():
+            sparse = replace(local, method="sparseloco", compression=SPARSE, one_in=one_in)
+            if suits_sparseloco(period, facts.total_steps, one_in) and traffic(sparse, facts) < 1:
+                yield sparse
         overlap = math.ceil(max(_fragments_s(diloco, facts)) / max(facts.step_s, 1e-9))
         if overlap and (compression is None or INTEGERS[compression] * facts.workers < 8):  # or it saves no bytes
             yield replace(streaming, overlap=min(overlap, period // FRAGMENTS))

@@ -4,6 +4,7 @@ A checkpoint `out/last.ckpt` holds the workers' average and the optimizer of ran
 rank's own state, `out/distsgd_ranks/last.ckpt.<random label>`. So a killed save never mixes old and new files.
 """
 
+import math
 import shutil
 import uuid
 from collections.abc import Mapping
@@ -23,6 +24,7 @@ from distsgd.core.files import replacing
 from distsgd.integrations import checks, rank_files
 from distsgd.integrations.parts import all_averaged, trained_by
 from distsgd.own_loop.optimizer import DistributedOptimizer
+from distsgd.own_loop.short_runs import warn_if_too_short
 
 FOLDER, KEY = "distsgd_ranks", "distsgd_folder"
 
@@ -137,6 +139,10 @@ class _Hooks(Callback):
     def __init__(self) -> None:
         self.optimizers: list[DistributedOptimizer] = []
         self.averaging = ExitStack()
+
+    def on_train_start(self, trainer: Trainer, pl_module: LightningModule) -> None:
+        if self.optimizers and (steps := trainer.estimated_stepping_batches) < math.inf:
+            warn_if_too_short(self.optimizers[0]._stepper, int(steps))
 
     def on_validation_start(self, trainer: Trainer, pl_module: LightningModule) -> None:
         if trainer.state.fn == "fit":

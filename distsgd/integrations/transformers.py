@@ -14,6 +14,7 @@ from distsgd.algorithms.worker import Algorithm
 from distsgd.errors import require
 from distsgd.integrations import checks, rank_files
 from distsgd.own_loop.optimizer import DistributedOptimizer
+from distsgd.own_loop.short_runs import warn_if_too_short
 from distsgd.own_loop.together import together
 
 
@@ -66,6 +67,8 @@ class Distribution(TrainerCallback):
         if self._scaler_state and (scaler := self.trainer.accelerator.scaler):  # Trainer has loaded that of rank 0
             scaler.load_state_dict(self._scaler_state)
         self._scaler_state = None
+        if self.optimizer is not None:
+            warn_if_too_short(self.optimizer._stepper, self.trainer.state.max_steps)
 
     def on_train_end(self, *_: Any, **__: Any) -> None:
         assert self.optimizer is not None

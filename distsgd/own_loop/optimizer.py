@@ -33,6 +33,7 @@ from distsgd.own_loop.inner import Inner
 from distsgd.own_loop.layout import Layout, Processes, Solo
 from distsgd.own_loop.method import AUTO, Option, make_method
 from distsgd.own_loop.probe import holds_a_copy
+from distsgd.own_loop.short_runs import warn_if_too_short
 from distsgd.own_loop.showing import averaged_copies, averaged_model
 from distsgd.own_loop.stepper import STEPPERS, Boundary, Stepper
 from distsgd.own_loop.steps import Scaling, Steps, plain_arithmetic
@@ -231,6 +232,7 @@ class DistributedOptimizer(Optimizer):
         worker, membership = self._stepper.worker, self._membership
         require(isinstance(total, int), "total", total, "must be a whole number of steps")
         self._pacing.begin(self, total, shared)
+        warn_if_too_short(self._stepper, total)
         self._total = None if self._stepper.is_closed else total
         if membership:
             elastic_checks.check_shared(shared, [self, *self.optimizers])
@@ -332,7 +334,8 @@ class DistributedOptimizer(Optimizer):
         `bytes_sent` went to other workers, and AllReduce would have sent `allreduce_bytes` in the same `steps`.
         `wait_s` is the time spent waiting for messages. With `elastic`, the whole training's `present_share`,
         `steps_lost` and `time_lost_s` are added. With `by_speed`, this worker has computed `steps_taken` of the steps.
-        Once "auto" has chosen, it adds `expected_step_s` and `measuring_s`.
+        Once "auto" has chosen, it adds `expected_step_s`, `measuring_s`, and the range of the speed-up over one
+        machine from `least_speedup` to `most_speedup`. Later it may add the measured `machines_worth`.
         """
         worker = self._stepper.worker
         worker.clock.now()  # counts the waits that a GPU has not reached yet

@@ -2,7 +2,7 @@
 
 import sys
 import threading
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, TypeVar, cast
 
 import torch
@@ -88,6 +88,8 @@ class LoopWorker(RealWorker):
         self.nans = Nans(inner.flat, layout.rank)
         self.met_at = 0  # the last step with a mean of the whole model over all workers
         self.means = 0  # that the method has begun
+        self.aligns_rounds = False  # a method that begins late counts its steps from the start of the training
+        self.on_change: Callable[[Tensor, Tensor], None] | None = None  # sees x and `since` before each mean
         self._exchanges: list[Request[dict[int, Payload]]] = []
         self._means: list[dist.Work] = []
         self.steps_taken = 0  # with `by_speed`: those that the script has seen
@@ -112,6 +114,8 @@ class LoopWorker(RealWorker):
     def restore(self, state: S) -> S:
         if self.loop:
             self.loop.restart()
+        if self.aligns_rounds and self.resumed is None and hasattr(state, "k"):
+            cast("Any", state).k = self.step
         self.state, self.resumed = state if self.resumed is None else self.resumed, None
         return cast("S", self.state)
 
@@ -220,6 +224,8 @@ class LoopWorker(RealWorker):
         self._before_sending(x)
         if len(group.ranks) == self.size and x.numel() == home.numel():
             self.met_at = self.step
+            if self.on_change and isinstance(since, Tensor):
+                self.on_change(x, since)
         if home.dtype.itemsize > 2:
             return super().start_mean(x, group, since, of, in_place)
         if since is None:  # nothing to subtract, so the sum needs the digits

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
+from distsgd.core.short_runs import backlog_problems, outer_step_problems
 from distsgd.core.survival import methods_in
 from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm
@@ -10,8 +11,6 @@ from distsgd.runner.configuration.resolve import steps_of
 from distsgd.runner.identity import chosen
 from distsgd.runner.schema import Config
 
-MEMORIES = 20
-"""A momentum m remembers 1 / (1 - m) outer steps. As a rule of thumb, a run should be this many times as long."""
 WEAKNESSES = {
     "plain steps": "it takes plain SGD steps, which train a language model far worse than AdamW",
     "stale gradients": "its server takes AdamW steps along gradients that are several steps old",
@@ -34,6 +33,8 @@ def warnings(config: Config) -> list[str]:
             lines.append(f"{heading}: {WEAKNESSES.get(reason, reason)}. Type algorithm={better}")
     if is_text and is_adam and (fixes := dict(_outer_step_problems(config, algorithm))):
         lines.append(f"{heading}: {'; '.join(fixes)}. Add {' '.join(fixes.values())}")
+    for reason, key, better in backlog_problems(algorithm, make_compression(config, algorithm), steps_of(config)):
+        lines.append(f"{heading}: {reason}. Add {key}={better}")
     return [f"warning: {line}" for line in lines]
 
 
@@ -58,13 +59,7 @@ def _outer_step_problems(config: Config, algorithm: Any) -> Iterator[tuple[str, 
     """Yield (reason, setting to add) if the run is too short for its outer momentum, or keeps resetting Adam."""
     if not _own(algorithm, "short_run_momentum") or config.topology.get("_target_"):  # with gossip the defaults work
         return
-    (key, safe), steps, period = algorithm.short_run_momentum, steps_of(config), algorithm.period
-    momentum = 1 - 1 / config.workers if getattr(algorithm, key) is None else getattr(algorithm, key)
-    if (outer_steps := steps // period) < 2:
-        reason = f"with algorithm.period={period} the workers average at most once before the end"
-        yield reason, f"algorithm.period={max(1, steps // 30)}"
-    if 0.5 < momentum < 1 and outer_steps < (needed := round(MEMORIES / (1 - momentum))):
-        reason = f"an outer momentum of {momentum:g} needs about {needed} outer steps, and this run has {outer_steps}"
-        yield reason, f"algorithm.{key}={safe}"
+    for reason, key, better in outer_step_problems(algorithm, steps_of(config), config.workers):
+        yield reason, f"{key}={better}"
     if getattr(algorithm, "momentum", None) == "reset":
-        yield f"Adam's state is reset every {period} steps", "algorithm.momentum=keep"
+        yield f"Adam's state is reset every {algorithm.period} steps", "algorithm.momentum=keep"

@@ -22,12 +22,14 @@ class Automatic:
     def sentence(self) -> str:
         way, facts = self.way, self.facts
         expected = choosing.estimate(self.choice, replace(facts, step_s=way.asked.gradient_s), way.step_s)
-        gain = f"{expected.speedup:.2g} times as fast as one machine, in a run of {facts.total_steps:,} steps"
+        gain = f"{expected.in_words} as fast as one machine, in a run of {facts.total_steps:,} steps"
         if expected.pays:
             advice = f'Use {with_settings(way)}, as "auto" would: {throughput(way, facts.workers)}. '
-            advice += f"Expect them to learn about {gain}."
+            unknown = f"How much faster they learn is unknown for more than {choosing.STUDIED_WORKERS} machines."
+            advice += f"Expect them to learn {gain}." if expected.span else unknown
         else:
-            advice = f'Use one machine. The choice of "auto", {with_settings(way)}, would learn only about {gain}.'
+            outcome = f"would learn only {gain}" if expected.span else "is not expected to learn faster"
+            advice = f'Use one machine. The choice of "auto", {with_settings(way)}, {outcome}.'
         return f"{advice} `experiments recommend` checks that on your data."
 
     def note(self) -> str:
@@ -55,7 +57,8 @@ def _row(question: Question, choice: Choice) -> Way:
     rank = "" if choice.rank in (None, PowerSGD.rank) else f" rank={choice.rank}"
     overlap = f" overlap={choice.overlap}" if choice.overlap else ""
     is_default = choice.compression in (None, choosing.SPARSE)
-    variant = f"{'' if is_default else choice.compression}{rank}{overlap}".strip()
+    density = f" one_in={choice.one_in}" if choice.one_in else ""
+    variant = f"{'' if is_default else choice.compression}{rank}{density}{overlap}".strip()
     footprints = {choice.method: way.footprints[way.names[0]]}
     return replace(way, names=[choice.method], footprints=footprints, variant=variant)
 

@@ -11,7 +11,7 @@ from distsgd.runner.planning.plan import ACCUMULATION as ACCUMULATION
 
 ALONE = "one machine"
 PERIOD, OVERLAP, MOMENTUM = "algorithm.period", "algorithm.overlap", "algorithm.outer_momentum"
-RANK, BY_SPEED = "compression.rank", "algorithm.base.by_speed"
+RANK, ONE_IN, BY_SPEED = "compression.rank", "compression.one_in", "algorithm.base.by_speed"
 SHARES = {"none": 1, "int8": 1 / 4, "int4": 1 / 8}  # of the uncompressed bytes
 SHORTEST = 4  # the shortest interval that is raced
 HIGHEST_RANK = 8  # a higher one would hardly compress a stand-in
@@ -97,7 +97,8 @@ def field(alone: Candidate, sync_steps: float, longest: int, uneven: bool, most_
         yield enter("diloco", shared | paced | {MOMENTUM: 0.5})
         yield enter("streaming_diloco", shared | {MOMENTUM: 0.7, OVERLAP: overlap})
         sparse = interval(max(SPARSE_PERIOD * factor / 4, factor * sync_steps / 128))  # four workers send 1/128
-        yield enter("sparseloco", {PERIOD: sparse, "compression": SPARSE} | paced)
+        is_cheap = sync_steps / 32 < sparse / 10  # even with four times as many values
+        yield enter("sparseloco", {PERIOD: sparse, "compression": SPARSE, ONE_IN: 16 if is_cheap else "none"} | paced)
         yield enter("local_sgd", shared | paced)
         yield enter("eager_diloco", shared | {PERIOD: interval(period / 4)})
         yield enter("noloco", plain | paced)
@@ -125,6 +126,8 @@ def variations(candidate: Candidate, longest: int, has_failures: bool = False) -
         yield from (candidate.every(each) for each in (2 * period, period // 2) if shortest <= each <= longest)
     if candidate.get("compression") == "int4":
         yield candidate.but({"compression": "int8"})
+    if candidate.get("compression") == SPARSE:
+        yield candidate.but({ONE_IN: "none" if candidate.get(ONE_IN) else 16})
     if rank := candidate.get(RANK):
         yield from (candidate.but({RANK: each}) for each in (2 * rank, rank // 2) if 1 <= each <= HIGHEST_RANK)
     yield candidate.times_lr(0.5)

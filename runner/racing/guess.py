@@ -8,7 +8,7 @@ from distsgd.core import choosing
 from distsgd.core.choosing import Choice, Estimate
 from distsgd.runner.planning.facts import facts_of
 from distsgd.runner.planning.measuring import planned_shapes
-from distsgd.runner.racing.candidates import ALONE, RANK, Candidate
+from distsgd.runner.racing.candidates import ALONE, ONE_IN, RANK, Candidate
 from distsgd.runner.racing.ladder import Point
 from distsgd.runner.racing.race import Race
 from distsgd.runner.racing.task import ONLY_REAL, composed, without
@@ -60,6 +60,7 @@ class Guess:
     def _candidate(self, choice: Choice) -> Candidate:
         settings = {f"algorithm.{key}": value for key, value in choice.settings.items()}
         settings |= {"compression": choice.compression or "none", RANK: choice.rank or "none"}
+        settings[ONE_IN] = choice.one_in or "none"
         return replace(self.alone, method=choice.method).but(settings)
 
     def _pace(self, estimate: Estimate) -> Point:
@@ -86,12 +87,12 @@ class Guess:
 
     def table(self) -> Table:
         shown = [each for each in self.ranked if each == self.best or each.choice == Choice()]
-        rows = [[Cell(each.choice.title), Cell(each.step_s), Cell(each.speedup)] for each in shown]
-        rows.insert(0 if self.winner == self.alone else len(rows), [Cell(ALONE), Cell(self.task.gradient_s), Cell(1.0)])
+        rows = [[Cell(each.choice.title), Cell(each.step_s), Cell(each.in_words)] for each in shown]
+        rows.insert(0 if self.winner == self.alone else len(rows), [Cell(ALONE), Cell(self.task.gradient_s), Cell("1")])
         columns = [
             Column("method", "method"),
             Column("step_s", "step (ms)", "milliseconds"),
-            Column("speedup", "expected speed-up", "number"),
+            Column("speedup", "expected speed-up"),
         ]
         notes = ["The speed-up is over one machine, to the same loss and without failures. No race has confirmed it."]
         if self.race.methods and not self.is_limited:

@@ -1,7 +1,7 @@
 """The script that all trainings share. It is what a user would write."""
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 import torch
@@ -18,6 +18,7 @@ class End(NamedTuple):
     loss: float  # on held-out data
     traffic: float = 0.0  # as a share of AllReduce's
     choice: dict[str, Any] | None = None  # of "auto"
+    spans: Sequence[Sequence[float]] = ()  # the speed-ups that it has promised, in the order of time
 
 
 def schedule(step: int, steps: int) -> float:
@@ -33,7 +34,14 @@ def train(training: Training, lr: float, seed: int, arguments: Mapping[str, Any]
     if shared := arguments and DistributedOptimizer(optimizers, model, **arguments):
         optimizers, batch = [shared], batch._replace(worker=shared.rank, workers=shared.workers)
     torch.manual_seed(1000 * (seed + 1) + batch.worker)
+    spans: list[list[float]] = []
     for step in range(training.steps):
+        if (
+            shared
+            and step in (training.steps // 4, training.steps - 1)
+            and "least_speedup" in (stats := shared.stats())
+        ):
+            spans.append([round(stats[key], 3) for key in ("least_speedup", "most_speedup")])
         training.loss(model, batch).backward()
         nn.utils.clip_grad_norm_(trained, 1.0, foreach=True)
         for optimizer in optimizers:
@@ -45,7 +53,7 @@ def train(training: Training, lr: float, seed: int, arguments: Mapping[str, Any]
         return End(held_out_loss(training, model))
     shared.finish()
     stats, loss = shared.stats(), math.nan if shared.rank else held_out_loss(training, model)
-    return End(loss, stats["bytes_sent"] / stats["allreduce_bytes"], shared.choice)
+    return End(loss, stats["bytes_sent"] / stats["allreduce_bytes"], shared.choice, spans)
 
 
 @torch.no_grad()

@@ -31,6 +31,7 @@ OTHERS = (
     Way("PowerSGD", {"method": "allreduce", "compression": {"name": "power_sgd", "rank": 4}}),
 )
 EARLIER = Way("earlier rule", {"method": "sparseloco", **RELEASED})
+BESIDE = (*OTHERS, EARLIER)
 OURS = (
     Way("sparseloco", {"method": "sparseloco"}),
     Way("auto, 14", {"method": "auto"}, link=14),
@@ -41,7 +42,7 @@ OURS = (
 STUDIED = (  # on the tuned half, for the rules of "auto"
     *(
         Choice("sparseloco", SPARSE, period=period, one_in=one_in)
-        for period, densities in {2: (64, 16), 4: (64, 16), 8: (64, 16, 4), 16: (64, 16), 32: (64, 16, 4)}.items()
+        for period, densities in {2: (64,), 4: (64, 16), 8: (64, 16), 16: (64,), 32: (64, 8)}.items()
         for one_in in densities
     ),
     *(Choice("local_sgd", period=period) for period in (2, 8, 32)),

@@ -70,8 +70,14 @@ def test_it_equals_its_formula(nodes, rule, lookahead, one_in):
     def round_with(changes, share):
         sent = compressed(changes.T.contiguous(), one_in).T
         senders = (sent != 0).sum(1, keepdim=True)
-        unsent = (changes - sent) * ((sent != 0) | (senders == 0) | (rule == "paper"))
-        return theta - share * sent.sum(1, keepdim=True) / senders.clamp(min=1), unsent
+        mean = sum((sent.float() / senders.clamp(min=1)).split(1, 1)).double()  # rounded as the messages are
+        unsent = changes - sent
+        for block in torch.arange(len(sent)).split(CODES * one_in) if rule == "clear" else ():
+            foreign = mean[block] * (sent[block] == 0)
+            agreement = ((foreign * unsent[block]).sum(0) / foreign.square().sum(0)).nan_to_num()
+            is_foreign = (senders[block] > 0) & (sent[block] == 0)
+            unsent[block] *= 1 - is_foreign * (((nodes - 1) * agreement).clamp(0, 1) ** 2).float()
+        return theta - share * mean, unsent
 
     theta, X, E, expected = r.X, r.X, torch.zeros_like(r.X), []
     for k in range(STEPS):

@@ -51,7 +51,8 @@ def resumed_twice(step):
         assert loop.optimizer.load(f"saved-{step}")
         loop.train(30)
         loop.optimizer.save("later")
-        assert (loop := Loop()).optimizer.load("later")
+        loop = Loop()
+        assert loop.optimizer.load("later")
     assert ["earlier rule" in str(each.message) for each in caught] == [True, True] * (dist.get_rank() == 0)
     return loop.finish()
 

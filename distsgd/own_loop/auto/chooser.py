@@ -17,6 +17,7 @@ from distsgd.core.choosing import Choice, Facts
 from distsgd.errors import ConfigError, require
 from distsgd.own_loop.auto import facts as measuring
 from distsgd.own_loop.auto import report
+from distsgd.own_loop.auto.agreement import Agreement, measured_rounds
 from distsgd.own_loop.auto.links import Link, measure_link
 from distsgd.own_loop.method import AUTO, Method, make_method
 from distsgd.own_loop.stepper import Boundary, Stepper
@@ -59,6 +60,8 @@ class Progress:
     decides_at: int = 0
     expected_s: float | None = None  # of a step, once the choice is final
     measuring_s: float = 0.0
+    forecast: list[Any] | None = None  # the rest of the choice's `Estimate`. Commit 57859a6d has none
+    worth: float | None = None  # see `agreement`
 
 
 class Chooser:
@@ -68,6 +71,8 @@ class Chooser:
         self.stepper, self.worker, self.settings, self.others = stepper, stepper.worker, settings, others
         self.progress, self.has_scaler = Progress(), False
         self._laps: list[measuring.Lap] = []
+        self._agreement: Agreement | None = None
+        self.worker.aligns_rounds = True
         _refuse_sparse_gradients(stepper.flat.model)
         wrappers = stepper.reduction.wrappers
         wrappers.on_change = partial(self._follow_wrappers, wrappers.on_change)
@@ -81,11 +86,18 @@ class Chooser:
         return None if self.progress.expected_s is None else self.progress.running
 
     def stats(self) -> dict[str, float]:
-        expected_s = self.progress.expected_s
-        return {} if expected_s is None else {"expected_step_s": expected_s, "measuring_s": self.progress.measuring_s}
+        progress, expected = self.progress, self._expected()
+        if progress.expected_s is None:
+            return {}
+        stats = {"expected_step_s": progress.expected_s, "measuring_s": progress.measuring_s}
+        if expected and expected.span:
+            stats["least_speedup"], stats["most_speedup"] = expected.span
+        return stats | ({} if progress.worth is None else {"machines_worth": progress.worth})
 
     def advance(self) -> None:
         worker, progress = self.worker, self.progress
+        if self._agreement and worker.step == self._agreement.rounds[-1]:
+            self._report_worth(self._agreement)
         if self.choice or worker.size == 1:
             return
         with self.stepper.watch:
@@ -106,6 +118,7 @@ class Chooser:
         before, link = self.choice, state["link"] and Link(*state["link"])
         self._use(running := self._choice_in(state))
         self.progress, self._laps = Progress(**{**state, "running": running, "link": link}), []
+        self._watch_agreement()
         if self.choice and self.choice != before:
             self._stop_timing()
             self._say(f"keeps the earlier choice: {report.call(running, self.others)}")
@@ -172,7 +185,8 @@ class Chooser:
         waited_s = (len(self._laps) - 1) * (facts.measured_s.get(progress.running, facts.step_s) - facts.step_s)
         self._stop_timing()
         self._switch(best.choice)
-        progress.expected_s = best.step_s
+        progress.expected_s, progress.forecast = best.step_s, [best.speedup, best.throughput, best.span]
+        self._watch_agreement()
         progress.measuring_s += worker.clock.now() - start_s + waited_s
         self._report(link, facts, best, _objection(ranking[0].choice, limits))
 
@@ -184,6 +198,30 @@ class Chooser:
         collectives = min((b.collectives - a.collectives for a, b in pairwise(self._laps)), default=0)
         line = report.line(link, facts, best, free_bytes, limit, collectives)
         self._say(f"{line}. The explicit call is {report.call(best.choice, self.others)}")
+
+    def _expected(self) -> choosing.Estimate | None:
+        progress = self.progress
+        if progress.expected_s is None or progress.forecast is None:
+            return None
+        expected = choosing.Estimate(progress.running, progress.expected_s, *progress.forecast)
+        return expected if progress.worth is None else choosing.with_worth(expected, progress.worth, self.worker.size)
+
+    def _watch_agreement(self) -> None:
+        """We know what the agreement predicts only for sparseloco, with workers that take equally many steps."""
+        choice, worker = self.choice, self.worker
+        self._agreement = worker.on_change = None
+        if choice and choice.period and choice.method == "sparseloco" and not choice.by_speed:
+            rounds = measured_rounds(self.settings.total_steps, choice.period)
+            if self._expected() and rounds and worker.step < rounds[-1]:
+                self._agreement = Agreement(worker, rounds)
+                worker.on_change = self._agreement.note
+
+    def _report_worth(self, agreement: Agreement) -> None:
+        self._agreement = self.worker.on_change = None
+        with self.stepper.watch:
+            self.progress.worth = worth = agreement.worth()
+        if worth is not None and (expected := self._expected()):
+            self._say(report.line_on_worth(worth, self.worker.size, expected))
 
     def _limits(self) -> dict[str, set[str]]:
         """Return the reasons that hold in any process, each with the kinds of choice that it rules out."""

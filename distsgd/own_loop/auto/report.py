@@ -3,9 +3,14 @@
 import json
 import os
 
-from distsgd.core.choosing import Choice, Estimate, Facts, estimate
+from distsgd.core.choosing import STUDIED_WORKERS, Choice, Estimate, Facts, estimate
 from distsgd.own_loop.auto.links import Link
 
+DEPENDS = "less if your batch is already large"
+UNKNOWN = (
+    f"The gain in time to a loss is unknown for more than {STUDIED_WORKERS} workers; "
+    "to measure it, compare a short run with one on half of the machines"
+)
 OWN_COLLECTIVES = (
     "THAT GAIN IS TOO HIGH, because your loop itself waits for the network in every step; remove its all_reduce or "
     "barrier, or give Hugging Face's Trainer average_tokens_across_devices=False"
@@ -20,16 +25,27 @@ def line(link: Link, facts: Facts, best: Estimate, free_bytes: float, limit: str
         measured[-1] += f" ({_time(facts.step_s / max(facts.speeds))} on the fastest)"
     if facts.codec_s:
         measured.append(f"{_time(facts.codec_s[best.choice.codec or 'int8'])} to compress")
-    gain = f"{best.speedup:.1f} times the speed of one machine"
+    work = f"{best.throughput:.2g} times the throughput of one machine"
     if best.choice != Choice():
-        gain += f" and {best.speedup / estimate(Choice(), facts).speedup:.1f} times that of plain AllReduce"
+        work += f" (plain AllReduce: {estimate(Choice(), facts).throughput:.2g})"
     sentences = [
         f"measured {', '.join(measured)} and {free_bytes / 1e9:.1f} GB of free memory",
         f"It chose {best.choice.title}" + (f", because {limit}" if limit else ""),
-        f"Expect {_time(best.step_s)} per step, and about {gain}, to the same loss",
+        f"Expect {_time(best.step_s)} per step, which is {work}",
+        UNKNOWN if best.span is None else f"To the same loss, expect {best.in_words} its speed; {DEPENDS}",
         *["SEVERAL MACHINES WILL NOT PAY here: use one, faster links or more work per step"] * (not best.pays),
         *[OWN_COLLECTIVES] * (collectives * link.latency_s > facts.step_s / 10),
     ]
+    return ". ".join(sentences)
+
+
+def line_on_worth(worth: float, workers: int, expected: Estimate) -> str:
+    sentences = [f"finds that the changes of {workers} workers are worth those of {worth:.1f} independent ones"]
+    if expected.span is not None:
+        sentences.append(f"To the same loss, now expect {expected.in_words} the speed of one machine")
+    if not expected.pays or worth < workers / 2:
+        verdict = "The workers mostly repeat each other" if expected.pays else "SEVERAL MACHINES HARDLY PAY here"
+        sentences.append(f"{verdict}: use fewer machines, or a smaller batch on each and more steps")
     return ". ".join(sentences)
 
 

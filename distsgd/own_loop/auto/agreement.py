@@ -1,0 +1,45 @@
+"""Measures how much the workers' changes agree. Workers that all make the same change learn no more than one.
+
+    worth = mean_j |Delta_j|^2 / |mean_j Delta_j|^2      from 1, if all agree, to n, if the changes are independent
+
+That is the gain of AdaScale (Johnson et al., ICML 2020, arXiv:2007.05105), for a round's changes instead of gradients.
+It is low at first and then grows, so it is measured after a quarter of the training, on a sample of the weights.
+"""
+
+import math
+
+import torch
+from torch import Tensor
+
+from distsgd.own_loop.auto.facts import of_all
+from distsgd.own_loop.worker import LoopWorker
+
+ROUNDS, MOST_VALUES = 16, 1024  # that are sampled, and in each of them
+
+
+def measured_rounds(total_steps: int, period: int) -> range:
+    """Return the steps that end these rounds."""
+    first = (total_steps // 4 // period + 1) * period
+    return range(first, total_steps // 2 + 1, period)[:ROUNDS]
+
+
+class Agreement:
+    def __init__(self, worker: LoopWorker, rounds: range) -> None:
+        self.worker, self.rounds = worker, rounds
+        length = min(MOST_VALUES, math.ceil(len(worker.inner.flat.home) / ROUNDS))
+        self._samples = torch.zeros(len(rounds), max(1, length), dtype=torch.float32, device="cpu")
+
+    def note(self, x: Tensor, since: Tensor) -> None:
+        """Keep a sample of this round's change. All workers take the same weights."""
+        if (step := self.worker.step) in self.rounds and len(x):
+            stream = torch.Generator().manual_seed(step)
+            places = torch.randint(len(x), self._samples.shape[1:], generator=stream, device="cpu")
+            now, then = (each[places.to(each.device)].real.float().cpu() for each in (x, since))
+            self._samples[self.rounds.index(step)] = (now - then).nan_to_num(0, 0, 0)
+
+    def worth(self) -> float | None:
+        """Return None if nobody has changed anything. All processes must call this."""
+        mean = self.worker.peers.mean(self._samples.flatten().to(self.worker.inner.flat.device))
+        squares = [float(each.double().square().sum()) for each in (self._samples, mean)]
+        own, common = of_all(self.worker, squares).sum(0).tolist()
+        return min(own / common, self.worker.size) if common else None
