@@ -21,6 +21,7 @@ SPARSE, SPARSE_PERIOD = "sparse_2bit", 4
 DENSITIES = None, 32, 16, 8  # its `one_in`; None is the default
 EARLY_INT4 = "early int4"  # in a mean that overlaps with training
 RANKS, PERIODS, FEWEST_ROUNDS, FRAGMENTS = (4, 16), (2, 4, 8, 16, 32, 64, 128, 256, 512), 8, 2
+THICK = 0.25  # PowerSGD hardly helps if it sends more of the bytes, as with LoRA's adapters
 OVERLAPPED = 0.5  # the part of a step in which DDP can already send, which is most of the backward pass
 FIRST_BUCKET, LAST_BUCKET = 1 << 20, 25 << 20  # bytes. DDP sends the last one only after the backward pass
 AGREEMENT = 0.15  # the part of a worker's gradient, by squared length, that all other workers compute too
@@ -153,7 +154,8 @@ def is_fast(facts: Facts) -> bool:
 def trials(facts: Facts) -> list[Choice]:
     """Return the ways to share gradients while the step time is unknown, the most exact first."""
     thin = [Choice(compression="power_sgd", rank=rank) for rank in sorted(facts.thin_shares, reverse=True)]
-    sparse = [Choice(compression="top_k", kept=kept) for kept in (0.01, 0.001) if not thin]
+    is_thick = min(facts.thin_shares.values(), default=1) > THICK
+    sparse = [Choice(compression="top_k", kept=kept) for kept in (0.01, 0.001) if is_thick]
     return [*_fitting([Choice(), Choice(compression="int8"), *thin, *sparse], facts)]
 
 
