@@ -82,6 +82,7 @@ class Braking:
         pytest.param((*STREAMING, "compression=int4", "nodes=2"), 0, signal.SIGKILL, marks=pytest.mark.slow),
         pytest.param(("algorithm=eager_diloco", *DILOCO[1:]), 1, signal.SIGKILL, marks=pytest.mark.slow),
         pytest.param((*DILOCO[:2], "compression=top_k", "nodes=3"), 1, signal.SIGKILL, marks=pytest.mark.slow),
+        pytest.param(("algorithm=sparseloco", "nodes=3"), 1, signal.SIGKILL, marks=pytest.mark.slow),
     ],
 )
 def test_the_simulator_gives_the_same_bits_for_the_same_absence(tmp_path, monkeypatch, typed, victim, number):

@@ -77,6 +77,7 @@ def summary_of(typed, folder, *fault):
         (DILOCO, 1, 9, math.nan, 12),  # an evaluation comes before the next mean
         (("algorithm=allreduce",), 0, 5, 1e9, 5),
         (STREAMING, 1, 5, math.nan, 7),
+        (("algorithm=sparseloco",), 1, 9, math.nan, 12),
         (EAGER, 0, 6, math.nan, 8),  # in the step in which it has left
         (EAGER, 0, 6, math.nan, 12),
     ],

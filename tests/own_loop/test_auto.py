@@ -16,6 +16,7 @@ from refusals import refused
 from torch import nn
 
 from distsgd import DistributedOptimizer
+from distsgd.core import choosing
 from distsgd.core.choosing import Choice, Facts
 from distsgd.core.elastic import joining, membership
 from distsgd.core.layers import Layer
@@ -25,6 +26,7 @@ from distsgd.own_loop.auto.links import Link, measure_link
 
 FAST, SLOW, HOPELESS = Link(1e-5, 1e12, 2), Link(1.0, 500.0, 2), Link(1e4, 1e-3, 2)
 TRIAL = chooser.TRIAL_STEPS
+SPARSE = Choice("sparseloco", "sparse_2bit", period=4)
 
 
 @contextmanager
@@ -52,8 +54,8 @@ def measuring(link, step_s=1.0, **found):
         yield said
 
 
-def auto(model=None, **settings):
-    return wrapped("auto", model, **{"total_steps": 100} | settings)
+def auto(model=None, make=sgd, **settings):
+    return wrapped("auto", model, make, **{"total_steps": 100} | settings)
 
 
 def are_equal(model):
@@ -97,6 +99,7 @@ def test_the_printed_call_does_the_same():
         first, chosen = auto()
         train(first, chosen, TRIAL)
     assert chosen.choice["period"] > 1
+    assert TRIAL % chosen.choice["period"] == 0  # otherwise the first round would be shorter
     assert are_equal(first)
     dist.broadcast_object_list(said := said or [None])
     model = network()
@@ -120,6 +123,43 @@ def test_a_checkpoint_keeps_the_choice_also_on_other_links(tmp_path, saved_at):
         assert resumed.load(tmp_path)
         assert torch.equal(whole, train(model, resumed, range(saved_at, 25)))
     assert resumed.choice == optimizer.choice
+
+
+def choosing_only(choice):
+    return mock.patch.object(choosing, "ranked", lambda known: [choosing.estimate(choice, known)])
+
+
+@pytest.mark.parametrize("choice", [Choice("sparseloco", "sparse_2bit", period=5), Choice("local_sgd", period=16)])
+@on_ranks(2)
+def test_rounds_end_at_the_multiples_of_the_period(choice):
+    with measuring(SLOW), choosing_only(choice):
+        model, optimizer = auto()
+        train(model, optimizer, TRIAL)
+        met = [
+            train(model, optimizer, [step]).numel() and optimizer._stepper.worker.met_at for step in range(TRIAL, 40)
+        ]
+    assert sorted({*met} - {0}) == [step for step in range(TRIAL + 1, 41) if step % choice.period == 0]
+
+
+@pytest.mark.parametrize("repeats", [True, False])
+@on_ranks(2)
+def test_it_finds_out_whether_the_workers_repeat_each_other(repeats):
+    with measuring(SLOW._replace(latency_s=0.001, bytes_per_s=1e6)) as said, choosing_only(SPARSE):
+        model, optimizer = auto(nn.Linear(64, 64), lambda model: torch.optim.SGD(model.parameters(), 0.01))
+        stream = torch.Generator().manual_seed(0 if repeats else dist.get_rank())
+        for step in range(50):
+            for parameter in model.parameters():
+                parameter.grad = torch.randn(parameter.shape, generator=stream)
+            optimizer.step()
+            if step == TRIAL:
+                first = optimizer.stats()
+        later, state = optimizer.stats(), stored(optimizer.state_dict())
+        (resumed := auto(nn.Linear(64, 64))[1]).load_state_dict(state)
+    assert "machines_worth" not in first
+    assert first["least_speedup"] < first["most_speedup"] <= min(2, 2.5 * first["least_speedup"])
+    assert later["machines_worth"] == resumed.stats()["machines_worth"] == pytest.approx(1 if repeats else 2, abs=0.15)
+    assert (later["most_speedup"] < first["most_speedup"]) if repeats else later["least_speedup"] > 1
+    assert dist.get_rank() or ("HARDLY PAY" in said[1]) == repeats
 
 
 @on_ranks(2)

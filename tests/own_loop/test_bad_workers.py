@@ -28,6 +28,7 @@ METHODS = [
     ("local_sgd", {"period": 2, "compression": "top_k"}),
     ("streaming_diloco", {"period": 2, "compression": "int4"}),
     ("eager_diloco", {"period": 2}),
+    ("sparseloco", {"period": 2}),
     ("error_reset", {"compression": "int8"}),
     ("sparta", {"share": 0.5}),
     ("osgp", {}),

@@ -2,6 +2,7 @@
 
 import math
 from dataclasses import replace
+from itertools import pairwise, product
 from statistics import fmean, geometric_mean
 
 import pytest
@@ -73,6 +74,51 @@ def test_the_rules_fit_the_kept_runs():
         if each.compression != SPARSE or choosing.suits_sparseloco(each.period, steps)
     ]
     assert fmean(errors) < 0.1
+
+
+def on_a_link(workers, total_steps, all_reduce_steps, parameters=125e6):
+    codec_s = dict.fromkeys(["int8", "int4", SPARSE, *(f"power_sgd {rank}" for rank in RANKS)], 0.02)
+    shares = {rank: 10 * rank / parameters**0.5 for rank in RANKS}
+    return Facts(workers, total_steps, 1.0, 0.003, all_reduce_steps, codec_s, shares, nbytes=4 * parameters)
+
+
+def test_the_gain_levels_off_with_the_number_of_workers():
+    gains = [steps_saved(Choice(), 4**power, 10**5) for power in range(1, 6)]
+    factors = [more / fewer for fewer, more in pairwise(gains)]
+    assert factors == sorted(factors, reverse=True)
+    assert 1 < factors[-1] < factors[1] < 1.5
+
+
+@pytest.mark.parametrize("total_steps", [60, 200, 256, 900])
+def test_a_short_run_gets_no_high_outer_momentum(total_steps):
+    """The rules do not ask whether embeddings are trained, so this holds for LoRA too."""
+    momenta = {each.choice.outer_momentum for each in ranked(on_a_link(2, total_steps, 14, parameters=20e6))}
+    assert momenta == {None, 0.5}
+
+
+@pytest.mark.parametrize("parameters", [1e9, 1e10])
+def test_a_large_model_gets_no_thin_power_sgd(parameters):
+    for workers, total_steps, link in product((2, 4, 8), (200, 2000, 50_000), (0.5, 1.4, 14, 140)):
+        assert ranked(on_a_link(workers, total_steps, link, parameters))[0].choice.compression != "power_sgd"
+
+
+def test_a_faster_link_gets_more_values_in_each_step():
+    choices = [ranked(on_a_link(4, 2000, link))[0].choice for link in (1.4, 14, 140, 400)]
+    assert {each.method for each in choices} == {"sparseloco"}
+    waits = [each.period * (each.one_in or 64) for each in choices]
+    assert waits == sorted(waits)
+    assert choices[0].one_in < 64
+
+
+@settings(derandomize=True, deadline=None, max_examples=20)
+@given(FACTS)
+def test_a_promise_is_a_narrow_range_within_the_throughput_or_unknown(facts):
+    for each in ranked(facts):
+        if facts.workers > choosing.STUDIED_WORKERS:
+            assert each.in_words == "unknown"
+        else:
+            least, most = each.span
+            assert least < most <= min(each.throughput, 2.5001 * least)
 
 
 @pytest.mark.slow

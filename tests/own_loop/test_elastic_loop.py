@@ -28,6 +28,7 @@ METHODS = {
     "allreduce_then_diloco": {"after_steps": 3, "then": {"period": 3}},
     "streaming_diloco": {"period": 4, "compression": "int4"},
     "eager_diloco": {"period": 3},
+    "sparseloco": {"period": 3},
     "sparta": {},
     "sgp": {},
     "osgp": {"merge": "exact"},

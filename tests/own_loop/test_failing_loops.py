@@ -153,6 +153,7 @@ def workers(tmp_path):
     [
         ("allreduce", {}, 1),
         ("diloco", {"period": 3}, 3),
+        ("sparseloco", {"period": 3}, None),  # after a round, each worker looks ahead
         pytest.param("osgp", {}, None, marks=pytest.mark.slow),
         pytest.param("dpsgd", {"topology": "ring"}, None, marks=pytest.mark.slow),
         pytest.param("noloco", {"period": 3}, None, marks=pytest.mark.slow),
