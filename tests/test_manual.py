@@ -12,10 +12,14 @@ from statistics import mean
 import pytest
 import torch
 from commandline import finish, start, type_in
-from contest import rematch, report, rules
+from contest import rematch, report
 from contest.kept import Kept, refuse
 from contest.standings import Standings
 from networks.reserved_port import reserved_port
+from suite import report as learning
+from suite.halves import HELD_OUT
+from suite.kept import Kept as KeptTrainings
+from suite.ways import OURS
 
 ROOT = Path(__file__).parent.parent
 PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").glob("*.md"))]
@@ -129,13 +133,20 @@ def test_links_lead_somewhere(page: Path) -> None:
             assert anchor in [re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings], link
 
 
-def test_the_first_screen_and_the_race_quote_the_kept_runs():
+def test_the_race_quotes_the_kept_runs():
     standings = Standings(Kept(ROOT / "results/race/runs.jsonl", refuse))
     assert report.table(report.timed_rows(standings)) in (ROOT / "docs/race.md").read_text()
     assert all(f"reached {row[1]}" in (ROOT / "docs/race.md").read_text() for row in rematch.rows(standings)[1:])
-    speedups, links = report.speedups(standings), [rules.Links(1000), rules.Links(100)]
-    measured = [f"{mean(speedups[each][name]):.1f}" for name in (rules.AUTO, rules.POWER_SGD) for each in links]
-    assert re.findall(r"([\d.]+) times", README.partition("\n## ")[0]) == measured
+
+
+def test_the_first_screen_and_the_benchmark_of_learning_quote_the_kept_runs():
+    kept, page = KeptTrainings(ROOT / "results/learning/runs.jsonl"), (ROOT / "docs/learning.md").read_text()
+    assert learning.with_tables(page, kept) == page
+    found = [learning.speedup(kept, HELD_OUT, training, OURS[0]) for training in HELD_OUT.trainings]
+    for text in (README.partition("\n## ")[0], page):
+        assert f"{min(found):.1f} to {max(found):.1f} times fewer steps" in text
+    assert f"That is {learning.share(kept, HELD_OUT, OURS[0]):.2f} of AllReduce's gain" in page
+    assert max(end.traffic for t in HELD_OUT.trainings for end in kept.together(t, OURS[0], HELD_OUT.seeds)) < 1 / 200
 
 
 def test_the_study_of_a_tiny_model_quotes_the_kept_runs() -> None:

@@ -82,7 +82,10 @@ def test_the_index_names_every_file(folder):
 
 @pytest.mark.parametrize(
     ("folder", "named_as_a_whole"),
-    [("scripts", {"contest", "peers"}), ("results", {"fashion_mnist", "published", "race", "shakespeare", "showcase"})],
+    [
+        ("scripts", {"contest", "suite", "peers"}),
+        ("results", {"fashion_mnist", "published", "race", "shakespeare", "showcase"}),
+    ],
 )
 def test_the_index_names_every_file_in_the_topic_folders(folder, named_as_a_whole):
     names = subprocess.check_output(["git", "ls-files", "*/*", ":!*/__init__.py"], cwd=ROOT / folder, text=True).split()

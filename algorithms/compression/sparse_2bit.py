@@ -136,15 +136,16 @@ class Sparse2Bit(Encoding):
         def block_sums(values: Tensor) -> Tensor:
             return in_blocks(sum(values[1:], values[0])[..., 0].double(), CODES).unflatten(1, (-1, CODES)).sum(2)
 
-        groups = in_blocks(staged(unsent, places.device), self.one_in).unflatten(1, (-1, self.one_in))
+        padded = in_blocks(staged(unsent, places.device), self.one_in)
+        groups = padded.unflatten(1, (-1, self.one_in))
         own = _at(places, groups)
         agreement = block_sums(foreign * own) / block_sums(foreign * mean)
         cleared = ((len(places) - 1) * agreement).nan_to_num_(0).clamp_(0, 1).square_().float()
         kept = 1 - cleared.repeat_interleave(CODES, 1)[:, : groups.shape[1], None]
         for where, values, is_foreign in zip(places, (own * kept).to(groups.dtype), foreign != 0, strict=True):
             groups.scatter_(2, where, torch.where(is_foreign, values, groups.gather(2, where)))
-        if groups.data_ptr() != unsent.data_ptr():  # it was padded, or is in host memory
-            unsent.copy_(groups.flatten(1)[:, : unsent.shape[1]])
+        if padded is not unsent:
+            unsent.copy_(padded[:, : unsent.shape[1]])
 
     def _sum(self, places: Tensor, values: Tensor) -> Tensor:
         """Return (rows, groups, one_in). The messages are added one after the other, so that all GPUs round alike."""

@@ -28,7 +28,7 @@ AGREEMENT = 0.15  # the part of a worker's gradient, by squared length, that all
 QUALITY = {
     None: 1.0,
     "int8": 0.97,
-    "power_sgd 4": 0.68,
+    "power_sgd 4": 0.75,
     "power_sgd 16": 0.96,
 }  # the power of AllReduce's gain that remains
 SPREAD, STUDIED_WORKERS = 2.5, 8  # the ratio between the ends of a range, and the most workers for which one is known
@@ -118,6 +118,7 @@ class Facts:
     speeds: Sequence[float] = (1.0,)  # of the workers, relative to the slowest
     by_speed: bool = False  # the user lets slower workers take fewer steps
     is_elastic: bool = False
+    trains_embeddings: bool = True  # a released field without effect
 
 
 class Estimate(NamedTuple):
@@ -206,8 +207,11 @@ def steps_saved(choice: Choice, workers: float, total_steps: int, parameters: fl
         )
     else:
         quality = 0.88 - 0.1 * math.log2(choice.period)
+        if total_steps < 32 * choice.period:  # a few long rounds
+            quality -= 0.1 * max(0.0, math.log2(choice.period / 32))
     if choice.outer_lr:  # the outer momentum harms a short run, and helps a long one
-        quality = min(0.78, quality + for_length) - 0.08 * bool(choice.overlap)
+        highest = min(0.78, 0.88 - 0.03 * math.log2(choice.period or 1))
+        quality = min(highest, quality + for_length) - 0.08 * bool(choice.overlap)
     return float(batch_gain(workers) ** quality)
 
 

@@ -1,9 +1,10 @@
 """Finds the settings of a method that need a longer run than the user has planned."""
 
 from collections.abc import Iterator
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from distsgd.algorithms.compression.encoding import Compression
+if TYPE_CHECKING:  # it loads torch
+    from distsgd.algorithms.compression.encoding import Compression
 
 MEMORIES = 20
 """A momentum m remembers 1 / (1 - m) outer steps. As a rule of thumb, a run should be this many times as long."""
@@ -29,7 +30,7 @@ def outer_step_problems(algorithm: Any, steps: int, workers: int) -> Iterator[Pr
         yield Problem(reason, f"algorithm.{key}", safe)
 
 
-def backlog_problems(algorithm: Any, compression: Compression | None, steps: int) -> Iterator[Problem]:
+def backlog_problems(algorithm: Any, compression: "Compression | None", steps: int) -> Iterator[Problem]:
     if compression is None or not hasattr(algorithm, "period") or not hasattr(compression, "one_in"):
         return
     if (rounds := -(-steps // algorithm.period)) < compression.backlog:

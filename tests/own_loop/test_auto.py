@@ -144,7 +144,7 @@ def test_rounds_end_at_the_multiples_of_the_period(choice):
 @pytest.mark.parametrize("repeats", [True, False])
 @on_ranks(2)
 def test_it_finds_out_whether_the_workers_repeat_each_other(repeats):
-    with measuring(SLOW._replace(latency_s=0.001, bytes_per_s=1e6)) as said, choosing_only(SPARSE):
+    with measuring(SLOW._replace(latency_s=0.001, bytes_per_s=2e4)) as said, choosing_only(SPARSE):
         model, optimizer = auto(nn.Linear(64, 64), lambda model: torch.optim.SGD(model.parameters(), 0.01))
         stream = torch.Generator().manual_seed(0 if repeats else dist.get_rank())
         for step in range(50):

@@ -67,7 +67,7 @@ def test_the_advice_is_allreduce_on_very_fast_links_and_one_machine_on_very_slow
     [
         choosing.Choice(compression="power_sgd", rank=choosing.RANKS[-1]),
         choosing.Choice("streaming_diloco", "int4", period=64, overlap=12),
-        choosing.Choice("sparseloco", choosing.SPARSE, period=8),
+        choosing.Choice("sparseloco", choosing.SPARSE, period=4, one_in=16),
     ],
     ids=lambda choice: choice.title,
 )

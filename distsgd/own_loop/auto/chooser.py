@@ -61,8 +61,8 @@ class Progress:
     decides_at: int = 0
     expected_s: float | None = None  # of a step, once the choice is final
     measuring_s: float = 0.0
-    forecast: list[Any] | None = None  # the rest of the choice's `Estimate`. Commit 57859a6d has none
-    worth: float | None = None  # see `agreement`
+    forecast: list[Any] | None = field(default=None, kw_only=True)  # the rest of the choice's `Estimate`
+    worth: float | None = field(default=None, kw_only=True)  # see `agreement`
 
 
 class Chooser:
