@@ -149,7 +149,7 @@ class Sparse2Bit(Encoding):
 
     def _sum(self, places: Tensor, values: Tensor) -> Tensor:
         """Return (rows, groups, one_in). The messages are added one after the other, so that all GPUs round alike."""
-        groups = values.new_zeros(*values.shape[1:3], self.one_in)
+        groups: Tensor = values.new_zeros(*values.shape[1:3], self.one_in)
         for where, numbers in zip(places, values, strict=True):
             groups.scatter_add_(2, where, numbers)
         return groups

@@ -4,7 +4,7 @@ import copy
 import re
 from dataclasses import replace
 
-from distsgd.algorithms.sparseloco import RELEASED, SparseLoCo
+from distsgd.algorithms.sparseloco import SparseLoCo
 from distsgd.core.survival import methods_in
 from distsgd.own_loop.method import Method, without_addresses
 
@@ -28,9 +28,9 @@ def continuing(method: Method, description: str) -> Method:
     algorithm = copy.deepcopy(method.algorithm)
     for part in (part for part in methods_in(algorithm) if isinstance(part, SparseLoCo)):
         then = description.partition(f"{type(part).__name__}(")[2]
-        for key in ("period", "lookahead"):
+        for key, kind in (("period", int), ("lookahead", float)):
             if getattr(part, key) == getattr(SparseLoCo, key) and (found := re.search(rf"{key}=([\d.e-]+)", then)):
-                setattr(part, key, type(RELEASED[key])(found[1]))
+                setattr(part, key, kind(found[1]))
         part.rule, part.flush = "gain", False
     before, after = (without_addresses(repr(each)) for each in (method.algorithm, algorithm))
     return replace(method, algorithm=algorithm, description=method.description.replace(before, after))

@@ -100,9 +100,14 @@ class LoopWorker(RealWorker):
 
     def use_method(self, method: Method, offload: bool) -> None:
         self.name, self.offload = method.name, offload
+        self._backlog = method.compression.backlog if method.compression and self.size > 1 else 0
         is_empty = len(self.inner.flat.home) == 0  # FSDP2 may leave a process no part of a small trained layer
         self.compress(Nothing() if method.compression and is_empty else method.compression, method.algorithm)
         self.use_memory(method.algorithm, offload)
+
+    def backlog(self) -> int:
+        """A process without any trained weights must take as many means as the others."""
+        return self._backlog
 
     def go_by_speed(self, periods: Sequence[int]) -> None:
         self.loop = UsersLoop(cast("Worker", self), CommonSteps(periods), self.mesh.inside)

@@ -83,6 +83,7 @@ class Evaluator:
         A worker that `is_away` is left out. Pass None in runs where workers never pretend to leave.
         """
         mesh, peers = self.mesh, self.peers or Everyone(self.mesh, is_away)
+        x = x.to(self.problem.device)  # with `offload`, the iterate may be in host memory
         if self.peers is not None:
             self.peers.check(WEIGHTS, "average", [x])
             self.peers.check(BUFFERS, "average", self.problem.buffers().values())

@@ -15,6 +15,7 @@ import torch
 from distsgd.core.clock import TimeBreakdown
 from distsgd.runner.cluster import make
 from distsgd.runner.config import iterations
+from distsgd.runner.configuration.compressing import make_compression
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.graphs import make_graph
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
@@ -127,6 +128,9 @@ def find(config: Config) -> Pace | None:
     if (cycle := _cycle(config)) is None:
         return None
     length, window = iterations(config, make.iterations_per_epoch(config)), WINDOW * cycle
+    compression = make_compression(config, make_algorithm(config))
+    while compression and 3 * window < compression.backlog * cycle:  # a shorter trial may add rounds at its end
+        window *= 2
     while True:
         periods = [turn * cycle for turn in TURNS if 2 * turn * cycle <= window]
         least = 3 * window  # one window to warm up, one to compare, one to finish

@@ -27,7 +27,7 @@ class _Recurrent(nn.Module):
 
 class _Residual(nn.Sequential):
     def forward(self, x: Tensor) -> Tensor:
-        return functional.relu(x + super().forward(x))
+        return functional.relu(x + super().forward(x))  # type: ignore[no-untyped-call]
 
 
 def _resnet() -> nn.Module:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from itertools import pairwise
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor, nn
@@ -34,11 +34,11 @@ def with_lora(kind: str, name: str, rank: int, targets: list[str]) -> nn.Module:
     import peft  # these two take seconds to import
     import transformers
 
-    transformers.logging.set_verbosity_error()
-    transformers.logging.disable_progress_bar()
+    transformers.logging.set_verbosity_error()  # type: ignore[no-untyped-call]
+    transformers.logging.disable_progress_bar()  # type: ignore[no-untyped-call]
     model = getattr(transformers, kind).from_pretrained(name, dtype=torch.float32)
     config = peft.LoraConfig(r=rank, lora_alpha=2 * rank, target_modules=targets)
-    return cast("nn.Module", peft.inject_adapter_in_model(config, model))
+    return peft.inject_adapter_in_model(config, model)
 
 
 def adamw(model: nn.Module, lr: float) -> list[Optimizer]:

@@ -20,6 +20,7 @@ from distsgd.algorithms.pace import Loop
 from distsgd.core.elastic import joining, membership
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.errors import LoopError
+from distsgd.own_loop.averaging import own_weights
 from distsgd.own_loop.by_speed.loop import CommonSteps
 from distsgd.runner.configuration.factories import make_model
 from distsgd.runner.training.components import assemble
@@ -61,7 +62,7 @@ def own_loop_of(config):
         clock.seconds += 1 + 2 * optimizer.rank
         optimizer.step()
         optimizer.zero_grad()
-        iterates[step] = vector(model)
+        iterates[step] = own_weights(optimizer._stepper).x.clone()  # after a round, sparseloco's model looks ahead
     optimizer.finish()
     parts.worker.close()
     return iterates

@@ -49,7 +49,7 @@ FACTS = st.builds(
 @settings(derandomize=True, deadline=None, max_examples=100)
 @given(FACTS)
 def test_the_choice_can_be_built_fits_and_is_no_slower_than_allreduce(facts):
-    (choice, _, speedup), *_ = ranking = ranked(facts)
+    (choice, _, speedup, *_), *_ = ranking = ranked(facts)
     own = choice.settings | {"by_speed": choice.by_speed}
     assert make_method(choice.method, own, None, choice.arguments.get("compression"), facts.workers, None).reuses_memory
     assert choice.offload or more_memory(choice, facts) <= facts.free_sizes
