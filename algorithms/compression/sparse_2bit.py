@@ -134,7 +134,8 @@ class Sparse2Bit(Encoding):
         """
 
         def block_sums(values: Tensor) -> Tensor:
-            return in_blocks(sum(values[1:], values[0])[..., 0].double(), CODES).unflatten(1, (-1, CODES)).sum(2)
+            total = in_blocks(sum(values[1:], values[0])[..., 0].double(), CODES)
+            return total.view(len(total), -1, CODES).sum(2)
 
         padded = in_blocks(staged(unsent, places.device), self.one_in)
         groups = padded.unflatten(1, (-1, self.one_in))

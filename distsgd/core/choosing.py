@@ -222,9 +222,10 @@ def outer_momentum(method: str, period: int, total_steps: int) -> float:
 
 
 def suits_sparseloco(period: int, total_steps: int, one_in: int | None = None) -> bool:
-    """Too few rounds leave too much unsent. Dense messages after very short rounds were unstable."""
-    codec = Sparse2Bit(one_in or Sparse2Bit.one_in)
-    return total_steps / period >= codec.backlog and period * codec.one_in >= Sparse2Bit.one_in
+    """Too few rounds leave too much unsent. After short rounds, only a short run gains from denser messages."""
+    rounds, codec = total_steps / period, Sparse2Bit(one_in or Sparse2Bit.one_in)
+    needs_more = period > SPARSE_PERIOD or rounds < Sparse2Bit().backlog
+    return rounds >= codec.backlog and (one_in is None or (needs_more and period * one_in >= Sparse2Bit.one_in))
 
 
 def added_s(choice: Choice, facts: Facts) -> float:

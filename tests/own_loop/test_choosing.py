@@ -107,7 +107,14 @@ def test_a_faster_link_gets_more_values_in_each_step():
     assert {each.method for each in choices} == {"sparseloco"}
     waits = [each.period * (each.one_in or 64) for each in choices]
     assert waits == sorted(waits)
-    assert choices[0].one_in < 64
+    assert waits[0] < waits[-1]
+
+
+def test_a_wide_link_with_a_long_delay_gets_rare_and_dense_messages():
+    ranking = ranked(replace(on_a_link(4, 2000, 14), latency_s=1.0))
+    choice = next(each.choice for each in ranking if each.choice.method == "sparseloco")
+    assert choice.period > 8
+    assert choice.one_in < 64
 
 
 @settings(derandomize=True, deadline=None, max_examples=20)
