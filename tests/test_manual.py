@@ -145,7 +145,7 @@ def test_the_first_screen_and_the_benchmark_of_learning_quote_the_kept_runs():
     found = [learning.speedup(kept, HELD_OUT, training, OURS[0]) for training in HELD_OUT.trainings]
     for text in (README.partition("\n## ")[0], page):
         assert f"{min(found):.1f} to {max(found):.1f} times fewer steps" in text
-    assert f"That is {learning.share(kept, HELD_OUT, OURS[0]):.2f} of AllReduce's gain" in page
+    assert f"That is {learning.share(kept, HELD_OUT, OURS[0]):.2f} of AllReduce's speed-up" in page
     assert max(end.traffic for t in HELD_OUT.trainings for end in kept.together(t, OURS[0], HELD_OUT.seeds)) < 1 / 200
 
 

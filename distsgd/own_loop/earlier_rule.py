@@ -21,8 +21,8 @@ def migrated(description: str) -> str:
 
 
 def continuing(method: Method, description: str) -> Method:
-    """Return the method that continues the described training. Settings that the script has changed stay changed."""
-    description = migrated(description)
+    """Return the method that continues the described training. Settings that differ from today's defaults stay."""
+    method, description = method.named or method, migrated(description)
     if "rule='gain'" not in description or "rule='clear'" not in method.description:
         return method
     algorithm = copy.deepcopy(method.algorithm)
@@ -33,4 +33,9 @@ def continuing(method: Method, description: str) -> Method:
                 setattr(part, key, kind(found[1]))
         part.rule, part.flush = "gain", False
     before, after = (without_addresses(repr(each)) for each in (method.algorithm, algorithm))
-    return replace(method, algorithm=algorithm, description=method.description.replace(before, after))
+    return replace(method, algorithm=algorithm, description=method.description.replace(before, after), named=method)
+
+
+def comparable(settings: dict[str, object]) -> dict[str, object]:
+    """Leave the method out of a finished training's settings, if the same script had other defaults then."""
+    return {key: value for key, value in settings.items() if key != "method" or not BEFORE_RULES.search(str(value))}

@@ -5,7 +5,7 @@ It reads the files in conf/ without Hydra, because the user's script may be a Hy
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
@@ -33,6 +33,7 @@ class Method:
     graph: Graph | None
     compression: Compression | None
     description: str  # all its settings, to compare them between workers and with a checkpoint
+    named: "Method | None" = field(default=None, kw_only=True)  # the script's method, if this one takes its place
 
     @cached_property
     def synchronous(self) -> bool:

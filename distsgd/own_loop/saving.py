@@ -119,9 +119,9 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
     if ours:
         ours = dict(_without_private(stepper, ours))
         ours["settings"] = migrated(ours["settings"])
-        method = continuing(named := _method_for(stepper, ours), ours["settings"])
+        method = continuing(_method_for(stepper, ours), ours["settings"])
         _check(stepper, method, ours)
-        if method is not named:
+        if method.named:
             _warn(stepper, EARLIER_RULE)
     problem = f"holds {len(states)} optimizers, but there are {len(stepper.inner.optimizers)}"
     require(len(states) == len(stepper.inner.optimizers), "state_dict", ..., problem)

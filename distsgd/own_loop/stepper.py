@@ -190,8 +190,8 @@ class Stepper:
         self.worker.use_method(method, offload)
 
     def continue_training(self, description: str) -> None:
-        """Take over the earlier rule of the described training, if it has one. The caller starts the method."""
-        if (method := continuing(self.method, description)) is not self.method:
+        """Take over the rule of the described training. The caller starts the method."""
+        if (method := continuing(self.method, description)).description != self.method.description:
             self.replace_method(method, self.worker.offload)
 
     def _abandon(self) -> None:

@@ -298,6 +298,22 @@ def test_a_worker_that_returns_has_the_same_choice(tmp_path, leaves_at):
     assert stays.result()[0]["period"] > 1
 
 
+@pytest.mark.slow
+@on_ranks(2)
+def test_a_worker_may_join_in_the_step_in_which_the_agreement_is_measured(tmp_path):
+    with measuring(SLOW), choosing_only(SPARSE):
+        loop(*(saved := auto(elastic=tmp_path / "before")), 48)
+        state = stored(saved[1].state_dict())
+        saved[1].finish()
+        model, optimizer = auto(elastic=tmp_path / "after")
+        if dist.get_rank() == 0:
+            optimizer.load_state_dict(state)
+        loop(model, optimizer, 56)
+        optimizer.finish()
+    assert are_equal(model)
+    assert "machines_worth" not in optimizer.stats()
+
+
 def test_steps_without_the_others_do_not_count_as_fast_communication():
     worker = mock.Mock(size=2, mesh=mock.Mock(rows=[(0,), (1,)]))
     worker.peers.table = lambda row: {0: torch.tensor(row), 1: torch.zeros(2)}

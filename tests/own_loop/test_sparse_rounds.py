@@ -1,6 +1,7 @@
 """sparseloco in a user's loop: where its gradients are taken, what saving sends, and what it says of short runs."""
 
 import logging
+import warnings
 from unittest import mock
 
 import pytest
@@ -8,6 +9,7 @@ import torch
 import torch.distributed as dist
 from loops import network, of_all, on_ranks, stored, train, vector, wrapped
 
+from distsgd.algorithms.sparseloco import RELEASED
 from distsgd.own_loop import short_runs
 from distsgd.own_loop.watch import log
 
@@ -51,6 +53,19 @@ def test_only_a_short_run_adds_rounds_at_its_end(steps, settings, rounds):
     train(model, optimizer, steps)
     optimizer.finish()
     assert optimizer._stepper.worker.means == rounds
+
+
+@on_ranks(2)
+def test_each_loaded_state_brings_its_rule():
+    states = []
+    for settings in (RELEASED, {}):
+        train(*(pair := wrapped("sparseloco", **settings)), 3)
+        states.append((stored(pair[1].state_dict()), repr(pair[1])))
+    _, optimizer = wrapped("sparseloco")
+    for state, described in states:
+        with warnings.catch_warnings(action="ignore"):
+            optimizer.load_state_dict(state)
+        assert repr(optimizer) == described
 
 
 @on_ranks(2)

@@ -25,21 +25,24 @@ def measured_rounds(total_steps: int, period: int) -> range:
 
 class Agreement:
     def __init__(self, worker: LoopWorker, rounds: range) -> None:
-        self.worker, self.rounds = worker, rounds
+        self.worker, self.rounds, self._noted = worker, rounds, 0
         length = min(MOST_VALUES, math.ceil(len(worker.inner.flat.home) / ROUNDS))
         self._samples = torch.zeros(len(rounds), max(1, length), dtype=torch.float32, device="cpu")
 
     def note(self, x: Tensor, since: Tensor) -> None:
         """Keep a sample of this round's change. All workers take the same weights."""
-        if (step := self.worker.step) in self.rounds and len(x):
+        self._noted += (step := self.worker.step) in self.rounds
+        if step in self.rounds and len(x):
             stream = torch.Generator().manual_seed(step)
             places = torch.randint(len(x), self._samples.shape[1:], generator=stream, device="cpu")
             now, then = (each[places.to(each.device)].real.float().cpu() for each in (x, since))
             self._samples[self.rounds.index(step)] = (now - then).nan_to_num(0, 0, 0)
 
     def worth(self) -> float | None:
-        """Return None if nobody has changed anything. All processes must call this."""
+        """Return None if a worker has missed a round, or nobody has changed anything. All processes must call this."""
         mean = self.worker.peers.mean(self._samples.flatten().to(self.worker.inner.flat.device))
         squares = [float(each.double().square().sum()) for each in (self._samples, mean)]
-        own, common = of_all(self.worker, squares).sum(0).tolist()
-        return min(own / common, self.worker.size) if common else None
+        rows = of_all(self.worker, [*squares, self._noted])
+        own, common, _ = rows.sum(0).tolist()
+        is_whole = len(rows) == self.worker.size * len(self.worker.mesh.row) and len(rows[:, 2].unique()) == 1
+        return min(own / common, self.worker.size) if common and is_whole else None

@@ -208,19 +208,22 @@ class Chooser:
         return expected if progress.worth is None else choosing.with_worth(expected, progress.worth, self.worker.size)
 
     def _watch_agreement(self) -> None:
-        """We know what the agreement predicts only for sparseloco, with workers that take equally many steps."""
+        """We know what the agreement predicts only for sparseloco, with workers that take equally many steps.
+
+        Whether a worker measures must follow from `progress` alone, which a returning worker shares with the others.
+        """
         choice, worker = self.choice, self.worker
         self._agreement = worker.on_change = None
         if choice and choice.period and choice.method == "sparseloco" and not choice.by_speed:
             rounds = measured_rounds(self.settings.total_steps, choice.period)
-            if self._expected() and rounds and worker.step < rounds[-1]:
+            if self._expected() and rounds and self.progress.worth is None:
                 self._agreement = Agreement(worker, rounds)
                 worker.on_change = self._agreement.note
 
     def _report_worth(self, agreement: Agreement) -> None:
-        self._agreement = self.worker.on_change = None
         with self.stepper.watch:
             self.progress.worth = worth = agreement.worth()
+        self._watch_agreement()
         if worth is not None and (expected := self._expected()):
             self._say(report.line_on_worth(worth, self.worker.size, expected))
 

@@ -9,7 +9,6 @@ from distsgd.core.elastic.settings import PeerSettings
 from distsgd.core.files import Row
 from distsgd.errors import ConfigError
 from distsgd.own_loop.checks import check_same
-from distsgd.own_loop.earlier_rule import BEFORE_RULES
 
 
 def check_before_joining(own: PeerSettings) -> None:
@@ -25,8 +24,6 @@ def check_member(own: PeerSettings, record: Row) -> None:
 
 def check_settings(own: PeerSettings, theirs: Mapping[str, object]) -> None:
     known = {key: value for key, value in theirs.items() if key in own.compared}
-    if BEFORE_RULES.search(str(known.get("method"))) and "rule=" in str(own.compared["method"]):
-        del known["method"]  # the same script had other defaults then
     check_same(f"the training in {own.rendezvous}", known, f"rank {own.rank}", own.compared)
 
 

@@ -28,6 +28,7 @@ from distsgd.core.missed import Missed
 from distsgd.core.survival import gossips
 from distsgd.errors import ConfigError, RunFailedError
 from distsgd.own_loop.averaging import Weights, own_weights, put_average
+from distsgd.own_loop.earlier_rule import comparable
 from distsgd.own_loop.elastic import fitting, handover
 from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.elastic.quorum import Quorum
@@ -277,7 +278,7 @@ class ElasticLoop:
             self.peer.say(f"has the final model, but {training} has not. A worker that returns later will not get it")
             final = fallback
         places.leave(self.place.store, f"{training.folder}/")
-        self._check(final["settings"])
+        self._check(comparable(final["settings"]))
         Weights(*final["weights"]).put_into(stepper.flat, with_loan=stepper.method.reuses_memory)
         if not worker.is_over or worker.step != final["steps"]:  # the method's memory is out of date
             stepper.release()
