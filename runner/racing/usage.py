@@ -11,7 +11,7 @@ from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.planning.calibrated import adds_only_clusters
 from distsgd.runner.planning.clock import accumulating
 from distsgd.runner.planning.surviving import Outlook
-from distsgd.runner.racing.candidates import ALONE, BY_SPEED, PERIOD, RANK, Candidate
+from distsgd.runner.racing.candidates import ALONE, BY_SPEED, ONE_IN, PERIOD, RANK, Candidate
 from distsgd.runner.racing.task import ONLY_SIMULATED, Task, composed, overridden, without
 from distsgd.runner.schema import Config, Node
 
@@ -79,8 +79,8 @@ def own_loop(task: Task, winner: Candidate, outlook: Outlook | None = None) -> s
         del settings[PERIOD]
     offloads = settings.pop("offload", False) or "offload=true" in map(str.lower, task.typed)
     by_speed = settings.pop(BY_SPEED, False)
-    if rank := settings.pop(RANK, None):
-        settings["compression"] = {"name": settings["compression"], "rank": rank}
+    if own := {key.removeprefix("compression."): settings.pop(key) for key in (RANK, ONE_IN) if key in settings}:
+        settings["compression"] = {"name": settings["compression"], **own}
     if "gpus_per_node=1" not in task.typed:
         settings["worker"] = "node"
     more = "".join(f", {key.removeprefix('algorithm.')}={json.dumps(value)}" for key, value in settings.items())

@@ -94,7 +94,8 @@ def test_without_failures_nothing_changes(tmp_path):
             elastic, stats = everything_seen(method, **settings, elastic=tmp_path, detection_s=60)
             assert torch.equal(plain, elastic), method
             assert (stats["steps"], stats["present_share"], stats["steps_lost"]) == (8, 1, 0)
-            assert stats["bytes_sent"] == pytest.approx(counted["bytes_sent"], rel=0.02), method
+            votes = 2 * 32 * (method == "sparseloco")  # a byte before and after each round. Its messages have only 7
+            assert stats["bytes_sent"] == pytest.approx(counted["bytes_sent"] + votes, rel=0.02), method
 
 
 @on_ranks(2)

@@ -18,6 +18,7 @@ from torch.utils.checkpoint import checkpoint
 from distsgd import DistributedOptimizer
 from distsgd.algorithms.local_sgd import LocalSGD
 from distsgd.algorithms.stepwise import Stepwise
+from distsgd.own_loop.averaging import own_weights
 
 
 class Awkward(nn.Module):
@@ -274,7 +275,8 @@ def test_averaged_shows_the_mean_and_restores_the_model_even_after_an_error():
 def test_models_that_are_equal_are_not_sent_to_average_them():
     for method, settings in (("diloco", {}), ("sparseloco", {}), ("allreduce", {"compression": "int8"})):
         model, optimizer = wrapped(method, **settings)
-        x = train(model, optimizer, 16).clone()
+        train(model, optimizer, 16)
+        x = own_weights(optimizer._stepper).x.clone()  # after a round, sparseloco's model looks ahead
         with mock.patch("distsgd.own_loop.peers.AllPeers.mean", side_effect=AssertionError):
             with optimizer.averaged():
                 assert torch.equal(vector(model), (x + x + x) / 3)
