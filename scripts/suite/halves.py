@@ -1,8 +1,8 @@
-"""The two halves of the benchmark. Each has its own seeds."""
+"""The held-out trainings, and the two sets of tuned ones. Each set has its own seeds."""
 
 from typing import NamedTuple
 
-from suite import held_out, tuned
+from suite import held_out, seen, tuned
 from suite.parts import Training
 
 
@@ -12,5 +12,6 @@ class Half(NamedTuple):
     seeds: tuple[int, ...]
 
 
-TUNED, HELD_OUT = Half("tuned", tuned.TRAININGS, (0, 1)), Half("held-out", held_out.TRAININGS, (2, 3, 4))
-HALVES = {half.name: half for half in (HELD_OUT, TUNED)}
+TUNED, SEEN = Half("tuned", tuned.TRAININGS, (0, 1)), Half("seen", seen.TRAININGS, (2, 3, 4))
+HELD_OUT = Half("held-out", held_out.TRAININGS, (5, 6, 7))
+HALVES = {half.name: half for half in (HELD_OUT, SEEN, TUNED)}

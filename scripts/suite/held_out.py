@@ -7,97 +7,91 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 from torch.nn import functional
+from torch.optim import Optimizer
 
-from distsgd.models.transformer import gpt
-from suite.data import Batch, by_label, images, tokens, words
-from suite.parts import Training, adamw, classified, mlp, muon, next_letter, sgd, with_lora
+from suite.data import Batch, by_label, images, words
+from suite.parts import Training, adamw, classified, mlp, muon, next_letter, next_token, pythia_with_lora
 
-PYTHIA = "EleutherAI/pythia-14m"
-WORDS, LATENT = 1500, 8
+WORDS, CONTEXT = 1000, 3
 
 
-class _Recurrent(nn.Module):
+class _Gated(nn.Module):
     def __init__(self) -> None:
         super().__init__()
-        self.table, self.lstm, self.head = nn.Embedding(128, 24), nn.LSTM(24, 64, batch_first=True), nn.Linear(64, 128)
+        self.table, self.gru, self.head = nn.Embedding(128, 32), nn.GRU(32, 48, batch_first=True), nn.Linear(48, 128)
 
     def forward(self, rows: Tensor) -> Any:
-        return self.head(self.lstm(self.table(rows))[0])
+        return self.head(self.gru(self.table(rows))[0])
 
 
-class _Residual(nn.Sequential):
-    def forward(self, x: Tensor) -> Tensor:
-        return functional.relu(x + super().forward(x))  # type: ignore[no-untyped-call]
+class _VisionTransformer(nn.Module):
+    def __init__(self) -> None:
+        super().__init__()
+        self.patches, self.places = nn.Linear(28, 40), nn.Parameter(0.1 * torch.randn(1, 7, 40))
+        layer = partial(nn.TransformerEncoderLayer, 40, 2, 80, 0, batch_first=True, norm_first=True)
+        self.body, self.head = nn.Sequential(layer(), layer(), nn.LayerNorm(40)), nn.Linear(40, 10)
+
+    def forward(self, pixels: Tensor) -> Any:
+        return self.head(self.body(self.patches(pixels.view(-1, 7, 28)) + self.places).mean(1))
 
 
-def _resnet() -> nn.Module:
-    def normed(before: int, after: int, stride: int = 1) -> list[nn.Module]:
-        return [nn.Conv2d(before, after, 3, stride, 1, bias=False), nn.BatchNorm2d(after)]
+def _pooled() -> nn.Module:
+    def stage(before: int, after: int) -> list[nn.Module]:
+        return [nn.Conv2d(before, after, 3, 1, 1, bias=False), nn.BatchNorm2d(after), nn.ReLU(), nn.MaxPool2d(2)]
 
-    block = _Residual(*normed(24, 24), nn.ReLU(), *normed(24, 24))
-    head = nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(24, 10)
-    return nn.Sequential(*normed(1, 12, 2), nn.ReLU(), *normed(12, 24, 2), nn.ReLU(), block, *head)
+    return nn.Sequential(*stage(1, 8), *stage(8, 24), nn.Flatten(), nn.Dropout(0.1), mlp(216, 48, 10))
 
 
-def _next_token(model: Any, batch: Batch) -> Tensor:
-    text = tokens(PYTHIA, 33)
-    rows = text[batch.rows(len(text))]
-    return functional.cross_entropy(model(rows[:, :-1], use_cache=False).logits.flatten(0, 1), rows[:, 1:].flatten())
+def _nesterov(model: nn.Module, lr: float) -> list[Optimizer]:
+    return [torch.optim.SGD(model.parameters(), lr, momentum=0.9, weight_decay=1e-4, nesterov=True, fused=True)]
 
 
-def _friedman(model: nn.Module, batch: Batch) -> Tensor:
-    """Friedman's first regression problem. Only the training labels have noise."""
-    x = torch.rand(batch.size, 20)
-    y = 10 * (math.pi * x[:, 0] * x[:, 1]).sin() + 20 * (x[:, 2] - 0.5) ** 2 + 10 * x[:, 3] + 5 * x[:, 4]
-    noise = 0 if batch.is_held_out else torch.randn(batch.size)
-    return functional.huber_loss(model(2 * x - 1)[:, 0], (y + noise - 14) / 5)
+def _forecast(model: nn.Module, batch: Batch) -> Tensor:
+    """Continue the sum of two waves from 48 noisy measurements."""
+    size, speed, phase = torch.rand(3, batch.size, 2, 1)
+    waves = (size * (speed * torch.arange(56) * 0.8 + 2 * math.pi * phase).sin()).sum(1)
+    measured = waves + 0.2 * torch.randn_like(waves)
+    return functional.mse_loss(model(measured[:, :48]), (waves if batch.is_held_out else measured)[:, 48:])
 
 
-def _flow_matching(model: nn.Module, batch: Batch) -> Tensor:
+def _diffusion(model: nn.Module, batch: Batch) -> Tensor:
     pixels = images()[0]
-    x = 3 * functional.avg_pool2d(pixels[batch.rows(len(pixels))], 2).flatten(1) - 1
-    time, noise = torch.rand(batch.size, 1), torch.randn_like(x)
-    return functional.mse_loss(model(torch.cat([noise.lerp(x, time), time], 1)), x - noise)
+    x = 3 * pixels[batch.rows(len(pixels)), 0, 3:11, 3:11].flatten(1) - 1
+    angle, noise = math.pi / 2 * torch.rand(batch.size, 1), torch.randn_like(x)
+    return functional.mse_loss(model(torch.cat([angle.cos() * x + angle.sin() * noise, angle], 1)), noise)
 
 
-def _word_vectors() -> nn.Module:
-    table = nn.Embedding(2 * WORDS, 16)
-    nn.init.uniform_(table.weight, -0.1, 0.1)
-    return table
+def _bag_of_words() -> nn.Module:
+    table = nn.EmbeddingBag(WORDS, 24)
+    nn.init.normal_(table.weight, std=0.1)
+    return nn.Sequential(table, nn.Linear(24, WORDS))
 
 
-def _skip_gram(model: nn.Module, batch: Batch) -> Tensor:
-    text = words(WORDS, 3)
+def _next_word(model: nn.Module, batch: Batch) -> Tensor:
+    text = words(WORDS, CONTEXT + 1)
     rows = text[batch.rows(len(text))]
-    others = torch.cat(
-        [rows[:, ::2], text[torch.randint(len(text), [batch.size])]], 1
-    )  # two neighbours, three strangers
-    scores = (model(rows[:, 1:2]) * model(WORDS + others)).sum(2)
-    return functional.binary_cross_entropy_with_logits(scores, torch.tensor([1.0, 1, 0, 0, 0]).expand_as(scores))
+    return functional.cross_entropy(model(rows[:, :CONTEXT]), rows[:, CONTEXT])
 
 
-def _vae() -> nn.Module:
-    return nn.ModuleList([mlp(196, 96, 2 * LATENT, activation=nn.ReLU), mlp(LATENT, 96, 196, activation=nn.ReLU)])
+def _contrastive(model: nn.Module, batch: Batch) -> Tensor:
+    """Match two views of an image, among 32 images."""
+    x = images()[0][batch.unequal_rows(by_label(), own_share=0.5)].view(-1, 32, 196)
+    one, other = (functional.normalize(model(functional.dropout(3 * x - 1, 0.7)), dim=2) for _ in range(2))
+    return -(5 * one @ other.mT).log_softmax(2).diagonal(dim1=1, dim2=2).mean()
 
 
-def _evidence(model: Any, batch: Batch) -> Tensor:
-    x = images()[0][batch.unequal_rows(by_label(), own_share=0.75)].flatten(1)
-    mean, log_variance = model[0](x).chunk(2, 1)
-    scores = model[1](mean + (log_variance / 2).exp() * torch.randn_like(mean))
-    divergence: Tensor = (mean**2 + log_variance.exp() - 1 - log_variance).sum() / 2
-    return (functional.binary_cross_entropy_with_logits(scores, x, reduction="sum") + divergence) / batch.size
-
-
-_gpt = partial(gpt, [32], 128, layers=2, heads=2, width=32, init_std=0.05)
-_pythia = partial(with_lora, "AutoModelForCausalLM", PYTHIA, 8, ["query_key_value", "dense_h_to_4h"])
-_tabular, _flow = partial(mlp, 20, 96, 96, 1, activation=nn.ReLU), partial(mlp, 50, 128, 128, 49, activation=nn.SiLU)
+_pythia = partial(pythia_with_lora, 4, ["query_key_value", "dense", "dense_h_to_4h", "dense_4h_to_h"])
+_waves, _denoiser = partial(mlp, 48, 128, 64, 8, activation=nn.ReLU), partial(mlp, 65, 160, 160, 64)
+_encoder = partial(mlp, 196, 128, 32)
 TRAININGS = (
-    Training("lstm", "text from scratch", 2, 1000, 8, 1024, _Recurrent, next_letter, adamw, 0.01),
-    Training("gpt-muon", "text from scratch, with Muon", 4, 320, 16, 1024, _gpt, next_letter, muon, 0.01),
-    Training("pythia-lora", "LoRA on a pretrained Pythia", 4, 96, 1, 96, _pythia, _next_token, adamw, 0.001),
-    Training("resnet", "BatchNorm and SGD", 4, 400, 64, 4096, _resnet, classified, sgd, 0.2),
-    Training("tabular", "regression with label noise", 8, 800, 32, 4096, _tabular, _friedman, adamw, 0.01),
-    Training("flow-matching", "a generative loss", 2, 4000, 64, 4096, _flow, _flow_matching, adamw, 0.005),
-    Training("word2vec", "sparse embeddings", 8, 400, 128, 4096, _word_vectors, _skip_gram, adamw, 0.02),
-    Training("vae", "3/4 of a batch has own classes", 4, 600, 64, 4096, _vae, _evidence, adamw, 0.005),
+    Training("gru", "text from scratch", 4, 700, 8, 1024, _Gated, next_letter, adamw, 0.01),
+    Training(
+        "vit-muon", "a vision transformer with Muon", 4, 400, 32, 4096, _VisionTransformer, classified, muon, 0.005
+    ),
+    Training("pythia-all-lora", "LoRA on a pretrained Pythia", 2, 80, 2, 96, _pythia, next_token, adamw, 0.002),
+    Training("pooled", "BatchNorm and SGD", 2, 1000, 32, 4096, _pooled, classified, _nesterov, 0.1),
+    Training("forecast", "regression with label noise", 8, 600, 32, 4096, _waves, _forecast, adamw, 0.005),
+    Training("diffusion", "a generative loss", 4, 3000, 64, 4096, _denoiser, _diffusion, adamw, 0.005),
+    Training("next-word", "sparse embeddings", 4, 500, 256, 4096, _bag_of_words, _next_word, adamw, 0.02),
+    Training("contrastive", "half of a batch has own classes", 8, 300, 32, 4096, _encoder, _contrastive, adamw, 0.01),
 )

@@ -8,7 +8,9 @@ import torch
 from torch import Tensor, nn
 from torch.optim import Optimizer
 
-from suite.data import Batch, images, letters
+from suite.data import Batch, images, letters, tokens
+
+PYTHIA = "EleutherAI/pythia-14m"
 
 
 class Training(NamedTuple):
@@ -41,6 +43,10 @@ def with_lora(kind: str, name: str, rank: int, targets: list[str]) -> nn.Module:
     return peft.inject_adapter_in_model(config, model)
 
 
+def pythia_with_lora(rank: int, targets: list[str]) -> nn.Module:
+    return with_lora("AutoModelForCausalLM", PYTHIA, rank, targets)
+
+
 def adamw(model: nn.Module, lr: float) -> list[Optimizer]:
     return [torch.optim.AdamW([each for each in model.parameters() if each.requires_grad], lr, fused=True)]
 
@@ -62,6 +68,13 @@ def next_letter(model: nn.Module, batch: Batch) -> Tensor:
     text = letters(33)
     rows = text[batch.rows(len(text))]
     return nn.functional.cross_entropy(model(rows[:, :-1]).flatten(0, 1), rows[:, 1:].flatten())
+
+
+def next_token(model: Any, batch: Batch) -> Tensor:
+    text = tokens(PYTHIA, 33)
+    rows = text[batch.rows(len(text))]
+    logits = model(rows[:, :-1], use_cache=False).logits
+    return nn.functional.cross_entropy(logits.flatten(0, 1), rows[:, 1:].flatten())
 
 
 def classified(model: nn.Module, batch: Batch) -> Tensor:
