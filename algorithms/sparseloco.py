@@ -5,9 +5,9 @@
     theta <- theta - lr sum_j C(e_j) / n      n: for each weight, the number of workers that have sent it
 
 The compression C keeps the unsent changes e, which act as a momentum. That is the paper's rule, if lookahead = 0.
-With a lookahead, a worker repeats less of what it has yet to send. The default rule also clears some of a worker's e at
-the weights that only others have sent: the more, the better the workers agree (see `Sparse2Bit`). Otherwise each would
-send the same change again later, and the model would overshoot.
+With a lookahead, a worker repeats less of what it has yet to send. The default rule also shrinks a worker's e by what
+the others' messages have already done of it (see `sparse_merging.clear`). Otherwise each would send the same change
+again later, and the model would overshoot.
 """
 
 from __future__ import annotations
@@ -57,17 +57,21 @@ class SparseLoCo(Blocks):
         require(0 <= self.lookahead <= 1, "algorithm.lookahead", self.lookahead, "must be from 0 to 1")
         require(self.rule in RULES, "algorithm.rule", self.rule, f"must be one of {', '.join(RULES)}")
 
+    @property
+    def _is_earlier(self) -> bool:
+        return self.rule == "gain"
+
     def adapt_compression(self, compression: Compression) -> Compression:
-        return compression if self.rule == "gain" else compression.over_senders(clears=self.rule == "clear")
+        return compression if self._is_earlier else compression.over_senders(clears=self.rule == "clear")
 
     async def inner_step(self, worker: Worker, s: BlockState) -> None:
         await super().inner_step(worker, s)
-        if self.rule == "gain" and s.k % self.period == 0:
+        if self._is_earlier and s.k % self.period == 0:
             self._apply_unsent(worker, s, self.lookahead)
 
     async def end_block(self, worker: Worker, s: BlockState) -> None:
         await super().end_block(worker, s)
-        if self.rule != "gain":
+        if not self._is_earlier:
             self._apply_unsent(worker, s, self.lookahead)
 
     async def meet(self, worker: Worker, s: BlockState) -> Vector:
@@ -82,18 +86,16 @@ class SparseLoCo(Blocks):
         missing = worker.backlog() - -(-worker.progress // self.period)
         if not (self.flush and self.lookahead and worker.progress and missing > 0):
             return has_changed
-        if self.rule != "gain":
+        if not self._is_earlier:
             self._apply_unsent(worker, s, -self.lookahead)
         for _ in range(missing):  # no step follows to correct an overshoot, so this adds only what workers trained with
             mean = await worker.average(self.base.mass(s.inner), worker.everyone, since=s.x)
-            x = self._moved(worker, s, mean, self.lookahead * self.outer_lr * worker.gain())
-            s.x = worker.stored(x, over=s.x)
-            self.base.move(s.inner, worker.kept(x, over=self.base.mass(s.inner)))
+            self.start_block(worker, s, self._moved(worker, s, mean, self.lookahead * self.outer_lr * worker.gain()))
         return True
 
     def iterate(self, s: BlockState) -> Vector:
         """Between two blocks, that is the shared model, although each worker has already looked ahead."""
-        is_ahead = self.rule != "gain" and self.lookahead and s.k % self.period == 0
+        is_ahead = not self._is_earlier and self.lookahead and s.k % self.period == 0
         return s.x if is_ahead else super().iterate(s)
 
     def _moved(self, worker: Worker, s: BlockState, mean: Vector, lr: float) -> Vector:

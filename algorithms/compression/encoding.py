@@ -72,7 +72,7 @@ class Compression(ABC):
     def over_senders(self, clears: bool) -> Compression:
         """Return a version that averages each value only over the workers that have sent it, if it can tell.
 
-        If it `clears`, a worker shrinks its unsent changes of the values that only others have sent.
+        If it `clears`, a worker shrinks its unsent changes by what the others have already sent of them.
         """
         return self
 

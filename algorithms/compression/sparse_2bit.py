@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import copy
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from random import Random
 
@@ -23,6 +24,7 @@ from distsgd.algorithms.compression.coder import Coder
 from distsgd.algorithms.compression.encoding import Encoding, Memory, in_blocks
 from distsgd.algorithms.compression.number_types import as_real, in_type_of, widened
 from distsgd.algorithms.compression.pieces import Room, Sliced, staged
+from distsgd.algorithms.compression.sparse_merging import clear, senders, summed
 from distsgd.algorithms.worker import Group, Payload, Vector, Worker
 from distsgd.errors import require
 
@@ -90,7 +92,7 @@ class Sparse2Bit(Encoding):
 
     def decode(self, sent: Sequence[Tensor], like: Tensor, stream: Random) -> Tensor:
         places, values = _decoded([sent], divisor=1)
-        return in_type_of(like, _cut_to(like, self._sum(places, values)))
+        return in_type_of(like, _cut_to(like, summed(places, values, self.one_in)))
 
     def part(self, sent: Sequence[Tensor], columns: slice) -> Sequence[Tensor]:
         first, end = columns.start // self.block, -(-columns.stop // self.block)
@@ -116,44 +118,20 @@ class Sparse2Bit(Encoding):
             parts = [each if piece == whole else self.part(each, piece) for each in messages]
             places, values = _decoded(parts, divisor=1 if self._is_over_senders else len(parts))
             if self._is_over_senders:
-                is_sent = values != 0  # a zero stands for weights that this worker has not changed
-                senders = _at(places, self._sum(places, is_sent.to(torch.int16))).clamp_(min=1)
-                values /= senders
-            mean = self._sum(places, values)
+                values /= senders(places, values, self.one_in)
+            mean = summed(places, values, self.one_in)
             if self._clears:
-                place = group.ranks.index(worker.rank)
-                is_foreign = is_sent & ~((places == places[place]) & is_sent[place])
-                self._clear(as_real(memory["vectors"][:, piece]), places, values * is_foreign, _at(places, mean))
+                with self._in_groups(as_real(memory["vectors"][:, piece]), x.device) as unsent:
+                    clear(unsent, places, values, mean, group.ranks.index(worker.rank), CODES)
             out[piece] = in_type_of(like, _cut_to(like[:, piece], mean))[0]
 
-    def _clear(self, unsent: Tensor, places: Tensor, foreign: Tensor, mean: Tensor) -> None:
-        """Shrink the unsent values where only others have sent. `foreign` holds each message's part of the mean there.
-
-        In each block, `agreement` is the slope of the unsent values on that mean. All n - 1 others would send that
-        part of it again. Where that is little, it is worth sending, so the share that is cleared is its square.
-        """
-
-        def block_sums(values: Tensor) -> Tensor:
-            total = in_blocks(sum(values[1:], values[0])[..., 0].double(), CODES)
-            return total.view(len(total), -1, CODES).sum(2)
-
-        padded = in_blocks(staged(unsent, places.device), self.one_in)
-        groups = padded.unflatten(1, (-1, self.one_in))
-        own = _at(places, groups)
-        agreement = block_sums(foreign * own) / block_sums(foreign * mean)
-        cleared = ((len(places) - 1) * agreement).nan_to_num_(0).clamp_(0, 1).square_().float()
-        kept = 1 - cleared.repeat_interleave(CODES, 1)[:, : groups.shape[1], None]
-        for where, values, is_foreign in zip(places, (own * kept).to(groups.dtype), foreign != 0, strict=True):
-            groups.scatter_(2, where, torch.where(is_foreign, values, groups.gather(2, where)))
-        if padded is not unsent:
-            unsent.copy_(padded[:, : unsent.shape[1]])
-
-    def _sum(self, places: Tensor, values: Tensor) -> Tensor:
-        """Return (rows, groups, one_in). The messages are added one after the other, so that all GPUs round alike."""
-        groups: Tensor = values.new_zeros(*values.shape[1:3], self.one_in)
-        for where, numbers in zip(places, values, strict=True):
-            groups.scatter_add_(2, where, numbers)
-        return groups
+    @contextmanager
+    def _in_groups(self, rows: Tensor, device: torch.device) -> Iterator[Tensor]:
+        """Lend the rows as (rows, groups, one_in) on the device, and keep their changes."""
+        padded = in_blocks(staged(rows, device), self.one_in)
+        yield padded.unflatten(1, (-1, self.one_in))
+        if padded is not rows:
+            rows.copy_(padded[:, : rows.shape[1]])
 
 
 def _decoded(messages: Sequence[Sequence[Tensor]], divisor: int) -> tuple[Tensor, Tensor]:
@@ -163,11 +141,6 @@ def _decoded(messages: Sequence[Sequence[Tensor]], divisor: int) -> tuple[Tensor
     kinds = in_blocks(codes >> 6, CODES).unflatten(2, (-1, CODES)).long()
     values = torch.cat([levels, -levels], 3).gather(3, kinds).flatten(2)[..., : codes.shape[2]]
     return (codes & PLACE).long()[..., None], values[..., None]
-
-
-def _at(places: Tensor, groups: Tensor) -> Tensor:
-    """Return the groups' values at the places of each message."""
-    return groups.expand(len(places), -1, -1, -1).gather(3, places)
 
 
 def _cut_to(like: Tensor, groups: Tensor) -> Tensor:

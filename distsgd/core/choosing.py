@@ -201,9 +201,9 @@ def steps_saved(choice: Choice, workers: float, total_steps: int, parameters: fl
     elif choice.compression == SPARSE:
         period, one_in = math.log2(choice.period), math.log2(_sparse(choice).one_in)
         quality = min(
-            2.24 - 0.3 * period - 0.14 * one_in + for_length,  # changes wait too long to be sent
-            0.88 - 0.07 * period + max(for_length, for_length / 2),  # the workers drift apart within a round
-            0.92 - 0.03 * period - 0.01 * one_in,  # even in a long run
+            2.17 - 0.27 * period - 0.13 * one_in + for_length,  # changes wait too long to be sent
+            1.03 - 0.09 * period - 0.015 * one_in + max(for_length, for_length / 2),  # the workers drift apart within a round
+            0.95 - 0.03 * period - 0.01 * one_in,  # even in a long run
         )
     else:
         quality = 0.88 - 0.1 * math.log2(choice.period)
@@ -222,10 +222,9 @@ def outer_momentum(method: str, period: int, total_steps: int) -> float:
 
 
 def suits_sparseloco(period: int, total_steps: int, one_in: int | None = None) -> bool:
-    """Too few rounds leave too much unsent. After short rounds, only a short run gains from denser messages."""
-    rounds, codec = total_steps / period, Sparse2Bit(one_in or Sparse2Bit.one_in)
-    needs_more = period > SPARSE_PERIOD or rounds < Sparse2Bit().backlog
-    return rounds >= codec.backlog and (one_in is None or (needs_more and period * one_in >= Sparse2Bit.one_in))
+    """Too few rounds leave too much unsent. We have not measured more than one value in 64 per step."""
+    codec = Sparse2Bit(one_in or Sparse2Bit.one_in)
+    return total_steps / period >= codec.backlog and period * codec.one_in >= Sparse2Bit.one_in
 
 
 def added_s(choice: Choice, facts: Facts) -> float:

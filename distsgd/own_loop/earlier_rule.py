@@ -8,28 +8,27 @@ from distsgd.algorithms.sparseloco import SparseLoCo
 from distsgd.core.survival import methods_in
 from distsgd.own_loop.method import Method, without_addresses
 
-BEFORE_RULES = re.compile(r"(lookahead=[\d.e-]+)(?=[,)])(?!, rule=)")  # in a description from commit 57859a6d
+PERIOD, LOOKAHEAD = r"period=(\d+)", r"outer_lr=[^,]+, lookahead=([\d.e-]+)"  # in the description of a SparseLoCo
+BEFORE_RULES = re.compile(LOOKAHEAD + r"(?=[,)])(?!, rule=)")  # as commit 57859a6d wrote it
 
 
-def migrated(description: str) -> str:
-    """Add the settings that commit 57859a6d did not have yet.
-
-    >>> migrated("SparseLoCo(period=8, lookahead=0.3), topology=none")
-    "SparseLoCo(period=8, lookahead=0.3, rule='gain', flush=False), topology=none"
-    """
-    return BEFORE_RULES.sub(r"\1, rule='gain', flush=False", description)
+def migrated(description: str, method: Method) -> str:
+    """Add the settings that commit 57859a6d's SparseLoCo did not have yet. Other methods may have the same fields."""
+    if not any(isinstance(part, SparseLoCo) for part in methods_in(method.algorithm)):
+        return description
+    return BEFORE_RULES.sub(r"\g<0>, rule='gain', flush=False", description)
 
 
 def continuing(method: Method, description: str) -> Method:
     """Return the method that continues the described training. Settings that differ from today's defaults stay."""
-    method, description = method.named or method, migrated(description)
+    method, description = method.named or method, migrated(description, method)
     if "rule='gain'" not in description or "rule='clear'" not in method.description:
         return method
     algorithm = copy.deepcopy(method.algorithm)
     for part in (part for part in methods_in(algorithm) if isinstance(part, SparseLoCo)):
         then = description.partition(f"{type(part).__name__}(")[2]
-        for key, kind in (("period", int), ("lookahead", float)):
-            if getattr(part, key) == getattr(SparseLoCo, key) and (found := re.search(rf"{key}=([\d.e-]+)", then)):
+        for key, pattern, kind in (("period", PERIOD, int), ("lookahead", LOOKAHEAD, float)):
+            if getattr(part, key) == getattr(SparseLoCo, key) and (found := re.search(pattern, then)):
                 setattr(part, key, kind(found[1]))
         part.rule, part.flush = "gain", False
     before, after = (without_addresses(repr(each)) for each in (method.algorithm, algorithm))

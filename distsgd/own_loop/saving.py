@@ -118,8 +118,8 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
     states = [{key: value for key, value in saved.items() if key != KEY}, *(ours["optimizers"] if ours else ())]
     if ours:
         ours = dict(_without_private(stepper, ours))
-        ours["settings"] = migrated(ours["settings"])
         method = continuing(_method_for(stepper, ours), ours["settings"])
+        ours["settings"] = migrated(ours["settings"], method)
         _check(stepper, method, ours)
         if method.named:
             _warn(stepper, EARLIER_RULE)

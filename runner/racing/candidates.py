@@ -97,7 +97,7 @@ def field(alone: Candidate, sync_steps: float, longest: int, uneven: bool, most_
         yield enter("diloco", shared | paced | {MOMENTUM: 0.5})
         yield enter("streaming_diloco", shared | {MOMENTUM: 0.7, OVERLAP: overlap})
         sparse = interval(max(SPARSE_PERIOD * factor / 4, factor * sync_steps / 128))  # four workers send 1/128
-        pays = sparse > SPARSE_PERIOD and sync_steps / 32 < sparse / 10  # to send four times as many values
+        pays = sparse >= SPARSE_PERIOD and sync_steps / 32 < sparse / 10  # to send four times as many values
         yield enter("sparseloco", {PERIOD: sparse, "compression": SPARSE, ONE_IN: 16 if pays else "none"} | paced)
         yield enter("local_sgd", shared | paced)
         yield enter("eager_diloco", shared | {PERIOD: interval(period / 4)})

@@ -75,8 +75,10 @@ def test_it_equals_its_formula(nodes, rule, lookahead, one_in):
         for block in torch.arange(len(sent)).split(CODES * one_in) if rule == "clear" else ():
             foreign = mean[block] * (sent[block] == 0)
             agreement = ((foreign * unsent[block]).sum(0) / foreign.square().sum(0)).nan_to_num()
+            along = ((foreign * unsent[block]).sum(0) / unsent[block].square().sum(0)).nan_to_num()
             is_foreign = (senders[block] > 0) & (sent[block] == 0)
             unsent[block] *= 1 - is_foreign * (((nodes - 1) * agreement).clamp(0, 1) ** 2).float()
+            unsent[block] *= 1 - along.clamp(0, 1).float()
         return theta - share * mean, unsent
 
     theta, X, E, expected = r.X, r.X, torch.zeros_like(r.X), []

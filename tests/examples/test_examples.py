@@ -55,6 +55,7 @@ class Run(NamedTuple):
     out: Path
     loss: float
     weights: list[tuple[str, str]]  # both ranks' checksums before each step
+    output: str
 
 
 def source_of(script):
@@ -98,7 +99,7 @@ def run(tmp_path_factory):
         assert not re.search("Traceback|Exception ignored|another worker's state", output), output
         weights = [(folder / f"rank{rank}.weights").read_text().split() for rank in range(2)]
         assert all(weights)
-        runs[key] = Run(folder / "out", final_loss(output), [*zip(*weights, strict=True)])
+        runs[key] = Run(folder / "out", final_loss(output), [*zip(*weights, strict=True)], output)
         return runs[key]
 
     command = [sys.executable, Path(__file__).with_name("script_server.py")]
@@ -130,6 +131,12 @@ def test_allreduce_gives_the_same_bits_as_plain_ddp(run, script):
     ours = run(script, ALLREDUCE)
     plain = run("gpt_ddp") if script == "gpt_diloco" else run(f"released/{script}", PLAIN_DDP)
     assert (ours.loss, ours.weights) == (plain.loss, plain.weights)
+
+
+@pytest.mark.parametrize("script", ["hf_trainer", "with_lightning"])
+def test_a_run_that_is_too_short_for_its_method_is_told_so_once(run, script):
+    assert run(script, {DILOCO: '"sparseloco"'}).output.count(f"if the training ends after {STEPS} steps") == 1
+    assert "if the training ends" not in run(script).output
 
 
 def first_checkpoint(whole):

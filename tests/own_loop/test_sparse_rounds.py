@@ -2,6 +2,7 @@
 
 import logging
 import warnings
+from dataclasses import dataclass
 from unittest import mock
 
 import pytest
@@ -9,6 +10,7 @@ import torch
 import torch.distributed as dist
 from loops import network, of_all, on_ranks, stored, train, vector, wrapped
 
+from distsgd.algorithms.blocks import Blocks
 from distsgd.algorithms.sparseloco import RELEASED
 from distsgd.own_loop import short_runs
 from distsgd.own_loop.watch import log
@@ -94,3 +96,19 @@ def test_a_method_that_needs_a_longer_run_says_what_to_pass_instead(method, step
     advised = [eval(f"dict({line.partition('Pass ')[2]})") for line in said(steps)]
     assert advised == [remedy] * (dist.get_rank() == 0)
     assert said(steps, **remedy) == said(100 * steps) == []
+
+
+@dataclass
+class WithTheSameFields(Blocks):
+    outer_lr: float = 1.0
+    lookahead: float = 0.3
+
+
+@on_ranks(2)
+def test_the_state_of_a_users_method_is_not_taken_for_an_earlier_sparseloco():
+    model, optimizer = wrapped(WithTheSameFields())
+    train(model, optimizer, 8)
+    resumed, again = wrapped(WithTheSameFields())
+    with warnings.catch_warnings(action="error"):
+        again.load_state_dict(stored(optimizer.state_dict()))
+    assert torch.equal(train(resumed, again, range(8, 16)), train(model, optimizer, range(8, 16)))

@@ -66,6 +66,11 @@ def test_a_long_run_or_a_single_worker_needs_no_warning(setting):
     assert not warnings(configure(EXAMPLE, "algorithm=diloco", setting))
 
 
+def test_a_short_run_of_sparseloco_is_told_a_density_that_suits_it():
+    [warning] = warnings(configure(EXAMPLE, "algorithm=sparseloco", "steps=60"))
+    assert not warnings(configure(EXAMPLE, "algorithm=sparseloco", "steps=60", warning.rpartition(". Add ")[2]))
+
+
 def test_a_sweep_prints_each_warning_once(capsys):
     assert _main(["-m", EXAMPLE, "algorithm=diloco", "seed=0,1", "dry_run=true"]) == 0
     assert capsys.readouterr().out.count("Add algorithm.outer_momentum=0.5") == 1

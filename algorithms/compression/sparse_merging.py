@@ -1,0 +1,62 @@
+"""Merges the workers' sparse messages, and clears the unsent changes that the merged step has made stale.
+
+A message has one value for each group of neighbouring weights. `places` and `values` have the shape
+(messages, rows, groups, 1), and dense tensors have the shape (rows, groups, weights in a group).
+"""
+
+import torch
+from torch import Tensor
+
+from distsgd.algorithms.compression.encoding import in_blocks
+
+
+def summed(places: Tensor, values: Tensor, width: int) -> Tensor:
+    """Return the dense sum. The messages are added one after the other, so that all GPUs round alike."""
+    groups = values.new_zeros(*values.shape[1:3], width)
+    for where, numbers in zip(places, values, strict=True):
+        groups.scatter_add_(2, where, numbers)
+    return groups
+
+
+def senders(places: Tensor, values: Tensor, width: int) -> Tensor:
+    """Count the messages that have each value's place. A zero stands for weights that a worker has not changed."""
+    return _at(places, summed(places, (values != 0).to(torch.int16), width)).clamp_(min=1)
+
+
+def clear(unsent: Tensor, places: Tensor, values: Tensor, step: Tensor, own: int, block: int) -> None:
+    """Shrink the unsent changes e of the worker with message `own`, by what the others have already done of them.
+
+    `step` is the dense sum of the `values`, and f is its part that only others have sent. In each `block` of groups:
+
+    - All of e loses the part of f that points along it, which is the share <f, e> / <e, e>.
+    - At the places of f, the n - 1 others would send the share (n - 1) <f, e> / <f, f> of e again. Where that is
+      little, it is worth sending, so the share that is cleared there is its square.
+    """
+
+    def block_sums(terms: Tensor) -> Tensor:
+        total = in_blocks(sum(terms[1:], terms[0])[..., 0].double(), block)
+        return total.view(len(total), -1, block).sum(2)
+
+    def for_groups(shares: Tensor) -> Tensor:
+        return shares.float().repeat_interleave(block, 1)[:, : unsent.shape[1], None]
+
+    is_sent = values != 0
+    is_foreign = is_sent & ~((places == places[own]) & is_sent[own])
+    foreign, before = values * is_foreign, _at(places, unsent)
+    overlap = block_sums(foreign * before)
+    lengths = torch.linalg.vector_norm(unsent, dim=2, keepdim=True)
+    along = _share(overlap / block_sums(lengths.double().square()[None]))
+    repeated = _share((len(places) - 1) * overlap / block_sums(foreign * _at(places, step)))
+    after = (before * (1 - for_groups(repeated.square()))).to(unsent.dtype)
+    for where, cleared, applies in zip(places, after, is_foreign, strict=True):
+        unsent.scatter_(2, where, torch.where(applies, cleared, unsent.gather(2, where)))
+    unsent *= 1 - for_groups(along)
+
+
+def _share(ratios: Tensor) -> Tensor:
+    return ratios.nan_to_num_(0).clamp_(0, 1)
+
+
+def _at(places: Tensor, groups: Tensor) -> Tensor:
+    """Return the groups' values at the places of each message."""
+    return groups.expand(len(places), -1, -1, -1).gather(3, places)
