@@ -1,11 +1,12 @@
-"""Measure how many steps a method saves on 17 small trainings, written as users write them.
+"""Measure how many steps a method saves on 25 small trainings, written as users write them.
 
     python scripts/benchmark_learning.py             # writes the tables and the figure, from the kept runs
     python scripts/benchmark_learning.py tuned       # runs the trainings on which you may try out changes
+    python scripts/benchmark_learning.py seen        # runs more of them, which were held out once
     python scripts/benchmark_learning.py held-out    # runs the others. Use them only to judge a final version
-    python scripts/benchmark_learning.py rules       # runs many settings on the tuned half, beside the rules of "auto"
+    python scripts/benchmark_learning.py rules       # runs many settings on the tuned ones, beside the rules of "auto"
 
-The last three make only the runs that results/learning/runs.jsonl lacks. After changing sparseloco or "auto", add
+The last four make only the runs that results/learning/runs.jsonl lacks. After changing sparseloco or "auto", add
 --again. They need Debian's dict-gcide and dataset-fashion-mnist, and download two small models from Hugging Face.
 """
 

@@ -202,7 +202,7 @@ def steps_saved(choice: Choice, workers: float, total_steps: int, parameters: fl
         period, one_in = math.log2(choice.period), math.log2(_sparse(choice).one_in)
         quality = min(
             2.17 - 0.27 * period - 0.13 * one_in + for_length,  # changes wait too long to be sent
-            1.03 - 0.09 * period - 0.015 * one_in + max(for_length, for_length / 2),  # the workers drift apart within a round
+            1.03 - 0.09 * period - 0.015 * one_in + max(for_length, for_length / 2),  # the workers drift apart
             0.95 - 0.03 * period - 0.01 * one_in,  # even in a long run
         )
     else:

@@ -49,7 +49,7 @@ class Kept:
     def together(self, training: Training, way: Way, seeds: Sequence[int]) -> list[End]:
         keys = [(training.name, way.name, self.best_lr(training), training.steps, seed) for seed in seeds]
         if missing := self._missing(keys):
-            train(training._replace(steps=1, held_out=1), 0, 0)  # loads what the workers inherit
+            train(training._replace(steps=1, held_out=training.batch), 0, 0)  # workers inherit what it loads
             ends = run_in_group(_train_all, training.workers, way, training, missing, forks=True)[0]
             for key, end in zip(missing, ends, strict=True):
                 self._add(key, end)

@@ -100,9 +100,9 @@ def with_tables(page: str, kept: Kept) -> str:
 
 
 def figure(kept: Kept) -> Figure:
-    drawn = Figure(figsize=(9, 4), layout="constrained")
+    drawn = Figure(figsize=(12, 4), layout="constrained")
     drawn.suptitle("How many times as many steps does one machine need for the same loss?", fontweight="bold")
-    for axes, half in zip(drawn.subplots(1, 2), HALVES.values(), strict=True):
+    for axes, half in zip(drawn.subplots(1, len(HALVES)), HALVES.values(), strict=True):
         trainings = sorted(half.trainings, key=lambda each: -each.workers)
         names = [f"{each.name}, {each.workers} workers" for each in trainings]
         for way in (way for way in WAYS if way.name in LOOKS):

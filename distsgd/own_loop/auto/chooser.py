@@ -27,6 +27,7 @@ from distsgd.own_loop.watch import log
 TRIAL_STEPS, FEWEST_TRIAL_STEPS = 8, measuring.WARM_UP + 1
 TRIAL_S, TRIAL_S_PER_STEP = 10.0, 0.001  # the trial's time on the links: at most, and for each step of the training
 TRIAL_PART = 12  # a training is at least so many times as long as its trial, if it can be
+TOP_K_PART = 50  # the same for a trial with top_k, whose steps learn almost nothing
 UNSEEN_MEMORY = 3  # model sizes that the first step will take: the gradient, and AdamW's two vectors
 
 
@@ -147,7 +148,8 @@ class Chooser:
         allowed = [each for each in choosing.trials(facts) if not _objection(each, limits)] or [progress.running]
         sending_s = {each: choosing.sending_s(each, facts) for each in allowed}
         trial = min(allowed, key=lambda each: max(budget_s, TRIAL_STEPS * sending_s[each]))
-        steps = max(FEWEST_TRIAL_STEPS, min(TRIAL_STEPS, int(TRIAL_S / sending_s[trial]), total // TRIAL_PART))
+        spare = total // (TOP_K_PART if trial.kept else TRIAL_PART)
+        steps = max(FEWEST_TRIAL_STEPS, min(TRIAL_STEPS, int(TRIAL_S / sending_s[trial]), spare))
         if steps * sending_s[trial] > 2 * TRIAL_S:
             self._say(f"first times {steps} steps, each of which will send for about {sending_s[trial]:.0f} s")
         progress.link, progress.decides_at, self._laps = link, worker.step + steps, []
