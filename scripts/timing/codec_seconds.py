@@ -40,6 +40,8 @@ class Echo(Member):
         clock: Any = None
         super().__init__(0, Group(tuple(range(workers))), 1, 0, 1, 1, 0, None, None, None, clock)
         self.compression = build(yaml.safe_load((conf_dir() / f"compression/{codec}.yaml").read_text()), "compression")
+        if hasattr(self.compression, "over_senders"):  # as sparseloco uses it; older checkouts lack that
+            self.compression = self.compression.over_senders(clears=True)
         if hasattr(self, "memory"):  # older checkouts always make new vectors
             self.memory.device, self.memory.reuses = torch.device("cpu"), True
 

@@ -10,6 +10,7 @@ import torch
 from distsgd.algorithms.compression.encoding import Compression, Encoding
 from distsgd.algorithms.compression.power_sgd import PowerSGD
 from distsgd.algorithms.fragments import cut
+from distsgd.algorithms.sparseloco import SparseLoCo
 from distsgd.core.choosing import EARLY_INT4, FRAGMENTS, INTEGERS, RANKS, SPARSE, Choice, Facts
 from distsgd.own_loop.auto.costs import Costs, free_bytes
 from distsgd.own_loop.auto.links import Link
@@ -86,6 +87,7 @@ def with_costs(facts: Facts, worker: LoopWorker) -> Facts:
     """Add the time to compress, and that of an outer step."""
     costs = Costs(worker)
     named = {name: make_method("local_sgd", {}, None, name, 2, None).compression for name in (*INTEGERS, SPARSE)}
+    named[SPARSE] = SparseLoCo().adapt_compression(cast("Compression", named[SPARSE]))
     named |= {str(Choice(compression="power_sgd", rank=rank).codec): PowerSGD(rank) for rank in facts.thin_shares}
     votes_s = VOTES * facts.latency_s * worker.mesh.is_elastic
     own = {name: costs.codec_s(cast("Compression", each)) + votes_s for name, each in named.items()}
