@@ -101,14 +101,14 @@ class Blocks(Stepwise):
         """Return whether this worker adopts the result of `meet`. Otherwise it keeps its own model."""
         return True
 
-    def start_block(self, worker: Worker, s: Any, x: Vector) -> None:
+    def _go_on_from(self, worker: Worker, s: Any, x: Vector) -> None:
         s.x = self.stored_start(worker, x, over=s.x)
         if self.follows(worker, s):
             self.base.move(s.inner, worker.kept(x, over=self.base.mass(s.inner)))
 
     async def end_block(self, worker: Worker, s: Any) -> None:
         await self.base.settle(worker, s.inner)
-        self.start_block(worker, s, await self.meet(worker, s))
+        self._go_on_from(worker, s, await self.meet(worker, s))
         if self.momentum == "reset":
             worker.forget()
 

@@ -90,7 +90,7 @@ class SparseLoCo(Blocks):
             self._apply_unsent(worker, s, -self.lookahead)
         for _ in range(missing):  # no step follows to correct an overshoot, so this adds only what workers trained with
             mean = await worker.average(self.base.mass(s.inner), worker.everyone, since=s.x)
-            self.start_block(worker, s, self._moved(worker, s, mean, self.lookahead * self.outer_lr * worker.gain()))
+            self._go_on_from(worker, s, self._moved(worker, s, mean, self.lookahead * self.outer_lr * worker.gain()))
         return True
 
     def iterate(self, s: BlockState) -> Vector:
