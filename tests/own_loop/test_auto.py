@@ -30,8 +30,11 @@ SPARSE = Choice("sparseloco", "sparse_2bit", period=4)
 
 
 @contextmanager
-def measuring(link, step_s=1.0, **found):
-    """Run all measurements, but replace their results. Yield the lines that are printed."""
+def measuring(link, step_s=1.0, top_k_part=chooser.TRIAL_PART, **found):
+    """Run all measurements, but replace their results. Yield the lines that are printed.
+
+    By default, a trial with top_k is as long as any other.
+    """
 
     def then(module, name, change):
         real = getattr(module, name)
@@ -45,6 +48,7 @@ def measuring(link, step_s=1.0, **found):
             then(facts, "with_memory", lambda known: replace(known, **found)),
             then(facts, "with_costs", lambda x: replace(x, codec_s=dict.fromkeys(x.codec_s, 0.01), outer_s=0.0)),
             mock.patch.object(chooser, "TRIAL_S", 1e9),
+            mock.patch.object(chooser, "TOP_K_PART", top_k_part),
             mock.patch.object(chooser, "log", mock.Mock(warning=lambda text, *parts: said.append(text % parts))),
             mock.patch.object(membership, "LONGEST_BEAT_S", 0.02),
             mock.patch.object(joining, "SHORTEST_DEATH_S", 0.1),
@@ -91,6 +95,17 @@ def test_real_measurements_give_all_workers_one_choice_and_leave_the_random_numb
     assert choices[0] == choices[1]
     assert are_equal(model)
     assert torch.equal(before, torch.get_rng_state())
+
+
+@pytest.mark.parametrize(("link", "total", "steps"), [(SLOW, 100, 3), (SLOW, 400, TRIAL), (FAST, 100, TRIAL)])
+@on_ranks(2)
+def test_a_short_run_spends_few_steps_on_a_trial_that_hardly_learns(link, total, steps):
+    with measuring(link, top_k_part=chooser.TOP_K_PART):
+        model, optimizer = auto(total_steps=total)
+        train(model, optimizer, steps - 1)
+        assert optimizer.choice is None
+        train(model, optimizer, [steps - 1])
+    assert optimizer.choice is not None
 
 
 @on_ranks(2)
