@@ -4,9 +4,10 @@
     python scripts/benchmark_learning.py tuned       # runs the trainings on which you may try out changes
     python scripts/benchmark_learning.py seen        # runs more of them, which were held out once
     python scripts/benchmark_learning.py held-out    # runs the others. Use them only to judge a final version
+    python scripts/benchmark_learning.py low-rate    # runs seven of them with 1/32 of their best learning rate
     python scripts/benchmark_learning.py rules       # runs many settings on the tuned ones, beside the rules of "auto"
 
-The last four make only the runs that results/learning/runs.jsonl lacks. After changing sparseloco or "auto", add
+The last five make only the runs that results/learning/runs.jsonl lacks. After changing sparseloco or "auto", add
 --again. They need Debian's dict-gcide and dataset-fashion-mnist, and download two small models from Hugging Face.
 """
 

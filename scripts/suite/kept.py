@@ -40,7 +40,9 @@ class Kept:
         return fmean(self.ends[key].loss for key in keys)
 
     def best_lr(self, training: Training) -> float:
-        """Return a rate with which one machine does better than with half or twice as much."""
+        """Return the fixed rate, or else one with which one machine does better than with half or twice as much."""
+        if training.fixed_lr:
+            return training.fixed_lr
         lr = training.first_lr
         while (best := min((lr, lr / 2, lr * 2), key=lambda each: self.alone(training, each, RATE_SEEDS))) != lr:
             lr = best

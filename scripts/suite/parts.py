@@ -24,6 +24,7 @@ class Training(NamedTuple):
     loss: Callable[[Any, Batch], Tensor]
     optimizers: Callable[[nn.Module, float], list[Optimizer]]
     first_lr: float  # where the search for one machine's best rate begins
+    fixed_lr: float | None = None  # in place of the best
 
 
 def mlp(*widths: int, activation: type[nn.Module] = nn.GELU) -> nn.Sequential:
