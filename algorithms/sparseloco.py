@@ -7,7 +7,7 @@
 The compression C keeps the unsent changes e, which act as a momentum. That is the paper's rule, if lookahead = 0.
 With a lookahead, a worker repeats less of what it has yet to send. The default rule also shrinks a worker's e by what
 the others' messages have already done of it (see `sparse_merging.clear`). Otherwise each would send the same change
-again later, and the model would overshoot.
+again later, and the model would overshoot. Where the weights drift steadily, it neither shrinks nor decays e.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ class SparseLoCo(Blocks):
         if not (self.flush and self.lookahead and worker.progress and missing > 0):
             return has_changed
         if not self._is_earlier:
-            self._apply_unsent(worker, s, -self.lookahead)
+            self._go_on_from(worker, s, s.x)  # this takes the lookahead back, without a rounding error
         for _ in range(missing):  # no step follows to correct an overshoot, so this adds only what workers trained with
             mean = await worker.average(self.base.mass(s.inner), worker.everyone, since=s.x)
             self._go_on_from(worker, s, self._moved(worker, s, mean, self.lookahead * self.outer_lr * worker.gain()))

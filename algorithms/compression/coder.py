@@ -15,6 +15,7 @@ from distsgd.algorithms.compression.pieces import Room, Rows, Sliced, pieces_on,
 from distsgd.algorithms.worker import Worker
 
 Reader = Callable[[slice], Tensor]  # returns some columns of a matrix
+Adder = Callable[[Tensor, Tensor | None], Tensor]  # adds the error of earlier messages to such columns
 
 
 class Codec(Protocol):
@@ -40,11 +41,11 @@ class Coder:
         self._like, self._stream = like, partial(worker.random, "compression", worker.progress)
         self._old: Tensor | None = None  # the error of the last message
         self._new: Tensor | None = None
-        self._decay: float = 1
+        self._add: Adder = plus
 
-    def feed_back(self, old: Tensor | None, length: int, room: Room, decay: float = 1) -> Tensor:
-        """Add `decay` times an earlier error to the rows. Return the tensor that gets the new error."""
-        self._decay = decay
+    def feed_back(self, old: Tensor | None, length: int, room: Room, add: Adder = plus) -> Tensor:
+        """Add an earlier error to the rows, once for each piece. Return the tensor that gets the new error."""
+        self._add = add
         self._old, self._new = old, room.instead_of(None if room.may_retry else old, (self.count, length), self._like)
         return self._new
 
@@ -74,7 +75,7 @@ class Coder:
         return self.encoding.decode(sent, like, self._stream())
 
     def _with_error(self, read: Reader, piece: slice) -> Tensor:
-        return plus(read(piece), None if self._old is None else staged(self._old[:, piece], self.device), self._decay)
+        return self._add(read(piece), None if self._old is None else staged(self._old[:, piece], self.device))
 
     def _encoded_piece(self, read: Reader, piece: slice) -> Sequence[Tensor]:
         rows = self._with_error(read, piece)

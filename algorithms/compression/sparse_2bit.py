@@ -22,9 +22,9 @@ from torch import Tensor
 
 from distsgd.algorithms.compression.coder import Coder
 from distsgd.algorithms.compression.encoding import Encoding, Memory, in_blocks
-from distsgd.algorithms.compression.number_types import as_real, in_type_of, widened
+from distsgd.algorithms.compression.number_types import as_real, in_type_of, plus, widened
 from distsgd.algorithms.compression.pieces import Room, Sliced, staged
-from distsgd.algorithms.compression.sparse_merging import clear, senders, summed
+from distsgd.algorithms.compression.sparse_merging import clear, faded, senders, summed
 from distsgd.algorithms.worker import Group, Payload, Vector, Worker
 from distsgd.errors import require
 
@@ -109,8 +109,17 @@ class Sparse2Bit(Encoding):
         if "vectors" in memory and memory["vectors"].shape != (1, len(x)):  # another compression has saved it
             memory.pop("means", None)
             del memory["vectors"]
+        staleness: list[Tensor | float] = []  # of each piece
+
+        def with_unsent(changes: Tensor, unsent: Tensor | None) -> Tensor:
+            if not self._clears:
+                return plus(changes, unsent, self.decay)
+            total, shares = faded(changes, unsent, self.decay, self.block)
+            staleness.append(shares)
+            return total
+
         if self.feedback:
-            memory["vectors"] = coder.feed_back(memory.get("vectors"), len(x), room, self.decay)
+            memory["vectors"] = coder.feed_back(memory.get("vectors"), len(x), room, with_unsent)
         own = tuple(part[0] for part in coder.encoded(lambda piece: x[piece][None], whole))
         messages = [[part[None] for part in each] for each in await _from_all(worker, own, group)]
         like = torch.empty((), dtype=x.dtype, device=x.device).expand(1, len(x))  # it holds no memory
@@ -122,7 +131,7 @@ class Sparse2Bit(Encoding):
             mean = summed(places, values, self.one_in)
             if self._clears:
                 with self._in_groups(as_real(memory["vectors"][:, piece]), x.device) as unsent:
-                    clear(unsent, places, values, mean, group.ranks.index(worker.rank), CODES)
+                    clear(unsent, staleness.pop(0), places, values, mean, group.ranks.index(worker.rank), CODES)
             out[piece] = in_type_of(like, _cut_to(like[:, piece], mean))[0]
 
     @contextmanager

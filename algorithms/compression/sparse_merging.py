@@ -1,4 +1,4 @@
-"""Merges the workers' sparse messages, and clears the unsent changes that the merged step has made stale.
+"""Merges the workers' sparse messages, and drops the unsent changes that have become stale.
 
 A message has one value for each group of neighbouring weights. `places` and `values` have the shape
 (messages, rows, groups, 1), and dense tensors have the shape (rows, groups, weights in a group).
@@ -8,6 +8,9 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import in_blocks
+from distsgd.algorithms.compression.number_types import as_real, in_type_of, widened
+
+STEADY_ROUNDS = 3  # found by trial: with more, low learning rates suffer, and with fewer, high ones
 
 
 def summed(places: Tensor, values: Tensor, width: int) -> Tensor:
@@ -23,7 +26,24 @@ def senders(places: Tensor, values: Tensor, width: int) -> Tensor:
     return _at(places, summed(places, (values != 0).to(torch.int16), width)).clamp_(min=1)
 
 
-def clear(unsent: Tensor, places: Tensor, values: Tensor, step: Tensor, own: int, block: int) -> None:
+def faded(changes: Tensor, unsent: Tensor | None, decay: float, width: int) -> tuple[Tensor, Tensor | float]:
+    """Add the decayed unsent changes e to a round's changes D. Also return how stale e is, in each block of rows.
+
+    With a low learning rate, the weights drift one way for many rounds. Then e holds r = <D, e> / <D, D> rounds of
+    that drift, and dropping it would only slow the training. So staleness falls from 1 to 0 as r grows.
+    """
+    if unsent is None:
+        return changes, 1.0
+    new, old = (in_blocks(widened(as_real(each)), width).unflatten(1, (-1, width)) for each in (changes, unsent))
+    rounds = (torch.linalg.vecdot(new, old) / torch.linalg.vector_norm(new, dim=2).square()).nan_to_num_(0)
+    staleness = 1 / (1 + (rounds.clamp_(min=0) / STEADY_ROUNDS) ** 4)
+    total = torch.addcmul(new, old, 1 - (1 - decay) * staleness[..., None])
+    return in_type_of(changes, total.flatten(1)[:, : as_real(changes).shape[1]]), staleness
+
+
+def clear(
+    unsent: Tensor, staleness: Tensor | float, places: Tensor, values: Tensor, step: Tensor, own: int, block: int
+) -> None:
     """Shrink the unsent changes e of the worker with message `own`, by what the others have already done of them.
 
     `step` is the dense sum of the `values`, and f is its part that only others have sent. In each `block` of groups:
@@ -31,6 +51,8 @@ def clear(unsent: Tensor, places: Tensor, values: Tensor, step: Tensor, own: int
     - All of e loses the part of f that points along it, which is the share <f, e> / <e, e>.
     - At the places of f, the n - 1 others would send the share (n - 1) <f, e> / <f, f> of e again. Where that is
       little, it is worth sending, so the share that is cleared there is its square.
+
+    Both shares are multiplied by the block's `staleness`.
     """
 
     def block_sums(terms: Tensor) -> Tensor:
@@ -38,7 +60,7 @@ def clear(unsent: Tensor, places: Tensor, values: Tensor, step: Tensor, own: int
         return total.view(len(total), -1, block).sum(2)
 
     def for_groups(shares: Tensor) -> Tensor:
-        return shares.float().repeat_interleave(block, 1)[:, : unsent.shape[1], None]
+        return (shares * staleness).float().repeat_interleave(block, 1)[:, : unsent.shape[1], None]
 
     is_sent = values != 0
     is_foreign = is_sent & ~((places == places[own]) & is_sent[own])

@@ -12,9 +12,13 @@ PERIOD, LOOKAHEAD = r"period=(\d+)", r"outer_lr=[^,]+, lookahead=([\d.e-]+)"  # 
 BEFORE_RULES = re.compile(LOOKAHEAD + r"(?=[,)])(?!, rule=)")  # as commit 57859a6d wrote it
 
 
+def _has_sparseloco(method: Method) -> bool:
+    return any(isinstance(part, SparseLoCo) for part in methods_in(method.algorithm))
+
+
 def migrated(description: str, method: Method) -> str:
     """Add the settings that commit 57859a6d's SparseLoCo did not have yet. Other methods may have the same fields."""
-    if not any(isinstance(part, SparseLoCo) for part in methods_in(method.algorithm)):
+    if not _has_sparseloco(method):
         return description
     return BEFORE_RULES.sub(r"\g<0>, rule='gain', flush=False", description)
 
@@ -35,6 +39,7 @@ def continuing(method: Method, description: str) -> Method:
     return replace(method, algorithm=algorithm, description=method.description.replace(before, after), named=method)
 
 
-def comparable(settings: dict[str, object]) -> dict[str, object]:
+def comparable(settings: dict[str, object], method: Method) -> dict[str, object]:
     """Leave the method out of a finished training's settings, if the same script had other defaults then."""
-    return {key: value for key, value in settings.items() if key != "method" or not BEFORE_RULES.search(str(value))}
+    is_earlier = _has_sparseloco(method) and BEFORE_RULES.search(str(settings.get("method")))
+    return {key: value for key, value in settings.items() if key != "method" or not is_earlier}

@@ -13,6 +13,7 @@ from test_formulas import SETTINGS, STEPS
 from test_number_types import drawn, on_both
 
 from distsgd.algorithms.compression.sparse_2bit import CODES, Sparse2Bit
+from distsgd.algorithms.compression.sparse_merging import faded
 from distsgd.own_loop.method import make_method
 from distsgd.runner.runtimes.attendance import Attendance
 from distsgd.runner.training.simulation import Simulation
@@ -67,30 +68,35 @@ def test_it_equals_its_formula(nodes, rule, lookahead, one_in):
     typed += f"algorithm.rule={rule}", f"algorithm.lookahead={lookahead}", f"epochs={nodes // 2}"
     r = Reference(configure(*ADAMW, *typed))
 
-    def round_with(changes, share):
+    def round_with(new, old, share):
+        blocks, staleness = torch.arange(len(new)).split(CODES * one_in), torch.ones_like(new)
+        for block in blocks if rule == "clear" else ():
+            rounds = ((new * old)[block].sum(0) / new[block].square().sum(0)).nan_to_num().clamp(min=0)
+            staleness[block] = 1 / (1 + (rounds / 3) ** 4)
+        changes = (1 - 0.05 * staleness) * old + new
         sent = compressed(changes.T.contiguous(), one_in).T
         senders = (sent != 0).sum(1, keepdim=True)
         mean = sum((sent.float() / senders.clamp(min=1)).split(1, 1)).double()  # rounded as the messages are
         unsent = changes - sent
-        for block in torch.arange(len(sent)).split(CODES * one_in) if rule == "clear" else ():
+        for block in blocks if rule == "clear" else ():
             foreign = mean[block] * (sent[block] == 0)
             agreement = ((foreign * unsent[block]).sum(0) / foreign.square().sum(0)).nan_to_num()
             along = ((foreign * unsent[block]).sum(0) / unsent[block].square().sum(0)).nan_to_num()
             is_foreign = (senders[block] > 0) & (sent[block] == 0)
-            unsent[block] *= 1 - is_foreign * (((nodes - 1) * agreement).clamp(0, 1) ** 2).float()
-            unsent[block] *= 1 - along.clamp(0, 1).float()
+            unsent[block] *= 1 - is_foreign * (staleness[block] * ((nodes - 1) * agreement).clamp(0, 1) ** 2).float()
+            unsent[block] *= 1 - (staleness[block] * along.clamp(0, 1)).float()
         return theta - share * mean, unsent
 
     theta, X, E, expected = r.X, r.X, torch.zeros_like(r.X), []
     for k in range(STEPS):
         X = r.stepped(X, X, k)
         if k % 3 == 2:
-            theta, E = round_with(0.95 * E + theta - lookahead * E - X, 1)
+            theta, E = round_with(theta - lookahead * E - X, E, 1)
             X = theta - lookahead * E
         expected.append(theta if k % 3 == 2 else X)
     if lookahead and (missing := one_in // 2 - STEPS // 3) > 0:
         for _ in range(missing):
-            theta, E = round_with(0.95 * E, lookahead)
+            theta, E = round_with(0 * E, E, lookahead)
         expected.append(theta)
     found = simulated(Simulation(configure(*ADAMW, *typed), torch.device("cpu")))
     assert relative(found, torch.stack(expected).permute(2, 0, 1)) <= 1e-6
@@ -108,6 +114,13 @@ def test_a_worker_without_changes_neither_dilutes_nor_clears_those_of_another():
     mean, _ = on_both(lambda peer: codec.mean(peer, x * peer.rank, peer.everyone, memories[peer.rank]))
     assert torch.equal(mean, compressed(x[None], 8)[0])
     assert torch.equal(memories[1]["vectors"][0], x - mean)
+
+
+@pytest.mark.parametrize(("rounds", "kept"), [(-5, 0.95), (0, 0.95), (3, 0.975), (1000, 1)])
+def test_unsent_changes_decay_unless_they_are_a_steady_drift(rounds, kept):
+    old = drawn()[0][None].double()
+    new = old / rounds if rounds else 0 * old
+    assert torch.allclose(faded(new, old, 0.95, 128)[0], kept * old + new)
 
 
 @pytest.mark.parametrize(("nodes", "gain"), [(2, 3), (4, 4)])

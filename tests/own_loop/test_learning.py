@@ -25,3 +25,9 @@ def test_two_workers_beat_one_machine_with_sparse_embeddings():
     training = TRAININGS["recommender"]
     longer = train(training._replace(steps=round(1.3 * training.steps)), 0.4, 0)
     assert max(run_processes(losses, 2, "recommender", 0.4, OURS)[0]) < longer.loss
+
+
+def test_two_workers_beat_one_machine_with_a_low_learning_rate():
+    [ours] = run_processes(losses, 2, "gpt-small-batch", 0.005 / 32, OURS[:1])[0]
+    training = TRAININGS["gpt-small-batch"]
+    assert ours < train(training._replace(steps=round(1.3 * training.steps)), 0.005 / 32, 0).loss

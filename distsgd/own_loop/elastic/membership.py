@@ -278,7 +278,7 @@ class ElasticLoop:
             self.peer.say(f"has the final model, but {training} has not. A worker that returns later will not get it")
             final = fallback
         places.leave(self.place.store, f"{training.folder}/")
-        self._check(comparable(final["settings"]))
+        self._check(comparable(final["settings"], stepper.method))
         Weights(*final["weights"]).put_into(stepper.flat, with_loan=stepper.method.reuses_memory)
         if not worker.is_over or worker.step != final["steps"]:  # the method's memory is out of date
             stepper.release()
