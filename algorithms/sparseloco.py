@@ -24,6 +24,7 @@ from distsgd.algorithms.worker import Symbols, Vector, Worker
 from distsgd.errors import require
 
 RULES = "clear", "paper", "gain"
+STEADY_ROUNDS, STEADY_STEPS = 3, 6  # the shortest steady drift. More harms low learning rates, and less high ones
 RELEASED = {"period": 8, "lookahead": 0.3, "rule": "gain", "flush": False}  # the defaults of commit 57859a6d
 
 
@@ -62,7 +63,9 @@ class SparseLoCo(Blocks):
         return self.rule == "gain"
 
     def adapt_compression(self, compression: Compression) -> Compression:
-        return compression if self._is_earlier else compression.over_senders(clears=self.rule == "clear")
+        if self._is_earlier:
+            return compression
+        return compression.over_senders(self.rule == "clear", max(STEADY_ROUNDS, STEADY_STEPS / self.period))
 
     async def inner_step(self, worker: Worker, s: BlockState) -> None:
         await super().inner_step(worker, s)

@@ -69,10 +69,11 @@ class Compression(ABC):
         """Return by how much a method may lengthen a mean, to make up for what is never sent."""
         return 1.0
 
-    def over_senders(self, clears: bool) -> Compression:
+    def over_senders(self, clears: bool, steady_rounds: float = math.inf) -> Compression:
         """Return a version that averages each value only over the workers that have sent it, if it can tell.
 
         If it `clears`, a worker shrinks its unsent changes by what the others have already sent of them.
+        It spares those that hold more than `steady_rounds` rounds of a steady drift.
         """
         return self
 

@@ -48,6 +48,7 @@ class Sparse2Bit(Encoding):
     suits = frozenset({"changes"})
     piecewise = is_blockwise = sends_to_all = True
     _is_over_senders = _clears = False
+    _steady_rounds = math.inf
 
     def __post_init__(self) -> None:
         fits = isinstance(self.one_in, int) and 1 <= self.one_in <= PLACE + 1
@@ -66,9 +67,10 @@ class Sparse2Bit(Encoding):
             return 1.0
         return min(3 if senders == 2 else senders, max(1.0, math.sqrt(self.one_in) / 2))
 
-    def over_senders(self, clears: bool) -> Sparse2Bit:
+    def over_senders(self, clears: bool, steady_rounds: float = math.inf) -> Sparse2Bit:
         changed = copy.copy(self)
         changed._is_over_senders, changed._clears = True, clears and self.feedback
+        changed._steady_rounds = steady_rounds
         return changed
 
     @property
@@ -114,7 +116,7 @@ class Sparse2Bit(Encoding):
         def with_unsent(changes: Tensor, unsent: Tensor | None) -> Tensor:
             if not self._clears:
                 return plus(changes, unsent, self.decay)
-            total, shares = faded(changes, unsent, self.decay, self.block)
+            total, shares = faded(changes, unsent, self.decay, self._steady_rounds, self.block)
             staleness.append(shares)
             return total
 

@@ -10,8 +10,6 @@ from torch import Tensor
 from distsgd.algorithms.compression.encoding import in_blocks
 from distsgd.algorithms.compression.number_types import as_real, in_type_of, widened
 
-STEADY_ROUNDS = 3  # found by trial: with more, low learning rates suffer, and with fewer, high ones
-
 
 def summed(places: Tensor, values: Tensor, width: int) -> Tensor:
     """Return the dense sum. The messages are added one after the other, so that all GPUs round alike."""
@@ -26,17 +24,19 @@ def senders(places: Tensor, values: Tensor, width: int) -> Tensor:
     return _at(places, summed(places, (values != 0).to(torch.int16), width)).clamp_(min=1)
 
 
-def faded(changes: Tensor, unsent: Tensor | None, decay: float, width: int) -> tuple[Tensor, Tensor | float]:
+def faded(
+    changes: Tensor, unsent: Tensor | None, decay: float, steady: float, width: int
+) -> tuple[Tensor, Tensor | float]:
     """Add the decayed unsent changes e to a round's changes D. Also return how stale e is, in each block of rows.
 
     With a low learning rate, the weights drift one way for many rounds. Then e holds r = <D, e> / <D, D> rounds of
-    that drift, and dropping it would only slow the training. So staleness falls from 1 to 0 as r grows.
+    that drift, and dropping it would only slow the training. So staleness falls from 1 to 0 as r passes `steady`.
     """
     if unsent is None:
         return changes, 1.0
     new, old = (in_blocks(widened(as_real(each)), width).unflatten(1, (-1, width)) for each in (changes, unsent))
     rounds = (torch.linalg.vecdot(new, old) / torch.linalg.vector_norm(new, dim=2).square()).nan_to_num_(0)
-    staleness = 1 / (1 + (rounds.clamp_(min=0) / STEADY_ROUNDS) ** 4)
+    staleness = 1 / (1 + (rounds.clamp_(min=0) / steady) ** 4)
     total = torch.addcmul(new, old, 1 - (1 - decay) * staleness[..., None])
     return in_type_of(changes, total.flatten(1)[:, : as_real(changes).shape[1]]), staleness
 

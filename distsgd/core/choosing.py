@@ -200,10 +200,11 @@ def steps_saved(choice: Choice, workers: float, total_steps: int, parameters: fl
         quality = QUALITY[choice.codec] - 0.15 * bool(choice.rank) * math.log10(max(1, parameters / STUDIED_PARAMETERS))
     elif choice.compression == SPARSE:
         period, one_in = math.log2(choice.period), math.log2(_sparse(choice).one_in)
+        apart = max(period, 2)  # in rounds of less than 4 steps, the optimizer's momentum passes for a steady drift
         quality = min(
             2.17 - 0.27 * period - 0.13 * one_in + for_length,  # changes wait too long to be sent
-            1.03 - 0.09 * period - 0.015 * one_in + max(for_length, for_length / 2),  # the workers drift apart
-            0.95 - 0.03 * period - 0.01 * one_in,  # even in a long run
+            1.03 - 0.09 * apart - 0.015 * one_in + max(for_length, for_length / 2),  # the workers drift apart
+            0.95 - 0.03 * apart - 0.01 * one_in,  # even in a long run
         )
     else:
         quality = 0.88 - 0.1 * math.log2(choice.period)

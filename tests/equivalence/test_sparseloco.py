@@ -120,7 +120,7 @@ def test_a_worker_without_changes_neither_dilutes_nor_clears_those_of_another():
 def test_unsent_changes_decay_unless_they_are_a_steady_drift(rounds, kept):
     old = drawn()[0][None].double()
     new = old / rounds if rounds else 0 * old
-    assert torch.allclose(faded(new, old, 0.95, 128)[0], kept * old + new)
+    assert torch.allclose(faded(new, old, 0.95, 3, 128)[0], kept * old + new)
 
 
 @pytest.mark.parametrize(("nodes", "gain"), [(2, 3), (4, 4)])
