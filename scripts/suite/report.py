@@ -52,7 +52,7 @@ def step_rows(kept: Kept, half: Half) -> Rows:
         for way in WAYS:
             found = speedups(kept, half, training, way)
             cells.append("≤ " * (min(found) <= LENGTHS[0]) + f"{geometric_mean(found):.2f}")
-            cells[-1] += f" ({min(found):.2f}–{max(found):.2f})" * (way == OURS[0])
+            cells[-1] += f" ({min(found):.2f}–{max(found):.2f})" * (way == OURS[0] and len(found) > 1)
         yield [training.name, training.about, str(training.workers), f"{training.steps:,}", *cells]
     yield ["**share of AllReduce's**", "", "", "", *(f"**{share(kept, half, way):.2f}**" for way in WAYS)]
 
@@ -100,9 +100,9 @@ def with_tables(page: str, kept: Kept) -> str:
 
 
 def figure(kept: Kept) -> Figure:
-    drawn = Figure(figsize=(12, 4), layout="constrained")
+    drawn = Figure(figsize=(11, 7), layout="constrained")
     drawn.suptitle("How many times as many steps does one machine need for the same loss?", fontweight="bold")
-    for axes, half in zip(drawn.subplots(1, len(HALVES)), HALVES.values(), strict=True):
+    for axes, half in zip(drawn.subplots(2, 2).flat, HALVES.values(), strict=True):
         trainings = sorted(half.trainings, key=lambda each: -each.workers)
         names = [f"{each.name}, {each.workers} workers" for each in trainings]
         for way in (way for way in WAYS if way.name in LOOKS):
