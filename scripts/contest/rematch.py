@@ -1,4 +1,4 @@
-"""Races "auto" against PowerSGD with rank 8, which was not among PowerSGD's eight settings.
+"""Races PowerSGD with rank 16 against rank 8, which was not among its eight settings.
 
 Steps and links run at half the race's pace, so that slower cores keep up.
 """
@@ -6,7 +6,7 @@ Steps and links run at half the race's pace, so that slower cores keep up.
 from itertools import product
 from statistics import mean
 
-from contest.rules import ALONE_STEPS, AUTO, FIXED, POWER_SGD, SEEDS, Entry, Links, Run
+from contest.rules import ALONE_STEPS, POWER_SGD, SEEDS, Entry, Links, Run
 from contest.standings import Standings
 from distsgd.core.choosing import Choice
 
@@ -15,8 +15,7 @@ LINKS = Links(1000, slowdown=2)
 
 def rows(standings: Standings) -> list[list[str]]:
     """Return a table of speed-ups. The contestants alternate."""
-    auto = standings.best(AUTO, LINKS)
-    steps = {auto: standings.steps_for(standings.best(FIXED, LINKS))}
+    steps = {}
     for rank in (8, 16):
         entry = Entry(POWER_SGD, 2 * standings.lr, Choice(compression="power_sgd", rank=rank))
         steps[entry] = standings.steps_for(entry)
@@ -32,7 +31,7 @@ def rows(standings: Standings) -> list[list[str]]:
             entry.contestant,
             f"{mean(values):.2f}",
             ", ".join(f"{each:.2f}" for each in values),
-            "" if entry == auto else f"{standings.predicted(entry, LINKS):.2f}",
+            f"{standings.predicted(entry, LINKS):.2f}",
             f"`{entry.settings}`",
         ]
         for entry, values in speedups.items()

@@ -1,6 +1,6 @@
 """The race's tables and its figure."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import product
 from statistics import fmean
@@ -37,6 +37,11 @@ def tuning_rows(standings: Standings) -> Iterator[list[str]]:
         yield [entry.contestant, f"`{entry.settings}`", *(f"{each:.2f}" for each in numbers)]
 
 
+def _spelled(settings: Mapping[str, object]) -> str:
+    words = [_spelled(value) if isinstance(value, dict) else f"{key}={value}" for key, value in settings.items()]
+    return " ".join(words).replace("name=", "compression=")
+
+
 def timed_rows(standings: Standings) -> Iterator[list[str]]:
     yield ["links", "contestant", "speed-up", "by seed", "predicted", "settings"]
     for links, by_name in speedups(standings).items():
@@ -44,7 +49,7 @@ def timed_rows(standings: Standings) -> Iterator[list[str]]:
             entry, by_seed = standings.best(name, links), ", ".join(f"{each:.2f}" for each in found if any(found))
             predicted = "" if name == AUTO or links.kills else f"{standings.predicted(entry, links):.2f}"
             choices = filter(None, (standings.timed(name, links, seed).choice for seed in SEEDS[: len(found)]))
-            chosen = sorted({" ".join(f"{key}={value}" for key, value in each.items()) for each in choices})
+            chosen = sorted(set(map(_spelled, choices)))
             settings = " or ".join(f"`{each}`" for each in chosen or [entry.settings])
             yield [str(links), name, f"{fmean(found):.2f}" if any(found) else "below 1", by_seed, predicted, settings]
 

@@ -131,6 +131,6 @@ def entries(contestant: str, lr: float = 0.001) -> list[Entry]:
             *(diloco(period, 0.8, period // 2, compression="int4") for period in (4, 8, 32)),
             diloco(4, 0.5, 2, compression="int4"),
             diloco(8, 0.5, compression="int4"),
-            *grid((2,), [Choice("sparseloco", "sparse_2bit", period=each, outer_lr=0.5) for each in (4, 8)], (1,)),
+            *grid((2,), [Choice("sparseloco", "sparse_2bit", period=4, one_in=each) for each in (64, 16)], (1,)),
         ],
     }[contestant]
