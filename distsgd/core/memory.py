@@ -35,6 +35,10 @@ class VectorMemory:
     def room(self) -> Room:
         return Room(self.may_overwrite, self.offloads, splits_messages=self.device is not None)
 
+    def on_device(self, x: Vector) -> Vector:
+        """A method may offer a vector that it has offloaded as its iterate. Return a copy that the model can use."""
+        return x.to(self.device) if self.offloads and x.is_cpu else x
+
     def kept(self, x: Vector, over: Vector | None) -> Vector:
         if over is not None and self._fits(x, over) and over.device == self.device:
             return _written(x, over)

@@ -43,9 +43,10 @@ class Weights(NamedTuple):
 
 
 def own_weights(stepper: Stepper) -> Weights:
-    """Return this worker's model, without copying it."""
+    """Return this worker's model, without copying it unless it is offloaded."""
     flat, x = stepper.flat, stepper.iterate
-    return Weights(flat.read() if x is None or flat.shows(x) else x, flat.statistics())
+    x = flat.read() if x is None or flat.shows(x) else stepper.worker.memory.on_device(x)
+    return Weights(x, flat.statistics())
 
 
 def average(stepper: Stepper) -> Weights:

@@ -81,8 +81,8 @@ class Parts:
 
     def resume_at(self, x: Vector) -> None:
         """Make x the last iterate, and free the initial model."""
-        self.x = x
-        self.problem.look_at(x)
+        self.x = self.worker.memory.on_device(x)
+        self.problem.look_at(self.x)
         if self.worker.reuses_memory:  # such a method does not ask for it when it resumes
             self.problem.drop_initial()
 
@@ -111,7 +111,8 @@ class Parts:
             run = self.attendance.run(self.algorithm)
         else:
             run = self.algorithm.serve(worker) if worker.is_server else self.algorithm.run(worker)  # type: ignore[attr-defined]
-        return iterates(run, worker.post.turn if worker.post is not None else None)
+        steps = iterates(run, worker.post.turn if worker.post is not None else None)
+        return (worker.memory.on_device(x) for x in steps) if worker.memory.offloads else steps
 
 
 def assemble(

@@ -163,7 +163,8 @@ def rehearse_offload(configs):
             for x in parts.iterates():
                 assert x.device == GPU
             kept = instances_in([worker.state, worker.error_feedback], torch.Tensor)
-            large = [each for each in kept if each.numel() > len(x) / 8 and each is not x]
+            model = parts.algorithm.mass(worker.state)
+            large = [each for each in kept if each.numel() > len(x) / 8 and each is not model]
             assert {each.device.type for each in large} == {"cpu"}, config["algorithm"]
 
 
