@@ -11,7 +11,6 @@ from typing import Any, NamedTuple
 
 import torch
 import torch.distributed as dist
-from huggingface_hub import hf_hub_download
 from safetensors.torch import load_file
 from torch import Tensor, nn
 from torchvision.models import resnet18
@@ -48,6 +47,8 @@ def convolutional() -> nn.Module:
 
 @cache
 def _two_stages() -> nn.Module:
+    from huggingface_hub import hf_hub_download  # the other tasks run without it
+
     with torch.device("meta"):
         whole = resnet18()
     whole.load_state_dict(load_file(hf_hub_download("timm/resnet18.a1_in1k", "model.safetensors")), assign=True)
