@@ -43,9 +43,14 @@ class Coder:
         self._new: Tensor | None = None
         self._add: Adder = plus
 
-    def feed_back(self, old: Tensor | None, length: int, room: Room, add: Adder = plus) -> Tensor:
-        """Add an earlier error to the rows, once for each piece. Return the tensor that gets the new error."""
-        self._add = add
+    def feed_back(
+        self, old: Tensor | None, length: int, room: Room, decay: float = 1, add: Adder | None = None
+    ) -> Tensor:
+        """Add `decay` times an earlier error to the rows. Return the tensor that gets the new error.
+
+        If `add` is given, it adds the error instead. It is called once for each piece, in their order.
+        """
+        self._add = add or partial(plus, decay=decay)
         self._old, self._new = old, room.instead_of(None if room.may_retry else old, (self.count, length), self._like)
         return self._new
 

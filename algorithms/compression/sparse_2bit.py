@@ -22,7 +22,7 @@ from torch import Tensor
 
 from distsgd.algorithms.compression.coder import Coder
 from distsgd.algorithms.compression.encoding import Encoding, Memory, in_blocks
-from distsgd.algorithms.compression.number_types import as_real, in_type_of, plus, widened
+from distsgd.algorithms.compression.number_types import as_real, in_type_of, widened
 from distsgd.algorithms.compression.pieces import Room, Sliced, staged
 from distsgd.algorithms.compression.sparse_merging import clear, faded, senders, summed
 from distsgd.algorithms.worker import Group, Payload, Vector, Worker
@@ -114,14 +114,13 @@ class Sparse2Bit(Encoding):
         staleness: list[Tensor | float] = []  # of each piece
 
         def with_unsent(changes: Tensor, unsent: Tensor | None) -> Tensor:
-            if not self._clears:
-                return plus(changes, unsent, self.decay)
             total, shares = faded(changes, unsent, self.decay, self._steady_rounds, self.block)
             staleness.append(shares)
             return total
 
         if self.feedback:
-            memory["vectors"] = coder.feed_back(memory.get("vectors"), len(x), room, with_unsent)
+            add = with_unsent if self._clears else None
+            memory["vectors"] = coder.feed_back(memory.get("vectors"), len(x), room, self.decay, add)
         own = tuple(part[0] for part in coder.encoded(lambda piece: x[piece][None], whole))
         messages = [[part[None] for part in each] for each in await _from_all(worker, own, group)]
         like = torch.empty((), dtype=x.dtype, device=x.device).expand(1, len(x))  # it holds no memory
