@@ -71,3 +71,20 @@ def cifar_cnn(shape: Sequence[int], classes: int, *, dropout: float = 0.5) -> nn
         nn.Flatten(),
         nn.Linear(128, classes),
     )
+
+
+def strided_cnn(shape: Sequence[int], classes: int) -> nn.Sequential:
+    """Build two convolutions with stride 2 and a linear layer: a convolutional network at a fifth of lenet's cost.
+
+    It takes images of at least 8x8 pixels. It has 7,074 parameters for 1x28x28 and 10 classes.
+    """
+    c, h, w = check_shape("strided_cnn", shape, at_least=8)
+    h, w = ((h // 2 - 1) - 1) // 2, ((w // 2 - 1) - 1) // 2  # after the 4x4 and the 3x3 convolution
+    return nn.Sequential(
+        nn.Conv2d(c, 8, 4, stride=2),
+        nn.ReLU(),
+        nn.Conv2d(8, 16, 3, stride=2),
+        nn.ReLU(),
+        nn.Flatten(),
+        nn.Linear(16 * h * w, classes),
+    )

@@ -1811,3 +1811,5 @@ algorithm/sparseloco:
   base.by_speed: false
   rule: gain
   flush: false
+model/strided_cnn:
+  _target_: models.strided_cnn

@@ -1,0 +1,33 @@
+title: A convolutional network, trained to its plateau at the first learning rate
+source: claim jin-small from the abstract
+notes:
+  - The design, the seeds and the test were fixed before any of these runs, or those of gossip/trial_tuning. The systems
+    and the methods are those of gossip/systems.
+  - The verdict compares the top-1, averaged over the same time. Every run counts, even one that fails to learn. The
+    last quarter of that time, the plateau, is shown beside it.
+  - A method has reached its plateau if the last quarter of its run is less than 0.5 points above the third quarter.
+  - Four seeds are what two hours of one core allow.
+table: {by: [method, nodes, cluster], values: [top1, time_to_target_s, training_time_s, staleness_mean]}
+target: 0.84
+figures:
+  - {x: time, y: error, by: [method], where: [nodes=8, cluster=titan]}
+  - {x: time, y: error, by: [method], where: [nodes=32, cluster=10gbe]}
+of: trial_{scale}
+common:
+  virtual: seed=range(20,24)
+virtual:
+  - sizes:
+      - nodes=8 batch_size=32 cost.seconds_per_gradient=0.3366
+      - nodes=16 batch_size=16 cost.seconds_per_gradient=0.1683
+      - nodes=32 batch_size=8 cost.seconds_per_gradient=0.08415
+    methods:
+      - algorithm=allreduce cost.overlap_backward=false
+      - &easgd algorithm=easgd algorithm.tau=10 algorithm.budget=equal
+      - &gossip algorithm=gossip_pull,gossip_push algorithm.comm_interval=1 algorithm.budget=equal
+    clusters: ["cluster=titan,10gbe"]
+  - sizes:
+      - nodes=8 batch_size=32 cost=resnet18_a100_fp16 cost.seconds_per_gradient=0.03573
+      - nodes=16 batch_size=16 cost=resnet18_a100_fp16 cost.seconds_per_gradient=0.017865
+      - nodes=32 batch_size=8 cost=resnet18_a100_fp16 cost.seconds_per_gradient=0.0089325
+    methods: [algorithm=allreduce, *easgd, *gossip]
+    clusters: [cluster=cloud_100g]
