@@ -1,6 +1,6 @@
 """Predict every row of results/published/cluster_times.csv with the simulator, and compare it with the measurement.
 
-python scripts/predicted_and_measured.py            # updates docs/predicted-and-measured.md
+python scripts/predicted_and_measured.py            # updates docs/predicted-and-measured.md, and prints more tables
 python scripts/predicted_and_measured.py mine.csv   # only prints the predictions for your rows
 """
 
@@ -99,7 +99,7 @@ def _shares(groups: dict[str, pd.DataFrame]) -> str:
 
 
 def tables(frame: pd.DataFrame) -> dict[str, str]:
-    """Return the page's tables by name."""
+    """Return the tables by name: the page's summary, the accuracy for each source, and the worst rows."""
     held_out, waits = frame.use == "held out", frame.overlap == "false"
     computing = frame.compute_ms.astype(float).fillna(0) * frame.steps / frame.measured_ms
     summary = {
@@ -112,6 +112,7 @@ def tables(frame: pd.DataFrame) -> dict[str, str]:
         "held out, at least 15 % communication": frame[held_out & (computing < 0.85)],
     }
     sources = {f"{source} ({use})": rows for (use, source), rows in frame.groupby(["use", "source"])}
+    # Rows with the same source and likely reason form a group, which is shown by its worst row.
     by_error = frame.sort_values("ratio", key=lambda ratio: -ratio.map(math.log).abs(), kind="stable")
     worst = [
         [
@@ -178,7 +179,7 @@ def main() -> None:
     if own is None:
         PAGE.write_text(page(frame))
         figure(frame).savefig(OUTPUT.with_suffix(".png"), dpi=130)
-        print(tables(frame)["summary"])
+        print(*tables(frame).values(), sep="\n\n")
 
 
 if __name__ == "__main__":
