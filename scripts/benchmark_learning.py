@@ -1,6 +1,6 @@
 """Measure how many steps a method saves on 25 small trainings, written as users write them.
 
-    python scripts/benchmark_learning.py             # writes the tables and the figure, from the kept runs
+    python scripts/benchmark_learning.py             # prints the kept runs, and updates the manual and the figure
     python scripts/benchmark_learning.py tuned       # runs the trainings on which you may try out changes
     python scripts/benchmark_learning.py seen        # runs more of them, which were held out once
     python scripts/benchmark_learning.py held-out    # runs the others. Use them only to judge a final version
@@ -45,6 +45,7 @@ def show() -> None:
     kept = Kept(KEPT)
     PAGE.write_text(report.with_tables(PAGE.read_text(), kept))
     report.figure(kept).savefig(KEPT.with_name("learning.png"), dpi=110)
+    print(report.all_tables(kept), end="\n\n")
     print(f"Wrote {PAGE} and {KEPT.with_name('learning.png')}")
 
 

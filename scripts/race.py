@@ -26,6 +26,9 @@ from trainings.auto_tasks import dictionary
 
 ROOT = Path(__file__).parents[1]
 KEPT, PAGE = ROOT / "results/race/runs.jsonl", ROOT / "docs/race.md"
+TIMED_NOTE = """\
+[The race](../../docs/race.md) has the rules. For DDP and torchft, the table shows the equivalent settings of distsgd.
+`"auto"` and the runs with kills were not tuned, so they have no prediction."""
 
 
 def run(is_timed: bool) -> None:
@@ -50,7 +53,9 @@ def show() -> None:
     if not report.speedups(standings):
         sys.exit(f"{KEPT} has no timed runs; `python scripts/race.py time` makes them")
     print(timed := report.table(report.timed_rows(standings)))
-    PAGE.write_text(re.sub(r"^\| links \|.*(\n\|.*)*", timed, PAGE.read_text(), flags=re.MULTILINE))
+    KEPT.with_name("timed.md").write_text(f"{timed}\n\n{TIMED_NOTE}\n")
+    summary = report.table(report.summary_rows(standings))
+    PAGE.write_text(re.sub(r"^\| contestant \|.*(\n\|.*)*", summary, PAGE.read_text(), flags=re.MULTILINE))
     with suppress(NotRunError):  # it is run last
         KEPT.with_name("rematch.md").write_text(report.table(rematch.rows(standings)) + "\n")
     KEPT.with_name("tuning.md").write_text(report.table(report.tuning_rows(standings)) + "\n")

@@ -135,7 +135,8 @@ def test_links_lead_somewhere(page: Path) -> None:
 
 def test_the_race_quotes_the_kept_runs():
     standings = Standings(Kept(ROOT / "results/race/runs.jsonl", refuse))
-    assert report.table(report.timed_rows(standings)) in (ROOT / "docs/race.md").read_text()
+    assert report.table(report.timed_rows(standings)) in (ROOT / "results/race/timed.md").read_text()
+    assert report.table(report.summary_rows(standings)) in (ROOT / "docs/race.md").read_text()
     assert all(f"reached {row[1]}" in (ROOT / "docs/race.md").read_text() for row in rematch.rows(standings)[1:])
 
 

@@ -42,6 +42,17 @@ def _spelled(settings: Mapping[str, object]) -> str:
     return " ".join(words).replace("name=", "compression=")
 
 
+def _mean(found: list[float]) -> str:
+    return f"{fmean(found):.2f}" if any(found) else "below 1"
+
+
+def summary_rows(standings: Standings) -> Iterator[list[str]]:
+    by_links = speedups(standings)
+    yield ["contestant", *map(str, by_links)]
+    for name in CONTESTANTS:
+        yield [name, *(_mean(by_name[name]) for by_name in by_links.values())]
+
+
 def timed_rows(standings: Standings) -> Iterator[list[str]]:
     yield ["links", "contestant", "speed-up", "by seed", "predicted", "settings"]
     for links, by_name in speedups(standings).items():
@@ -51,7 +62,7 @@ def timed_rows(standings: Standings) -> Iterator[list[str]]:
             choices = filter(None, (standings.timed(name, links, seed).choice for seed in SEEDS[: len(found)]))
             chosen = sorted(set(map(_spelled, choices)))
             settings = " or ".join(f"`{each}`" for each in chosen or [entry.settings])
-            yield [str(links), name, f"{fmean(found):.2f}" if any(found) else "below 1", by_seed, predicted, settings]
+            yield [str(links), name, _mean(found), by_seed, predicted, settings]
 
 
 def figure(standings: Standings) -> Figure:

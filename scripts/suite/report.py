@@ -57,6 +57,13 @@ def step_rows(kept: Kept, half: Half) -> Rows:
     yield ["**share of AllReduce's**", "", "", "", *(f"**{share(kept, half, way):.2f}**" for way in WAYS)]
 
 
+def share_rows(kept: Kept) -> Rows:
+    yield ["trainings", *(way.name for way in WAYS[1:])]
+    for half in HALVES.values():
+        if half != HELD_OUT:
+            yield [half.name, *(f"{share(kept, half, way):.2f}" for way in WAYS[1:])]
+
+
 def promise_rows(kept: Kept) -> Rows:
     yield ["training", "link", "choice", "first range", "later range", "speed-up in time"]
     for way in AUTOMATIC:
@@ -91,9 +98,14 @@ def table(rows: Iterable[list[str]]) -> str:
     return "\n".join(f"| {' | '.join(row)} |" for row in (head, ["---"] * len(head), *body))
 
 
+def all_tables(kept: Kept) -> str:
+    """Return the speed-ups on every training, and the ranges that "auto" gave for the held-out ones."""
+    return "\n\n".join(map(table, (*(step_rows(kept, half) for half in HALVES.values()), promise_rows(kept))))
+
+
 def with_tables(page: str, kept: Kept) -> str:
     """Replace the tables of a page. Each is found by its first heading."""
-    for rows in (*(step_rows(kept, half) for half in HALVES.values()), promise_rows(kept)):
+    for rows in (step_rows(kept, HELD_OUT), share_rows(kept)):
         new = table(rows)
         page = re.sub(rf"^\|{re.escape(new.split('|')[1])}\|.*(\n\|.*)*", new, page, flags=re.MULTILINE)
     return page
