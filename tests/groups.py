@@ -9,20 +9,20 @@ from needs import needs_of
 LONG = {  # a slow test belongs to the first group with a pattern for its file
     "failures": """
         contract/test_attendance.py contract/test_bad_runs.py contract/test_elastic.py contract/test_kills.py
-        contract/test_own_connections.py meeting/*
+        contract/test_own_connections.py core/meeting/*
         own_loop/test_bad_workers.py own_loop/test_broken_handovers.py own_loop/test_elastic_loop.py
         own_loop/test_failing_loops.py own_loop/test_in_a_bucket.py own_loop/test_machines_anywhere.py
-        runtimes/test_handover_memory.py runtimes/test_team.py runtimes/test_transfer.py
+        runner/runtimes/test_handover_memory.py core/elastic/*
         commands/test_firewalls.py commands/test_real_failures.py commands/test_separate_disks.py
     """,
-    "own-loop": "own_loop/* contract/test_own_loop.py runtimes/test_offload.py",
+    "own-loop": "own_loop/* contract/test_own_loop.py runner/runtimes/test_offload.py",
     "frameworks": """
-        examples/* runner/test_fine_tuning.py runner/test_like_transformers.py runner/test_chats_like_trl.py
-        runner/test_tracking.py
+        examples/* runner/test_fine_tuning.py runner/test_like_transformers.py runner/data/test_chats_like_trl.py
+        runner/runs/test_tracking.py
     """,
     "methods": "algorithms/* contract/* equivalence/* models/*",
     "commands": "api/* commands/* test_*.py",
-    "runner": "cluster/* racing/* runner/* runtimes/*",
+    "runner": "core/* runner/*",
     "released": "released/*",
 }
 GROUPS = ["quick", "samples", "installed", "slurm", *LONG]

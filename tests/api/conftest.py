@@ -1,11 +1,8 @@
-"""Each test works in an empty folder, and can use the fakes of tests/runner."""
+"""Each test works in an empty folder."""
 
 import sys
-from pathlib import Path
 
 import pytest
-
-sys.path.append(str(Path(__file__).parents[1] / "runner"))
 
 
 @pytest.fixture(autouse=True)

@@ -32,7 +32,7 @@ def script(folder, rank, workers, method, settings, limits):
     def is_silent(team, peer, share=1.0, by_time=Membership.is_silent):
         """On a busy machine, any worker may miss the short detection_s. So it only applies to the frozen one.
 
-        runtimes/test_team.py tests the unchanged rule, on a clock that the test moves.
+        core/elastic/test_team.py tests the unchanged rule, on a clock that the test moves.
         """
         return by_time(team, peer, share) if peer.name == team.view.members.get(limits[2]) else peer.is_lost
 

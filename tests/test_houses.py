@@ -22,7 +22,7 @@ from distsgd.runner.configuration.code_fingerprint import is_own
 from distsgd.runner.identity import GROUPS, VIRTUAL_GROUPS
 from distsgd.runner.optimizer import OURS
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[1]
 MAY_IMPORT = {
     "algorithms": {"torch", "errors", "positional"},
     "models": {"torch", "torchvision", "errors"},

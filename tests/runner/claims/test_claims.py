@@ -35,7 +35,7 @@ from distsgd.runner.experiments import app
 from distsgd.runner.runs.run import Run
 from distsgd.runner.studies import catalogue
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 SHOWCASE = ROOT / "results/showcase"
 
 

@@ -21,7 +21,7 @@ from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.schema import Config
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 METHOD = """
 from dataclasses import dataclass
 from distsgd.algorithms.stepwise import LocalSteps

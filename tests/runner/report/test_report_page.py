@@ -32,7 +32,7 @@ from distsgd.runner.studies.deviations import paper_setting
 from distsgd.runner.studies.presentation import figures_of, table_of
 from distsgd.runner.studies.study_runs import cells_of, found
 
-RESULTS = Path(__file__).parents[2] / "results"
+RESULTS = Path(__file__).parents[3] / "results"
 CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
 PAPERS = sorted(path.stem for path in (RESULTS / "showcase/reports").glob("*.html"))
 WIDTHS = [1280, 400]

@@ -20,7 +20,7 @@ from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.report.screen import screen
 from distsgd.runner.runs.finding import find_runs
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 FULL = "rank 1: OSError: full"
 
 

@@ -19,7 +19,7 @@ from distsgd.runner.studies.deviations import deviations_of, paper_setting
 from distsgd.runner.studies.presentation import check
 from distsgd.runner.studies.study_runs import cells_of
 
-RESULTS = Path(__file__).parents[2] / "results/showcase"
+RESULTS = Path(__file__).parents[3] / "results/showcase"
 FILE = "conf/experiment/mine/one.yaml"
 VIRTUAL = [pytest.mark.slow, pytest.mark.needs("fashion_mnist", "dictionary")]  # thousands of runs, with their data
 CASES = [

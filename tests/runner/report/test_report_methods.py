@@ -11,7 +11,7 @@ import torch
 
 from distsgd.runner.identity import ledger
 
-sys.path.insert(0, str(Path(__file__).parents[2] / "scripts"))
+sys.path.insert(0, str(Path(__file__).parents[3] / "scripts"))
 import method_table
 
 

@@ -12,7 +12,7 @@ from distsgd.runner.config import conf_dir
 from distsgd.runner.runtimes.gradients import StandIn
 from distsgd.runner.training.simulation import Simulation
 
-TABLE = Path(__file__).parents[2] / "results/published/gpu_throughput.csv"
+TABLE = Path(__file__).parents[3] / "results/published/gpu_throughput.csv"
 ROWS = list(csv.DictReader(TABLE.read_text(encoding="utf-8").splitlines()))
 WITHOUT_ROW = {"none", "cifar_cnn", "gpt_30m_l40s", "resnet50_v100", "resnet50_v100_2018"}
 ONE_STEP = (

@@ -26,7 +26,7 @@ from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.presentation import figures_of
 from distsgd.runner.studies.study_runs import cells_of, found
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 SHOWCASE = ROOT / "results/showcase"
 NOISY = [0.80, 0.86, 0.83, 0.77, 0.82]
 

@@ -17,7 +17,7 @@ from distsgd.runner.runs.run import Run
 from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.study_runs import cells_of, found
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 KEPT = [ROOT / "results/showcase"]
 TASK = (*SMALL, "nodes=2", "gpus_per_node=1", "steps=20", "optimizer=sgd", "optimizer.lr=0.05")
 BLOCKS = (*TASK, "algorithm.after_steps=2", "algorithm.then.period=2")

@@ -20,7 +20,7 @@ from distsgd.runner.randomness import uniform
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 
-CONF = Path(__file__).parents[2] / "conf"
+CONF = Path(__file__).parents[3] / "conf"
 TOOLS = {"train_labels", "seed", "ranks", "batch_size"}
 
 
