@@ -60,7 +60,7 @@ def per_hour(proxy: Proxy, url: str) -> dict[str, float]:
 
 
 def main() -> None:
-    table = f"| messages go | {' | '.join(DOLLARS)} | US$ |\n|---|--:|--:|--:|--:|--:|\n"
+    table = f"| messages go | {' | '.join(DOLLARS)} | US$ per hour |\n|---|--:|--:|--:|--:|--:|\n"
     no_ports = mock.patch("distsgd.core.network.dialling.connect", side_effect=TimeoutError)
     with tempfile.TemporaryDirectory() as folder, S3Server(Path(folder)) as server, proxy_before(server) as proxy:
         os.environ.update(proxy.environment, GLOO_SOCKET_IFNAME="lo")
