@@ -107,7 +107,7 @@ def check(tau: int, beta: float) -> None:
     if tau < 1:
         raise ConfigError("algorithm.tau", tau, "must be 1 step or more")
     if not 0 <= beta <= 1:
-        raise ConfigError("algorithm.beta", beta, "must be from 0 (never pulled) to 1")
+        raise ConfigError("algorithm.beta", beta, "is alpha times the workers, and must be from 0 (never pulled) to 1")
 
 
 @dataclass

@@ -36,6 +36,11 @@ def warnings(configs: list[Config], baseline: bool) -> list[str]:
     lines = [line for config in configs for line in advice.warnings(config)]
     if baseline and any(config.evaluation.every >= config.epochs for config in configs):
         lines.append("--baseline: a speed-up needs evaluations during the run; set evaluation.every_steps")
+    if baseline and all(config.nodes == 1 for config in configs) and (gpus := max(each.ranks for each in configs)) > 1:
+        lines.append(
+            f"--baseline: one machine has all {gpus} processes too, so there is no speed-up to show; "
+            f"to compare with one process, type nodes={gpus} gpus_per_node=1"
+        )
     return list(dict.fromkeys(lines))
 
 
@@ -78,6 +83,11 @@ def _without_effect(config: Config) -> Iterator[str]:
     for key in config.typed:
         if config.timing_only and key.partition(".")[0] in WITHOUT_TRAINING:
             yield f"{key}: has no effect, problem=none trains nothing"
+    if config.workers == 1 < config.gpus_per_node and chosen(config, "algorithm") != "allreduce":
+        yield (
+            f"{chosen(config, 'algorithm')}: has only one worker, whose {config.gpus_per_node} processes average every "
+            "gradient; to make each a worker, add algorithm.worker=gpu"
+        )
     if length_notes := getattr(make_algorithm(config), "notes_on_length", None):
         yield from (f"{chosen(config, 'algorithm')}: {note}" for note in length_notes(config.epochs, config.steps))
     for phase in config.topology.get("phases", []):

@@ -165,7 +165,7 @@ class _Local(_Rules):
         if config.choices["launcher"] == "auto" and config.ranks > 8 * cores():
             per_node = f"gpus_per_node={config.gpus_per_node}"
             problem = f"{config.ranks} processes are too many for {cores()} cores ({per_node})"
-            remedy = "use launcher=simulated for virtual workers, or launcher=local to start them anyway"
+            remedy = "use launcher=simulated, launcher=slurm on a cluster, or launcher=local to start them anyway"
             raise ConfigError("nodes", config.nodes, problem, remedy)
         kind, rendezvous, rank = config.launcher.kind, config.launcher.rendezvous, config.launcher.node_rank or 0
         remedy = "use launcher=auto, local, slurm, emulated or simulated"

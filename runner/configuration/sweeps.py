@@ -30,8 +30,15 @@ ESSENTIAL_OPTIMIZERS = ("plain_sgd", "signed_sgd", "inner_muon")
 MAX_TEMPLATES = 300  # about 100 KB each
 _MAKE_MAP: Any = defaults_list._create_interpolation_map  # 40 ms per merge, but only a ${...} in `defaults:` needs it
 vars(defaults_list)[_MAKE_MAP.__name__] = lambda *of: any(each.is_interpolation() for each in of[1]) and _MAKE_MAP(*of)
-# With ${when:VALUE,[CASE,...],THEN,OTHERWISE}, a preset can depend on other settings.
-OmegaConf.register_new_resolver("when", lambda value, cases, yes, no: yes if value in cases else no, replace=True)
+
+
+def _when(value: object, cases: list[object], then: object, otherwise: object) -> object:
+    """With ${when:VALUE,[CASE,...],THEN,OTHERWISE}, a preset can depend on other settings."""
+    chosen = then if value in cases else otherwise
+    return OmegaConf.create(chosen) if isinstance(chosen, list | dict) else chosen  # `--resolve` takes no plain list
+
+
+OmegaConf.register_new_resolver("when", _when, replace=True)
 
 
 class Alike:

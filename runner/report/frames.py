@@ -200,7 +200,7 @@ def check_values(option: str, values: Sequence[str] | None, frame: Frame) -> Non
     for value in values or ():
         if value == "speedup_over_one" and value not in allowed:
             problem = "needs runs on one machine and on several, with the same data, model and length"
-            raise ConfigError(option, value, problem, "repeat your run-experiment command with --baseline")
+            raise ConfigError(option, value, problem, "run on two or more nodes, with --baseline")
         if value in ("mfu", "tflops_per_gpu") and value not in allowed:
             raise ConfigError(option, value, "only runs on real GPUs have it", "use images_per_s or tokens_per_s")
         if value not in allowed:

@@ -25,6 +25,7 @@ from distsgd.runner.studies.file_format import SCALES as SCALES
 from distsgd.runner.studies.file_format import check_format, file_error
 
 RATES = ("optimizer.reference_lr", "optimizer.lr")  # the keys that a study may tune
+BATCHED = "problem.batched=true"  # it only makes a simulation quicker
 MAX_SUFFIX = 150  # characters; a file name can have 255
 
 
@@ -71,8 +72,9 @@ class Study:
     def commands(self, scale: str, typed: Sequence[str] = ()) -> list[list[str]]:
         """Return one command line per line and method, with its tuned learning rate and the `typed` overrides."""
         known = tuned(self.paper)
-        rates, rate_key = known.get(scale) or {}, known.get("key", RATES[0])
-        typed_keys, commands = {*map(_key, typed)}, []
+        rates = known.get(self.of.format(scale=scale)) or known.get(scale) or {}  # a preset may have its own
+        rate_key = known.get("key", RATES[0])
+        typed_keys, commands = {*map(_key, typed)}, dict[tuple[str, ...], list[str]]()
         for line in self.whole_lines(scale):
             needs_rate = not ("problem=none" in line or rate_key in typed_keys or {*RATES} & {*map(_key, line)})
             for method in _values("algorithm", line)[0].split(","):
@@ -80,8 +82,10 @@ class Study:
                 changed = [*(word for word in words if _key(word) not in typed_keys), *typed]
                 if needs_rate and (rate := _rate(changed, rates) or _rate(words, rates)):
                     changed.append(f"{rate_key}={rate:g}")
-                commands.append(["-m", f"experiment={self.preset(scale)}", *changed])
-        return commands
+                same = tuple(word for word in changed if word != BATCHED)  # a typed size may merge two lines
+                if same not in commands or {*typed} & {*words}:
+                    commands[same] = ["-m", f"experiment={self.preset(scale)}", *changed]
+        return [*commands.values()]
 
 
 def names() -> list[str]:
@@ -114,7 +118,7 @@ def load(name: str) -> Study:
 
 
 def tuned(paper: str) -> dict[str, Any]:
-    """Return the learning rates that scripts/choose_rates.py has chosen, by scale. The entry `key` is one of RATES."""
+    """Return the learning rates that scripts/choose_rates.py has chosen, by preset. The entry `key` is one of RATES."""
     return read(f"{paper}/tuned") if path_of(f"{paper}/tuned").exists() else {}
 
 

@@ -130,3 +130,9 @@ def test_what_takes_long_to_load_is_left_out(code: str, absent: str) -> None:
 def test_files_of_networks_are_there_after_import_models() -> None:
     code = "from distsgd import models as m; m.layers.Dropout, m.small.mlp, m.cifar.vgg19_cifar, m.resnet.resnet20"
     subprocess.run([BIN / "python", "-c", code], check=True, cwd=Path(__file__).parents[2])
+
+
+@pytest.mark.slow
+def test_a_preset_that_depends_on_other_settings_prints_resolved(quick):
+    shown = quick("experiment=sgp/paper", "algorithm=sgp", "nodes=32", "--cfg", "job", "--resolve").stdout
+    assert OmegaConf.create(shown).schedule.milestones == [40, 70]

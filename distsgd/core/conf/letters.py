@@ -7,6 +7,7 @@ from distsgd.core.conf.declarations import declared
 ALL = {letter for letters in declared("paper_symbols").values() for letter in letters}
 SYNONYMS = {
     "the steps between communications": ("period", "H", "K", "T", "tau", "K1", "K2", "comm_interval", "n_push"),
+    "the steps between fetches": ("n_fetch", "n_pull"),
     "the method's momentum": ("mu", "outer_momentum", "slow_momentum", "block_momentum", "delta"),
 }
 """Names that different methods use for the same thing. They are only suggested: DiLoCo's T counts outer steps."""

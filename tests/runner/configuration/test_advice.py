@@ -6,6 +6,7 @@ from functools import cache
 import pytest
 from harness import configure
 
+from distsgd.runner.commands import announcements
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.advice import warnings
 from distsgd.runner.identity import ledger, method_name
@@ -74,3 +75,15 @@ def test_a_short_run_of_sparseloco_is_told_a_density_that_suits_it():
 def test_a_sweep_prints_each_warning_once(capsys):
     assert _main(["-m", EXAMPLE, "algorithm=diloco", "seed=0,1", "dry_run=true"]) == 0
     assert capsys.readouterr().out.count("Add algorithm.outer_momentum=0.5") == 1
+
+
+@pytest.mark.parametrize(
+    ("line", "is_alone"),
+    [("algorithm=sgp", True), ("algorithm=sgp algorithm.worker=gpu", False), ("algorithm=sgp nodes=2", False)],
+)
+def test_a_method_with_one_worker_on_several_gpus_says_so(line, is_alone):
+    config = configure("launcher=simulated", "nodes=1", "gpus_per_node=4", *line.split())
+    assert any("add algorithm.worker=gpu" in each for each in announcements.announcements([config])) == is_alone
+    assert any("nodes=4 gpus_per_node=1" in each for each in announcements.warnings([config], True)) == (
+        config.nodes == 1
+    )

@@ -92,6 +92,12 @@ def test_a_typed_method_chooses_among_the_lines() -> None:
         lines_of("experiment=sgp/accuracy", "algorithm=dpsgd", "algorithm=sgp")  # no run is of both
 
 
+@pytest.mark.parametrize(("nodes", "is_batched"), [(4, False), (32, True), (6, False)])
+def test_a_typed_size_runs_each_seed_once(nodes, is_batched):
+    [line] = lines_of("experiment=sgp/accuracy", "algorithm=allreduce", f"nodes={nodes}", "optimizer.reference_lr=0.1")
+    assert ("problem.batched=true" in line) == is_batched
+
+
 def test_what_is_typed_has_the_rate_that_was_found_for_it() -> None:
     def rate(*typed: str) -> float:
         lines = lines_of("experiment=gossip/error_against_time", "algorithm=easgd", *typed)
