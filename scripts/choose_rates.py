@@ -12,10 +12,13 @@ best three rates with other seeds. Once you have run it, only the mean over thos
     python scripts/choose_rates.py communication virtual --finalists 101 --of dataset=shakespeare
     run-experiment experiment=communication/finalists scale=virtual
     python scripts/choose_rates.py communication virtual
+
+`--trial` reads the study trial_tuning instead. There the highest top-1, averaged over the run, wins.
 """
 
 import argparse
 import math
+from collections.abc import Callable
 from pathlib import Path
 from statistics import mean
 
@@ -24,6 +27,7 @@ import yaml
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.configuration.resolve import resolve
+from distsgd.runner.report.curves import mean_height, top1_curve
 from distsgd.runner.runs.finding import read_run
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.runs.run import Run
@@ -41,8 +45,25 @@ def key_of(study: catalogue.Study, scale: str) -> str:
     return next(key for key in catalogue.RATES if f"{key}=" in " ".join(study.whole_lines(scale)[0]))
 
 
+def score_of(run: Run) -> float:
+    """Return the top-1 in percent, or for text the negative loss, so that higher is better."""
+    if run.values["diverged_at"] is not None:
+        return -math.inf
+    return float(-run.values["loss"] if run.values.get("judged_by") == "loss" else 100 * run.values["top1"])
+
+
+def mean_top1(run: Run) -> float:
+    """Return the top-1 in percent, averaged over the run."""
+    height = mean_height(top1_curve(run)[0])
+    return -math.inf if height is None or run.values["diverged_at"] is not None else 100 * height
+
+
 def tried(
-    study: catalogue.Study, scale: str, results_dir: Path, whole: catalogue.Study
+    study: catalogue.Study,
+    scale: str,
+    results_dir: Path,
+    whole: catalogue.Study,
+    score: Callable[[Run], float] = score_of,
 ) -> tuple[Scores, dict[str, list[str]]]:
     """Return the scores and the command line of each method. Words that all lines of `whole` share are left out."""
     kind = key_of(study, scale).partition(".")[2]
@@ -61,20 +82,13 @@ def tried(
                 raise SystemExit(
                     f"{words} at {rate:g} has not finished: run-experiment experiment={study.name} scale={scale}"
                 )
-            found.setdefault(words, {}).setdefault(rate, []).append(score_of(run))
+            found.setdefault(words, {}).setdefault(rate, []).append(score(run))
     return found, line_of
 
 
 def ranked(scores: dict[float, list[float]]) -> list[float]:
     """Sort the rates, the best first."""
     return sorted(scores, key=lambda rate: (-mean(scores[rate]), rate))
-
-
-def score_of(run: Run) -> float:
-    """Return the top-1 in percent, or for text the negative loss, so that higher is better."""
-    if run.values["diverged_at"] is not None:
-        return -math.inf
-    return float(-run.values["loss"] if run.values.get("judged_by") == "loss" else 100 * run.values["top1"])
 
 
 def shared(word: str, commands: list[list[str]]) -> bool:
@@ -111,14 +125,18 @@ def main() -> None:
     parser.add_argument("scale", choices=catalogue.SCALES)
     parser.add_argument("--finalists", metavar="SEEDS")
     parser.add_argument("--of", metavar="WORD", default="", help="with --finalists: only lines with this word")
+    parser.add_argument("--trial", action="store_true", help="choose the rates of the study trial")
     parser.add_argument("--results-dir", type=Path, default=Path("results"))
     arguments = parser.parse_args()
-    study, scale = catalogue.load(f"{arguments.paper}/tuning"), arguments.scale
-    found, line_of = tried(study, scale, arguments.results_dir, study)
+    if arguments.trial and arguments.finalists:
+        parser.error("a trial has no finalists; leave out --trial or --finalists")
+    prefix, score = ("trial_", mean_top1) if arguments.trial else ("", score_of)
+    study, scale = catalogue.load(f"{arguments.paper}/{prefix}tuning"), arguments.scale
+    found, line_of = tried(study, scale, arguments.results_dir, study, score)
     if arguments.finalists:
         write_finalists(study, scale, arguments.finalists, arguments.of, found, line_of)
         return
-    final = f"{arguments.paper}/finalists"
+    final = f"{arguments.paper}/{prefix}finalists"
     decisive = dict(found)
     if catalogue.is_study(final):
         decisive |= tried(catalogue.load(final), scale, arguments.results_dir, study)[0]
@@ -128,7 +146,7 @@ def main() -> None:
         summary = ", ".join(f"{rate:g}: {abs(mean(scores)):.4g}" for rate, scores in sorted(decisive[words].items()))
         print(f"{words}: {best:g}{' (edge of the grid)' if best in (grid[0], grid[-1]) else ''}, of {summary}")
     path = conf_dir() / "experiment" / arguments.paper / "tuned.yaml"
-    chosen = catalogue.tuned(arguments.paper) | {scale: rates}
+    chosen = catalogue.tuned(arguments.paper) | {prefix + scale: rates}
     if key != catalogue.RATES[0]:
         chosen["key"] = key
     path.write_text(HEAD.format("" if "key" in chosen else " per 256 images") + yaml.safe_dump(chosen))

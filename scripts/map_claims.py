@@ -22,7 +22,7 @@ from distsgd.runner.claims.answers import Answer
 from distsgd.runner.claims.assumptions import Conditions
 from distsgd.runner.claims.evidence import Evidence
 from distsgd.runner.claims.outcomes import outcome_of, spanned
-from distsgd.runner.claims.register import CHECKS, SCALE, Check, published
+from distsgd.runner.claims.register import CHECKS, Check, evidence_of, published
 from distsgd.runner.claims.systems import LABELS
 from distsgd.runner.cluster import make
 from distsgd.runner.identity import VIRTUAL_GROUPS, ledger, ledger_entry
@@ -142,7 +142,7 @@ def node_panels(check: Check, evidence: Evidence) -> list[maps.Panel]:
 
 
 def evidence_for(claim: str) -> Evidence:
-    return Evidence.of(f"{CHECKS[claim].studies.partition('/')[0]}/{SCALE}", [SHOWCASE])
+    return evidence_of(CHECKS[claim], lambda preset: Evidence.of(preset, [SHOWCASE]))
 
 
 def map_of(claim: str) -> maps.Map:

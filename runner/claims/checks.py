@@ -15,7 +15,7 @@ from distsgd.runner.claims.systems import Systems
 class Check:
     """How to check a claim."""
 
-    studies: str  # names, separated by spaces; they share a preset
+    studies: str  # names, separated by spaces
     function: Callable[..., Iterable[Answer]]  # takes evidence and a system's cases; its docstring states the test
     combine: Combine = every  # whether every part must hold, or just one
     measured: Callable[[Evidence, Evidence], Iterable[Answer]] | None = None  # the check on emulated hosts
@@ -36,7 +36,7 @@ class Check:
         return [*dict.fromkeys(replace(each, system=key) if each.assumption else each for key, each in found)]
 
 
-_JIN_TRAINED = "gossip/systems gossip/error_against_time gossip/assumptions gossip/nccl"
+_JIN_ELSEWHERE = "gossip/error_against_time gossip/assumptions gossip/nccl"
 _HIER_AVG = "hier_avg/confirmation hier_avg/systems hier_avg/time_per_iteration"
 CHECKS = {
     "sgp-speed": Check(
@@ -64,14 +64,16 @@ CHECKS = {
     "sgp-accuracy": Check("sgp/accuracy", sgp.accuracy),
     "sgp-small": Check("sgp/accuracy", sgp.small),
     "jin-small": Check(
-        _JIN_TRAINED,
+        f"gossip/trial {_JIN_ELSEWHERE}",
         gossip.small,
         systems=systems.GOSSIP,
-        sizes=gossip.SIZES,
-        explanation="Asynchronous methods skip the all-reduce, but in our runs of 240 steps they learn less per step.",
+        sizes=gossip.SIZES[:-1],
+        explanation="The claim names both kinds of method. Gossip skips the all-reduce and bears a higher learning "
+        "rate, while elastic averaging learns less on more nodes. On 32 nodes, one of AllReduce's kept runs never "
+        "learned.",
     ),
     "jin-large": Check(
-        _JIN_TRAINED,
+        f"gossip/systems {_JIN_ELSEWHERE}",
         gossip.large,
         systems=systems.GOSSIP,
         sizes=gossip.SIZES,
@@ -116,10 +118,11 @@ CHECKS = {
         explanation="One all-reduce serves T steps.",
     ),
     "sasgd-better": Check(
-        "sasgd/confirmation sasgd/systems sasgd/epoch_time sasgd/assumptions",
+        "sasgd/trial sasgd/confirmation sasgd/systems sasgd/epoch_time sasgd/assumptions",
         sasgd.better,
         systems=systems.SASGD,
-        explanation="With T=1 all three stay close to synchronous SGD; the wait depends on the server's shards.",
+        explanation="With T=1, SASGD is plain synchronous SGD, and only EAMSGD has momentum. With T=50, EAMSGD's "
+        "centre starts late, and then catches up. The wait depends on the server's shards.",
     ),
     "sasgd-downpour": Check(
         "sasgd/system_speedup sasgd/accuracy sasgd/downpour_speedup",

@@ -94,7 +94,7 @@ def of_common_seeds(*sides: Values) -> list[Values]:
 @also_by_position("matches")
 @dataclass
 class Evidence:
-    """The finished runs of one preset."""
+    """The finished runs of a preset."""
 
     runs: Sequence[Run]
     used: list[Run] = field(default_factory=list)  # the runs that values were read from
@@ -133,6 +133,13 @@ class Evidence:
         view = Evidence(self.runs, problems=[*self.problems], own=own, spare=self.spare, matches=self.matches)
         view._settings = settings
         return view
+
+    def __or__(self, other: Evidence) -> Evidence:
+        """Return the runs of two presets together."""
+        settings = [*self._settings, *other._settings]  # reading them may add problems
+        both = Evidence([*self.runs, *other.runs], problems=[*self.problems, *other.problems])
+        both.spare, both._settings = self.spare | other.spare, settings
+        return both
 
     def under(self, cost: str) -> Evidence:
         """Return a view of the runs with this cost. It shares `used` and `problems` with the whole."""

@@ -1,5 +1,6 @@
 """The claims of Jin et al. 2016 (arXiv 1611.04581) at the virtual scale."""
 
+import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
@@ -22,6 +23,7 @@ from distsgd.runner.claims.assumptions import (
 )
 from distsgd.runner.claims.evidence import Evidence, Values, by_seed
 from distsgd.runner.claims.paired import higher
+from distsgd.runner.claims.plateau import LONG, SHORT, on_plateau
 
 FEW, SEVERAL, MANY = 8, 32, 128
 SIZES = (FEW, 16, SEVERAL, MANY)
@@ -105,42 +107,38 @@ def _slowdown(evidence: Evidence, fault: str, where: str, cluster: Conditions, m
 
 
 def _ahead(
-    evidence: Evidence, pairs: Sequence[tuple[str, str]], cases: Named | None, sizes: Sequence[int], part: float = 1.0
+    evidence: Evidence, pairs: Sequence[tuple[str, str]], cases: Named | None, sizes: Sequence[int], runs: Conditions
 ) -> Iterator[Answer]:
-    """Test whether the top-1 curve over time of each pair's first method is above that of its second.
-
-    The curves are compared over this `part` of the shorter run.
-    """
-    for pair in pairs:
-        for assumption, cluster in (cases or TRAINED_ON[evidence.cost]).items():
-            for nodes in sizes:
-                sides = {name: _method(name, cluster) | {"nodes": nodes} for name in pair}
-                lengths = (evidence.trained("training_time_s", **side) for side in sides.values())
-                seconds = part * min(min(each.of.values()) for each in lengths)
-                heights = {
-                    name: evidence.height_until(seconds, problem="supervised", **side) for name, side in sides.items()
-                }
-                answer = higher(heights, " against ".join(pair), assumption)
-                yield replace(answer, numbers=f"{nodes} nodes, {seconds:.1f} s: {answer.numbers}")
+    """Test whether the top-1 curve over time of each pair's first method is above that of its second."""
+    clusters = cases or TRAINED_ON[evidence.cost]
+    for pair, (assumption, cluster), nodes in itertools.product(pairs, clusters.items(), sizes):
+        sides = {name: runs | _method(name, cluster) | {"nodes": nodes} for name in pair}
+        seconds = min(min(evidence.measured("training_time_s", **side).of.values()) for side in sides.values())
+        heights = {name: evidence.height_until(seconds, **side) for name, side in sides.items()}
+        part = f"{' against '.join(pair)}, {nodes} nodes"
+        answers = [higher(heights, part, assumption)]
+        if runs == LONG:
+            answers.append(on_plateau(evidence, sides, part, assumption, seconds))
+        yield from (replace(each, numbers=f"{seconds:.1f} s: {each.numbers}") for each in answers)
 
 
 @under_each_cost
 def small(evidence: Evidence, cases: Named | None = None, sizes: Sequence[int] = SIZES[:-1]) -> Iterator[Answer]:
     """At 8, 16 and 32 nodes, each asynchronous method has a higher top-1 than allreduce, averaged over the same time.
 
-    That time ends when the faster of the two finishes. Each method uses its own tuned learning rate. Notes on the paper
-    restrict the claim to a large step size, so the first third, before the rate drops, is shown too.
+    That time ends when the faster of the two finishes. A convolutional network trains for 1,000 steps. Notes on the
+    paper restrict the claim to a large step size, so each method keeps its own tuned learning rate throughout. The last
+    quarter is shown too. Other clusters are tried only with an MLP and 240 steps.
     """
     pairs = [(name, "allreduce") for name in ASYNCHRONOUS]
-    yield from _ahead(evidence, pairs, cases, sizes)
-    for answer in _ahead(evidence, pairs, cases, sizes, 1 / 3) if cases else ():
-        yield replace(answer, beside=True, part=f"{answer.part}, at the large step size")
+    return _ahead(evidence, pairs, cases, sizes, LONG if cases else SHORT)
 
 
 @under_each_cost
 def large(evidence: Evidence, cases: Named | None = None, sizes: Sequence[int] = (MANY,)) -> Iterator[Answer]:
     """At 128 nodes, allreduce has a higher top-1 than each asynchronous method, averaged over the same time.
 
-    That time ends when the faster of the two finishes. Each method uses its own tuned learning rate.
+    That time ends when the faster of the two finishes. An MLP trains for 240 steps, and each method uses its own tuned
+    learning rate.
     """
-    return _ahead(evidence, [("allreduce", name) for name in ASYNCHRONOUS], cases, sizes)
+    return _ahead(evidence, [("allreduce", name) for name in ASYNCHRONOUS], cases, sizes, SHORT)

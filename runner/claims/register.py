@@ -1,10 +1,11 @@
 """Judge the claims of results/published/claims.csv on the runs that are there."""
 
 import contextlib
+import operator
 import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field, replace
-from functools import cache, partial
+from functools import cache, partial, reduce
 from pathlib import Path
 from typing import Any
 
@@ -99,7 +100,7 @@ def _judge(row: dict[str, str], read: Callable[[str], Evidence], results_dirs: S
     command = " && ".join(f"run-experiment experiment={study.name} scale={SCALE}{elsewhere}" for study in studies)
     if scale != SCALE:
         return replace(judged, reason=f"the claim is checked at scale={SCALE} only", command=command)
-    evidence = read(studies[0].preset(scale)).unused(partial(runs_of, studies, scale, results_dirs))
+    evidence = evidence_of(check, read).unused(partial(runs_of, studies, scale, results_dirs))
     try:
         answers = check.on_systems(evidence)
     except (MissingRunsError, ValueError) as error:
@@ -133,6 +134,12 @@ def _judge(row: dict[str, str], read: Callable[[str], Evidence], results_dirs: S
         clock=clock,
         command=command,
     )
+
+
+def evidence_of(check: Check, read: Callable[[str], Evidence]) -> Evidence:
+    """Return the runs of all presets that a check's studies have. `read` returns those of one."""
+    presets = dict.fromkeys(catalogue.load(name).preset(SCALE) for name in check.studies.split())
+    return reduce(operator.or_, map(read, presets))
 
 
 def _outcome(check: Check, answers: Sequence[Answer], system: str) -> Outcome:

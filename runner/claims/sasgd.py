@@ -2,12 +2,14 @@
 
 import itertools
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from distsgd.runner.claims.answers import BETWEEN, Answer, Effect, as_list, faster, listed, positive, smaller
 from distsgd.runner.claims.assumptions import IDEAL_CLUSTER, LINKS, NCCL, NOISE, Conditions, Named
 from distsgd.runner.claims.evidence import Evidence, Values, by_seed
 from distsgd.runner.claims.paired import FIRST_SEED, higher
-from distsgd.runner.claims.systems import ONE_SERVER
+from distsgd.runner.claims.plateau import LONG, SHORT, on_plateau
+from distsgd.runner.claims.systems import ONE_SERVER, SASGD_ENDS
 from distsgd.runner.runs.run import Run
 
 LEARNERS = 16
@@ -56,10 +58,12 @@ def _wait_s(run: Run) -> float:
 
 @as_list
 def better(evidence: Evidence, cases: Named = ASSUMPTIONS) -> Iterator[Answer]:
-    """SASGD waits less for communication than Downpour and EAMSGD, and reaches a higher top-1.
+    """SASGD waits less than Downpour and EAMSGD, and has a higher top-1, averaged over the same epochs.
 
-    All three have 16 workers and communicate every T steps. The wait is per iteration, averaged over workers. Top-1 is
-    compared only with one server on 10 Gbit/s Ethernet.
+    All three have 16 workers and communicate every T steps. The wait is per iteration, averaged over workers. For
+    top-1, a convolutional network trains for 1,600 steps, with each method's tuned learning rate. On the paper's
+    system, it trains at the slow end of the range for one server, and at the fast end for shards. The last quarter is
+    shown too, and so is the final top-1 of an MLP after 960 steps.
     """
     for T in INTERVALS:
         for assumption, cluster in cases.items():
@@ -68,11 +72,28 @@ def better(evidence: Evidence, cases: Named = ASSUMPTIONS) -> Iterator[Answer]:
             numbers = listed(waits, ".4f", 1000, "ms")
             effects = tuple(Effect.of("SASGD waits {} times as long", waits["sasgd"] / waits[n]) for n in METHODS[1:])
             yield Answer(positive(less), numbers, len(less), f"communication, T={T}", assumption, effects=effects)
-    trained = evidence.from_seed(FIRST_SEED)
-    for other in METHODS[1:]:
-        for T in INTERVALS:
-            top1 = {name: trained.trained("top1", **_method(name, T, {})) for name in ("sasgd", other)}
-            yield higher(top1, f"convergence against {other}, T={T} (only with one server on 10 Gbit/s)")
+    for other, T in itertools.product(METHODS[1:], INTERVALS):
+        yield from _convergence(evidence.from_seed(FIRST_SEED), other, T, cases)
+
+
+def _convergence(evidence: Evidence, other: str, T: int, cases: Named) -> Iterator[Answer]:
+    part = f"convergence against {other}, T={T}"
+    for assumption, cluster in cases.items():
+        trained_on = _trained_on(cluster)
+        sides = {"sasgd": LONG | _method("sasgd", T, {}), other: LONG | _method(other, T, trained_on)}
+        yield higher({name: evidence.height(**side) for name, side in sides.items()}, part, assumption)
+        if cluster == trained_on:
+            yield on_plateau(evidence, sides, part, assumption)
+    top1 = {name: evidence.measured("top1", **SHORT | _method(name, T, {})) for name in ("sasgd", other)}
+    yield replace(higher(top1, f"{part}, an MLP's final top-1"), beside=True)
+
+
+def _trained_on(cluster: Conditions) -> Conditions:
+    """Return the system whose training stands for this one: itself, or the end of the range with the same server."""
+    (slow, fast), (today,) = (system.cases.values() for system in SASGD_ENDS.values())
+    if (USUAL | cluster).items() >= ONE_SERVER.items():
+        return slow
+    return today if cluster == today else fast
 
 
 def _reached(evidence: Evidence, top1: float, method: Conditions) -> Values:

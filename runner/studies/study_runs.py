@@ -49,9 +49,11 @@ def found(cells: Sequence[Composed], preset: str, places: Sequence[Path]) -> tup
 
 
 def runs_of(those: Sequence[catalogue.Study], scale: str, places: Sequence[Path]) -> list[Run]:
-    """Return the finished runs of studies that share a preset."""
-    cells = [cell for study in those for cell in cells_of(study, scale)]
-    return found(cells, those[0].preset(scale), places)[0]
+    """Return the finished runs of some studies."""
+    by_preset: dict[str, list[Composed]] = {}
+    for study in those:
+        by_preset.setdefault(study.preset(scale), []).extend(cells_of(study, scale))
+    return [run for preset, cells in by_preset.items() for run in found(cells, preset, places)[0]]
 
 
 def show(study: catalogue.Study, scale: str, cells: Sequence[Config], results_dir: Path, part: str = "") -> str:

@@ -1,5 +1,5 @@
 title: Error against time on the paper's system and on today's
-source: claims jin-small and jin-large from the abstract
+source: claim jin-large from the abstract; gossip/trial has longer runs for jin-small
 notes:
   - The paper's system trains ResNet-18 on Kepler GPUs, with an all-reduce after the backward pass. One of its two
     clusters is Titan. The other one's network is unknown, so 10 Gbit/s Ethernet stands for the slow end. Today's system

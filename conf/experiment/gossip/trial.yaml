@@ -7,6 +7,8 @@ notes:
     last quarter of that time, the plateau, is shown beside it.
   - A method has reached its plateau if the last quarter of its run is less than 0.5 points above the third quarter.
   - Four seeds are what two hours of one core allow.
+  - Elastic averaging has torch's Nesterov momentum, so its pull acts on the look-ahead point, unlike the authors'.
+  - On 32 nodes, tuning gave AllReduce the highest rate of the grid, at which one of the four seeds never learns.
 table: {by: [method, nodes, cluster], values: [top1, time_to_target_s, training_time_s, staleness_mean]}
 target: 0.84
 figures:
@@ -17,9 +19,9 @@ common:
   virtual: seed=range(20,24)
 virtual:
   - sizes:
-      - nodes=8 batch_size=32 cost.seconds_per_gradient=0.3366
-      - nodes=16 batch_size=16 cost.seconds_per_gradient=0.1683
-      - nodes=32 batch_size=8 cost.seconds_per_gradient=0.08415
+      - nodes=8 batch_size=32 cost=resnet18_k40_fp32 cost.seconds_per_gradient=0.3366
+      - nodes=16 batch_size=16 cost=resnet18_k40_fp32 cost.seconds_per_gradient=0.1683
+      - nodes=32 batch_size=8 cost=resnet18_k40_fp32 cost.seconds_per_gradient=0.08415
     methods:
       - algorithm=allreduce cost.overlap_backward=false
       - &easgd algorithm=easgd algorithm.tau=10 algorithm.budget=equal

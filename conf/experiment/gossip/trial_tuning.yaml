@@ -10,9 +10,9 @@ common:
   virtual: seed=100 optimizer.reference_lr=0.00625,0.0125,0.025,0.05,0.1
 virtual:
   - sizes:
-      - nodes=8 batch_size=32 cost.seconds_per_gradient=0.3366
-      - nodes=16 batch_size=16 cost.seconds_per_gradient=0.1683
-      - nodes=32 batch_size=8 cost.seconds_per_gradient=0.08415
+      - nodes=8 batch_size=32 cost=resnet18_k40_fp32 cost.seconds_per_gradient=0.3366
+      - nodes=16 batch_size=16 cost=resnet18_k40_fp32 cost.seconds_per_gradient=0.1683
+      - nodes=32 batch_size=8 cost=resnet18_k40_fp32 cost.seconds_per_gradient=0.08415
     methods:
       - algorithm=allreduce cost.overlap_backward=false
       - algorithm=easgd algorithm.tau=10 algorithm.budget=equal

@@ -4,6 +4,19 @@ laptop:
   algorithm=easgd: 0.8
   algorithm=gossip_pull: 0.8
   algorithm=gossip_push: 0.8
+trial_virtual:
+  algorithm=allreduce nodes=16: 0.025
+  algorithm=allreduce nodes=32: 0.1
+  algorithm=allreduce nodes=8: 0.025
+  algorithm=easgd nodes=16: 0.025
+  algorithm=easgd nodes=32: 0.0125
+  algorithm=easgd nodes=8: 0.025
+  algorithm=gossip_pull nodes=16: 0.05
+  algorithm=gossip_pull nodes=32: 0.05
+  algorithm=gossip_pull nodes=8: 0.05
+  algorithm=gossip_push nodes=16: 0.05
+  algorithm=gossip_push nodes=32: 0.05
+  algorithm=gossip_push nodes=8: 0.05
 virtual:
   algorithm=allreduce nodes=128: 0.1
   algorithm=allreduce nodes=16: 0.05

@@ -1,5 +1,5 @@
-title: The comparisons of accuracy behind the verdict, with seeds that were fixed in advance
-source: not in the paper; claim sasgd-better from the abstract
+title: The final accuracy of an MLP, with seeds that were fixed in advance
+source: not in the paper; shown beside claim sasgd-better, whose verdict rests on sasgd/trial
 notes:
   - Seeds 0 to 4 of sasgd/accuracy were the pilot. For an interval narrower than the pilot's effect or 0.4 points, their
     spread asks for 43 seeds against Downpour and 87 against EAMSGD with T=1, and for 4 and 26 with T=50. We limited

@@ -8,6 +8,9 @@ notes:
     last quarter of the epochs, the plateau, is shown beside it.
   - A method has reached its plateau if the last quarter of its run is less than 0.5 points above the third quarter.
   - Five seeds are what two hours of one core allow.
+  - Tuning gave EAMSGD with tau=1 the highest rate of the grid, and Downpour with n_push=50 the lowest.
+  - With tau=50 and shards, the first evaluation comes just before EAMSGD's first exchange, and sees an untrained centre.
+    That makes up nearly all of SASGD's gain there.
 table: {by: [method, cluster], values: [top1, time_to_target_s, training_time_s, staleness_mean]}
 target: 0.84
 figures:

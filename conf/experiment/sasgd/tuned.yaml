@@ -7,6 +7,13 @@ laptop:
   algorithm=eamsgd algorithm.tau=8: 0.5
   algorithm=sasgd algorithm.T=1: 4.0
   algorithm=sasgd algorithm.T=8: 4.0
+trial_virtual:
+  algorithm=downpour algorithm.n_push=1: 0.25
+  algorithm=downpour algorithm.n_push=50: 0.001
+  algorithm=eamsgd algorithm.tau=1: 0.5
+  algorithm=eamsgd algorithm.tau=50: 0.25
+  algorithm=sasgd algorithm.T=1: 0.25
+  algorithm=sasgd algorithm.T=50: 0.125
 virtual:
   algorithm=allreduce: 0.5
   algorithm=downpour algorithm.n_push=1: 0.125
