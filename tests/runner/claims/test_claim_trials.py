@@ -25,7 +25,7 @@ TRIALS = {"jin-small": "gossip", "sasgd-better": "sasgd"}
 @given(st.lists(st.floats(0, 1), min_size=5, max_size=5))
 def test_a_quarter_is_the_mean_of_the_curve_between_its_ends(heights):
     def height(part):
-        return Values({0: mean_height([*enumerate(heights)][1:], part)})
+        return Values(dict.fromkeys(range(3), mean_height([*enumerate(heights)][1:], part)))
 
     for number in (2, 3, 4):
         assert plateau.quarter(height, number).mean == pytest.approx(
