@@ -68,9 +68,9 @@ CHECKS = {
         gossip.small,
         systems=systems.GOSSIP,
         sizes=gossip.SIZES[:-1],
-        explanation="The claim names both kinds of method. Gossip skips the all-reduce and bears a higher learning "
-        "rate, while elastic averaging learns less on more nodes. On 32 nodes, one of AllReduce's kept runs never "
-        "learned.",
+        explanation="The claim names both kinds of method. Gossip skips the all-reduce, and bears a higher learning "
+        "rate than AllReduce on 8 and 16 nodes. Elastic averaging learns less on more nodes. On 32 nodes, one of "
+        "AllReduce's kept runs never learned.",
     ),
     "jin-large": Check(
         f"gossip/systems {_JIN_ELSEWHERE}",
@@ -122,7 +122,8 @@ CHECKS = {
         sasgd.better,
         systems=systems.SASGD,
         explanation="With T=1, SASGD is plain synchronous SGD, and only EAMSGD has momentum. With T=50, EAMSGD's "
-        "centre starts late, and then catches up. The wait depends on the server's shards.",
+        "centre lags behind at first, and that is all of SASGD's gain. "
+        "The wait depends on the server's shards.",
     ),
     "sasgd-downpour": Check(
         "sasgd/system_speedup sasgd/accuracy sasgd/downpour_speedup",

@@ -1,4 +1,4 @@
-title: A convolutional network, trained to its plateau at the first learning rate
+title: A convolutional network, trained for 1,000 steps at the first learning rate
 source: claim jin-small from the abstract
 notes:
   - The design, the seeds and the test were fixed before any of these runs, or those of gossip/trial_tuning. The systems
@@ -7,7 +7,9 @@ notes:
     last quarter of that time, the plateau, is shown beside it.
   - A method has reached its plateau if the last quarter of its run is less than 0.5 points above the third quarter.
   - Four seeds are what two hours of one core allow.
-  - Elastic averaging has torch's Nesterov momentum, so its pull acts on the look-ahead point, unlike the authors'.
+  - Elastic averaging has torch's Nesterov momentum, so its pull acts on the look-ahead point, unlike the authors'. To try
+    their form, run experiment=gossip/trial_virtual algorithm=eamsgd algorithm.tau=10 algorithm.beta=0.8
+    algorithm.budget=equal nodes=16 batch_size=16 cost.seconds_per_gradient=0.1683 optimizer.lr=0.025, with these seeds.
   - On 32 nodes, tuning gave AllReduce the highest rate of the grid, at which one of the four seeds never learns.
 table: {by: [method, nodes, cluster], values: [top1, time_to_target_s, training_time_s, staleness_mean]}
 target: 0.84

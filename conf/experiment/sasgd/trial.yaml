@@ -1,4 +1,4 @@
-title: A convolutional network, trained to its plateau on 16 learners
+title: A convolutional network, trained for 1,600 steps on each of 16 learners
 source: claim sasgd-better from the abstract
 notes:
   - The design, the seeds and the test were fixed before any of these runs, or those of sasgd/trial_tuning.
@@ -10,7 +10,7 @@ notes:
   - Five seeds are what two hours of one core allow.
   - Tuning gave EAMSGD with tau=1 the highest rate of the grid, and Downpour with n_push=50 the lowest.
   - With tau=50 and shards, the first evaluation comes just before EAMSGD's first exchange, and sees an untrained centre.
-    That makes up nearly all of SASGD's gain there.
+    That makes up nearly all of SASGD's gain there. With T=50, no method has quite reached its plateau.
 table: {by: [method, cluster], values: [top1, time_to_target_s, training_time_s, staleness_mean]}
 target: 0.84
 figures:

@@ -3,7 +3,7 @@ source: not in the paper, which uses 0.01 for all methods (from the paper's text
 notes:
   - Each method and interval gets the same seven rates and a seed reserved for tuning, with one server on 10 Gbit/s. The
     runs are as long as those of sasgd/trial. The highest top-1, averaged over the run, wins, because the claim is judged
-    by that.
+    by that. The table shows only the final top-1; scripts/choose_rates.py --trial prints the averages.
   - Rates are given per 256 images in one step; for a server, all images behind one push count (algorithm.lr_per).
 table: {by: [method, lr], values: [top1]}
 of: trial_tuning_{scale}
