@@ -147,7 +147,7 @@ def transform(x: Tensor, shape: tuple[int, int, int, int], back: bool = False) -
 @lru_cache(maxsize=1000)
 def cosines(length: int, dtype: torch.dtype = torch.float64, device: torch.device | None = None) -> Tensor:
     """Return the orthonormal DCT-II matrix."""
-    k = torch.arange(length, dtype=torch.float64)
+    k = torch.arange(length, dtype=torch.float64, device="cpu")
     matrix = torch.cos(torch.pi / length * (k + 0.5) * k[:, None]) * math.sqrt(2 / length)
     matrix[0] /= math.sqrt(2)
     return matrix.to(device, dtype)

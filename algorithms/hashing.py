@@ -13,13 +13,19 @@ def hashed(seed: int, *keys: int | Tensor) -> Tensor:
     Keys are ints or int64 tensors, which broadcast. With one key, the result is output number `key` of SplitMix64.
     Each further key starts a new SplitMix64 from that output.
     """
-    z = torch.tensor(seed)
+    return hashed_bits(seed, *keys).double() * 2.0**-53
+
+
+def hashed_bits(seed: int, *keys: int | Tensor) -> Tensor:
+    """Return the 53 bits behind `hashed`, as int64. This also works on a device without float64."""
+    z = torch.tensor(seed, device="cpu")
     for key in keys:
-        z = z + (torch.tensor(key) if isinstance(key, int) else key) * GAMMA  # int64 wraps around, as SplitMix64 needs
+        step = torch.tensor(key, device="cpu") if isinstance(key, int) else key
+        z = z + step * GAMMA  # int64 wraps around, as SplitMix64 needs
         z = (z ^ _shift(z, 30)) * FACTOR_1
         z = (z ^ _shift(z, 27)) * FACTOR_2
         z = z ^ _shift(z, 31)
-    return _shift(z, 11).double() * 2.0**-53
+    return _shift(z, 11)
 
 
 def _shift(z: Tensor, places: int) -> Tensor:

@@ -6,6 +6,7 @@ and return a `Run`. `runs` returns all results as a DataFrame.
 These names are stable (docs/api.md). Each is imported on first use, so `import distsgd` loads neither torch nor pandas.
 """
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -45,6 +46,8 @@ else:  # type checkers would accept any name if they saw `__getattr__`
     def __getattr__(name: str) -> object:
         for module, names in _MODULES.items():
             if name in names:
+                if sys.platform == "win32" and module.startswith(("api.", "own_loop.")):
+                    raise ImportError("distsgd does not run on native Windows; install it under WSL 2")
                 if module.startswith("api.") and (message := _lacking(f"distsgd.{name}")):
                     raise ImportError(message)
                 return getattr(import_module(f"distsgd.{module}"), name)

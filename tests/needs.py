@@ -3,10 +3,20 @@
 Mark such a test with `pytest.mark.needs("browser")`. A test that uses the fixture `minio` needs no mark.
 """
 
+import platform
 import shutil
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
+
+
+def _can_build_stand_in():
+    import torch
+
+    is_known = version("torch").startswith("2.15.") and torch.version.cuda and platform.machine() == "x86_64"
+    return is_known and shutil.which("g++")
+
 
 NEEDS = {  # how to find it, and how to install it
     "browser": (lambda: shutil.which("chromium") or shutil.which("google-chrome"), "apt-get install chromium"),
@@ -21,6 +31,7 @@ NEEDS = {  # how to find it, and how to install it
         "micromamba create -p DIR -c conda-forge minio-server, and add DIR/bin to the PATH",
     ),
     "slurm": (lambda: shutil.which("sbatch"), "scripts/slurm_box start"),
+    "stand_in": (_can_build_stand_in, "apt-get install g++, and the CUDA build of torch 2.15 on x86"),
 }
 
 

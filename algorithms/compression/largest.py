@@ -20,7 +20,8 @@ DEVIATIONS = 5  # the sample's error that is allowed for
 
 def largest_places(x: Tensor, count: int) -> Tensor:
     """Return the ascending indices of the `count` largest magnitudes. Among equal ones, the first are taken."""
-    drawn = torch.randint(len(x), [SAMPLE], generator=torch.Generator().manual_seed(0))  # a stride could match a layer
+    stream = torch.Generator().manual_seed(0)
+    drawn = torch.randint(len(x), [SAMPLE], generator=stream, device="cpu")  # a stride could match a layer
     expected = count * SAMPLE / len(x)
     rank = math.ceil(expected + DEVIATIONS * (math.sqrt(expected) + 1))
     low = _largest(_sizes(x[drawn]), rank) if rank < SAMPLE else 0.0

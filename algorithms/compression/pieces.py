@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import NamedTuple, Protocol
 
 import torch
@@ -144,7 +145,10 @@ class Room(NamedTuple):
 
     def new(self, shape: Sequence[int], dtype: torch.dtype, device: torch.device) -> Tensor:
         """Allocate a tensor that is kept from one mean to the next."""
-        return torch.empty(shape, dtype=dtype, device="cpu" if self.offloads else device, pin_memory=self.offloads)
+        if self.offloads:
+            with suppress(RuntimeError):  # pinned memory may be scarce, as under WSL. Other memory is only slower
+                return torch.empty(shape, dtype=dtype, device="cpu", pin_memory=True)
+        return torch.empty(shape, dtype=dtype, device="cpu" if self.offloads else device)
 
     def instead_of(self, old: Tensor | None, shape: Sequence[int], like: Sliced) -> Tensor:
         """Return the tensor that takes the next values of `old`. If possible, that is `old` itself."""

@@ -17,6 +17,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import cast
 
 import torch
 from torch import Tensor
@@ -24,8 +25,11 @@ from torch import Tensor
 from distsgd.algorithms.compression.encoding import Compression, Memory
 from distsgd.algorithms.compression.number_types import narrowed, plus, sum_type, widened
 from distsgd.algorithms.compression.pieces import Room, Sliced, pieces_on, staged
+from distsgd.algorithms.devices import in_float64
 from distsgd.algorithms.worker import Group, Layer, Vector, Worker
 from distsgd.errors import ConfigError
+
+SPARE = 1e-4  # a column of P is spare if less of its length lies outside the span of those before it
 
 
 @dataclass
@@ -69,7 +73,7 @@ class PowerSGD(Compression):
         heights, widths = [layer.shape[0] for layer in thin], [size_of(layer) // layer.shape[0] for layer in thin]
         if "Q" not in memory:
             generator = torch.Generator().manual_seed(worker.random("compression").getrandbits(63))
-            memory["Q"] = torch.randn(sum(widths) * self.rank, generator=generator).to(x.dtype)
+            memory["Q"] = torch.randn(sum(widths) * self.rank, generator=generator, device="cpu").to(x.dtype)
 
         def M(layer: Layer) -> Tensor:  # noqa: N802
             return widened(staged(left[layer.place], device)).view(layer.shape[0], -1)
@@ -77,7 +81,7 @@ class PowerSGD(Compression):
         Ps = [M(layer) @ Q for layer, Q in zip(thin, self.columns(memory["Q"].to(device), widths), strict=True)]
         unpacked = [staged(left[layer.place], device) for layer in whole]
         received = await worker.all_reduce(torch.cat([*map(torch.flatten, Ps), *unpacked]).to(sent), group)
-        Ps = [torch.linalg.qr(P).Q for P in self.columns(received, heights)]
+        Ps = [*map(orthonormal, self.columns(received, heights))]
         memory["Q"] = await worker.all_reduce(
             torch.cat([(M(layer).mH @ P).flatten() for layer, P in zip(thin, Ps, strict=True)]).to(sent), group
         )
@@ -113,6 +117,18 @@ class PowerSGD(Compression):
         """Split the start of x into matrices with `rank` columns and the given numbers of rows, in 32 bits or more."""
         sizes = [length * self.rank for length in lengths]
         return [part.view(-1, self.rank) for part in widened(x[: sum(sizes)]).split(sizes)]
+
+
+def orthonormal(P: Tensor) -> Tensor:
+    """Return orthonormal columns of the same span. Machines that round differently get nearly the same ones.
+
+    If the gradient's rank is below P's, rounding would decide the spare columns, so they are computed in float64.
+    """
+    basis, R = torch.linalg.qr(P)
+    has_spare = (R.diagonal().abs() < SPARE * torch.linalg.vector_norm(R, dim=0)).any()
+    if P.is_cpu and not has_spare:  # asking a GPU would make the host wait
+        return cast("Tensor", basis)
+    return torch.where(has_spare, torch.linalg.qr(in_float64(P)).Q.to(P.dtype).to(P.device), basis)
 
 
 def size_of(layer: Layer) -> int:

@@ -9,6 +9,7 @@ from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import in_blocks
 from distsgd.algorithms.compression.number_types import as_real, in_type_of, widened
+from distsgd.algorithms.devices import widest
 
 
 def summed(places: Tensor, values: Tensor, width: int) -> Tensor:
@@ -56,7 +57,7 @@ def clear(
     """
 
     def block_sums(terms: Tensor) -> Tensor:
-        total = in_blocks(sum(terms[1:], terms[0])[..., 0].double(), block)
+        total = in_blocks(widest(sum(terms[1:], terms[0])[..., 0]), block)
         return total.view(len(total), -1, block).sum(2)
 
     def for_groups(shares: Tensor) -> Tensor:
@@ -67,7 +68,7 @@ def clear(
     foreign, before = values * is_foreign, _at(places, unsent)
     overlap = block_sums(foreign * before)
     lengths = torch.linalg.vector_norm(unsent, dim=2, keepdim=True)
-    along = _share(overlap / block_sums(lengths.double().square()[None]))
+    along = _share(overlap / block_sums(widest(lengths).square()[None]))
     repeated = _share((len(places) - 1) * overlap / block_sums(foreign * _at(places, step)))
     after = (before * (1 - for_groups(repeated.square()))).to(unsent.dtype)
     for where, cleared, applies in zip(places, after, is_foreign, strict=True):

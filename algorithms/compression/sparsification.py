@@ -17,7 +17,7 @@ from torch import Tensor
 from distsgd.algorithms.compression.encoding import Encoding, Memory
 from distsgd.algorithms.compression.largest import largest_places
 from distsgd.algorithms.compression.number_types import narrowed, plus, widened
-from distsgd.algorithms.hashing import hashed
+from distsgd.algorithms.hashing import hashed_bits
 from distsgd.algorithms.worker import Group, Vector, Worker
 from distsgd.errors import ConfigError
 from distsgd.positional import also_by_position
@@ -135,13 +135,12 @@ class RandomK(Sparse):
 def random_places(length: int, number: int, stream: Random, device: torch.device = CPU) -> Tensor:
     """Return ascending random indices, one from each of `number` equal slices. The cost does not grow with `length`.
 
-    A GPU draws many indices itself, because a CPU would take as long as a gradient. It gets other ones than a CPU.
+    All devices get the same indices. A GPU computes many itself, because a CPU would take as long as a gradient.
     """
-    seed, on_gpu = stream.getrandbits(63), device.type != "cpu" and number > FEW_PLACES
-    counted = torch.arange(number + 1, device=device if on_gpu else CPU)
-    if on_gpu:
-        draws = hashed(seed, counted[1:])
-    else:
-        draws = torch.rand(number, generator=torch.Generator().manual_seed(seed), dtype=torch.float64)
+    seed, are_many = stream.getrandbits(63), number > FEW_PLACES
+    counted = torch.arange(number + 1, device=device if are_many else CPU)
     begin = counted * length // number
+    if are_many:
+        return begin[:-1] + hashed_bits(seed, counted[1:]) % begin.diff()
+    draws = torch.rand(number, generator=torch.Generator().manual_seed(seed), dtype=torch.float64, device=CPU)
     return (begin[:-1] + (draws * begin.diff()).long()).to(device, non_blocking=True)

@@ -6,10 +6,12 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NamedTuple
 
 import torch
 
+from distsgd.algorithms.devices import is_accelerator
 from distsgd.core.suspension import LEAST_S, SUSPENSIONS
 
 
@@ -154,7 +156,9 @@ class GpuClock(TrainingClock):
 
 
 def clock_for(device: torch.device, slower: float = 1.0) -> TrainingClock:
-    return GpuClock(device, slower) if device.type == "cuda" else TrainingClock(None, slower)
+    if device.type == "cuda":
+        return GpuClock(device, slower)
+    return TrainingClock(partial(torch.accelerator.synchronize, device) if is_accelerator(device) else None, slower)
 
 
 class Mark:

@@ -11,7 +11,7 @@ GROUPS = Path("/sys/fs/cgroup")
 
 
 def cores() -> int:
-    most = len(os.sched_getaffinity(0))
+    most = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     for group in _groups("cpu"):
         files = ("cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us")  # version 2 has the first, version 1 the others
         words = [word for name in files for word in _read(group / name).split()]

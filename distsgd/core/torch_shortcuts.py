@@ -13,8 +13,13 @@ import torch
 from torch import Tensor, nn
 from torch.optim import Optimizer
 
-HAS_LAZY_COPIES = hasattr(torch._C, "_is_cow_tensor") and all(
-    hasattr(Tensor, name) for name in ("_lazy_clone", "_is_view", "_version")
+NEWEST_TESTED = 2, 15
+IS_TESTED = tuple(map(int, torch.__version__.split(".")[:2])) <= NEWEST_TESTED
+"""On a newer torch, the tricks that could corrupt memory are off: lazy copies, and freeing DDP's idle buckets."""
+HAS_LAZY_COPIES = (
+    IS_TESTED
+    and hasattr(torch._C, "_is_cow_tensor")
+    and all(hasattr(Tensor, name) for name in ("_lazy_clone", "_is_view", "_version"))
 )
 SGD_SETTINGS = ("weight_decay", "momentum", "lr", "dampening", "nesterov", "maximize")
 

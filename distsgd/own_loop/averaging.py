@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor, nn
 
+from distsgd.algorithms.devices import in_float64
 from distsgd.algorithms.worker import Handle, Vector
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.soundness import BUFFERS, COPIES, WEIGHTS
@@ -158,13 +159,13 @@ def _merged(stepper: Stepper, entries: Sequence[Entry]) -> Iterator[tuple[str, T
             groups.setdefault((has_mean, entry.is_shard, value.dtype), []).append((name, local(value)))
     for (has_mean, sharded, dtype), members in groups.items():
         while members:
-            sizes = torch.tensor([value.numel() for _, value in members]).cumsum(0)
+            sizes = torch.tensor([value.numel() for _, value in members], device="cpu").cumsum(0)
             count = 1 if sharded else max(1, int((sizes <= BATCH).sum()))  # shards differ in size
             batch, members = members[:count], members[count:]
             joined = torch.cat([value.flatten().to(stepper.flat.device) for _, value in batch])
             if has_mean:
-                exact = joined.to(torch.promote_types(dtype, torch.float64))  # equal numbers stay as they are
-                joined = stepper.worker.peers.mean(exact, of_processes=not sharded).to(dtype)
+                exact = in_float64(joined)  # equal numbers stay as they are
+                joined = stepper.worker.peers.mean(exact, of_processes=not sharded).to(dtype).to(joined.device)
             else:
                 joined = stepper.worker.peers.of_first(joined, of_processes=not sharded)
             for (name, value), piece in zip(batch, joined.split([value.numel() for _, value in batch]), strict=True):

@@ -99,7 +99,7 @@ class BucketSaves(NamedTuple):
 
 def _mapped(like: Tensor) -> Tensor:
     """Return a tensor in a temporary file, if the disk has room. It takes no memory beside the state it replaces."""
-    if like.nbytes >= MAPPED_BYTES:
+    if like.nbytes >= MAPPED_BYTES and hasattr(os, "posix_fallocate"):  # macOS lacks it
         with contextlib.suppress(OSError, RuntimeError), tempfile.NamedTemporaryFile() as file:
             os.posix_fallocate(file.fileno(), 0, like.nbytes)
             row = torch.from_file(file.name, shared=True, size=like.numel(), dtype=like.dtype, device="cpu")

@@ -42,6 +42,7 @@ from distsgd.own_loop.model_state import (
     untrained,
     unwrapped_state,
 )
+from distsgd.own_loop.placing import on_gpu, placed
 from distsgd.own_loop.saving import KEY, is_from_here
 from distsgd.own_loop.sharded_states import to_own_mesh
 from distsgd.own_loop.stepper import Stepper
@@ -93,6 +94,7 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
             join_shards(weights, keep=mesh.local_rank == 0)
         with together(stepper, f"save into {folder}"):
             state |= {"kinds": _kinds(objects), "objects": [*map(_state_of, objects)]}
+            state["on_gpu"] = [*map(on_gpu, objects, state["objects"])]
             state["random"] = random_states.read(stepper.flat.device)
         if path:
             with suppress(NotSavedError):
@@ -144,9 +146,9 @@ def load(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
         states = detach_from_files(state["objects"])
         if not is_from_here(stepper, state["optimizer"][KEY]):
             states = to_own_mesh(states, stepper.flat.parameters[0])
-        for each, saved in zip(objects, states, strict=True):
+        for each, saved, paths in zip(objects, states, state.get("on_gpu", [()] * len(objects)), strict=True):
             if not isinstance(each, torch.Generator):
-                each.load_state_dict(saved)
+                each.load_state_dict(placed(each, saved, stepper.flat.device, paths))
             elif is_own:  # with another rank's random numbers, both would draw the same batches
                 each.set_state(saved)
         if is_own:

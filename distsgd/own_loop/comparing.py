@@ -7,8 +7,10 @@ import warnings
 import zlib
 from collections.abc import Iterator, Sequence
 from enum import Enum
+from itertools import compress
 from typing import Any, NamedTuple
 
+import torch
 from torch import Tensor, nn
 from torch.utils._pytree import tree_leaves
 
@@ -17,6 +19,8 @@ from distsgd.own_loop.flat_model import is_sharded, local, reshard
 from distsgd.own_loop.stepper import Stepper
 from distsgd.own_loop.wrappers import LIVING, keeps_statistics
 
+ROUNDING = 1e-4  # of a layer's length. Workers with different GPUs may drift so far apart
+PARTS = 8
 KEEP = "To let each rank keep its own, name it in model._ddp_params_and_buffers_to_ignore"
 
 
@@ -131,21 +135,21 @@ def count_if_equal(stepper: Stepper, x: Tensor) -> int:
 
 
 def has_drifted(stepper: Stepper) -> bool:
-    """Warn of trained parameters that differ between processes that should be equal. All processes must call this."""
+    """Return whether processes that should be equal differ, and warn if by more than rounding. All must call this."""
     worker, flat, method = stepper.worker, stepper.flat, stepper.method
     rows, sharded = worker.mesh.rows, is_sharded(flat.parameters[0])
     if method.shares_gradients:
         groups = [*zip(*rows, strict=True)] if sharded else [tuple(range(worker.mesh.ranks))]
     elif not (groups := [] if sharded or len(rows[0]) == 1 else rows):
         return False
-    pieces = zip(flat.layers, flat.cut(flat.read()), strict=True)
-    tables = worker.peers.checksums({layer.name: (0, fingerprint(piece)) for layer, piece in pieces})
-    names = [
-        layer.name
-        for layer in flat.layers
-        if any(len({tables[rank][layer.name] for rank in group if rank in tables}) > 1 for group in groups)
-    ]
-    if names:
+    layers = {layer.name: piece for layer, piece in zip(flat.layers, flat.cut(flat.read()), strict=True)}
+    tables = worker.peers.checksums({name: (0, fingerprint(piece)) for name, piece in layers.items()})
+    drifted = {
+        name: piece
+        for name, piece in layers.items()
+        if any(len({tables[rank][name] for rank in group if rank in tables}) > 1 for group in groups)
+    }
+    if drifted and (names := _beyond_rounding(stepper, drifted, groups)):
         who = "the workers' models" if method.shares_gradients else "the processes of a worker"
         warnings.warn(
             f"{who} have drifted apart in {listed(names)}, although {method.name} should keep them equal. All ranks "
@@ -153,4 +157,23 @@ def has_drifted(stepper: Stepper) -> bool:
             "must call skip() together after a backward pass",
             stacklevel=2,
         )
-    return bool(names)
+    return bool(drifted)
+
+
+def _beyond_rounding(stepper: Stepper, layers: dict[str, Tensor], groups: Sequence[Sequence[int]]) -> list[str]:
+    """Return the layers that differ by more than unequal machines explain. The sums of a few parts stand for each."""
+    sketches = torch.stack([*map(_sketch, layers.values())])
+    rows = stepper.worker.peers.table(sketches.flatten().tolist())
+    limit, is_far = max(ROUNDING, torch.finfo(stepper.flat.dtype).eps), [False] * len(layers)
+    for present in filter(None, ([rows[rank] for rank in group if rank in rows] for group in groups)):
+        table = torch.stack(present).view(len(present), len(layers), -1)
+        spread, length = (table.amax(0) - table.amin(0)).amax(1), table[..., 0].amax(0)
+        is_far = [far or not near for far, near in zip(is_far, (spread <= limit * length).tolist(), strict=True)]
+    return [*compress(layers, is_far)]
+
+
+def _sketch(x: Tensor) -> Tensor:
+    """Return a vector's length, and the sums of its parts."""
+    x = torch.view_as_real(x).flatten() if x.is_complex() else x
+    sums = [part.sum(dtype=torch.float32) for part in x.tensor_split(PARTS)]
+    return torch.stack([torch.linalg.vector_norm(x).float(), *sums])

@@ -5,9 +5,9 @@ import zlib
 import torch
 from torch import Tensor, nn
 
-from distsgd.algorithms.compression.pieces import pieces_on
+from distsgd.algorithms.compression.pieces import CPU_PIECE, pieces_on
 
-ROW, ROWS = 1024, 4096  # a large tensor on a GPU is summed in blocks of so many words
+ROW, ROWS = 1024, 4096  # a tensor is summed in rows of so many words, and at most so many rows at once
 
 
 def same_bits(a: Tensor, b: Tensor) -> bool:
@@ -23,16 +23,19 @@ def checksum(tensor: Tensor) -> int:
 
 
 def fingerprint(tensor: Tensor) -> int:
-    """Return a checksum of a tensor's bits. On a GPU, it is summed by rows and columns first."""
+    """Return a checksum of a tensor's bits, the same on any device. Only sums of rows and columns leave a GPU."""
     if tensor.is_meta or nn.parameter.is_lazy(tensor) or not tensor.numel():
         return 0
     tensor = tensor.dequantize() if tensor.is_quantized else tensor
     tensor = tensor if tensor.layout == torch.strided else tensor.to_dense()
     octets = tensor.reshape(-1).contiguous().view(torch.uint8)
-    if tensor.is_cpu:
-        return checksum(octets)
     whole = len(octets) // (4 * ROW) * 4 * ROW
-    words = (octets.clone() if octets.storage_offset() % 4 else octets)[:whole].view(torch.int32).view(-1, ROW)
-    blocks = words.split(ROWS) if whole else ()
-    sums = [block.sum(dim, dtype=torch.int64).view(torch.uint8) for block in blocks for dim in (0, 1)]
-    return checksum(torch.cat([*sums, octets[whole:]]))
+    if not whole:
+        return checksum(octets)
+    words = (octets.clone() if octets.storage_offset() % 4 else octets)[:whole].view(torch.int32)
+    rows, columns = [], words.new_zeros(ROW, dtype=torch.int64)
+    for piece in words.view(-1, ROW).split(CPU_PIECE // (2 * ROW) if words.is_cpu else ROWS):
+        block = piece.long()  # whole numbers add up alike, however they are cut
+        rows.append(block.sum(1))
+        columns += block.sum(0)
+    return checksum(torch.cat([torch.cat([*rows, columns]).view(torch.uint8), octets[whole:]]))

@@ -1,12 +1,14 @@
 """Frees DDP's buckets until it averages a gradient. They are as large as the model, and DDP allocates them at once.
 
-Torch has no public way, so the buckets stay if anything looks unfamiliar.
+Torch has no public way, so the buckets stay if anything looks unfamiliar, or if torch is newer than we have tested.
 """
 
 from typing import Any
 
 import torch
 from torch.utils._python_dispatch import TorchDispatchMode
+
+from distsgd.core import torch_shortcuts
 
 
 class IdleBuckets:
@@ -18,7 +20,7 @@ class IdleBuckets:
     def __init__(self, ddp: Any, is_new: bool) -> None:
         self._sizes: list[tuple[torch.UntypedStorage, int]] = []
         ask = getattr(ddp.reducer, "_get_zeros_like_grad_buckets", None)
-        if ask is None or getattr(ddp, "_lazy_init_ran", not is_new):
+        if not torch_shortcuts.IS_TESTED or ask is None or getattr(ddp, "_lazy_init_ran", not is_new):
             return
         if ddp.gradient_as_bucket_view and any(each.grad is not None for each in ddp.parameters()):
             return  # these gradients are in the buckets

@@ -25,6 +25,7 @@ Processes = dist.ProcessGroup | DeviceMesh | Literal["gpu", "node"] | None
 IDLE: WeakKeyDictionary[dist.ProcessGroup, dict[Hashable, list[dist.ProcessGroup]]] = WeakKeyDictionary()
 """The groups of finished optimizers, by the script's default group and then by their arguments."""
 OURS: WeakSet[dist.ProcessGroup] = WeakSet()
+REDUCED_IN_PLACE = {"cpu", "cuda"}  # gloo reduces the tensors of no other device
 PROCESS_COUNTS = ("WORLD_SIZE", "SLURM_STEP_NUM_TASKS", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE")  # launchers set these
 
 

@@ -8,7 +8,7 @@ import torch.distributed as dist
 from torch import Tensor
 
 from distsgd.core.elastic.soundness import Values
-from distsgd.own_loop.layout import Layout
+from distsgd.own_loop.layout import REDUCED_IN_PLACE, Layout
 
 Checksums = dict[str, tuple[int, int]]  # of each tensor's shape and content, by name
 
@@ -41,9 +41,10 @@ class AllPeers:
 
     def mean(self, x: Tensor, of_processes: bool = False) -> Tensor:
         group = self.layout.group_of(self._ranks(of_processes))
-        total = x.to(torch.promote_types(x.dtype, torch.float32), copy=True)
+        place = x.device if x.device.type in REDUCED_IN_PLACE else "cpu"
+        total = x.to(place, torch.promote_types(x.dtype, torch.float32), copy=True)
         dist.all_reduce(total, group=group)
-        return total.div_(group.size())
+        return total.div_(group.size()).to(x.device)
 
     def of_first(self, x: Tensor, of_processes: bool) -> Tensor:
         ranks = self._ranks(of_processes)

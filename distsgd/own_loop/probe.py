@@ -21,6 +21,7 @@ import torch
 from torch import Tensor
 from torch.optim import Optimizer
 
+from distsgd.algorithms.devices import widest
 from distsgd.core.torch_shortcuts import is_torchs
 from distsgd.own_loop import random_states
 from distsgd.own_loop.flat_model import local
@@ -185,7 +186,7 @@ class Twin:
 
     def _idle_weights(self) -> Tensor:
         pairs = zip(self.parameters, self._idle, strict=True)
-        return torch.stack([each.detach()[idle].real.double().mean() for each, idle in pairs if each.numel() > 1])
+        return torch.stack([widest(each.detach()[idle].real).mean() for each, idle in pairs if each.numel() > 1])
 
 
 def _shrunk(value: Any, made: dict[int, Any]) -> Any:

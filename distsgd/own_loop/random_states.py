@@ -6,6 +6,8 @@ from typing import Any
 import numpy as np
 import torch
 
+from distsgd.algorithms.devices import is_accelerator
+
 
 def read(device: torch.device) -> dict[str, Any]:
     """Return their states, in a form that `torch.load(weights_only=True)` accepts."""
@@ -15,12 +17,14 @@ def read(device: torch.device) -> dict[str, Any]:
         "numpy": (kind, np.array(keys).tolist(), *rest),
         "cpu": torch.get_rng_state(),
     }
-    return states | ({"cuda": torch.cuda.get_rng_state(device)} if device.type == "cuda" else {})
+    if is_accelerator(device):
+        states[device.type] = torch.get_device_module(device).get_rng_state(device)
+    return states
 
 
 def restore(states: dict[str, Any], device: torch.device) -> None:
     random.setstate(states["python"])
     np.random.set_state(states["numpy"])
     torch.set_rng_state(states["cpu"])
-    if device.type == "cuda" and "cuda" in states:
-        torch.cuda.set_rng_state(states["cuda"], device)
+    if is_accelerator(device) and device.type in states:
+        torch.get_device_module(device).set_rng_state(states[device.type], device)

@@ -13,6 +13,9 @@ from torch.autograd.graph import get_gradient_edge
 from torch.nn.parallel import DistributedDataParallel
 from torch.utils.weak import WeakIdKeyDictionary
 
+from distsgd.algorithms.compression.pieces import pieces_on
+from distsgd.algorithms.compression.scattered import Scattered
+from distsgd.algorithms.devices import is_accelerator
 from distsgd.algorithms.worker import Group
 from distsgd.core.accounting import all_reduce_bytes
 from distsgd.core.elastic.buckets import SurvivingBuckets
@@ -27,7 +30,7 @@ from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.buffers import SharedBuffers
 from distsgd.own_loop.flat_model import NEW_OPTIMIZER, is_sharded, local
 from distsgd.own_loop.idle_buckets import IdleBuckets
-from distsgd.own_loop.layout import Layout
+from distsgd.own_loop.layout import REDUCED_IN_PLACE, Layout
 from distsgd.own_loop.uneven import Event
 from distsgd.own_loop.watch import Watch
 from distsgd.own_loop.wrappers import Parameters, Wrappers
@@ -113,6 +116,23 @@ class Buckets(Reducer):
         self._first_means = None
 
 
+class ThroughHost(Reducer):
+    """Averages the gradients of a device that gloo cannot reduce, such as Apple's GPUs, after the backward pass."""
+
+    def __init__(self, parameters: Sequence[Tensor], group: dist.ProcessGroup) -> None:
+        self.parameters, self.group = parameters, group
+
+    def end(self, missing: Sequence[Tensor]) -> None:
+        for parameter in self.parameters:
+            if parameter.grad is None:
+                parameter.grad = torch.zeros_like(parameter)
+        gradients = Scattered([each.grad for each in self.parameters if each.grad is not None])
+        for piece in pieces_on(gradients.device, slice(0, len(gradients))):
+            share = gradients[piece].cpu().div_(self.group.size())
+            dist.all_reduce(share, group=self.group)
+            gradients[piece] = share.to(gradients.device)
+
+
 class Shards(Reducer):
     """Averages each shard with its counterparts in the other workers, as soon as FSDP2 has reduced it."""
 
@@ -195,6 +215,9 @@ class Reduction:
         if self.transport is not None and self.averages_workers:
             return SurvivingBuckets(self.parameters, self.transport, Group(self._workers), ahead=1, local=local)
         processes = self.layout.group_of(self.ranks)
+        device = self.parameters[0].device
+        if is_accelerator(device) and device.type not in REDUCED_IN_PLACE and not self.sharded:
+            return ThroughHost(self.parameters, processes)
         with torch.enable_grad():
             return Shards(processes) if self.sharded else Buckets(self.parameters, processes)
 
@@ -297,7 +320,7 @@ class Reduction:
 
     def _leave_without_gradient(self, unused: list[bool]) -> None:
         """Remove the zero gradient of each parameter that no process has used, so that optimizers skip it."""
-        votes = torch.tensor(unused, dtype=torch.int32)
+        votes = torch.tensor(unused, dtype=torch.int32, device="cpu")
         if self.transport is not None and self.averages_workers:
             table = self.wire.timed(partial(PresentPeers(self.transport).table, unused, torch.int32))
             votes = torch.stack([*table.values()]).amin(0)

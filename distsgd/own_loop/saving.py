@@ -23,6 +23,7 @@ from distsgd.own_loop.earlier_rule import continuing, migrated
 from distsgd.own_loop.fingerprints import same_bits
 from distsgd.own_loop.flat_model import is_sharded
 from distsgd.own_loop.method import AUTO, Method
+from distsgd.own_loop.placing import placed
 from distsgd.own_loop.sharded_states import to_own_mesh
 from distsgd.own_loop.stepper import Boundary, Stepper
 
@@ -128,7 +129,7 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
     if ours and not is_from_here(stepper, ours):
         states = to_own_mesh(states, flat.parameters[0])
     for optimizer, state in zip(stepper.inner.optimizers, states, strict=True):
-        optimizer.load_state_dict(state)
+        optimizer.load_state_dict(placed(optimizer, state, flat.device))
         optimizer.param_groups[0].pop(MARK, None)
         detach_from_files([*optimizer.state.values()])  # the next checkpoint may overwrite the file
     if ours and stepper.chooser:

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor
 
+from distsgd.algorithms.devices import widest
 from distsgd.errors import LoopError
 from distsgd.own_loop import checks, saving
 from distsgd.own_loop.audit import Audit
@@ -163,7 +164,7 @@ class Steps:
     def _unscale(self, scaling: Scaling) -> bool:
         """Undo GradScaler's scaling, unless the loop has done so. Return whether the gradients have overflowed."""
         if scaling.scale is not None:
-            factor = scaling.scale.double().reciprocal().float()
+            factor = widest(scaling.scale).reciprocal().float()
             for parameter in self.roster.trained:
                 if parameter.grad is not None:
                     local(parameter.grad).mul_(factor)

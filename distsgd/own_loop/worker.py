@@ -258,9 +258,20 @@ class LoopWorker(RealWorker):
         """Wait on the host too. NCCL blocks only the GPU, and the script's next collective would time out behind it."""
         value = request.wait() if self.post is None else self.post.turn.waited_for(request)
         is_long = isinstance(request, MeanRequest) or (isinstance(request, Exchange) and len(self.mesh.row) > 1)
-        if is_long and not self.mesh.host_staged:
-            torch.cuda.current_stream(self.inner.flat.device).synchronize()
+        if is_long:
+            self._wait_for_nccl()
         return value
+
+    async def _compressed_mean(
+        self, kind: str, x: Any, group: Group, since: Since = None, in_place: bool = False
+    ) -> Vector:
+        mean = await super()._compressed_mean(kind, x, group, since, in_place)
+        self._wait_for_nccl()
+        return mean
+
+    def _wait_for_nccl(self) -> None:
+        if not self.mesh.host_staged:
+            torch.cuda.current_stream(self.inner.flat.device).synchronize()
 
     def drain(self) -> None:
         """Complete all messages in flight. Other workers may still need them, even if this one stops."""

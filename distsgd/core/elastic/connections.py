@@ -142,6 +142,8 @@ def _allocated(header: Any) -> tuple[Key, list[Any]]:
         key, layout = header
         if sum(abs(each) * DTYPES[dtype].itemsize for dtype, each in layout if dtype) > MOST_BYTES:
             raise ProtocolError("a message is larger than half of this machine's memory")
-        return tuple(key), [torch.empty(each, dtype=DTYPES[dtype]) if dtype else each for dtype, each in layout]
+        return tuple(key), [
+            torch.empty(each, dtype=DTYPES[dtype], device="cpu") if dtype else each for dtype, each in layout
+        ]
     except (TypeError, ValueError, KeyError, RuntimeError) as error:
         raise ProtocolError("a message has no valid header") from error

@@ -37,7 +37,7 @@ class LocalGroup(NamedTuple):
         """Return the largest of each number."""
         if self.group is None:
             return [*numbers]
-        dist.all_reduce(row := torch.tensor(numbers, dtype=torch.int64), dist.ReduceOp.MAX, self.group)
+        dist.all_reduce(row := torch.tensor(numbers, dtype=torch.int64, device="cpu"), dist.ReduceOp.MAX, self.group)
         return row.tolist()
 
     def all(self, holds: bool) -> bool:

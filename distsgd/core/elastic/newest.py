@@ -29,7 +29,7 @@ def _agreed(transport: ElasticTransport, own: State, make_room: MakeRoom) -> Sta
     local, attempts = transport.local, itertools.count()
 
     def of_all(number: int) -> dict[int, torch.Tensor]:
-        return transport.sum_now(torch.tensor([number]), "gather", step=0).rows()
+        return transport.sum_now(torch.tensor([number], device="cpu"), "gather", step=0).rows()
 
     while True:
         steps = of_all(-1 if transport.worker.faults.is_spoiled else own["counters"][0])

@@ -30,7 +30,7 @@ class PresentPeers:
 
     def table(self, row: Sequence[float], dtype: torch.dtype = torch.float64) -> dict[int, Tensor]:
         """Return the row of each process, by its rank."""
-        found = self.transport.sum_now(self.local.rows(torch.tensor(row, dtype=dtype)), "gather").rows()
+        found = self.transport.sum_now(self.local.rows(torch.tensor(row, dtype=dtype, device="cpu")), "gather").rows()
         size, workers = self.local.size, self.local.common(found, self.transport.worker.everyone.ranks)
         return {rank * size + i: each for rank in workers for i, each in enumerate(found[rank].view(size, -1))}
 

@@ -139,7 +139,15 @@ def is_fresh(card: Row) -> bool:
 
 def is_dead(record: Row) -> bool:
     """Return whether a record's process was on this machine, and has ended."""
-    return _is_here(record) and not Path(f"/proc/{record['pid']}").exists()
+    if not _is_here(record):
+        return False
+    try:
+        os.kill(record["pid"], 0)  # this sends nothing
+    except PermissionError:  # it lives, and belongs to another user
+        return False
+    except (ProcessLookupError, OverflowError, TypeError):
+        return True
+    return False
 
 
 def _is_here(record: Row) -> bool:

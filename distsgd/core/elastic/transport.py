@@ -201,7 +201,7 @@ class ElasticTransport:
 
     def _vote(self, group: Group, says_yes: bool) -> Request[tuple[Group, bool]]:
         """Return the members that are present, and whether all of them say yes."""
-        future, own = self._start(torch.tensor([says_yes]), group.ranks, "gather"), self.worker.rank
+        future, own = self._start(torch.tensor([says_yes], device="cpu"), group.ranks, "gather"), self.worker.rank
 
         def finish() -> tuple[Group, bool]:
             votes = self._counted(future).rows()

@@ -93,7 +93,7 @@ class Exchange(Request[dict[int, Payload]]):
         vectors = (part for part in payload if isinstance(part, Tensor))
         parts = [as_it_is(self.wire.share(x)) if x.is_cpu else self.wire.copied_share(x) for x in vectors]
         scalars = [part for part in payload if not isinstance(part, Tensor)]
-        return parts + ([torch.tensor(scalars, dtype=torch.float64)] if scalars else [])
+        return parts + ([torch.tensor(scalars, dtype=torch.float64, device="cpu")] if scalars else [])
 
     def _unpack(self, parts: list[Tensor]) -> Payload:
         scalars = iter(parts[-1].tolist() if None in self.layout else [])

@@ -97,7 +97,7 @@ class Post:
         numbers = [channel, self.host, self.worker.step, len(lengths), *lengths, *scalars]
         if len(numbers) > HEADER:
             raise ValueError(f"a message of {len(vectors)} vectors and {len(scalars)} numbers has too many parts")
-        header = torch.tensor(numbers + [0] * (HEADER - len(numbers)), dtype=torch.float64)
+        header = torch.tensor(numbers + [0] * (HEADER - len(numbers)), dtype=torch.float64, device="cpu")
         process = self.mesh.process_of(to)
         vectors += self.wire.padding(vectors)
         works = [dist.isend(part, process, self.group, tag) for tag, part in enumerate([header, *vectors], FIRST_TAG)]
@@ -138,7 +138,7 @@ class Post:
 
     def _receive_all(self) -> None:
         while self.active:
-            header = torch.empty(HEADER, dtype=torch.float64)
+            header = torch.empty(HEADER, dtype=torch.float64, device="cpu")
             process = dist.recv(header, group=self.group, tag=FIRST_TAG)
             channel, host, draw, parts, *rest = header.tolist()
             if channel in (LEAVING, LEFT):
@@ -169,7 +169,7 @@ class Post:
 
     def _receive(self, header: Header) -> None:
         """Receive the vectors that a header announced, and deliver the message."""
-        vectors = [torch.empty(int(length), dtype=self.dtype) for length in header.lengths if length >= 0]
+        vectors = [torch.empty(int(length), dtype=self.dtype, device="cpu") for length in header.lengths if length >= 0]
         parts = [*vectors, *self.wire.padding(vectors)]
         # Ask for all parts at once, because each request takes a round trip.
         works = [dist.irecv(part, header.process, self.group, tag) for tag, part in enumerate(parts, FIRST_TAG + 1)]

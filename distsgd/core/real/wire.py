@@ -80,7 +80,7 @@ class Wire:
         """Return whether something has arrived at all of this worker's processes, which must act alike."""
         if self.mesh.inside is None:
             return here
-        votes = torch.tensor([int(here)])
+        votes = torch.tensor([int(here)], device="cpu")
         self.timed(lambda: dist.all_reduce(votes, op=dist.ReduceOp.MIN, group=self.mesh.inside))
         return bool(votes.item())
 

@@ -19,6 +19,8 @@ from distsgd.own_loop.auto import facts as measuring
 from distsgd.own_loop.auto import report
 from distsgd.own_loop.auto.agreement import Agreement, measured_rounds
 from distsgd.own_loop.auto.links import Link, measure_link
+from distsgd.own_loop.averaging import put_average
+from distsgd.own_loop.comparing import count_if_equal
 from distsgd.own_loop.method import AUTO, Method, make_method
 from distsgd.own_loop.stepper import Boundary, Stepper
 from distsgd.own_loop.steps import plain_arithmetic
@@ -187,11 +189,18 @@ class Chooser:
         best = next(each for each in ranking if not _objection(each.choice, limits))
         waited_s = (len(self._laps) - 1) * (facts.measured_s.get(progress.running, facts.step_s) - facts.step_s)
         self._stop_timing()
+        if progress.running.compression == "power_sgd" and best.choice != progress.running:
+            self._undo_rounding()
         self._switch(best.choice)
         progress.expected_s, progress.forecast = best.step_s, [best.speedup, best.throughput, best.span]
         self._watch_agreement()
         progress.measuring_s += worker.clock.now() - start_s + waited_s
         self._report(link, facts, best, _objection(ranking[0].choice, limits))
+
+    def _undo_rounding(self) -> None:
+        """Unequal machines round PowerSGD's products differently. The next method would keep that for good."""
+        if not count_if_equal(self.stepper, self.stepper.flat.read()):
+            put_average(self.stepper)
 
     def _report(self, link: Link, facts: Facts, best: choosing.Estimate, limit: str | None) -> None:
         flat = self.stepper.flat

@@ -8,6 +8,7 @@ from typing import Any, cast
 import torch
 
 from distsgd.algorithms.compression.encoding import Compression, Encoding, Memory
+from distsgd.algorithms.devices import is_accelerator
 from distsgd.algorithms.diloco import nesterov_step
 from distsgd.algorithms.worker import Group, Payload, Vector, Worker
 from distsgd.core import resources
@@ -95,7 +96,8 @@ class Costs:
 
 def free_bytes(device: torch.device, processes: int) -> float:
     """Return the memory that was still free at the peak of the steps so far. So many `processes` share the host's."""
-    if device.type != "cuda":
+    gpu: Any = torch.get_device_module(device) if is_accelerator(device) else None
+    if not hasattr(gpu, "mem_get_info"):  # Apple's GPUs share the host's memory
         return (1 - SPARE) * max(0.0, resources.free_memory() / processes - resources.below_peak())
-    usable = torch.cuda.mem_get_info(device)[0] + torch.cuda.memory_reserved(device)
-    return (1 - SPARE) * max(0, usable - torch.cuda.max_memory_allocated(device))
+    usable = gpu.mem_get_info(device)[0] + gpu.memory_reserved(device)
+    return (1 - SPARE) * max(0, int(usable - gpu.max_memory_allocated(device)))

@@ -14,6 +14,7 @@ from distsgd.core.elastic.packing import State
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.own_loop.averaging import Weights, own_weights
 from distsgd.own_loop.method import AUTO
+from distsgd.own_loop.placing import on_gpu, placed
 from distsgd.own_loop.sharded_states import with_mesh, without_mesh
 from distsgd.own_loop.stepper import Boundary, Stepper
 
@@ -35,10 +36,12 @@ def pack(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statefu
     """Return this worker's state without copying it. It includes the optimizers, which AllReduce needs equal."""
     boundary, (x, statistics, _) = stepper.boundary("steps()"), own_weights(stepper)
     state = snapshot.capture(transport, stepper.method.algorithm, boundary.state, boundary.steps, stepper.exchanges)
-    states = [each.state_dict() for each in (*stepper.inner.optimizers, *shared)]
+    objects = *stepper.inner.optimizers, *shared
+    states = [each.state_dict() for each in objects]
     return state | {
         "weights": (boundary.equal_to(x), statistics),
         "states": without_mesh(plain_numbers(states)),
+        "on_gpu": [*map(on_gpu, objects, states)],
         "strays": [each.detach() for each in stepper.reduction.wrappers.strays()],  # DDP would keep them equal
         "buffers_are_due": stepper.reduction.buffers.are_due,
         AUTO: stepper.chooser and stepper.chooser.state(),
@@ -71,8 +74,10 @@ def adopt(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statef
         stray.copy_(value)
     stepper.reduction.buffers.are_due = saved["buffers_are_due"]
     objects = *stepper.inner.optimizers, *shared
-    for each, own in zip(objects, with_mesh(saved.pop("states"), stepper.flat.parameters[0]), strict=True):
-        each.load_state_dict(own)
+    states = with_mesh(saved.pop("states"), stepper.flat.parameters[0])
+    for each, own, paths in zip(objects, states, saved.get("on_gpu", [()] * len(objects)), strict=True):
+        each.load_state_dict(placed(each, own, stepper.flat.device, paths))
+    del states
     state = snapshot.restore(transport, stepper.method.algorithm, saved, weights.x)
     del weights
     stepper.start(Boundary(state, None, stepper.worker.step))

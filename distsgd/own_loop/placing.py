@@ -1,0 +1,48 @@
+"""Puts the tensors of a loaded state on the right device. Checkpoints and handovers bring them to the host.
+
+Modules and optimizers move their own. Other objects, such as a moving average, often keep what they are given.
+"""
+
+from collections.abc import Collection
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch.optim import Optimizer
+from torch.utils._pytree import keystr, tree_leaves_with_path, tree_map_with_path
+
+from distsgd.own_loop.flat_model import is_sharded
+
+
+def on_gpu(owner: object, state: Any) -> list[str]:
+    """Return the paths of those tensors in the owner's state that `placed` would have to move back to a GPU."""
+    if isinstance(owner, nn.Module | Optimizer):
+        return []
+    return [path for path, device in _devices(state).items() if device.type != "cpu"]
+
+
+def placed(owner: Any, state: Any, device: torch.device, were_on_gpu: Collection[str] = ()) -> Any:
+    """Move each tensor to where the owner has its own now. If it has none yet, one from a GPU goes to `device`.
+
+    So a state also fits if it comes from a worker without a GPU.
+    """
+    if device.type == "cpu" or isinstance(owner, nn.Module):
+        return state
+    if isinstance(owner, Optimizer):  # torch leaves a learning rate that is a tensor where it is
+        groups = "param_groups"
+        return state | {groups: _moved(state[groups], _devices(owner.param_groups))} if groups in state else state
+    if not _devices(state):  # then the owner is not even asked, which would start a loader's workers
+        return state
+    return _moved(state, dict.fromkeys(were_on_gpu, device) | _devices(owner.state_dict()))
+
+
+def _devices(state: Any) -> dict[str, torch.device]:
+    leaves = tree_leaves_with_path(state)
+    return {keystr(path): x.device for path, x in leaves if isinstance(x, Tensor) and not is_sharded(x)}
+
+
+def _moved(state: Any, devices: dict[str, torch.device]) -> Any:
+    def move(path: Any, x: Any) -> Any:
+        return x.to(devices.get(keystr(path), x.device)) if isinstance(x, Tensor) else x
+
+    return tree_map_with_path(move, state) if _devices(state) else state
