@@ -76,7 +76,18 @@ LOAD_TORCH = {
     "machine.halting",
 }
 """Only the processes of a run import these."""
-FOUNDATIONS = {"__init__", "worker", "topology", "topologies", "stepwise", "blocks", "fragments", "pace", "hashing"}
+FOUNDATIONS = {
+    "__init__",
+    "worker",
+    "topology",
+    "topologies",
+    "stepwise",
+    "blocks",
+    "fragments",
+    "pace",
+    "devices",
+    "hashing",
+}
 """The files in algorithms/ that hold no method."""
 METHODS = sorted({path.stem for path in (ROOT / "algorithms").glob("*.py")} - FOUNDATIONS)
 METHOD_FILES = sorted((ROOT / "conf/algorithm").glob("*.yaml"))

@@ -164,12 +164,13 @@ def _beyond_rounding(stepper: Stepper, layers: dict[str, Tensor], groups: Sequen
     """Return the layers that differ by more than unequal machines explain. The sums of a few parts stand for each."""
     sketches = torch.stack([*map(_sketch, layers.values())])
     rows = stepper.worker.peers.table(sketches.flatten().tolist())
-    limit, is_far = max(ROUNDING, torch.finfo(stepper.flat.dtype).eps), [False] * len(layers)
+    limit = max(ROUNDING, torch.finfo(stepper.flat.dtype).eps)
+    is_near = torch.ones(len(layers), dtype=torch.bool, device="cpu")
     for present in filter(None, ([rows[rank] for rank in group if rank in rows] for group in groups)):
         table = torch.stack(present).view(len(present), len(layers), -1)
         spread, length = (table.amax(0) - table.amin(0)).amax(1), table[..., 0].amax(0)
-        is_far = [far or not near for far, near in zip(is_far, (spread <= limit * length).tolist(), strict=True)]
-    return [*compress(layers, is_far)]
+        is_near &= spread <= limit * length  # NaN is not near
+    return [*compress(layers, (~is_near).tolist())]
 
 
 def _sketch(x: Tensor) -> Tensor:
