@@ -5,9 +5,9 @@ import zlib
 import torch
 from torch import Tensor, nn
 
-from distsgd.algorithms.compression.pieces import CPU_PIECE, pieces_on
+from distsgd.algorithms.compression.pieces import pieces_on
 
-ROW, ROWS = 1024, 4096  # a tensor is summed in rows of so many words, and at most so many rows at once
+ROW = 1024  # a tensor is summed in rows of so many words
 
 
 def same_bits(a: Tensor, b: Tensor) -> bool:
@@ -34,8 +34,8 @@ def fingerprint(tensor: Tensor) -> int:
         return checksum(octets)
     words = (octets.clone() if octets.storage_offset() % 4 else octets)[:whole].view(torch.int32)
     rows, columns = [], words.new_zeros(ROW, dtype=torch.int64)
-    for piece in words.view(-1, ROW).split(CPU_PIECE // (2 * ROW) if words.is_cpu else ROWS):
-        block = piece.long()  # whole numbers add up alike, however they are cut
+    for piece in pieces_on(words.device, slice(0, len(words)), rows=2, block=ROW):
+        block = words[piece].view(-1, ROW).long()  # whole numbers add up alike, however they are cut
         rows.append(block.sum(1))
         columns += block.sum(0)
     return checksum(torch.cat([torch.cat([*rows, columns]).view(torch.uint8), octets[whole:]]))
