@@ -22,12 +22,12 @@ def hashed_bits(seed: int, *keys: int | Tensor) -> Tensor:
     for key in keys:
         step = torch.tensor(key, device="cpu") if isinstance(key, int) else key
         z = z + step * GAMMA  # int64 wraps around, as SplitMix64 needs
-        z = (z ^ _shift(z, 30)) * FACTOR_1
-        z = (z ^ _shift(z, 27)) * FACTOR_2
-        z = z ^ _shift(z, 31)
+        z = _shift(z, 30).bitwise_xor_(z).mul_(FACTOR_1)
+        z = _shift(z, 27).bitwise_xor_(z).mul_(FACTOR_2)
+        z = _shift(z, 31).bitwise_xor_(z)
     return _shift(z, 11)
 
 
 def _shift(z: Tensor, places: int) -> Tensor:
     """Shift right and fill with zeros. Torch's >> would copy the sign bit."""
-    return (z >> places) & ((1 << (64 - places)) - 1)
+    return (z >> places).bitwise_and_((1 << (64 - places)) - 1)

@@ -33,9 +33,17 @@ def fingerprint(tensor: Tensor) -> int:
     if not whole:
         return checksum(octets)
     words = (octets.clone() if octets.storage_offset() % 4 else octets)[:whole].view(torch.int32)
-    rows, columns = [], words.new_zeros(ROW, dtype=torch.int64)
-    for piece in pieces_on(words.device, slice(0, len(words)), rows=2, block=ROW):
-        block = words[piece].view(-1, ROW).long()  # whole numbers add up alike, however they are cut
-        rows.append(block.sum(1))
+    return checksum(torch.cat([_sums(words).view(torch.uint8), octets[whole:]]))
+
+
+def _sums(words: Tensor) -> Tensor:
+    """Return the sums of the columns, and then those of the rows. Whole numbers add up alike, however they are cut."""
+    pieces = pieces_on(words.device, slice(0, len(words)), rows=2, block=ROW)
+    sums = words.new_zeros(ROW + len(words) // ROW, dtype=torch.int64)
+    columns, rows = sums[:ROW], sums[ROW:]
+    wide = sums.new_empty(pieces[0].stop)  # new memory for each piece would take longer than the sums
+    for piece in pieces:
+        block = wide[: piece.stop - piece.start].copy_(words[piece]).view(-1, ROW)
+        torch.sum(block, 1, out=rows[piece.start // ROW : piece.stop // ROW])
         columns += block.sum(0)
-    return checksum(torch.cat([torch.cat([*rows, columns]).view(torch.uint8), octets[whole:]]))
+    return sums
