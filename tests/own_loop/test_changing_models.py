@@ -11,6 +11,7 @@ from torch import nn
 from torch.nn.utils import prune
 from torch.testing import assert_close
 
+from distsgd.algorithms.compression import pieces
 from distsgd.errors import LoopError
 from distsgd.own_loop import fingerprints
 from distsgd.own_loop.fingerprints import fingerprint
@@ -115,7 +116,7 @@ def test_most_of_a_vector_is_aligned():
 
 
 def test_a_fingerprint_of_a_large_tensor_sees_changes_swaps_and_round_numbers(monkeypatch):
-    monkeypatch.setattr(fingerprints, "ROWS", 2)
+    monkeypatch.setattr(pieces, "CPU_PIECE", 4 * fingerprints.ROW)  # two rows at a time
     x = torch.randn(9000, generator=torch.Generator().manual_seed(0)).bfloat16()[1:]
     changed = [x.clone() for _ in range(5)]
     changed[1][7] *= -1
@@ -124,7 +125,7 @@ def test_a_fingerprint_of_a_large_tensor_sees_changes_swaps_and_round_numbers(mo
     changed[4][[0, 2]] = x[[2, 0]]
     assert fingerprint(x) == fingerprint(changed[0])
     assert len({*map(fingerprint, changed)}) == 5
-    monkeypatch.setattr(fingerprints, "ROWS", 1024)
+    monkeypatch.setattr(pieces, "CPU_PIECE", 2**21)
     assert len({fingerprint(torch.full([2**20], number)) for number in (0.0, 1.0, -1.0, 2.0)}) == 4
 
 
