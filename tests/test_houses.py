@@ -132,8 +132,8 @@ def test_nothing_below_the_python_interfaces_imports_them():
 
 
 @pytest.mark.parametrize("folder", LIBRARY)
-def test_the_library_needs_only_torch_numpy_and_yaml(folder):
-    allowed = {"torch", "numpy", "yaml", "algorithms", "errors", "positional", folder, *LIBRARY[folder]}
+def test_the_library_needs_only_torch_numpy_psutil_and_yaml(folder):
+    allowed = {"torch", "numpy", "psutil", "yaml", "algorithms", "errors", "positional", folder, *LIBRARY[folder]}
     for path in (ROOT / "distsgd" / folder).rglob("*.py"):
         assert not imported(path) - allowed - {ON_DEMAND.get(path.name)}, path
 

@@ -6,6 +6,8 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
+
 MEMBERSHIP = Path("/proc/self/cgroup")
 GROUPS = Path("/sys/fs/cgroup")
 
@@ -27,7 +29,7 @@ def memory() -> int:
 
 def free_memory() -> int:
     """Return the bytes that are free on the machine and in this process's control groups. Caches count as free."""
-    free = [1024 * _numbers(Path("/proc/meminfo")).get("MemAvailable:", installed_memory() // 1024)]
+    free = [psutil.virtual_memory().available]
     for group in _groups("memory"):
         used = _numbers(group / "memory.stat")
         taken = sum(used.get(key, 0) for key in (("anon", "shmem") if "anon" in used else ("total_rss", "total_shmem")))
@@ -36,7 +38,7 @@ def free_memory() -> int:
 
 
 def below_peak() -> int:
-    """Return how many bytes less this process holds than at its peak."""
+    """Return how many bytes less this process holds than at its peak. Only Linux tells; elsewhere this is 0."""
     status = _numbers(Path("/proc/self/status"))
     return 1024 * max(0, status.get("VmHWM:", 0) - status.get("VmRSS:", 0))
 

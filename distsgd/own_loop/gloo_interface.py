@@ -6,7 +6,6 @@ reach. NCCL does not have this problem, so a script that works may never have se
 
 import os
 import socket
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -26,7 +25,7 @@ def reachable_interface() -> str | None:
     store: Any = default_store()
     while isinstance(store, PrefixStore):
         store = store.underlying_store
-    if sys.platform != "linux" or not isinstance(store, TCPStore):
+    if not isinstance(store, TCPStore):
         return None
     found = interface(PrefixStore("distsgd", default_store()), dist.get_rank(), dist.get_world_size(), store.host)
     return None if VARIABLE in os.environ or found == interfaces.LOOPBACK or _has_reachable_name() else found

@@ -2,17 +2,22 @@
 
 import os
 import platform
+import runpy
+import socket
 import subprocess
 import sys
 from pathlib import Path
 from unittest import mock
 
+import psutil
 import pytest
 import torch
 
 import distsgd
 from distsgd.core import resources, torch_shortcuts
 from distsgd.core.elastic.rendezvous import is_dead
+from distsgd.core.network import sockets
+from distsgd.core.real import interfaces
 from distsgd.own_loop import bucket_saves
 from distsgd.own_loop.idle_buckets import IdleBuckets
 
@@ -37,6 +42,44 @@ def test_calls_that_macos_lacks_have_a_fallback(monkeypatch):
     like = torch.empty(bucket_saves.MAPPED_BYTES, dtype=torch.uint8, device="meta")
     assert bucket_saves._mapped(like).shape == like.shape
     assert 1 <= resources.cores() <= os.cpu_count()
+
+
+def test_addresses_have_no_scope_or_alias_and_ipv4_comes_first(monkeypatch):
+    v4, v6 = socket.AF_INET, socket.AF_INET6
+    cards = {
+        "lo0": [(v4, "127.0.0.1"), (v6, "fe80::1%lo0")],
+        "en0": [(psutil.AF_LINK, "02:00:00:00:00:01"), (v4, "10.0.0.1")],
+        "en0:1": [(v4, "10.0.0.2")],
+    }
+    told = {name: [mock.Mock(family=family, address=each) for family, each in own] for name, own in cards.items()}
+    monkeypatch.setattr(psutil, "net_if_addrs", lambda: told)
+    expected = [("127.0.0.1", "lo0"), ("10.0.0.1", "en0"), ("10.0.0.2", "en0"), ("fe80::1", "lo0")]
+    assert [*interfaces.addresses().items()] == expected
+
+
+def test_macos_has_its_own_name_for_the_loopback():
+    with mock.patch.object(sys, "platform", "darwin"):
+        assert runpy.run_path(interfaces.__file__)["LOOPBACK"] == "lo0"
+
+
+@pytest.mark.parametrize("is_started", [True, False])
+def test_a_closed_listener_frees_its_port_although_shutdown_does_nothing(is_started, monkeypatch):
+    monkeypatch.setattr(sockets, "interrupt", lambda _: None)
+    monkeypatch.setattr(sockets, "CONNECT_S", 60)
+    listener = sockets.Listener(sockets.Address("127.0.0.1", 0), socket.socket.close)
+    address = sockets.Address("127.0.0.1", listener.port)
+    if is_started:
+        listener.start()
+        with sockets.connect(address) as connection:
+            assert connection.recv(1) == b""  # it was served, so the listener waits for the next one
+    listener.close()
+    socket.create_server(address).close()
+
+
+def test_used_memory_is_not_free_without_proc(monkeypatch):
+    monkeypatch.setattr(resources, "_read", lambda _: "")
+    monkeypatch.setattr(psutil, "virtual_memory", lambda: mock.Mock(available=12345))
+    assert (resources.free_memory(), resources.below_peak()) == (12345, 0)
 
 
 @pytest.mark.parametrize("is_tested", [True, False])

@@ -1,4 +1,4 @@
-"""The library works with torch, numpy and PyYAML alone, and leaves the user's process as it was."""
+"""The library works with torch, numpy, psutil and PyYAML alone, and leaves the user's process as it was."""
 
 import subprocess
 import sys

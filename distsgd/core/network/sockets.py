@@ -57,8 +57,8 @@ def _prepare(connection: socket.socket) -> None:
     connection.settimeout(HANDSHAKE_S)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    if hasattr(socket, "TCP_KEEPIDLE"):  # a NAT forgets a connection that is idle for minutes
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 30)
+    if idle := getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KEEPALIVE", None):  # Linux, macOS
+        connection.setsockopt(socket.IPPROTO_TCP, idle, 30)  # a NAT forgets a connection that is idle for minutes
 
 
 class Listener:
@@ -71,6 +71,7 @@ class Listener:
         has_both = not address.host and socket.has_dualstack_ipv6()
         family = socket.AF_INET6 if has_both or ":" in address.host else socket.AF_INET
         self._socket = socket.create_server(address, family=family, backlog=1024, dualstack_ipv6=has_both)
+        self._socket.settimeout(RETRY_S)  # on macOS, `shutdown` neither wakes `accept` nor frees the port
         self.port: int = self._socket.getsockname()[1]
         self._serve, self._strangers, self._is_closed = serve, deque[Stream](), False
         self._thread = threading.Thread(target=self._accept, name="links", daemon=True)
@@ -86,12 +87,18 @@ class Listener:
         """The port is free when this returns."""
         self._is_closed = True
         interrupt(self._socket)
+        if not self._thread.is_alive():
+            self._socket.close()
+        elif self._thread is not threading.current_thread():  # the garbage collector may call this in any thread
+            self._thread.join(CONNECT_S)
 
     def _accept(self) -> None:
         with self._socket:
             while not self._is_closed:
                 try:
                     connection = self._socket.accept()[0]
+                except TimeoutError:
+                    continue
                 except OSError:  # such as too many open files
                     time.sleep(0 if self._is_closed else RETRY_S)
                     continue

@@ -1,38 +1,32 @@
 """Finds this machine's network interfaces and routes, without sending anything."""
 
-import array
 import contextlib
-import fcntl
 import ipaddress
 import os
 import platform
 import socket
-import struct
+import sys
 import zlib
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from distsgd.errors import RunFailedError
 
-LOOPBACK = "lo"
-SIOCGIFCONF = 0x8912  # the Linux ioctl that lists all IPv4 addresses
-ENTRY_BYTES, MOST_ENTRIES = 40, 1024
+LOOPBACK = "lo0" if sys.platform == "darwin" else "lo"
 
 
 def addresses() -> dict[str, str]:
-    """Map each address of this machine to its network interface."""
-    found = {}
-    table = array.array("B", bytes(MOST_ENTRIES * ENTRY_BYTES))
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        answer = fcntl.ioctl(probe, SIOCGIFCONF, struct.pack("iL", len(table), table.buffer_info()[0]))
-    for at in range(0, struct.unpack("iL", answer)[0], ENTRY_BYTES):
-        name = bytes(table[at : at + 16]).partition(b"\0")[0].decode()
-        found[socket.inet_ntoa(bytes(table[at + 20 : at + 24]))] = name.partition(":")[0]  # eth0:1 is eth0
-    with contextlib.suppress(OSError):  # the machine may have no IPv6
-        for line in Path("/proc/net/if_inet6").read_text(encoding="ascii").splitlines():
-            number, *_, name = line.split()
-            found[str(ipaddress.IPv6Address(int(number, 16)))] = name
-    return found
+    """Map each address of this machine to its network interface. IPv4 comes first."""
+    found = psutil.net_if_addrs()
+    return {
+        each.address.partition("%")[0]: name.partition(":")[0]  # fe80::1%eth0 is fe80::1, and eth0:1 is eth0
+        for family in (socket.AF_INET, socket.AF_INET6)
+        for name, own in found.items()
+        for each in own
+        if each.family == family
+    }
 
 
 def route(host: str, port: int = 1) -> tuple[str, str]:
