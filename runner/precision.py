@@ -61,6 +61,9 @@ def compiles(config: Config, device: torch.device) -> bool:
     if error := compiler_error(device.type):
         print(f"precision=auto: the model is not compiled, because that {error.problem}")
         return False
+    from distsgd.core import torch_names
+
+    torch_names.check("precision=auto")
     import torch._dynamo
 
     torch._dynamo.config.suppress_errors = True  # what fails to compile runs as it is, with a warning in the log

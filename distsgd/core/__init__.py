@@ -1,1 +1,1 @@
-"""What `run-experiment` and `DistributedOptimizer` share. It needs only torch, numpy, psutil, PyYAML and `algorithms`."""
+"""What `run-experiment` and `DistributedOptimizer` share. It needs torch, numpy, psutil, PyYAML and `algorithms`."""

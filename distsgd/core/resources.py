@@ -29,7 +29,7 @@ def memory() -> int:
 
 def free_memory() -> int:
     """Return the bytes that are free on the machine and in this process's control groups. Caches count as free."""
-    free = [psutil.virtual_memory().available]
+    free: list[int] = [psutil.virtual_memory().available]
     for group in _groups("memory"):
         used = _numbers(group / "memory.stat")
         taken = sum(used.get(key, 0) for key in (("anon", "shmem") if "anon" in used else ("total_rss", "total_shmem")))

@@ -15,6 +15,7 @@ from torch.optim import Optimizer
 from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.topology import Topology
 from distsgd.algorithms.worker import Algorithm
+from distsgd.core import torch_names
 from distsgd.core.accounting import all_reduce_bytes
 from distsgd.core.conf.checks import check_offload
 from distsgd.errors import LoopError, require
@@ -130,6 +131,7 @@ class DistributedOptimizer(Optimizer):
 
         self.defaults = self.optimizers[0].defaults
         Optimizer.__setstate__(self, {})  # sets up torch's hooks; the constructor would also copy the groups
+        torch_names.check("the optimizer's state_dict", optimizer=self)
         self._uncompiled_step = torch.compiler.disable(DistributedOptimizer._step)
         self._hidden: list[Weights] = []  # this worker's weights during `averaged()`
         self._total: int | None = None  # of the last `steps()`, until `finish()` or a load
@@ -424,6 +426,7 @@ class DistributedOptimizer(Optimizer):
 def _layout(worker: Processes, first: Tensor, timeout_s: float) -> Layout:
     if not torch.distributed.is_initialized():
         return Solo(worker, timeout_s)
+    torch_names.check("a process group", "DistributedOptimizer in a process group")
     with plain_arithmetic(first.device):
         return Layout(worker, is_sharded(first), first.device, timeout_s)
 

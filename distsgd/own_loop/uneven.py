@@ -10,11 +10,14 @@ from typing import Any
 
 import torch
 import torch.distributed as dist
-from torch.distributed.algorithms.join import Join, JoinHook, _JoinConfig
+from torch.distributed.algorithms import join
+from torch.distributed.algorithms.join import Join, JoinHook
 
 from distsgd.errors import require
 
-NOT_JOINING: Any = _JoinConfig.construct_disabled_join_config()
+
+def not_joining() -> Any:
+    return join._JoinConfig.construct_disabled_join_config()
 
 
 class Event(IntEnum):

@@ -17,6 +17,7 @@ from torch import Tensor, nn
 from torch.nn.modules.module import register_module_module_registration_hook
 from torch.nn.parallel import DistributedDataParallel
 
+from distsgd.core import torch_names
 from distsgd.errors import ConfigError, require
 from distsgd.own_loop import uneven
 from distsgd.own_loop.guarded_reducer import GuardedReducer
@@ -48,15 +49,19 @@ def ignored_by_ddp(*roots: nn.Module) -> set[Tensor]:
         if state := _replicate_state(module):
             if state.has_initialized:
                 found |= {*module.parameters()} - {*state._param_list}
-            found.update(each for part in state._init_kwargs.get("ignored_modules", ()) for each in part.parameters())
+            else:
+                _, ignored = state._init_args
+                found.update(each for part in ignored for each in part.parameters())
     return found
 
 
 def _replicate_state(module: nn.Module) -> Any:
     composable = sys.modules.get("torch.distributed._composable")
-    is_replicated = composable and "replicate" in (composable._get_registry(module) or ())
-    state = composable.replicate.state(module) if composable and is_replicated else None
-    return state if hasattr(state, "_param_list") else None
+    applied = getattr(composable, "_get_registry", lambda _: ["replicate"])  # `state` would leave a mark on any module
+    state = composable.replicate.state(module) if composable and "replicate" in (applied(module) or ()) else None
+    if state is not None:
+        torch_names.check("replicate()", state=state)
+    return state
 
 
 class Gate:
@@ -105,7 +110,8 @@ class Gate:
         wrapper, has_grad = self.wrapper, torch.is_grad_enabled()
         if has_grad:
             self.accumulates = not wrapper.require_backward_grad_sync
-            if wrapper.static_graph and not (self.is_open or wrapper._has_rebuilt_buckets) and self.reducer:
+            has_counted = getattr(wrapper, "_has_rebuilt_buckets", False)
+            if wrapper.static_graph and not (self.is_open or has_counted) and self.reducer:
                 self.reducer.has_miscounted = True
         for user in self.users:
             user.before_forward(has_grad, wrapper.training, wrapper.require_backward_grad_sync)
@@ -122,7 +128,7 @@ class Gate:
         """Unless the gate is open, the wrapper only moves and casts its inputs."""
         settings = vars(self.wrapper)
         off = {"require_backward_grad_sync": False, "require_forward_param_sync": False, "static_graph": False}
-        off = {} if self.is_open else off | {"_join_config": uneven.NOT_JOINING}
+        off = {} if self.is_open else off | {"_join_config": uneven.not_joining()}
         kept = {name: settings[name] for name in off}
         settings.update(off)
         try:
@@ -186,6 +192,7 @@ class Wrappers:
         if not isinstance(wrapper, DistributedDataParallel) or name != "module" or not _holds(module, self.parameters):
             return
         assert module is not None
+        torch_names.check("a DDP wrapper", wrapper=wrapper)
         ranks = sorted(dist.get_process_group_ranks(wrapper.process_group))
         problem = f"DDP averages over the ranks {ranks}, but this worker has the ranks {self._row}"
         fits = ranks == self._row or len(ranks) == dist.get_world_size()

@@ -54,7 +54,8 @@ def resolve(composed: Composed) -> Config:
     launcher.resolve_settings(config)
     outputs.check_trackers(config)
     outputs.resolve_saving(config)
-    resolve_method(config)  # this imports torch, so the quick checks come first
+    _check_torch(config)  # this imports torch, so the quick checks come first
+    resolve_method(config)
     launcher.resolve_device(config)
     speedups.check(config)
     if not config.launcher.simulated:  # a row makes the host wait for the GPU
@@ -276,6 +277,14 @@ def _check_elastic(config: Config) -> None:
     detection = f"a worker that is silent for {config.detection_s:g} s (failures.detection_s) is left out"
     staged = "; messages are staged through the host" if config.device == "cuda" else ""
     notes[f"failures.collective=continue: {detection}{staged}"] = None
+
+
+def _check_torch(config: Config) -> None:
+    from distsgd.core import torch_names
+
+    torch_names.check("any training", "run-experiment")
+    if not config.launcher.simulated:
+        torch_names.check("a process group")
 
 
 def _use_this_machine(config: Config, processes: int) -> int:
