@@ -1,5 +1,7 @@
 """Any method under Hugging Face's `Trainer`, or one of its subclasses."""
 
+import copy
+import weakref
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial, wraps
@@ -13,6 +15,7 @@ from transformers.trainer import OPTIMIZER_NAME, SCHEDULER_NAME
 from distsgd.algorithms.worker import Algorithm
 from distsgd.errors import require
 from distsgd.integrations import checks, rank_files
+from distsgd.integrations.preemption import LastStep
 from distsgd.own_loop.optimizer import DistributedOptimizer
 from distsgd.own_loop.short_runs import warn_if_too_short
 from distsgd.own_loop.together import together
@@ -47,6 +50,13 @@ class Distribution(TrainerCallback):
         self.trainer, self.wrap = trainer, wrap
         self.optimizer: DistributedOptimizer | None = None
         self._scaler_state: dict[str, Any] | None = None
+        self._last_step: LastStep | None = None
+        self._signalled: Any = None
+        self._saver: Any = None
+        for each in trainer.callback_handler.callbacks if trainer.args.world_size > 1 else ():
+            if manager := getattr(each, "jit_manager", None):  # with enable_jit_checkpoint, each rank has its own timer
+                self._signalled = manager  # its timer no longer starts the save
+                self._saver = each.jit_manager = copy.copy(manager)
         trainer.callback_handler.callbacks.insert(0, self)  # the others must find the final model in on_train_end
         for name, around in {
             "create_optimizer": self._create_optimizer,
@@ -69,10 +79,24 @@ class Distribution(TrainerCallback):
         self._scaler_state = None
         if self.optimizer is not None:
             warn_if_too_short(self.optimizer._stepper, self.trainer.state.max_steps)
+            if self._signalled:
+                self._await_preemption(self.optimizer)
+
+    def on_step_end(self, *_: Any, **__: Any) -> None:
+        if self._last_step and self._last_step.is_reached(self.trainer.state.global_step):
+            self._signalled.is_checkpoint_requested, self._saver.is_checkpoint_requested = False, True
 
     def on_train_end(self, *_: Any, **__: Any) -> None:
         assert self.optimizer is not None
         self.optimizer.finish()
+        if self._last_step:
+            self._last_step.close()
+
+    def _await_preemption(self, optimizer: DistributedOptimizer) -> None:
+        stepper, is_wanted = optimizer._stepper, partial(getattr, self._signalled, "is_checkpoint_requested")
+        mesh, step = stepper.worker.mesh, self.trainer.state.global_step
+        self._last_step = LastStep(stepper.watch.store, mesh.rank, mesh.ranks, step, is_wanted)
+        weakref.finalize(optimizer, self._last_step.close)  # if the training fails
 
     def _create_optimizer(self, create: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         trainer, last = self.trainer, self.optimizer
