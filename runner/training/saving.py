@@ -6,6 +6,7 @@ import logging
 import platform
 import tempfile
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -44,15 +45,15 @@ def save_model(config: Config, folder: Path, problem: Problem, dataset: Dataset,
     buffers = dict(problem.model.named_buffers())
     for name, value in weights.buffers.items():
         buffers[name].copy_(value)
-    try:
-        with _leaving_room(folder):
-            _write(config, folder, problem.model, dataset)
-    except Exception as error:  # safetensors has its own class for a full disk, and a user's hooks can raise anything
-        cause = getattr(error, "strerror", None) or f"{type(error).__name__}: {error}".partition("\n")[0]
-        spare = _write_spare(config, folder.name, problem.model, dataset)
-        saved_model.write_report(folder, saved_model.Report(cause, str(spare) if spare else None, platform.node()))
-        instead = f"; it is in {spare} instead" if spare else ""
-        log.warning("distsgd: the model cannot be saved in %s (%s)%s", folder, cause, instead)
+    write = partial(_write, config, problem.model, dataset)
+    report = _save(folder, write)
+    if report and not report.spare and hugging_face.is_model(problem.model):  # transformers may refuse what it loads
+        log.warning("distsgd: the model cannot be saved for transformers (%s); trying only its weights", report.problem)
+        report = _save(folder, partial(write, only_weights=True))
+    if report:
+        saved_model.write_report(folder, report)
+        instead = f"; it is in {report.spare} instead" if report.spare else ""
+        log.warning("distsgd: the model cannot be saved in %s (%s)%s", folder, report.problem, instead)
         return False
     (folder / saved_model.REPORT).unlink(missing_ok=True)
     return True
@@ -93,23 +94,36 @@ def _leaving_room(folder: Path) -> Iterator[None]:
         yield
 
 
-def _write_spare(config: Config, identity: str, model: nn.Module, dataset: Dataset) -> Path | None:
+def _save(folder: Path, write: Callable[[Path], Path]) -> saved_model.Report | None:
+    """Write into the folder, or else a spare. Return None if the model is in the folder."""
+    try:
+        with _leaving_room(folder):
+            write(folder)
+    except Exception as error:  # safetensors has its own class for a full disk, and a user's hooks can raise anything
+        cause = getattr(error, "strerror", None) or f"{type(error).__name__}: {error}".partition("\n")[0]
+        spare = _write_spare(folder.name, write)
+        return saved_model.Report(cause, str(spare) if spare else None, platform.node())
+    return None
+
+
+def _write_spare(identity: str, write: Callable[[Path], Path]) -> Path | None:
     with contextlib.suppress(OSError):
         folder = Path(tempfile.mkdtemp(prefix=f"distsgd-{identity}-"))
         with contextlib.suppress(Exception), _leaving_room(folder):  # it may be the same disk
-            return _write(config, folder, model, dataset)
+            return write(folder)
         folder.rmdir()
     return None
 
 
-def _write(config: Config, folder: Path, model: nn.Module, dataset: Dataset) -> Path:
+def _write(config: Config, model: nn.Module, dataset: Dataset, folder: Path, only_weights: bool = False) -> Path:
     """Write the model under its name in the folder. Nobody sees a part of it."""
     for earlier in [*folder.glob(".model-*"), *(folder / name for name in saved_model.NAMES)]:  # of a killed writer
         saved_model.remove(earlier)
     with tempfile.TemporaryDirectory(prefix=".model-", dir=folder) as scratch:
         about = {"shape": json.dumps(dataset.shape), "classes": json.dumps(int(dataset.classes))}
         stops = preprocessing.stops_with(model, dataset)  # transformers reads none from a folder of adapters
-        if (portable := hugging_face.portable(model, len(dataset.shape) == 1, merges=bool(stops))) is not None:
+        portable = None if only_weights else hugging_face.portable(model, len(dataset.shape) == 1, merges=bool(stops))
+        if portable is not None:
             hugging_face.save(portable, path := Path(scratch, saved_model.PRETRAINED))
             preprocessing.save(config, path)
             preprocessing.save_for_generating(path, dataset, stops)

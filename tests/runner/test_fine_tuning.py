@@ -125,6 +125,19 @@ def test_the_function_in_the_manual_trains_and_its_model_opens_as_shown(tmp_path
     assert opened["tokenizer"].encode("the quick") == [1, 2]
 
 
+@pytest.mark.parametrize("line", ["", "model.lora=2"])
+def test_a_model_that_transformers_refuses_to_save_keeps_its_weights(line, tmp_path, monkeypatch, caplog):
+    def refuse(*_, **__):
+        raise ValueError("GenerationConfig is invalid")
+
+    monkeypatch.setattr(hf.GenerationConfig, "save_pretrained", refuse)
+    monkeypatch.setattr("peft.LoraConfig.save_pretrained", refuse)
+    _, folder = finished(tmp_path, f"{SHORT} {TEXT} optimizer=fine_tuning optimizer.lr=0.05 {line}")
+    assert "GenerationConfig is invalid" in caplog.text
+    assert distsgd.Run(folder).model_path == folder / "model.safetensors"
+    assert_has_score(folder, distsgd.Run(folder).model())
+
+
 @pytest.mark.parametrize(("change", "name"), [("tokens", "model"), ("head", "model.safetensors")])
 def test_a_model_that_its_function_has_changed_has_the_score(change, name, tmp_path):
     task = TEXT.replace("pretrained model.name=gpt", f"{__name__}:own_function +model.change={change}")
