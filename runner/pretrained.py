@@ -90,6 +90,7 @@ def _load(name: str, folder: Path, classes: int | None, has_weights: bool, dtype
             if not has_weights:
                 return kind.from_config(config, dtype=torch.float32)
             options = {"dtype": dtype, "ignore_mismatched_sizes": True, "output_loading_info": True}
+            options["use_kernels"] = False  # on a GPU, eval() would fetch them from the hub, and fail without it
             model, found = kind.from_pretrained(folder, config=config, trust_remote_code=False, **options)
             if any(buffer.dtype in frozen.SHORT for buffer in model.buffers()):
                 _restore_constants(model, kind)
