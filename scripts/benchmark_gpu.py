@@ -1,7 +1,8 @@
 """Check distsgd on this machine's GPU in about ten minutes, and print a report that you can send us.
 
     python scripts/benchmark_gpu.py                  # on a node with a GPU that nothing else uses
-    python scripts/benchmark_gpu.py --device cpu     # rehearses the script with tiny models
+    python scripts/benchmark_gpu.py --tiny           # checks the results with tiny models, but no speed or memory
+    python scripts/benchmark_gpu.py --device cpu     # rehearses that without a GPU
 
 1. `experiments doctor --gpu` compares every synchronous method with the CPU, in float64.
 2. Ten methods run with the default precision, on two processes that share one GPU.
@@ -103,12 +104,12 @@ def crops(device: str, folder: Path, count: int) -> Iterator[Line]:
     yield True, f"crops: copying, scaling and normalising {count} images takes {1e3 * min(seconds):.1f} ms"
 
 
-def models(device: str, folder: Path) -> dict[str, str]:
+def models(is_tiny: bool, folder: Path) -> dict[str, str]:
     """Return the settings of each model. The data are made up, and the batches fit the GPU's memory."""
     for name, count in (("train", 4_000_000), ("val", 10_000)):
         np.random.default_rng(0).integers(50257, size=count, dtype=np.uint16).tofile(folder / f"{name}.bin")
     text, images = f"dataset=text dataset.root={folder}/*.bin", "dataset=synthetic dataset.test_samples=8"
-    if device == "cpu":
+    if is_tiny:
         return {
             "ResNet-20": f"{images} dataset.train_samples=64 model=resnet20 batch_size=2",
             "tiny GPT": f"{text} dataset.length=8 model=gpt model.layers=1 model.width=8 batch_size=2",
@@ -173,31 +174,31 @@ class Pair:
             seconds.append((time.perf_counter() - start_s) / self.steps)
         return seconds
 
-    def measure(self, turns: int) -> Iterator[Line]:
+    def measure(self, turns: int, is_tiny: bool) -> Iterator[Line]:
         config, gpu, times = self.config, gpu_of(self.config), [self.turn() for _ in range(turns)]
         ratios = [ours / theirs for ours, theirs in times]
         ratio, spread = statistics.median(ratios), f"{min(ratios):.3f} to {max(ratios):.3f}, target {SLOWEST}"
-        yield ratio <= SLOWEST or not gpu, f"{self.name}: {ratio:.3f} of the hand-written loop's time ({spread})"
+        yield ratio <= SLOWEST or is_tiny, f"{self.name}: {ratio:.3f} of the hand-written loop's time ({spread})"
         speed = throughput(config, config.batch_size / statistics.median(ours for ours, _ in times), gpu)
         key = next(key for key in ON_AN_A100 if key in speed)
         target = ON_AN_A100[key] * (peak_flops(gpu) or 0) / (peak_flops("A100") or 1)
         compiled = ", compiled" if compiles(config, self.device) else ""
         setting = f"batch {config.batch_size}, {precision_on(config, self.device)}{compiled}"
         goal = f"target {target:,.0f}" if target else "no target, because the peak is unknown"
-        yield speed[key] >= target, f"{self.name}: {speed_written(speed, bool(gpu))}; {setting}; {goal}"
+        yield speed[key] >= target or is_tiny, f"{self.name}: {speed_written(speed, bool(gpu))}; {setting}; {goal}"
 
 
-def diloco(device: torch.device, offload: bool) -> tuple[Tensor, float, float]:
+def diloco(device: torch.device, is_tiny: bool, offload: bool) -> tuple[Tensor, float, float]:
     """Train with AdamW. Return the last x, the peak GPU memory in model sizes, and the seconds of an outer step."""
-    backend, period, is_real = getattr(torch, device.type), 4, device.type == "cuda"
-    hidden = ",".join(["2048"] * 32 if is_real else ["8"])  # 520 MB, and next to no activations
+    backend, period, is_gpu = getattr(torch, device.type), 4, device.type == "cuda"
+    hidden = ",".join(["8"] if is_tiny else ["2048"] * 32)  # 520 MB, and next to no activations
     typed = f"algorithm=diloco algorithm.period={period} optimizer=adamw steps={5 * period} model.hidden=[{hidden}]"
     typed += f" batch_size=2 nodes=1 launcher=local device={device.type} precision=float32 offload={offload}"
     config = configure(*typed.split())
     gc.collect()
-    if is_real:
+    if is_gpu:
         backend.reset_peak_memory_stats()
-    before = backend.memory_allocated() if is_real else 0
+    before = backend.memory_allocated() if is_gpu else 0
     parts = assemble(config, device)
     times = [time.perf_counter()]
     for x in parts.iterates():
@@ -205,45 +206,47 @@ def diloco(device: torch.device, offload: bool) -> tuple[Tensor, float, float]:
         times.append(time.perf_counter())
         parts.x = x
     seconds = [end_s - start_s for start_s, end_s in itertools.pairwise(times)]
-    peak = (backend.max_memory_allocated() - before) / parts.problem.nbytes if is_real else 0.0
+    peak = (backend.max_memory_allocated() - before) / parts.problem.nbytes if is_gpu else 0.0
     outer_s = statistics.median(seconds[period - 1 :: period]) - statistics.median(seconds)
     return parts.x.cpu(), peak, outer_s
 
 
-def offloading(device: torch.device) -> Iterator[Line]:
-    (x, *plain), (y, *offloaded) = diloco(device, offload=False), diloco(device, offload=True)
+def offloading(device: torch.device, is_tiny: bool) -> Iterator[Line]:
+    (x, *plain), (y, *offloaded) = diloco(device, is_tiny, offload=False), diloco(device, is_tiny, offload=True)
     for offload, (peak, outer_s) in {"false": plain, "true": offloaded}.items():
         memory = f"the GPU holds at most {peak:.2f} times the model" if peak else "no GPU memory"
-        passed, target = (peak <= OFFLOADED, f" (target {OFFLOADED})") if offload == "true" else (True, "")
-        yield passed, f"offload={offload}: {memory}{target}; DiLoCo's outer step takes {1e3 * outer_s:.0f} ms"
+        passed, target = (peak <= OFFLOADED or is_tiny, f" (target {OFFLOADED})") if offload == "true" else (True, "")
+        yield (
+            passed or is_tiny,
+            f"offload={offload}: {memory}{target}; DiLoCo's outer step takes {1e3 * outer_s:.0f} ms",
+        )
     yield torch.equal(x, y), f"offload: the parameters differ by at most {float((x - y).abs().max()):.1g} (target 0)"
 
 
-def checks(device: str, folder: Path) -> Iterator[Line]:
-    is_real = device == "cuda"
+def checks(device: str, is_tiny: bool, folder: Path) -> Iterator[Line]:
     torch.set_num_threads(1)  # as in a run
     dist.init_process_group("gloo", init_method=f"file://{folder}/store", rank=0, world_size=1)
     with ThreadPoolExecutor(2) as pool:
-        names = METHODS.split()[: None if is_real else 2]
+        names = METHODS.split()[: 2 if is_tiny else None]
         others, pairs = [pool.submit(doctor, device, folder), pool.submit(methods, names, device, folder)], []
-        for name, typed in models(device, folder).items():
+        for name, typed in models(is_tiny, folder).items():
             print(f"preparing {name}", file=sys.stderr)
             long = "nodes=1 launcher=local steps=1M schedule=constant"  # long enough to be compiled
             try:
                 config = configure(*f"{typed} {long} device={device}".split())
-                pairs.append(Pair(name, config, 20 if is_real else 2, Path(tempfile.mkdtemp(dir=folder))))
+                pairs.append(Pair(name, config, 2 if is_tiny else 20, Path(tempfile.mkdtemp(dir=folder))))
             except Exception as error:  # the other results are still worth reporting
                 yield False, f"{name}: {type(error).__name__}: {error}"
         for other in others:
             yield from other.result()
     try:
-        yield from crops(device, folder, 256 if is_real else 4)
+        yield from crops(device, folder, 4 if is_tiny else 256)
     except Exception as error:
         yield False, f"crops: {type(error).__name__}: {error}"
     for pair in pairs:
-        yield from pair.measure(turns=7)
+        yield from pair.measure(7, is_tiny)
     try:  # last, because precision=float32 sets torch's global switches
-        yield from offloading(torch.device("cuda", 0) if is_real else torch.device("cpu"))
+        yield from offloading(torch.device("cuda", 0) if device == "cuda" else torch.device("cpu"), is_tiny)
     except Exception as error:
         yield False, f"offload: {type(error).__name__}: {error}"
     dist.destroy_process_group()
@@ -252,13 +255,15 @@ def checks(device: str, folder: Path) -> Iterator[Line]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--device", choices=["cuda", "cpu"], default="cuda")
-    device, start_s, failed = parser.parse_args().device, time.monotonic(), 0
+    parser.add_argument("--tiny", action="store_true", help="use tiny models, which may miss the targets")
+    options = parser.parse_args()
+    device, start_s, failed = options.device, time.monotonic(), 0
     if device == "cuda" and not torch.cuda.is_available():
         parser.error("torch sees no GPU here; `experiments doctor` says why, and --device cpu rehearses this script")
     machine = f"{torch.cuda.device_count()} x {torch.cuda.get_device_name()}" if device == "cuda" else "a CPU"
     print(f"distsgd {version.full()}, torch {torch.__version__}, CUDA {torch.version.cuda}, {machine}", flush=True)
     with tempfile.TemporaryDirectory() as folder:
-        for passed, text in checks(device, Path(folder)):
+        for passed, text in checks(device, options.tiny or device == "cpu", Path(folder)):
             failed += not passed
             print(f"{'ok' if passed else 'FAILED':7}{text}", flush=True)
     print(f"{failed} failed, in {(time.monotonic() - start_s) / 60:.1f} minutes. Please report all lines above.")

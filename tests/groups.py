@@ -16,7 +16,7 @@ LONG = {  # a slow test belongs to the first group with a pattern for its file
         commands/test_firewalls.py commands/test_real_failures.py commands/test_separate_disks.py
     """,
     "devices": "devices/*",
-    "own-loop": "own_loop/* contract/test_own_loop.py runner/runtimes/test_offload.py",
+    "own-loop": "own_loop/* contract/test_own_loop.py",
     "frameworks": """
         examples/* runner/test_fine_tuning.py runner/test_like_transformers.py runner/data/test_chats_like_trl.py
         runner/runs/test_tracking.py

@@ -87,7 +87,7 @@ def replace_device_module(torch, kind, count):
         torch.backends.mps.is_available.cache_clear()
         return
     about = SimpleNamespace(
-        name="stand-in", major=8, minor=0, total_memory=counts()["capacity"], multi_processor_count=1
+        name="stand-in", uuid="0", major=8, minor=0, total_memory=counts()["capacity"], multi_processor_count=1
     )
     vars(C).update(
         _cuda_getDevice=lambda: set_device(-1), _cuda_setDevice=set_device, _cuda_getDeviceCount=lambda: count

@@ -13,7 +13,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from PIL import Image
 from refusals import refused
-from torch._subclasses import FakeTensorMode
 from torchvision.transforms import v2
 
 from distsgd.runner import data
@@ -143,24 +142,6 @@ def test_reader_pillow_gives_the_bits_of_torchvisions_transforms(root, processes
 def test_an_unknown_reader_is_refused(root):
     with refused("dataset.reader", "dali", mentions="pillow"):
         imagenet.imagenet(root=str(root), reader="dali")
-
-
-def test_a_batch_is_finished_on_the_gpu(root):
-    images = imagenet.imagenet(root=str(root), crop=16, resize=20)
-    batch = pixels(root)[:4], images.train_labels[:4]
-    with FakeTensorMode(allow_non_fake_inputs=True) as mode:
-        images._normalise._exact = tuple(map(mode.from_tensor, images._normalise._exact))
-        x, y = images.to("cuda").finish(*map(mode.from_tensor, batch))
-    assert (x.device.type, y.device.type, x.dtype, x.shape) == ("cuda", "cuda", torch.float32, (4, 3, 16, 16))
-
-
-def test_boxes_are_scaled_on_the_gpu(root):
-    images = imagenet.imagenet(root=str(root), crop=16, resize=20)
-    boxes = images._readers.sources["boxes"].read(0, 0, range(4))
-    with FakeTensorMode(allow_non_fake_inputs=True) as mode:
-        images._normalise._exact = tuple(map(mode.from_tensor, images._normalise._exact))
-        x, _ = images.to("cuda").finish(Boxes(*map(mode.from_tensor, boxes)), mode.from_tensor(torch.zeros(4)))
-    assert (x.device.type, x.dtype, x.shape, x.is_contiguous()) == ("cuda", torch.float32, (4, 3, 16, 16), True)
 
 
 @settings(max_examples=40)

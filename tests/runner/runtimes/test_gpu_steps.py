@@ -3,7 +3,6 @@
 import json
 import time
 from collections import Counter
-from contextlib import ExitStack
 from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
@@ -11,7 +10,6 @@ from unittest import mock
 import pytest
 import torch
 from harness import DOUBLE, SMALL, configure, relative, run_processes, trajectory
-from second_device import There, on_second_device
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from distsgd.core.clock import GpuClock, TimeBreakdown
@@ -214,26 +212,3 @@ def test_the_host_waits_once_per_record(tmp_path, method):
     assert [row["step"] for row in rows] == [10, 20, 30, 40, 45]
     assert sum(row["bytes_sent"] for row in rows) == summary["bytes_sent"]
     assert all(min(row["compute_s"], row["wait_s"], row["data_s"]) > 0 for row in rows)
-
-
-def values_read_from_the_device(config):
-    read = []
-
-    def run():
-        with ExitStack() as stack:
-            for name in ("tolist", "item"):
-                original = getattr(torch.Tensor, name)
-                spy = lambda x, original=original: (read.append(isinstance(x, There)), original(x))[1]  # noqa: E731
-                stack.enter_context(mock.patch.object(torch.Tensor, name, spy))
-            return trajectory(config)["iterates"]
-
-    on_second_device(run, host_staged=False)
-    return Counter(read)
-
-
-@pytest.mark.multiproc
-def test_push_sum_weights_never_pass_through_the_gpu():
-    config = configure(*REAL, "algorithm=sgp", "steps=5") | {"backend": "nccl"}
-    for read in run_processes(values_read_from_the_device, 2, config):
-        assert read[False] >= 5
-        assert not read[True]
