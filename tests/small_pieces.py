@@ -14,11 +14,21 @@ SMALL = {
 }
 
 
-@contextmanager
 def small_pieces(shrink=1):
     """Use it in each process. `shrink` makes them smaller still."""
+    return _resized(lambda small, usual: small / shrink)
+
+
+def shrunk_pieces(shrink):
+    """Cut a model into the same pieces as one that is `shrink` times as large."""
+    return _resized(lambda small, usual: usual / shrink)
+
+
+@contextmanager
+def _resized(size):
     with ExitStack() as stack:
         for name, sizes in SMALL.items():
-            smaller = {key: max(1, int(size / shrink)) for key, size in sizes.items()}
-            stack.enter_context(mock.patch.multiple(importlib.import_module(f"distsgd.{name}"), **smaller))
+            module = importlib.import_module(f"distsgd.{name}")
+            smaller = {key: max(1, int(size(small, getattr(module, key)))) for key, small in sizes.items()}
+            stack.enter_context(mock.patch.multiple(module, **smaller))
         yield

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
@@ -16,6 +17,7 @@ from distsgd.algorithms.worker import Worker
 
 Reader = Callable[[slice], Tensor]  # returns some columns of a matrix
 Adder = Callable[[Tensor, Tensor | None], Tensor]  # adds the error of earlier messages to such columns
+GPU_PIECES = 16  # each takes about 100 kernels, and up to three times its size in memory
 
 
 class Codec(Protocol):
@@ -34,11 +36,17 @@ class Codec(Protocol):
 
 
 class Coder:
-    """Encodes and decodes `count` rows with the type and device of `like`, a piece at a time if the encoding can."""
+    """Encodes and decodes `count` rows with the type and device of `like`, a piece at a time if the encoding can.
 
-    def __init__(self, encoding: Codec, worker: Worker, like: Sliced, count: int) -> None:
+    The rows have the given `length`. By default, they are as long as `like` together. A GPU takes them in `pieces`.
+    """
+
+    def __init__(
+        self, encoding: Codec, worker: Worker, like: Sliced, count: int, length: int = 0, pieces: float = GPU_PIECES
+    ) -> None:
         self.encoding, self.dtype, self.device, self.count = encoding, like.dtype, like.device, count
         self._like, self._stream = like, partial(worker.random, "compression", worker.progress)
+        self._on_gpu = math.ceil((length or len(like) / count) / pieces)
         self._old: Tensor | None = None  # the error of the last message
         self._new: Tensor | None = None
         self._add: Adder = plus
@@ -57,7 +65,7 @@ class Coder:
     def cut(self, columns: slice) -> list[slice]:
         if not self.encoding.works_in_pieces or self.dtype.is_complex:
             return [columns]
-        return pieces_on(self.device, columns, self.count, self.encoding.block)
+        return pieces_on(self.device, columns, self.count, self.encoding.block, self._on_gpu)
 
     def encoded(self, read: Reader, columns: slice) -> Sequence[Tensor]:
         """Return the message for some columns of the rows."""
@@ -86,7 +94,11 @@ class Coder:
         rows = self._with_error(read, piece)
         sent = self.encoding.encode(rows, self._stream())
         if self._new is not None:
-            self._new[:, piece] = rows - self.encoding.decode(sent, rows, self._stream())
+            decoded, error = self.encoding.decode(sent, rows, self._stream()), self._new[:, piece]
+            if error.device == rows.device:  # this saves a pass
+                torch.sub(rows, decoded, out=error)
+            else:
+                error.copy_(rows - decoded)
         return sent
 
 

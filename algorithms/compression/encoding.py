@@ -144,11 +144,12 @@ class Encoding(Compression):
         if "vectors" in memory and memory["vectors"].shape != (count, length):  # the group had another size
             memory["vectors"] = in_blocks(memory["vectors"].flatten()[: len(x)], count * length).view(count, length)
             self.regroup(memory)
-        first, second = Coder(self, worker, x, count), Coder(self, worker, x, 1)
+        first, second = Coder(self, worker, x, count, length), Coder(self, worker, x, 1, length)
         for coder, name in ((first, "vectors"), (second, "means")) if self.feedback else ():
             memory[name] = coder.feed_back(memory.get(name), length, room)
         phases = self.faster(CodedPhases(Rows.of(x, count, length), Rows.of(out, count, length), first, second))
-        pieces, ahead = self._messages(x, count, length) if room.splits_messages else ([slice(0, length)], 0)
+        most = (room.most_messages or MESSAGE_PIECES) if room.splits_messages else 1
+        pieces, ahead = self._messages(x, count, length, most)
 
         def send_slices(columns: slice) -> Swap:
             sent = phases.slices(columns)
@@ -167,23 +168,22 @@ class Encoding(Compression):
             if turn >= 2 * ahead:
                 phases.take(pieces[turn - 2 * ahead], await means_due.popleft()())
 
-    def _messages(self, x: Sliced, count: int, length: int) -> tuple[list[slice], int]:
+    def _messages(self, x: Sliced, count: int, length: int, most: int = MESSAGE_PIECES) -> tuple[list[slice], int]:
         """Return the columns of each message, and how many are sent ahead. That must not depend on the device."""
-        if not (self.works_in_pieces and self.is_blockwise) or x.dtype.is_complex:
+        if most == 1 or not (self.works_in_pieces and self.is_blockwise) or x.dtype.is_complex:
             return [slice(0, length)], 0
-        pieces = cut(
-            slice(0, length), max(MESSAGE_PIECE // min(count, MOST_ROWS), length // MESSAGE_PIECES), self.block
-        )
-        return pieces, min(len(pieces) - 1, math.ceil(MESSAGE_PIECES * UNDER_WAY / self.share))
+        pieces = cut(slice(0, length), max(MESSAGE_PIECE // min(count, MOST_ROWS), length // most), self.block)
+        return pieces, min(len(pieces) - 1, math.ceil(most * UNDER_WAY / self.share))
 
 
 def swap(worker: Worker, messages: Mapping[int, Payload], at_once: bool) -> Swap:
-    """Prepare what `swapped` does. With `at_once`, all messages start now."""
+    """Prepare what `swapped` does. With `at_once`, all messages start now, as one exchange."""
     ranks, received = [*messages], {worker.rank: messages[worker.rank]}
     place = ranks.index(worker.rank)
     hops = [(ranks[(place + hop) % len(ranks)], ranks[place - hop]) for hop in range(1, len(ranks))]
     exchanges: Iterable[Handle[dict[int, Payload]]] = (worker.exchange({to: messages[to]}, [j]) for to, j in hops)
-    exchanges = [*exchanges] if at_once else exchanges
+    if at_once:
+        exchanges = [worker.exchange({to: messages[to] for to, _ in hops}, [j for _, j in hops])]
 
     async def finish() -> list[Tensor]:
         for exchange in exchanges:

@@ -7,8 +7,9 @@ give the same bits.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from typing import NamedTuple, Protocol
 
 import torch
@@ -17,6 +18,7 @@ from torch import Tensor
 ALIGNED = 128
 CPU_PIECE = 1 << 18  # values that fit into a core's cache, together with what is computed from them
 GPU_PIECE, GPU_PIECES = 1 << 20, 64  # a GPU takes at least so many values at once, and at most so many pieces
+_takes_all = ContextVar("takes_all", default=False)
 
 
 class Sliced(Protocol):
@@ -46,10 +48,27 @@ def cut(whole: slice, width: int, block: int = 1) -> list[slice]:
     return [slice(start, whole.stop if start == starts[-1] else start + width) for start in starts]
 
 
-def pieces_on(device: torch.device, whole: slice, rows: int = 1, block: int = 1) -> list[slice]:
-    """Cut a range of columns into pieces of the size at which this device computes best."""
-    values = CPU_PIECE if device.type == "cpu" else max(GPU_PIECE, (whole.stop - whole.start) * rows // GPU_PIECES)
-    return [whole] if (whole.stop - whole.start) * rows <= values else cut(whole, -(-values // rows), block)
+def pieces_on(device: torch.device, whole: slice, rows: int = 1, block: int = 1, on_gpu: int = 0) -> list[slice]:
+    """Cut a range of columns into pieces of the size at which this device computes best.
+
+    Work that takes many kernels says in `on_gpu` how many columns a GPU should at least take at once.
+    """
+    size = (whole.stop - whole.start) * rows
+    if device.type == "cpu":
+        values = CPU_PIECE
+    else:
+        values = size if _takes_all.get() else max(GPU_PIECE, size // GPU_PIECES, on_gpu * rows)
+    return [whole] if size <= values else cut(whole, -(-values // rows), block)
+
+
+@contextmanager
+def as_one_piece() -> Iterator[None]:
+    """Let a GPU take each vector at once, so that it can stand for one piece of a longer vector."""
+    before = _takes_all.set(True)
+    try:
+        yield
+    finally:
+        _takes_all.reset(before)
 
 
 def staged(x: Tensor, device: torch.device) -> Tensor:
@@ -104,7 +123,10 @@ class Rows:
             matrix = torch.empty(shape, dtype=self.x.dtype, device=self.x.device)
         for row, place in self._rows_of(matrix, columns):
             length = place.stop - place.start
-            row[:length] = self.x[place]
+            if isinstance(self.x, Change):  # this saves a pass
+                self.x.read_into(row[:length], place)
+            else:
+                row[:length] = self.x[place]
             if length < len(row):
                 row[length:] = 0
         return matrix
@@ -142,6 +164,7 @@ class Room(NamedTuple):
     offloads: bool = False  # keep the error feedback in pinned host memory
     splits_messages: bool = True
     may_retry: bool = False  # if a worker fails, the mean starts again with the old feedback
+    most_messages: int | None = None  # in each phase of a mean, if a transport has its own limit
 
     def new(self, shape: Sequence[int], dtype: torch.dtype, device: torch.device) -> Tensor:
         """Allocate a tensor that is kept from one mean to the next."""

@@ -24,12 +24,13 @@ from distsgd.algorithms.compression.coder import Coder
 from distsgd.algorithms.compression.encoding import Encoding, Memory, in_blocks
 from distsgd.algorithms.compression.number_types import as_real, in_type_of, widened
 from distsgd.algorithms.compression.pieces import Room, Sliced, staged
-from distsgd.algorithms.compression.sparse_merging import clear, faded, senders, summed
+from distsgd.algorithms.compression.sparse_merging import Sent, clear, faded, senders, summed
 from distsgd.algorithms.worker import Group, Payload, Vector, Worker
 from distsgd.errors import require
 
 PLACE, IS_LARGE, IS_NEGATIVE = 63, 64, 128  # the bits of a code
 CODES, SIZE_BYTES = 128, 4  # so many codes share a small and a large magnitude, each in bfloat16
+GPU_PIECES = 11.5  # each takes about 150 kernels. The last is short, because padding it doubles its memory
 
 
 @dataclass
@@ -107,7 +108,7 @@ class Sparse2Bit(Encoding):
         return await super().mean(worker, x, group, memory)
 
     async def mean_into(self, worker: Worker, x: Sliced, out: Sliced, group: Group, memory: Memory, room: Room) -> None:
-        coder, whole = Coder(self, worker, x, 1), slice(0, len(x))
+        coder, whole = Coder(self, worker, x, 1, pieces=GPU_PIECES), slice(0, len(x))
         if "vectors" in memory and memory["vectors"].shape != (1, len(x)):  # another compression has saved it
             memory.pop("means", None)
             del memory["vectors"]
@@ -128,12 +129,14 @@ class Sparse2Bit(Encoding):
             parts = [each if piece == whole else self.part(each, piece) for each in messages]
             places, values = _decoded(parts, divisor=1 if self._is_over_senders else len(parts))
             if self._is_over_senders:
-                values /= senders(places, values, self.one_in)
+                sent = Sent(places, values, senders(places, values, self.one_in))
+                values /= sent.counts.clamp(min=1)
             mean = summed(places, values, self.one_in)
             if self._clears:
                 with self._in_groups(as_real(memory["vectors"][:, piece]), x.device) as unsent:
-                    clear(unsent, staleness.pop(0), places, values, mean, group.ranks.index(worker.rank), CODES)
+                    clear(unsent, staleness.pop(0), sent, mean, group.ranks.index(worker.rank), CODES)
             out[piece] = in_type_of(like, _cut_to(like[:, piece], mean))[0]
+            del mean  # before the next one is made
 
     @contextmanager
     def _in_groups(self, rows: Tensor, device: torch.device) -> Iterator[Tensor]:

@@ -4,12 +4,20 @@ A message has one value for each group of neighbouring weights. `places` and `va
 (messages, rows, groups, 1), and dense tensors have the shape (rows, groups, weights in a group).
 """
 
+from typing import NamedTuple
+
 import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.encoding import in_blocks
 from distsgd.algorithms.compression.number_types import as_real, in_type_of, widened
 from distsgd.algorithms.devices import widest
+
+
+class Sent(NamedTuple):
+    places: Tensor
+    values: Tensor
+    counts: Tensor  # see `senders`
 
 
 def summed(places: Tensor, values: Tensor, width: int) -> Tensor:
@@ -22,7 +30,8 @@ def summed(places: Tensor, values: Tensor, width: int) -> Tensor:
 
 def senders(places: Tensor, values: Tensor, width: int) -> Tensor:
     """Count the messages that have each value's place. A zero stands for weights that a worker has not changed."""
-    return _at(places, summed(places, (values != 0).to(torch.int16), width)).clamp_(min=1)
+    counts = values.new_zeros(*values.shape[1:3], width, dtype=torch.int16)
+    return _at(places, counts.scatter_add_(2, _together(places), _together((values != 0).to(torch.int16))))
 
 
 def faded(
@@ -42,9 +51,7 @@ def faded(
     return in_type_of(changes, total.flatten(1)[:, : as_real(changes).shape[1]]), staleness
 
 
-def clear(
-    unsent: Tensor, staleness: Tensor | float, places: Tensor, values: Tensor, step: Tensor, own: int, block: int
-) -> None:
+def clear(unsent: Tensor, staleness: Tensor | float, sent: Sent, step: Tensor, own: int, block: int) -> None:
     """Shrink the unsent changes e of the worker with message `own`, by what the others have already done of them.
 
     `step` is the dense sum of the `values`, and f is its part that only others have sent. In each `block` of groups:
@@ -63,17 +70,21 @@ def clear(
     def for_groups(shares: Tensor) -> Tensor:
         return (shares * staleness).float().repeat_interleave(block, 1)[:, : unsent.shape[1], None]
 
-    is_sent = values != 0
-    is_foreign = is_sent & ~((places == places[own]) & is_sent[own])
+    places, values, counts = sent
+    is_foreign = (counts > 0) & ~((places == places[own]) & (values[own] != 0))
     foreign, before = values * is_foreign, _at(places, unsent)
     overlap = block_sums(foreign * before)
     lengths = torch.linalg.vector_norm(unsent, dim=2, keepdim=True)
     along = _share(overlap / block_sums(widest(lengths).square()[None]))
     repeated = _share((len(places) - 1) * overlap / block_sums(foreign * _at(places, step)))
     after = (before * (1 - for_groups(repeated.square()))).to(unsent.dtype)
-    for where, cleared, applies in zip(places, after, is_foreign, strict=True):
-        unsent.scatter_(2, where, torch.where(applies, cleared, unsent.gather(2, where)))
+    unsent.scatter_(2, _together(places), _together(torch.where(is_foreign, after, before)))  # one value for each place
     unsent *= 1 - for_groups(along)
+
+
+def _together(messages: Tensor) -> Tensor:
+    """Return a view with the shape (rows, groups, messages)."""
+    return messages[..., 0].permute(1, 2, 0)
 
 
 def _share(ratios: Tensor) -> Tensor:

@@ -119,6 +119,8 @@ class Facts:
     by_speed: bool = False  # the user lets slower workers take fewer steps
     is_elastic: bool = False
     trains_embeddings: bool = True  # a released field without effect
+    most_messages: int | None = field(default=None, kw_only=True)  # see `Room`
+    is_nccl: bool = field(default=False, kw_only=True)  # it sends one message after the other
 
 
 class Estimate(NamedTuple):
@@ -234,8 +236,7 @@ def added_s(choice: Choice, facts: Facts) -> float:
     if choice.period and choice.overlap:
         late_s = sum(max(0.0, each - choice.overlap * facts.step_s) for each in _fragments_s(choice, facts))
         return (late_s + (codec_s and facts.codec_s.get(EARLY_INT4, codec_s)) + facts.outer_s) / choice.period
-    pieces = min(MESSAGE_PIECES, facts.nbytes / facts.itemsize / MESSAGE_PIECE) if choice.codec in INTEGERS else 1
-    mean_s = max(wire_s, codec_s) + min(wire_s, codec_s) / max(1, pieces)  # a piece travels while the next is encoded
+    mean_s = max(wire_s, codec_s) + min(wire_s, codec_s) / _messages(choice, facts)  # one travels, the next is encoded
     if choice.period:
         return (mean_s + facts.outer_s * (choice.method != "local_sgd")) / choice.period
     if choice.codec or facts.nbytes <= FIRST_BUCKET:
@@ -246,7 +247,10 @@ def added_s(choice: Choice, facts: Facts) -> float:
 
 def sending_s(choice: Choice, facts: Facts) -> float:
     """Return the time of one mean on the links."""
-    return facts.latency_s * (2 if choice.rank else 1) + traffic(choice, facts) * facts.wire_s
+    latencies = 2.0 if choice.rank else 1.0
+    if facts.is_nccl:  # each message crosses the link twice, and a ring's mean 2 (n - 1) times
+        latencies = max(latencies, _messages(choice, facts) / max(1, facts.workers - 1))
+    return facts.latency_s * latencies + traffic(choice, facts) * facts.wire_s
 
 
 def traffic(choice: Choice, facts: Facts) -> float:
@@ -268,6 +272,13 @@ def more_memory(choice: Choice, facts: Facts) -> float:
     if choice.one_in:  # the messages of all workers
         sizes += facts.workers * _share(choice, facts)
     return sizes + facts.is_elastic * surviving
+
+
+def _messages(choice: Choice, facts: Facts) -> float:
+    """Return the number of messages in each phase of a mean."""
+    if choice.codec not in INTEGERS or choice.overlap:
+        return 1
+    return max(1, min(facts.most_messages or MESSAGE_PIECES, facts.nbytes / facts.itemsize / MESSAGE_PIECE))
 
 
 def _sparse(choice: Choice) -> Sparse2Bit:

@@ -255,6 +255,11 @@ class Member(ABC):
             return self.start_mean(x, group, since, of, in_place=True)
         return self.all_reduce(x, group, since=since, of=of)
 
+    @property
+    def most_messages(self) -> int | None:
+        """The limit of this worker's transport for each phase of a compressed mean."""
+        return None
+
     def start_mean(self, x: Vector, group: Group, since: Since, of: str, in_place: bool) -> Handle[Vector]:
         self.check(x, group, since, of)
         if self.compression is not None and len(group.ranks) > 1:
@@ -319,7 +324,7 @@ class Member(ABC):
         compression, self._uses_compression = self.compression, True
         assert compression is not None
         memory: dict[str, Any] = self.error_feedback.setdefault(kind, {})
-        room = self.memory.room._replace(may_retry=True) if self.may_lose_workers else self.memory.room
+        room = self.memory.room._replace(may_retry=self.may_lose_workers, most_messages=self.most_messages)
         mean_over = partial(compressed_mean, compression, cast("Worker", self), x, since)
 
         async def attempt(present: Group) -> Any:

@@ -15,6 +15,7 @@ import torch
 import torch.distributed as dist
 from torch.distributed.device_mesh import DeviceMesh
 
+from distsgd.algorithms.devices import is_accelerator
 from distsgd.algorithms.worker import Group
 from distsgd.core.real.mesh import NO_TIMEOUT, Mesh
 from distsgd.errors import ConfigError, LoopError, require
@@ -37,16 +38,20 @@ class Layout(Mesh):
     """
 
     is_elastic = False
+    reduces_on_host = False  # some process has a device whose tensors gloo cannot reduce
 
     def __init__(self, worker: Processes, sharded: bool, device: torch.device, timeout_s: float) -> None:
         self.rank, self.ranks, self.timeout = dist.get_rank(), dist.get_world_size(), timedelta(seconds=timeout_s)
         self.servers, self.is_server, self.groups = 0, False, {}
-        self.host_staged = device.type != "cuda" or "nccl" not in dist.get_backend_config()
+        has_nccl = device.type == "cuda" and "nccl" in dist.get_backend_config()
+        is_foreign = is_accelerator(device) and device.type not in REDUCED_IN_PLACE
         self.device, self._interface = device, reachable_interface()
         self._taken: list[tuple[list[dist.ProcessGroup], dist.ProcessGroup]] = []  # each with its list in IDLE
         everybody = range(self.ranks)
         self.control = self._take_group(everybody, gloo=True)  # for Python objects
-        hosts = self.gather((socket.gethostname(), os.environ.get("GROUP_RANK")))  # torchrun's number of the node
+        host = socket.gethostname(), os.environ.get("GROUP_RANK")  # torchrun's number of the node
+        hosts, have_nccl, are_foreign = zip(*self.gather((host, has_nccl, is_foreign)), strict=True)
+        self.host_staged, self.reduces_on_host = not all(have_nccl), any(are_foreign)  # all must send alike
         near = [rank for rank in everybody if hosts[rank] == hosts[self.rank]]
         self.row = tuple(near if worker == "node" else _ranks_of(worker))
         self.rows = sorted({*self.gather(self.row)})

@@ -13,9 +13,8 @@ from torch.autograd.graph import get_gradient_edge
 from torch.nn.parallel import DistributedDataParallel
 from torch.utils.weak import WeakIdKeyDictionary
 
-from distsgd.algorithms.compression.pieces import pieces_on
+from distsgd.algorithms.compression.pieces import cut
 from distsgd.algorithms.compression.scattered import Scattered
-from distsgd.algorithms.devices import is_accelerator
 from distsgd.algorithms.worker import Group
 from distsgd.core.accounting import all_reduce_bytes
 from distsgd.core.elastic.buckets import SurvivingBuckets
@@ -23,6 +22,7 @@ from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.soundness import BUFFERS
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.real.exchange import wait_for
+from distsgd.core.real.means import piece_of
 from distsgd.core.real.wire import Wire
 from distsgd.core.real.worker import OWN_BUFFERS
 from distsgd.core.torch_shortcuts import after_backward, running_node, version
@@ -30,7 +30,7 @@ from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.buffers import SharedBuffers
 from distsgd.own_loop.flat_model import NEW_OPTIMIZER, is_sharded, local
 from distsgd.own_loop.idle_buckets import IdleBuckets
-from distsgd.own_loop.layout import REDUCED_IN_PLACE, Layout
+from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.uneven import Event
 from distsgd.own_loop.watch import Watch
 from distsgd.own_loop.wrappers import Parameters, Wrappers
@@ -117,7 +117,7 @@ class Buckets(Reducer):
 
 
 class ThroughHost(Reducer):
-    """Averages the gradients of a device that gloo cannot reduce, such as Apple's GPUs, after the backward pass."""
+    """Averages gradients after the backward pass, if gloo cannot reduce some device, such as Apple's GPUs."""
 
     def __init__(self, parameters: Sequence[Tensor], group: dist.ProcessGroup) -> None:
         self.parameters, self.group = parameters, group
@@ -127,7 +127,7 @@ class ThroughHost(Reducer):
             if parameter.grad is None:
                 parameter.grad = torch.zeros_like(parameter)
         gradients = Scattered([each.grad for each in self.parameters if each.grad is not None])
-        for piece in pieces_on(gradients.device, slice(0, len(gradients))):
+        for piece in cut(slice(0, len(gradients)), piece_of(len(gradients))):
             share = gradients[piece].cpu().div_(self.group.size())
             dist.all_reduce(share, group=self.group)
             gradients[piece] = share.to(gradients.device)
@@ -215,8 +215,7 @@ class Reduction:
         if self.transport is not None and self.averages_workers:
             return SurvivingBuckets(self.parameters, self.transport, Group(self._workers), ahead=1, local=local)
         processes = self.layout.group_of(self.ranks)
-        device = self.parameters[0].device
-        if is_accelerator(device) and device.type not in REDUCED_IN_PLACE and not self.sharded:
+        if self.layout.reduces_on_host and not self.sharded:
             return ThroughHost(self.parameters, processes)
         with torch.enable_grad():
             return Shards(processes) if self.sharded else Buckets(self.parameters, processes)

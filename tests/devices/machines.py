@@ -58,7 +58,7 @@ class Machines:
 
 
 def _start(device):
-    os.environ.update(stand_in.WITHOUT_COMPILERS, GLOO_SOCKET_IFNAME="lo")
+    os.environ.update(stand_in.WITHOUT_COMPILERS, GLOO_SOCKET_IFNAME="lo", OMP_NUM_THREADS="1")
     if device != "cpu":
         stand_in.install(device)
 

@@ -59,6 +59,13 @@ def test_workers_on_three_kinds_of_device_end_with_one_model(machines, name):
     assert others == [first, first]
 
 
+@pytest.mark.parametrize("devices", [MIXED, ["cuda", "cpu"]], ids="+".join)
+@pytest.mark.parametrize("name", ["allreduce", "sparseloco", "int4", "power_sgd", "auto"])
+def test_unequal_devices_may_share_a_process_group(machines, name, devices):
+    first, *others = machines.run(train, devices, name, backend="gloo")
+    assert others == [first] * len(others)
+
+
 @pytest.mark.parametrize(("device", "backend"), [gate("cuda", "nccl"), ("cuda", "gloo"), gate("mps", "gloo")])
 @pytest.mark.parametrize("name", [gate("allreduce"), "sparseloco", "int4", "random_k", "power_sgd", "sgp"])
 def test_a_process_group_gives_the_result_of_cpus(machines, name, device, backend):

@@ -45,14 +45,14 @@ class Peer:
         return Random(0)
 
     def exchange(self, outgoing, incoming):
-        [(to, payload)], [source] = outgoing.items(), incoming
-        self.mail[self.rank, to].put_nowait(payload)
+        for to, payload in outgoing.items():
+            self.mail[self.rank, to].put_nowait(payload)
+            self.bytes_sent += sum(part.nbytes for part in payload)
         self.events.append("sent")
-        self.bytes_sent += sum(part.nbytes for part in payload)
 
         async def receive():
             self.events.append("awaited")
-            return {source: await self.mail[source, self.rank].get()}
+            return {source: await self.mail[source, self.rank].get() for source in incoming}
 
         return receive()
 

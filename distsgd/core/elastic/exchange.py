@@ -8,6 +8,7 @@ from torch import Tensor
 from distsgd.algorithms.worker import Payload
 from distsgd.core.elastic.membership import Membership
 from distsgd.core.real.wire import Wire
+from distsgd.core.staging import to_host
 
 
 class Exchanges:
@@ -19,10 +20,13 @@ class Exchanges:
 
     def send(self, number: int, outgoing: Mapping[int, Payload]) -> None:
         members, packed = self.membership.current().members, dict[int, list[Any]]()
+        payloads = {id(payload): payload for payload in outgoing.values()}  # neighbours often share one
+        shares = [self.wire.share(x) for payload in payloads.values() for x in payload if isinstance(x, Tensor)]
+        copies = iter(to_host(shares))
+        for key, payload in payloads.items():
+            own = [next(copies) if isinstance(x, Tensor) else float(x) for x in payload]
+            packed[key] = [*own, *self.wire.padding(x for x in own if isinstance(x, Tensor))]
         for rank, payload in outgoing.items():
-            if id(payload) not in packed:  # neighbours often share one
-                own = [self.wire.share(x).to("cpu", copy=True) if isinstance(x, Tensor) else float(x) for x in payload]
-                packed[id(payload)] = [*own, *self.wire.padding(x for x in own if isinstance(x, Tensor))]
             if rank in members:
                 self.membership.links.send(members[rank], ("exchange", number), parts := packed[id(payload)])
                 self.wire.breakdown.bytes_sent += sum(getattr(part, "nbytes", 8) for part in parts)

@@ -26,7 +26,9 @@ from distsgd.core.elastic.sums import Kind, Sum, Sums
 from distsgd.core.member import GRADIENTS, MEMBERS, Attempt
 from distsgd.core.real.driver import Request
 from distsgd.core.real.transport import Reuse
+from distsgd.core.real.wire import Share
 from distsgd.core.real.worker import RealWorker
+from distsgd.core.staging import from_host, to_host
 
 T = TypeVar("T")
 STRIDE = 1 << 20  # each compressed mean gets so many numbers of exchanges, because groups use different amounts
@@ -57,6 +59,8 @@ class Started(Request[T]):
 
 class ElasticTransport:
     """Becomes the worker's transport, until it is excluded. From then on, each operation ends without the others."""
+
+    most_messages = 16  # each makes the host wait for the GPU
 
     def __init__(self, worker: RealWorker, membership: Membership) -> None:
         self.worker, self.wire, self.membership, self.local = worker, worker.wire, membership, membership.local
@@ -90,29 +94,33 @@ class ElasticTransport:
         """Start a mean. It belongs to the step that is `ahead` of the worker's count."""
         step, length, device = self.worker.step + ahead, x.numel(), x.device
         is_update, self._is_update = self._is_update, True
-        future = self._start(self.wire.share(x).to("cpu", copy=reuse is not Reuse.SCRATCH), group.ranks, kind)
+        share = self.wire.share(x)
+        [own] = [share] if share.is_cpu and reuse is Reuse.SCRATCH else to_host([share])
+        future = self._start(own, group.ranks, kind)
 
         def finish() -> Vector:
             _, total, present = self._counted(future)
             if is_update:
                 self._note(group, present, step)
-            total = total.to(self.wire.mesh.home(device))
-            return self.wire.gathered(total if kind == "gradient" else total / len(present), length).to(device)
+            [total] = from_host([total], [self.wire.mesh.home(device)])
+            mean = total if kind == "gradient" else total / len(present)
+            return self.wire.assembled([Share(mean, length, device)])[0]
 
         return Started(finish if kind == "gradient" else lambda: self.wire.timed(finish), self._agreed(future.done))
 
     def gather(self, payload: Payload, group: Group) -> Request[dict[int, Payload]]:
         step, shares = self.worker.step, [*map(self.wire.share, payload)]
-        future = self._start(torch.cat([x.view(torch.uint8).cpu() for x in shares]), group.ranks, "gather")
+        own = [x.view(torch.uint8) for x in shares]
+        future = self._start(torch.cat(own if all(x.is_cpu for x in own) else to_host(own)), group.ranks, "gather")
 
-        def unpacked(row: Tensor) -> Payload:
+        def unpacked(row: Tensor) -> list[Tensor]:
             pieces = zip(row.split([x.nbytes for x in shares]), shares, strict=True)
-            return self._assembled([piece.clone().view(like.dtype) for piece, like in pieces], _forms_of(payload))
+            return [piece.clone().view(like.dtype) for piece, like in pieces]
 
         def finish() -> dict[int, Payload]:
             rows = self._counted(future).rows()
             self._note(group, present := self._replicas.common(rows, group.ranks), step)
-            return {rank: unpacked(rows[rank]) for rank in present}
+            return self._assembled({rank: unpacked(rows[rank]) for rank in present}, _forms_of(payload))
 
         return Started(lambda: self.wire.timed(finish), self._agreed(future.done))
 
@@ -132,7 +140,7 @@ class ElasticTransport:
                 stayed = {rank for rank, name in members.items() if rank in found or self.membership.are_members(name)}
                 self.worker.missed.count(step, self._missing(stayed))
             senders = self._replicas.common(found, incoming)
-            received = {rank: self._assembled(found[rank], forms) for rank in senders}
+            received = self._assembled({rank: found[rank] for rank in senders}, forms)
             if self._is_whole is None or len(senders) == len(incoming):
                 return received
             self._is_whole = False  # the attempt goes on with zeros, so that nobody waits for this worker
@@ -227,13 +235,12 @@ class ElasticTransport:
             self.worker.missed.time_s += self.worker.clock.host_s() - start_s
         return value
 
-    def _assembled(self, shares: Sequence[Any], forms: Sequence[Form | None]) -> Payload:
-        """Put a message together from the shares of this worker's processes. Any padding follows the last share."""
-
-        def whole(share: Tensor, form: Form) -> Tensor:
-            return self.wire.gathered(share.to(self.wire.mesh.home(form.device)), form.length).to(form.device)
-
-        return tuple(whole(share, form) if form else share for share, form in zip(shares, forms, strict=False))
+    def _assembled(self, messages: Mapping[int, Sequence[Any]], forms: Sequence[Form | None]) -> dict[int, Payload]:
+        """Put messages together from the shares of this worker's processes. Any padding follows the last share."""
+        parts = {rank: [*zip(shares, forms, strict=False)] for rank, shares in messages.items()}
+        found = [Share(x, form.length, form.device) for pairs in parts.values() for x, form in pairs if form]
+        vectors = iter(self.wire.assembled(found))
+        return {rank: tuple(next(vectors) if form else share for share, form in pairs) for rank, pairs in parts.items()}
 
     def _agreed(self, has_arrived: Callable[[], bool]) -> Callable[[], bool]:
         return lambda: self.wire.agreed(has_arrived())

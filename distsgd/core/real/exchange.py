@@ -1,6 +1,6 @@
 """One neighbour exchange between real processes."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 
@@ -11,7 +11,8 @@ from torch import Tensor
 from distsgd.algorithms.worker import Payload
 from distsgd.core.real.driver import Request
 from distsgd.core.real.mesh import Mesh
-from distsgd.core.real.wire import Wire
+from distsgd.core.real.wire import Share, Wire
+from distsgd.core.staging import to_host
 from distsgd.core.vectors import as_it_is
 
 Works = list[dist.Work]
@@ -66,9 +67,9 @@ class Exchange(Request[dict[int, Payload]]):
         self.device = next((part.device for part in layout if isinstance(part, Tensor)), torch.device("cpu"))
         self.layout = [part.numel() if isinstance(part, Tensor) else None for part in layout]
         payloads = {id(payload): payload for payload in outgoing.values()}  # neighbours often share one
-        packed = {key: self._pack(payload) for key, payload in payloads.items()}
+        packed = dict(zip(payloads, self._pack([*payloads.values()]), strict=True))
         self.sent = {j: packed[id(payload)] for j, payload in outgoing.items()}
-        example = packed.get(id(layout)) or self._pack(layout)
+        example = packed.get(id(layout)) or self._pack([layout])[0]
         self.received = {j: [torch.empty_like(part) for part in example] for j in incoming}
         self.watched: Future[None] | None = None
         padding = wire.padding(example[: len(example) - (None in self.layout)])  # the scalars get no padding
@@ -85,23 +86,28 @@ class Exchange(Request[dict[int, Payload]]):
         self.unsent = Unsent(self.sends, held, is_over=not incoming)
         wire.breakdown.bytes_sent += sum(part.nbytes for parts in self.sent.values() for part in [*parts, *padding])
 
-    def _pack(self, payload: Payload) -> list[Tensor]:
-        """Return the tensors to send: a copy of this process's share of each vector, then all scalars as float64.
+    def _pack(self, payloads: Sequence[Payload]) -> list[list[Tensor]]:
+        """Return each payload's tensors: a copy of this process's share of each vector, then all scalars as float64.
 
         Scalars always travel between hosts. Reading them from a GPU would make the host wait for it in every step.
         """
-        vectors = (part for part in payload if isinstance(part, Tensor))
-        parts = [as_it_is(self.wire.share(x)) if x.is_cpu else self.wire.copied_share(x) for x in vectors]
-        scalars = [part for part in payload if not isinstance(part, Tensor)]
-        return parts + ([torch.tensor(scalars, dtype=torch.float64, device="cpu")] if scalars else [])
+        shares = [self.wire.share(x) for payload in payloads for x in payload if isinstance(x, Tensor)]
+        is_staged = self.wire.mesh.host_staged and not all(x.is_cpu for x in shares)
+        copies, packed = iter(to_host(shares) if is_staged else map(as_it_is, shares)), []
+        for payload in payloads:
+            packed.append([next(copies) for part in payload if isinstance(part, Tensor)])
+            if scalars := [part for part in payload if not isinstance(part, Tensor)]:
+                packed[-1].append(torch.tensor(scalars, dtype=torch.float64, device="cpu"))
+        return packed
 
-    def _unpack(self, parts: list[Tensor]) -> Payload:
-        scalars = iter(parts[-1].tolist() if None in self.layout else [])
-        shares = iter(parts)
-        return tuple(
-            next(scalars) if length is None else self.wire.gathered(next(shares), length).to(self.device)
-            for length in self.layout
-        )
+    def _unpack(self) -> dict[int, Payload]:
+        lengths = [length for length in self.layout if length is not None]
+        found = [pair for parts in self.received.values() for pair in zip(parts, lengths, strict=False)]
+        vectors, payloads = iter(self.wire.assembled([Share(*pair, self.device) for pair in found])), {}
+        for j, parts in self.received.items():
+            scalars = iter(parts[-1].tolist() if None in self.layout else [])
+            payloads[j] = tuple(next(scalars if length is None else vectors) for length in self.layout)
+        return payloads
 
     def _receive(self) -> dict[int, Payload]:
         if self.watched is not None:
@@ -110,7 +116,7 @@ class Exchange(Request[dict[int, Payload]]):
             wait_for(self.receives)
         wait_for(self.batch)  # only the GPU waits for NCCL
         self.unsent.is_over = True
-        return {j: self._unpack(parts) for j, parts in self.received.items()}
+        return self._unpack()
 
     @property
     def arrived(self) -> bool:

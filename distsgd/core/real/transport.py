@@ -19,6 +19,7 @@ from distsgd.core.suspension import SUSPENSIONS
 
 MOST_UNSENT = 4  # a worker that is more exchanges ahead of a receiver waits for it
 MOST_UNSENT_BYTES = 8 << 20  # it also does so while more than this is waiting to be sent
+NCCL_MESSAGES = 8  # NCCL runs one exchange after the other, so each costs the link's latency
 
 
 class Reuse(Enum):
@@ -35,6 +36,10 @@ class Transport(Protocol):
     @property
     def absent(self) -> Collection[int]:
         """The workers that are known to be gone."""
+
+    @property
+    def most_messages(self) -> int | None:
+        """Its own limit for each phase of a compressed mean. It is the same on all workers."""
 
     def check(self, tensors: Sequence[Vector], group: Group, since: Since, of: str) -> None:
         """Leave the training if a mean of these values would ruin the others, and they can go on alone."""
@@ -101,6 +106,7 @@ class GroupTransport:
     def __init__(self, worker: Member, wire: Wire) -> None:
         self.worker, self.wire = worker, wire
         self.outbox: deque[Unsent] = deque()
+        self.most_messages = None if wire.mesh.host_staged else NCCL_MESSAGES
 
     def check(self, tensors: Sequence[Vector], group: Group, since: Since, of: str) -> None:
         """No worker can leave a process group."""

@@ -1,8 +1,8 @@
 """Splits a worker's vectors among its processes, and counts their bytes and waiting time."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Protocol, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
 import torch
 import torch.distributed as dist
@@ -14,6 +14,7 @@ from distsgd.core.accounting import all_gather_bytes
 from distsgd.core.aliases import alias
 from distsgd.core.clock import TimeBreakdown, TrainingClock
 from distsgd.core.real.mesh import Mesh
+from distsgd.core.staging import from_host
 
 S = TypeVar("S")
 
@@ -23,6 +24,14 @@ class Emulation(Protocol):
 
     def padding(self, nbytes: int) -> list[Tensor]: ...
     def sit_out_pause(self) -> float: ...
+
+
+class Share(NamedTuple):
+    """What this process has received of a vector, and that vector's length and device."""
+
+    values: Tensor
+    length: int
+    device: torch.device
 
 
 class Wire:
@@ -65,6 +74,15 @@ class Wire:
         dist.all_gather_into_tensor(whole, share, group=self.mesh.inside)
         self.breakdown.bytes_sent += self.counts_inside * all_gather_bytes(share.nbytes, self.mesh.per_worker)
         return whole[:length]
+
+    def assembled(self, shares: Sequence[Share]) -> list[Vector]:
+        """Return the whole vectors on their devices."""
+        if self.mesh.per_worker == 1:
+            vectors = [each.values for each in shares]
+        else:
+            at_home = from_host([each.values for each in shares], [self.mesh.home(each.device) for each in shares])
+            vectors = [self.gathered(values, each.length) for values, each in zip(at_home, shares, strict=True)]
+        return from_host(vectors, [each.device for each in shares])
 
     def gather_into(self, x: Vector, share: Tensor) -> Vector:
         """Assemble it in x, a piece at a time. The share may be a part of x."""

@@ -140,6 +140,10 @@ class RealWorker(Member):
     def absent(self) -> Collection[int]:  # type: ignore[override]
         return self.transport.absent
 
+    @property
+    def most_messages(self) -> int | None:
+        return self.transport.most_messages
+
     def check(self, x: Any, group: Group, since: Since, of: str) -> None:
         self.transport.check(x.tensors if isinstance(x, Scattered) else [x], group, since, of)
 

@@ -8,6 +8,7 @@ from typing import Any, cast
 import torch
 
 from distsgd.algorithms.compression.encoding import Compression, Encoding, Memory
+from distsgd.algorithms.compression.pieces import as_one_piece
 from distsgd.algorithms.devices import is_accelerator
 from distsgd.algorithms.diloco import nesterov_step
 from distsgd.algorithms.worker import Group, Payload, Vector, Worker
@@ -19,7 +20,8 @@ from distsgd.core.memory import VectorMemory
 from distsgd.core.real.driver import drive
 from distsgd.own_loop.worker import LoopWorker
 
-MOST_VALUES = {"cpu": 1 << 20, "cuda": 1 << 23}  # that are timed. The time for a larger model is scaled up
+MOST_VALUES = {"cpu": 1 << 20, "cuda": 1 << 25}  # that are timed. The time for a larger model is scaled up
+GPU_SHARE = 32  # a GPU times this part of the model as one piece. In many small pieces, it would only time launches
 SPARE = 0.1  # of the free memory stays unused, because later batches may be larger
 
 
@@ -59,7 +61,9 @@ class Costs:
 
     def __init__(self, worker: LoopWorker) -> None:
         flat, self.clock, self.group = worker.inner.flat, worker.clock, worker.everyone
-        layers = sample_of(flat.layers, MOST_VALUES.get(flat.device.type, MOST_VALUES["cuda"]))
+        self._is_gpu = is_accelerator(flat.device)
+        on_gpu = min(MOST_VALUES["cuda"], len(flat.home) // GPU_SHARE) if self._is_gpu else 0
+        layers = sample_of(flat.layers, max(MOST_VALUES["cpu"], on_gpu))
         self.echo, length = cast("Worker", _Echo(layers)), max(1, sum(layer.shape.numel() for layer in layers))
         self.factor, self.memory = len(flat.home) / length, VectorMemory(flat.device, reuses=True)
         self.x = torch.randn(length, generator=torch.Generator(), device="cpu").to(flat.device, flat.dtype)
@@ -67,7 +71,8 @@ class Costs:
 
     def codec_s(self, compression: Compression) -> float:
         memory: Memory = {}
-        arguments = compression, self.echo, self.x, None, self.group, memory, self.memory.room, self.out
+        room = self.memory.room._replace(splits_messages=not self._is_gpu)
+        arguments = compression, self.echo, self.x, None, self.group, memory, room, self.out
         return self._seconds(lambda: drive(compressed_mean(*arguments)))
 
     def early_codec_s(self, encoding: Encoding) -> float:
@@ -89,7 +94,8 @@ class Costs:
         times = []
         for _ in range(2):  # the first call loads kernels
             start_s = self.clock.now()
-            work()
+            with as_one_piece():
+                work()
             times.append(self.clock.now() - start_s)
         return self.factor * min(times)
 

@@ -54,6 +54,8 @@ def before_any_step(worker: LoopWorker, link: Link, total_steps: int) -> Facts:
     flat, nbytes = worker.inner.flat, model_bytes(worker)
     facts = Facts(worker.size, total_steps, 0.0, link.latency_s, link.wire_s(nbytes, worker.size), {})
     facts = replace(facts, nbytes=nbytes, itemsize=flat.dtype.itemsize, is_elastic=worker.mesh.is_elastic)
+    is_nccl = not (worker.mesh.host_staged or facts.is_elastic)
+    facts = replace(facts, most_messages=worker.most_messages, is_nccl=is_nccl)
     if is_sharded(flat.parameters[0]):  # its processes see different layers
         return facts
     sizes = [sum(last - first for first, last in places) for places in cut(worker.layers, FRAGMENTS)]

@@ -59,6 +59,7 @@ class Place(Layout):
         self.rows = [tuple(range(each * size, (each + 1) * size)) for each in range(workers)]
         self.row = given.row if given else (dist.get_rank() if dist.is_initialized() else 0,)
         self.per_worker, self.host_staged = (1, True) if given is None else (given.per_worker, given.host_staged)
+        self.reduces_on_host = given is not None and given.reduces_on_host
         self.servers, self.is_server, self.timeout = 0, False, timedelta(seconds=timeout_s)
         per_node = max(1, int(os.environ.get("LOCAL_WORLD_SIZE", 1)) // size)  # torchrun sets it
         self.node = Group(tuple(each for each in range(workers) if each // per_node == rank // per_node))
