@@ -23,7 +23,7 @@ METHODS = {
     "int4": {"method": "diloco", "compression": "int4", "outer_momentum": 0.5},
     "sparseloco": {"method": "sparseloco", "flush": False},
 }
-BACKENDS = {"NCCL": "nccl", "elastic": None}
+BACKENDS = {"NCCL": "nccl", "elastic": None, "gloo": "gloo"}
 
 
 @contextmanager

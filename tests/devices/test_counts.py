@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 import stand_in
 import torch
-from count_work import BACKENDS, SIZES, most_work
+from count_work import SIZES, most_work
 
 from distsgd import DistributedOptimizer
 from distsgd.algorithms.compression.quantization import Quantized
@@ -22,7 +22,7 @@ ROOM = {  # what the limits of docs/memory.md leave beside the six vectors of th
 
 
 @pytest.mark.parametrize(("workers", "size"), [pytest.param(2, "125M", marks=pytest.mark.gate), (8, "1B")])
-@pytest.mark.parametrize("backend", BACKENDS)
+@pytest.mark.parametrize("backend", ["NCCL", "elastic"])
 @pytest.mark.parametrize("method", ROOM)
 def test_a_mean_stays_within_its_counts(machines, method, backend, workers, size):
     work = most_work(machines, workers, method, SIZES[size], backend)
