@@ -1,7 +1,8 @@
 """What an elastic worker remembers of its NaN or absurd values, from one life to the next."""
 
-import time
 from dataclasses import dataclass
+
+from distsgd.core.environment import env
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 1800.0
 
@@ -9,13 +10,13 @@ FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 1800.0
 @dataclass
 class Faults:
     is_spoiled: bool = False  # its state must reach no other worker and no checkpoint
-    returns_s: float = 0.0  # by `time.monotonic`
+    returns_s: float = 0.0  # by `env.now`
     next_pause_s: float = 0.0
     overflows: int = 0  # steps in a row in which its scaled gradient was not finite, and another's was
 
     def count(self, had_recovered: bool) -> float:
         """Note a fault, and return how long to stay away. That doubles each time, because all wait for a handover."""
         pause_s = 0.0 if had_recovered else self.next_pause_s
-        self.is_spoiled, self.returns_s = True, time.monotonic() + pause_s
+        self.is_spoiled, self.returns_s = True, env.now() + pause_s
         self.next_pause_s = min(LONGEST_PAUSE_S, 2 * pause_s or FIRST_PAUSE_S)
         return pause_s

@@ -6,8 +6,6 @@ A message is a JSON header and the bytes of its tensors.
 import contextlib
 import os
 import queue
-import threading
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -15,9 +13,10 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from distsgd.core.environment import env
 from distsgd.core.network.dialling import Dialler, Link, Relay
 from distsgd.core.network.sockets import Address
-from distsgd.core.network.streams import ProtocolError, Stream, framed_json, in_background, interrupt, read_json
+from distsgd.core.network.streams import ProtocolError, Stream, framed_json, interrupt, read_json
 from distsgd.positional import also_by_position
 
 Key = tuple[Any, ...]  # identifies a message; it holds only text and numbers
@@ -35,9 +34,9 @@ class Peer:
 
     name: str
     inbox: dict[Key, list[Any]] = field(default_factory=dict)
-    outbox: "queue.SimpleQueue[list[Any] | None]" = field(default_factory=queue.SimpleQueue)
+    outbox: "queue.SimpleQueue[list[Any] | None]" = field(default_factory=lambda: env.queue())
     status: dict[str, Any] = field(default_factory=dict)  # from its last heartbeat
-    heard_s: float = field(default_factory=time.monotonic)
+    heard_s: float = field(default_factory=lambda: env.now())
     excuses: int = field(default=0, kw_only=True)  # outages of its relay since its last message
     is_dialled: bool = False
     is_lost: bool = False  # its connection has broken
@@ -59,7 +58,7 @@ class Connections:
     ) -> None:
         self.name, self._received, self._lost = name, received, lost
         self.peers: dict[str, Peer] = {}
-        self.changed = threading.Condition()
+        self.changed = env.condition()
         self._dialler, self._is_closed = Dialler(name, Address(host, port), relay, self._talk), False
         self.port = self._dialler.port
         self._dialler.start()
@@ -96,7 +95,7 @@ class Connections:
 
     def _talk(self, name: str, stream: Stream) -> None:
         (peer := self.peer(name)).sockets.append(stream)
-        sender = in_background(self._send_all, peer, stream)
+        sender = env.spawn(self._send_all, peer, stream)
         try:
             with contextlib.suppress(OSError):
                 while not (peer.is_lost or self._is_closed):
@@ -127,13 +126,13 @@ def _encoded(key: Key, parts: Sequence[Any]) -> list[Any]:
 
 def _read(stream: Stream, peer: Peer) -> tuple[Key, list[Any]]:
     key, parts = _allocated(read_json(stream))
-    peer.heard_s = time.monotonic()
+    peer.heard_s = env.now()
     for x in parts:
         rest = x.view(torch.uint8).numpy().data if isinstance(x, Tensor) and len(x) else b""
         while len(rest):  # any byte counts as a sign of life, because heartbeats wait behind a large message
             if not (count := stream.recv_into(rest)):
                 raise ConnectionResetError
-            rest, peer.heard_s = rest[count:], time.monotonic()
+            rest, peer.heard_s = rest[count:], env.now()
     return key, parts
 
 

@@ -1,12 +1,12 @@
 """Keeps a worker's record in the meeting place, and dials the workers whose records it finds there."""
 
-import time
 from dataclasses import dataclass, field
 
 from distsgd.core.elastic.connections import Connections, Peer
 from distsgd.core.elastic.endpoint import ADDRESS, PORT, Endpoint
 from distsgd.core.elastic.rendezvous import View
 from distsgd.core.elastic.settings import PeerSettings
+from distsgd.core.environment import env
 from distsgd.core.files import Row
 
 OPEN_A_PORT = (
@@ -22,7 +22,7 @@ class Entry:
     record: Row
     peer: Peer
     rewrites: int = 0  # seen while it had no connection. They show that it lives, whatever its clock says
-    changed_s: float = field(default_factory=time.monotonic)
+    changed_s: float = field(default_factory=lambda: env.now())
     is_reported: bool = False
 
 
@@ -37,11 +37,11 @@ class Directory:
         self._record |= {"name": links.name, "compared": dict(settings.compared)}
 
     def announce(self, step: int) -> None:
-        if time.monotonic() >= self._due_s:
+        if env.now() >= self._due_s:
             rendezvous, rank, local_rank = self.settings.rendezvous, self.settings.rank, self.settings.local.rank
             is_server = getattr(rendezvous.store, "is_here", False)
             rendezvous.announce(rank, local_rank, step=step, is_server=is_server, **self._record)
-            self._due_s = time.monotonic() + max(self._every_s, rendezvous.store.poll_s)  # GCS allows no more
+            self._due_s = env.now() + max(self._every_s, rendezvous.store.poll_s)  # GCS allows no more
 
     def withdraw(self) -> None:
         rendezvous, rank = self.settings.rendezvous, self.settings.rank
@@ -79,7 +79,7 @@ class Directory:
         return f"cannot connect to worker {rank}{f' at {tried}' * bool(tried)}; {OPEN_A_PORT}"
 
     def _rewrites(self, entry: Entry, times: int) -> bool:
-        is_recent = time.monotonic() - entry.changed_s < 3 * max(self._every_s, self.settings.rendezvous.store.poll_s)
+        is_recent = env.now() - entry.changed_s < 3 * max(self._every_s, self.settings.rendezvous.store.poll_s)
         return entry.rewrites >= times and is_recent and not _answers(entry.peer)
 
     def _enter(self, rank: int, record: Row, view: View) -> None:
@@ -91,7 +91,7 @@ class Directory:
             self.links.dial(record["name"], record["host"], record["port"], record.get("other_hosts", ()))
         elif record != entry.record:
             entry.rewrites = 0 if _answers(entry.peer) else entry.rewrites + 1
-            entry.record, entry.changed_s = record, time.monotonic()
+            entry.record, entry.changed_s = record, env.now()
 
     def _report(self) -> None:
         for rank, entry in self.entries.items():

@@ -1,11 +1,12 @@
 """Runs jobs in the background, one after the other."""
 
 import queue
-import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, TypeVar
+
+from distsgd.core.environment import env
 
 T = TypeVar("T")
 
@@ -15,14 +16,13 @@ class InOrder:
 
     def __init__(self) -> None:
         self._jobs: deque[tuple[Callable[[], Any], Future[Any]]] = deque()
-        self._is_running = threading.Lock()
-        self._calls: queue.SimpleQueue[bool] = queue.SimpleQueue()
-        self._thread = threading.Thread(target=self._serve, name="sums", daemon=True)
-        self._thread.start()
+        self._is_running = env.lock()
+        self._calls: queue.SimpleQueue[bool] = env.queue()
+        self._thread = env.spawn(self._serve, name="sums")
 
     def start(self, job: Callable[[], T], in_background: bool = True) -> Future[T]:
         """Queue a job. One that is not `in_background` may wait until somebody asks for its result."""
-        future: Future[T] = Future()
+        future: Future[T] = env.future()
         self._jobs.append((job, future))
         if in_background:
             self._calls.put(True)
@@ -42,7 +42,7 @@ class InOrder:
 
     def close(self) -> None:
         self._calls.put(False)
-        if threading.current_thread() is not self._thread:  # the garbage collector may call this in any thread
+        if env.current_thread() is not self._thread:  # the garbage collector may call this in any thread
             self._thread.join()
 
     def _serve(self) -> None:

@@ -1,6 +1,5 @@
 """How a worker joins: with the others at the start, or later with the state of a living worker."""
 
-import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -11,6 +10,7 @@ from distsgd.core.elastic.packing import packed
 from distsgd.core.elastic.rendezvous import NO_VIEW, View
 from distsgd.core.elastic.spool import Spool
 from distsgd.core.elastic.transfer import BrokenTransferError, MakeRoom, Transfer, collected, opened
+from distsgd.core.environment import env
 from distsgd.core.files import Row
 from distsgd.core.network import tls
 from distsgd.core.network.streams import reason
@@ -39,7 +39,7 @@ def join(
     `make_room` drops this worker's own state. It is only called once the whole of another has arrived.
     `offered` is the step of that state. If the living workers are behind it, they leave and join this worker.
     `check` gets the record of each living member, and raises an error if this worker does not fit.
-    Living workers do not admit this one until `time.monotonic()` has reached `not_before_s`.
+    Living workers do not admit this one until `env.now()` has reached `not_before_s`.
     `checkpoint`, `is_over` and `are_enough` may raise `OSError` while the meeting place is away.
     All processes of the worker must call this. The first one decides.
     """
@@ -125,16 +125,16 @@ class _SignsOfLife:
     """Watches the members' records. They tell a worker that is cut off from one whose peers are all dead."""
 
     def __init__(self, settings: PeerSettings) -> None:
-        self.settings, self.times, self.changed_s = settings, list[object](), time.monotonic()
+        self.settings, self.times, self.changed_s = settings, list[object](), env.now()
 
     def dead_for_s(self, members: dict[int, str], reachable: dict[int, str]) -> float:
         """Return for how long all members have counted as dead. It is negative while one may be alive."""
         records = ((name, self.settings.rendezvous.record(rank)) for rank, name in members.items())
         times: list[object] = [record["time"] for name, record in records if record.get("name") == name]
         if times != self.times or not {*members.values()}.isdisjoint(reachable.values()):
-            self.times, self.changed_s = times, time.monotonic()
+            self.times, self.changed_s = times, env.now()
         patience_s = max(2 * SHORTEST_DEATH_S, DEAD_AFTER * self.settings.detection_s) if times else SHORTEST_DEATH_S
-        return time.monotonic() - self.changed_s - patience_s
+        return env.now() - self.changed_s - patience_s
 
 
 @dataclass
@@ -149,8 +149,8 @@ class _Wait:
     offered: int
     check: Callable[[Row], None]
     not_before_s: float
-    begun_s: float = field(default_factory=time.monotonic)
-    connected_s: float = field(default_factory=time.monotonic)  # when it last reached all living members
+    begun_s: float = field(default_factory=lambda: env.now())
+    connected_s: float = field(default_factory=lambda: env.now())  # when it last reached all living members
     said: str = ""
     foreign: set[tuple[str, float]] = field(default_factory=set)  # the names and times of other records of its rank
 
@@ -162,7 +162,7 @@ class _Wait:
 
     def is_admitted(self, membership: Membership) -> bool:
         """Wait until this worker is a member. Return False if it must try again with a new name."""
-        local, attempt_s, is_in_vain = membership.local, time.monotonic(), False
+        local, attempt_s, is_in_vain = membership.local, env.now(), False
         while True:
             is_member, must_retry = local.of_first((membership.is_member, is_in_vain))  # often, so no wait times out
             if is_member or must_retry:
@@ -197,7 +197,7 @@ class _Wait:
 
     def _goes_on(self, membership: Membership, attempt_s: float) -> bool:
         """Look at the others once, and begin with them if it is time. Return False if a new name may help."""
-        settings, view, reachable, now_s = self.settings, membership.view, membership.reachable(), time.monotonic()
+        settings, view, reachable, now_s = self.settings, membership.view, membership.reachable(), env.now()
         if membership.is_member:  # it has just begun with the others, so the majority's settings decide
             return True
         directory = membership.directory
@@ -262,7 +262,7 @@ class _Wait:
             text = f"waits for {named(missing)} at {settings.rendezvous}"
         else:
             return
-        if text != self.said and time.monotonic() - self.begun_s > SHORT_WAIT_S:
+        if text != self.said and env.now() - self.begun_s > SHORT_WAIT_S:
             settings.say(text)
             self.said = text
 

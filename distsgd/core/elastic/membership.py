@@ -5,9 +5,6 @@ used twice, so the members agree on that by passing on all names that are gone.
 """
 
 import contextlib
-import threading
-import time
-import uuid
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, TypeVar
 
@@ -19,7 +16,8 @@ from distsgd.core.elastic.outage import Outage
 from distsgd.core.elastic.rendezvous import NO_VIEW, View
 from distsgd.core.elastic.settings import PeerSettings as PeerSettings
 from distsgd.core.elastic.settings import named as named
-from distsgd.core.network.streams import in_background, reason
+from distsgd.core.environment import env
+from distsgd.core.network.streams import reason
 from distsgd.errors import ConfigError, RunFailedError
 
 T = TypeVar("T")
@@ -46,7 +44,7 @@ class Membership:
 
     def __init__(self, seat: PeerSettings) -> None:
         self.settings, self.rank, self.local = seat, seat.rank, seat.local
-        self.name = seat.local.of_first(uuid.uuid4().hex)
+        self.name = seat.local.of_first(env.new_name())
         self.view = NO_VIEW
         self.step = self.exchanges = 0  # the worker sets these
         self.has_state = False  # only a worker with the current state may exclude others
@@ -62,7 +60,7 @@ class Membership:
         self.entry = NO_VIEW, -1  # the first view seen with this worker, and the number of the last one without it
         self._gone: dict[str, str] = {}  # name -> why
         self._suspects: set[str] = set()  # only the heartbeats' thread knows whether this process was frozen
-        self._beat_now, self._look_now, self._is_closed = threading.Event(), threading.Event(), False
+        self._beat_now, self._look_now, self._is_closed = env.event(), env.event(), False
         self._long_wait_s, self._slow_beat_s = LONG_WAIT_S, 0.0
         self._handover_s = float("-inf")  # when another worker last received a piece of a state
         store = seat.rendezvous.store
@@ -75,8 +73,8 @@ class Membership:
             raise ConfigError(PORT, own.listens.port, reason(error), "give each worker a free port") from None
         self.changed = self.links.changed
         self.directory = Directory(seat, self.links, own, (BEATS_PER_RECORD - 0.5) * self.beat_s)
-        self._beater = in_background(self._guarded, self._keep_beating, name="heartbeats")
-        self._looker = in_background(self._guarded, self._keep_looking, name="meeting place")
+        self._beater = env.spawn(self._guarded, self._keep_beating, name="heartbeats")
+        self._looker = env.spawn(self._guarded, self._keep_looking, name="meeting place")
 
     @property
     def is_member(self) -> bool:
@@ -96,9 +94,9 @@ class Membership:
 
     def must_write(self, is_written: Callable[[], bool], what: str) -> bool:
         """Wait until the result is written, or this worker leads and has to write it. All its processes call this."""
-        self.is_ending, begun_s = True, time.monotonic()
+        self.is_ending, begun_s = True, env.now()
         while self.local.rank == 0 and not (is_written() or (self.refresh() and self.leads)):
-            self._check_wait(time.monotonic() - begun_s, what)
+            self._check_wait(env.now() - begun_s, what)
             self.pause()
         return self.local.of_first(not is_written())
 
@@ -112,10 +110,10 @@ class Membership:
 
     def wait(self, find: Callable[[], T | None], what: str) -> T:
         """Call `find` whenever something has changed, until it returns a value."""
-        begun_s = time.monotonic()
+        begun_s = env.now()
         with self.changed:
             while (found := find()) is None:
-                self._check_wait(time.monotonic() - begun_s, what)
+                self._check_wait(env.now() - begun_s, what)
                 self.changed.wait(self.beat_s)
         return found
 
@@ -135,7 +133,7 @@ class Membership:
 
     def hears_anew(self, names: Sequence[str]) -> bool:
         """Return whether one of these workers sends something within the next few heartbeats."""
-        peers, asked_s = [*map(self.links.peer, names)], time.monotonic()
+        peers, asked_s = [*map(self.links.peer, names)], env.now()
 
         def has_heard() -> bool:
             return any(peer.heard_s > asked_s and not peer.is_lost for peer in peers)
@@ -156,7 +154,7 @@ class Membership:
 
     def is_silent(self, peer: Peer, share: float = 1.0) -> bool:
         """Return whether a peer is lost, or has sent nothing for this share of detection_s."""
-        return peer.is_lost or time.monotonic() - peer.heard_s > share * self.settings.detection_s
+        return peer.is_lost or env.now() - peer.heard_s > share * self.settings.detection_s
 
     def change(self, after: View, members: dict[int, str], why: str, start: int | None = None) -> bool:
         """Propose the view that follows `after`. Return whether it was accepted."""
@@ -203,7 +201,7 @@ class Membership:
         self._is_closed = True
         self._wake()
         self.links.close()
-        for thread in {self._beater, self._looker} - {threading.current_thread()}:
+        for thread in {self._beater, self._looker} - {env.current_thread()}:
             thread.join(CLOSING_S)
         with self.changed:
             self.view = NO_VIEW
@@ -230,7 +228,7 @@ class Membership:
                 self.settings.say_soon(f"was left out at step {self.step}{why}, and joins again")
         self.view = view
         for name in {*view.members.values()} - {*before.values(), self.name}:
-            self.links.peer(name).heard_s = time.monotonic()
+            self.links.peer(name).heard_s = env.now()
         for name in {*before.values()} - {*view.members.values()}:
             self._gone.setdefault(name, "left")
             self.links.drop(peer := self.links.peer(name))
@@ -246,7 +244,7 @@ class Membership:
             if (step := self.links.peer(name).status.get("step", 0)) > self.step:
                 problem = f"worker {self.rank} ends at step {self.step}, but worker {rank} has gone on to step {step}"
                 raise RunFailedError(f"{problem}; give all workers the same number of steps")
-        if min(waited_s, time.monotonic() - self._handover_s) > self.settings.timeout_s:
+        if min(waited_s, env.now() - self._handover_s) > self.settings.timeout_s:
             remedy = (
                 f"it {self.outage.problem}" if self.outage.problem else "if another worker is only slow, raise that"
             )
@@ -285,7 +283,7 @@ class Membership:
             if not peer.status:
                 self._beat_now.set()  # the others wait to learn whom this worker hears
             if parts[0]["pieces"] > peer.status.get("pieces", 0):
-                self._handover_s = time.monotonic()
+                self._handover_s = env.now()
             peer.status, newer = parts
             if self.are_members(peer.name):
                 self.adopt(View.of(newer) if newer else NO_VIEW)
@@ -299,10 +297,10 @@ class Membership:
         self.changed.notify_all()
 
     def _keep_beating(self) -> None:
-        last_s = time.monotonic()
+        last_s = env.now()
         while not self._is_closed:
             self._send_beats()
-            passed_s, last_s = time.monotonic() - last_s, time.monotonic()
+            passed_s, last_s = env.now() - last_s, env.now()
             if (overslept_s := passed_s - 2 * self.beat_s) > 0:  # the others are not to blame
                 for peer in [*self.links.peers.values()]:
                     peer.heard_s = min(last_s, peer.heard_s + overslept_s)
@@ -324,8 +322,8 @@ class Membership:
         }
         status["gone"] = {name: self._gone[name] for name in stored.members.values() if name in self._gone}
         status |= {"step": self.step, "offered": self.offered, "pieces": self.pieces_received}
-        if are_all_due := time.monotonic() >= self._slow_beat_s:  # a bucket charges for each
-            self._slow_beat_s = time.monotonic() + min(poll_s, self.settings.detection_s / 10)
+        if are_all_due := env.now() >= self._slow_beat_s:  # a bucket charges for each
+            self._slow_beat_s = env.now() + min(poll_s, self.settings.detection_s / 10)
         for peer in [*self.links.peers.values()]:
             is_known = peer.is_dialled or peer.sockets
             if is_known and not peer.is_lost and peer.outbox.empty() and (are_all_due or not peer.link.is_relayed):
@@ -348,7 +346,7 @@ class Membership:
         direct = [peer for peer in others if not (peer.link.is_relayed or self.is_silent(peer, MAJORITY_FIRST / 2))]
         alive = silent & {name for peer in direct for name in peer.status.get("hears", ())}
         earlier = (self.links.peer(name) for rank, name in self.view.members.items() if rank < self.rank)
-        if any(p.name in alive and time.monotonic() - p.heard_s < 1.5 * self.settings.detection_s for p in earlier):
+        if any(p.name in alive and env.now() - p.heard_s < 1.5 * self.settings.detection_s for p in earlier):
             return False  # only their link has failed. If each left out the other, the rest would split
         if 2 * (heard := 1 + len(direct)) != len(others) + 1:
             return 2 * heard > len(others) + 1
@@ -363,7 +361,7 @@ class Membership:
             if all([self._succeeds(task) for task in tasks if not self._is_closed]):  # noqa: C419
                 for peer in [*self.links.peers.values()] if self.outage.problem else ():
                     if peer.link.is_relayed and peer.excuses < MOST_EXCUSES:  # it could not be heard
-                        peer.heard_s, peer.excuses = time.monotonic(), peer.excuses + 1
+                        peer.heard_s, peer.excuses = env.now(), peer.excuses + 1
                 if self._succeeds(self._store_who_left):
                     self.outage.end()
             self._look_now.wait(max(self.beat_s, self.settings.rendezvous.store.poll_s))

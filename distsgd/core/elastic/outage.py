@@ -1,8 +1,7 @@
 """Notices when the meeting place is full, slow or away, and says so once."""
 
-import time
-
 from distsgd.core.elastic.settings import PeerSettings
+from distsgd.core.environment import env
 
 NO_ANSWER = "it does not answer"
 REPEAT_S = 600.0  # a place that stays slow is reported only so often
@@ -18,11 +17,11 @@ class Outage:
     @property
     def seconds(self) -> float:
         """How long the current outage has lasted, or 0."""
-        return time.monotonic() - self._begun_s if self.problem else 0.0
+        return env.now() - self._begun_s if self.problem else 0.0
 
     def was_within(self, seconds: float) -> bool:
         """A place that is always slow does not count."""
-        return self._is_reported and (self.problem is not None or time.monotonic() - self._ended_s < seconds)
+        return self._is_reported and (self.problem is not None or env.now() - self._ended_s < seconds)
 
     def tick(self, seconds: float) -> None:
         """Count time without an answer. A clock would also count the time in which this process was frozen."""
@@ -32,7 +31,7 @@ class Outage:
 
     def begin(self, why: str) -> None:
         if self.problem is None:
-            self._begun_s = time.monotonic()
+            self._begun_s = env.now()
             self.problem = f"cannot use the meeting place {self.settings.rendezvous} ({why})"
             self._is_reported = why != NO_ANSWER or self._begun_s >= self._quiet_until_s
             if self._is_reported:
@@ -43,5 +42,5 @@ class Outage:
         if self.problem is not None and self._is_reported:
             self.settings.say_soon(f"can use the meeting place again, after {self.seconds:.0f} s")
         if self.problem is not None:
-            self._ended_s = time.monotonic()
+            self._ended_s = env.now()
         self.problem, self._waited_s = None, 0.0

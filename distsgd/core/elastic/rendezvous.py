@@ -12,11 +12,11 @@ import contextlib
 import os
 import platform
 import re
-import time
 import zlib
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
 
+from distsgd.core.environment import env
 from distsgd.core.files import Row
 from distsgd.core.meeting.folder import Folder
 from distsgd.core.meeting.store import Store, as_json, get_json
@@ -62,7 +62,7 @@ class Rendezvous:
         return str(self.store)
 
     def announce(self, rank: int, local_rank: int = 0, **record: Any) -> None:
-        process = {"machine": platform.node(), "pids": _pid_space(), "pid": os.getpid(), "time": time.time()}
+        process = {"machine": platform.node(), "pids": _pid_space(), "pid": os.getpid(), "time": env.unix_time()}
         self.store.put(self._record_key(rank, local_rank), as_json({"rank": rank, **process, **record}))
 
     def record(self, rank: int, local_rank: int = 0) -> Row:
@@ -85,21 +85,21 @@ class Rendezvous:
         """A view that was damaged, as by a power failure, has the members of the one before."""
         if number < 0:
             return NO_VIEW
-        key, deadline_s = self._view_key(number), time.monotonic() + HALF_WRITTEN_S
+        key, deadline_s = self._view_key(number), env.now() + HALF_WRITTEN_S
         while "members" not in (found := get_json(self.store, key)):
             if self.store.get(key) is None:
                 raise FileNotFoundError(f"{key} is gone")
-            if number in self._damaged or time.monotonic() > deadline_s:
+            if number in self._damaged or env.now() > deadline_s:
                 self._damaged.add(number)
                 with contextlib.suppress(FileNotFoundError):
                     return View(number, self.view(number - 1).members)
                 return View(number, {})
-            time.sleep(HALF_WRITTEN_S / 20)
+            env.sleep(HALF_WRITTEN_S / 20)
         return View.of(found | {"number": number})
 
     def propose(self, view: View) -> bool:
         """Create a view, unless another worker has just used its number. Return whether it was created."""
-        content = view._replace(members=dict(sorted(view.members.items())))._asdict() | {"time": time.time()}
+        content = view._replace(members=dict(sorted(view.members.items())))._asdict() | {"time": env.unix_time()}
         return self.store.create(self._view_key(view.number), as_json(content))
 
     def records_of_members(self) -> dict[int, Row]:
@@ -120,7 +120,7 @@ class Rendezvous:
             return True
         if all(map(_is_here, before.values())):
             return False
-        time.sleep(REWRITTEN_S)
+        env.sleep(REWRITTEN_S)
         return any(record != before.get(rank) for rank, record in self.records_of_members().items())
 
     write_card, card = announce, record  # the released names
@@ -134,7 +134,7 @@ class Rendezvous:
 
 def is_fresh(card: Row) -> bool:
     """Return whether a worker's record is young, and its process not known to be dead."""
-    return not is_dead(card) and bool(time.time() - card.get("time", 0) < FRESH_S)
+    return not is_dead(card) and bool(env.unix_time() - card.get("time", 0) < FRESH_S)
 
 
 def is_dead(record: Row) -> bool:

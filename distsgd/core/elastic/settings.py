@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.elastic.rendezvous import Rendezvous
+from distsgd.core.environment import env
 from distsgd.core.files import Row
-from distsgd.core.network.streams import in_background
 from distsgd.errors import ConfigError
 
 log = logging.getLogger("distsgd")
@@ -39,7 +39,7 @@ class PeerSettings(NamedTuple):
 
     def say_soon(self, text: str) -> None:
         """For threads that heartbeats depend on. The log may lie on the very disk that has stalled."""
-        in_background(self.say, text).join(0.1)
+        env.spawn(self.say, text).join(0.1)
 
 
 def named(ranks: Sequence[int]) -> str:

@@ -3,7 +3,6 @@
 The receiver confirms each piece, so neither side queues more than `WINDOW` of them. An empty piece ends the state.
 """
 
-import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import chain, count
@@ -15,6 +14,7 @@ from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.elastic.membership import LONG_WAIT_S, Membership
 from distsgd.core.elastic.packing import Pieces, State, unpacked
 from distsgd.core.elastic.spool import Spool
+from distsgd.core.environment import env
 
 WINDOW = 8  # 16 MB, which fill 1 Gbit/s up to a round trip of 110 ms
 MakeRoom = Callable[[], None] | None  # drops a worker's own state; None if it has none
@@ -47,7 +47,7 @@ class Transfer:
 
     def receive(self, name: str) -> Pieces:
         """Yield the pieces from a worker, or raise `BrokenTransferError`."""
-        peer, begun_s, long_s, nbytes = self.links.peer(name), time.monotonic(), LONG_WAIT_S, 0
+        peer, begun_s, long_s, nbytes = self.links.peer(name), env.now(), LONG_WAIT_S, 0
         for number in count():
             parts = self.membership.wait(partial(self._take, peer, number), "the state of another worker")
             if not len(parts[0]):
@@ -55,7 +55,7 @@ class Transfer:
             self.links.send(name, (*self.key, "taken"), [number + 1])
             self.membership.pieces_received += 1
             nbytes += len(parts[0])
-            if time.monotonic() - begun_s > long_s:
+            if env.now() - begun_s > long_s:
                 long_s *= 2
                 self.membership.settings.say(f"has received {nbytes / 1e6:.0f} MB of the state, and the others wait")
             yield parts[0]

@@ -2,10 +2,10 @@
 
 import json
 import logging
-import time
 from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
 
+from distsgd.core.environment import env
 from distsgd.core.network.streams import Stream, reason
 from distsgd.errors import RunFailedError
 
@@ -64,14 +64,14 @@ def as_json(content: dict[str, Any]) -> bytes:
 
 def patiently(store: Store, action: Callable[[], T], timeout_s: float) -> T:
     """Repeat an action while the place is full or away, and say so. Raise `RunFailedError` after `timeout_s`."""
-    deadline_s, said = time.monotonic() + timeout_s, ""
+    deadline_s, said = env.now() + timeout_s, ""
     while True:
         try:
             return action()
         except OSError as error:
             problem = f"cannot use the meeting place {store} ({reason(error)})"
-            if time.monotonic() > deadline_s:
+            if env.now() > deadline_s:
                 raise RunFailedError(f"{problem}; gave up after {timeout_s:g} s") from error
             if not said:
                 log.warning("distsgd: %s; trying again for up to %g s", said := problem, timeout_s)
-        time.sleep(max(0.2, store.poll_s))
+        env.sleep(max(0.2, store.poll_s))

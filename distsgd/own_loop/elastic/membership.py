@@ -5,7 +5,6 @@ same line as the others, after their scheduler's step, evaluation and checkpoint
 """
 
 import contextlib
-import time
 import warnings
 from collections.abc import Callable, Sequence
 from dataclasses import asdict
@@ -20,6 +19,7 @@ from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.settings import PeerSettings, named
 from distsgd.core.elastic.soundness import size_of
 from distsgd.core.elastic.transport import ElasticTransport
+from distsgd.core.environment import env
 from distsgd.core.meeting import places
 from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.meeting.client import Client
@@ -58,7 +58,7 @@ class ElasticLoop:
         self._is_gossip = gossips(stepper.method.algorithm)
         self._last_step: int | None = None  # the last that it began as a member
         self.has_led = False  # at the end of the training
-        self.save_by_s = time.monotonic() + UNSAVED_S if isinstance(place.store, Bucket) else None
+        self.save_by_s = env.now() + UNSAVED_S if isinstance(place.store, Bucket) else None
         self.training = Training(place.store, -1)
         stepper.on_close.callback(place.store.close)
         if place.worker == 0 or not isinstance(place.store, Client):  # the others wait for the server in `steps()`
@@ -101,7 +101,7 @@ class ElasticLoop:
             return
         worker.peers, transport.membership.step, self._received = PresentPeers(transport), worker.step, None
         self._last_step = worker.step
-        if self.save_by_s is not None and time.monotonic() > self.save_by_s:
+        if self.save_by_s is not None and env.now() > self.save_by_s:
             self.save_by_s = None
             self.peer.say(UNSAVED)
         # A newcomer could not repeat a mean that the method has already begun for the next step.
@@ -109,9 +109,9 @@ class ElasticLoop:
         transport.has_synchronized = False
         model = (lambda: own_weights(stepper)[:2]) if self.local.all(worker.step > 0 and may_admit) else None
         if transport.guard.may_hand_over(model, worker.step):
-            start_s = time.monotonic()
+            start_s = env.now()
             if admit(transport.membership, partial(self._state, transport), from_neighbour=self._is_gossip):
-                worker.missed.time_s += time.monotonic() - start_s
+                worker.missed.time_s += env.now() - start_s
         if stepper.chooser:
             stepper.chooser.advance()
 

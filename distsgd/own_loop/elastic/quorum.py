@@ -1,10 +1,9 @@
 """Decides whether the workers that are there may begin, if no living worker has a state."""
 
-import time
-
 from distsgd.core.elastic.joining import START_S
 from distsgd.core.elastic.membership import PeerSettings
 from distsgd.core.elastic.rendezvous import NO_VIEW
+from distsgd.core.environment import env
 from distsgd.errors import LoopError
 from distsgd.own_loop.watch import log
 
@@ -19,13 +18,13 @@ class Quorum:
 
     def __init__(self, seat: PeerSettings, has_state: bool, follows_another: bool) -> None:
         self.seat, self.has_state, self.follows_another = seat, has_state, follows_another
-        self._begun_s, self._patience_s = time.monotonic(), min(START_S, seat.timeout_s)
+        self._begun_s, self._patience_s = env.now(), min(START_S, seat.timeout_s)
         self._gone_s: float | None = None  # when this worker saw that all members are gone
         self._has_said = self._has_told_of_doubt = False
 
     def is_late(self) -> bool:
         """Return whether this worker belongs to the finished training. All workers would have come to a new one."""
-        has_waited = time.monotonic() - self._begun_s > self._patience_s
+        has_waited = env.now() - self._begun_s > self._patience_s
         return self.follows_another and has_waited and self.seat.rendezvous.newest() is NO_VIEW
 
     def holds(self, count: int) -> bool:
@@ -33,17 +32,17 @@ class Quorum:
         if count == seat.size:
             return True
         if count == 1 and getattr(seat.rendezvous.store, "is_in_doubt", False):  # the real server may only be away
-            if time.monotonic() - self._begun_s > seat.timeout_s:
+            if env.now() - self._begun_s > seat.timeout_s:
                 problem = f"nothing has reached rank 0 at {seat.rendezvous} within timeout_s={seat.timeout_s:g}"
                 raise LoopError(f"{problem}; check the address, open its port, and start the other workers")
-            if time.monotonic() - self._begun_s > self._patience_s and not self._has_told_of_doubt:
+            if env.now() - self._begun_s > self._patience_s and not self._has_told_of_doubt:
                 self._has_told_of_doubt = True
                 seat.say(f"cannot reach itself at {seat.rendezvous}, so it does not begin alone. {IF_FORWARDED}")
             return False
         if seat.rendezvous.newest() is NO_VIEW:
             return not self.follows_another
-        self._gone_s = self._gone_s or time.monotonic()
-        if (waited_s := time.monotonic() - self._gone_s) < self._patience_s:  # another may have a newer checkpoint
+        self._gone_s = self._gone_s or env.now()
+        if (waited_s := env.now() - self._gone_s) < self._patience_s:  # another may have a newer checkpoint
             return False
         if self.has_state:
             return True

@@ -16,6 +16,7 @@ from distsgd.core.elastic import joining
 from distsgd.core.elastic.membership import ExcludedError, Membership, PeerSettings
 from distsgd.core.elastic.rendezvous import Rendezvous, View
 from distsgd.core.elastic.sums import Sums
+from distsgd.core.environment import env
 from distsgd.runner.errors import RunFailedError
 
 
@@ -169,8 +170,7 @@ class Clock:
 @pytest.fixture
 def clock(monkeypatch):
     clock = Clock()
-    for module in ("membership", "connections", "joining"):
-        monkeypatch.setattr(f"distsgd.core.elastic.{module}.time", clock)
+    monkeypatch.setattr(env, "now", clock.monotonic)
     return clock
 
 

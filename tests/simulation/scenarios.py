@@ -1,0 +1,238 @@
+"""Trains with the real `DistributedOptimizer` on simulated machines, which suffer the faults that a seed chooses.
+
+python tests/simulation/scenarios.py 0 200            # prints each seed that breaks a rule
+python tests/simulation/scenarios.py 17 --log         # replays one
+python tests/simulation/scenarios.py 0 5 --workers 64
+"""
+
+import argparse
+import gc
+import logging
+import tempfile
+import time
+import warnings
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple
+from unittest import mock
+
+import torch
+from virtual_network import PLACE, Dialler, Network, Store
+from virtual_world import Process, World
+
+from distsgd import DistributedOptimizer
+from distsgd.core.environment import Environment, env
+from distsgd.own_loop.fingerprints import checksum
+
+PERIOD, SAVE_EVERY, TIMEOUT_S = 2, 10, 300
+METHODS = {
+    "allreduce": {},
+    "diloco": {"period": PERIOD, "compression": "int8", "outer_momentum": 0.5},
+    "local_sgd": {"period": PERIOD},
+    "sparseloco": {"period": PERIOD, "flush": False},
+    "sgp": {},
+}
+KINDS = "kill", "power cut", "freeze", "stuck", "NaN", "cut", "one-way cut", "isolation", "outage"
+
+
+class Fault(NamedTuple):
+    kind: str
+    at_s: float
+    lasts_s: float
+    rank: int
+    other: int = 0  # the far end of a cut
+
+
+@dataclass
+class Scenario:
+    seed: int = 0
+    workers: int = 3
+    method: str = "sparseloco"
+    faults: list = field(default_factory=list)
+    steps: int = 70
+    step_s: float = 2.0
+    values: int = 200  # of the model
+    delay_s: float = 0.02
+    bandwidth: float = 1e6  # bytes per second
+    relayed: tuple = ()
+    host: int | None = None
+    timeout_s: float = TIMEOUT_S
+
+    @classmethod
+    def of(cls, seed, workers=None):
+        """The faults are over after a minute, so that all workers can meet again before the end."""
+        draw = World(seed).stream("scenario")
+        workers = workers or draw.randint(2, 5)
+        faults = [
+            Fault(draw.choice(KINDS), draw.uniform(0, 35), draw.uniform(1, 25), *draw.sample(range(workers), 2))
+            for _ in range(draw.randint(1, 4))
+        ]
+        links = {"delay_s": draw.choice([0.001, 0.02, 0.15]), "bandwidth": draw.choice([1e9, 1e6, 2e3 * workers])}
+        place = {"relayed": draw.choice([(), (), (workers - 1,)]), "host": draw.choice([None, None, 0])}
+        return cls(seed, workers, draw.choice([*METHODS]), sorted(faults, key=lambda each: each.at_s), **links, **place)
+
+
+class Training:
+    def __init__(self, scenario, folder):
+        self.scenario, self.folder, self.world = scenario, folder, World(scenario.seed)
+        self.network = Network(self.world, scenario.delay_s, scenario.bandwidth, scenario.relayed, scenario.host)
+        self.models = {}  # the checksum with which each rank has ended
+        self.troubles = {}  # the fault that each rank will meet in its next step
+        self.setbacks = []  # of living workers, each as (rank, from step, to step)
+        self._starts = 0
+
+    def run(self, script=None):
+        scenario, self._script = self.scenario, script or Training.script
+        for rank in range(scenario.workers):
+            self.world.at(0, self.start, rank)
+        for fault in scenario.faults:
+            self.world.at(fault.at_s, self._suffer, fault)
+        with self._installed():
+            limit_s = 3 * scenario.timeout_s + 10 * scenario.steps * scenario.step_s
+            self.world.run(lambda: len(self.models) == scenario.workers, limit_s)
+        return self
+
+    def broken_rule(self):
+        if self.world.errors:
+            return f"a healthy worker has failed: {self.world.errors[0]}"
+        if len(self.models) < self.scenario.workers:
+            return f"a wait does not end: only {sorted(self.models)} have finished"
+        if len({*self.models.values()}) > 1:
+            return f"the workers end with different models: {self.models}"
+        has_nan = any(fault.kind == "NaN" for fault in self.scenario.faults)  # a sound state wins, however old
+        most = PERIOD + 1 + self.scenario.workers * (self.scenario.method == "sgp")  # by which members may differ
+        if lost := [each for each in self.setbacks if each[1] - each[2] > most and not has_nan]:
+            return f"an older state has won: (rank, from step, to step) = {lost[0]}"
+        return None
+
+    def start(self, rank):
+        self._starts += 1
+        name = f"worker {rank}, start {self._starts}"
+        self.network.processes[rank] = process = Process(name, rank, self.world.stream(name).uniform(1e3, 1e6))
+        self.world.start(process, self._script, self, rank)
+
+    def script(self, rank):
+        """The loop of docs/elastic-loop.md."""
+        with self.optimizer(rank) as (optimizer, weights):
+            optimizer.load(f"{self.folder}/{rank}")
+            for step in self.steps(optimizer):
+                self.step(optimizer, weights, step)
+                if (step + 1) % SAVE_EVERY == 0:
+                    optimizer.save(f"{self.folder}/{rank}")
+            self.finish(optimizer, weights)
+
+    @contextmanager
+    def optimizer(self, rank, place="run"):
+        scenario = self.scenario
+        model = torch.nn.ParameterList([torch.full([scenario.values], float(rank))])
+        team = {"elastic": place, "rank": rank, "workers": scenario.workers, "timeout_s": scenario.timeout_s}
+        inner = torch.optim.SGD(model.parameters(), 0.05, momentum=0.5)
+        optimizer = DistributedOptimizer(inner, model, scenario.method, **METHODS[scenario.method], **team)
+        try:
+            yield optimizer, model[0]
+        finally:
+            optimizer._stepper.close(drain=False)
+
+    def steps(self, optimizer):
+        before = 0
+        for step in optimizer.steps(self.scenario.steps):
+            if step < before:
+                self.setbacks.append((optimizer.rank, before, step))
+            yield (before := step)
+
+    def step(self, optimizer, weights, step):
+        """Autograd is left out, because a greenlet must not wait inside it."""
+        self.world.sleep(self.scenario.step_s * self.world.running.random.uniform(0.9, 1.1))
+        target = torch.arange(len(weights)).mul(step + 1 + optimizer.rank / 7).sin()
+        weights.grad = weights.detach() - target
+        match self.troubles.pop(optimizer.rank, None):
+            case Fault("stuck", _, lasts_s):
+                self.world.sleep(lasts_s)
+            case Fault("NaN"):
+                weights.grad[0] = torch.nan
+        optimizer.step()
+        optimizer.zero_grad()
+
+    def finish(self, optimizer, weights):
+        optimizer.finish()
+        self.models[optimizer.rank] = checksum(weights.detach())
+        self.world.note(f"worker {optimizer.rank} ends with the model {self.models[optimizer.rank]}")
+
+    def _suffer(self, fault):
+        kind, _, lasts_s, rank, other = fault
+        network, until_s = self.network, self.world.time_s + lasts_s
+        self.world.note(f"FAULT: {kind} of {rank}{f' to {other}' * (kind in ('cut', 'one-way cut'))}, for {lasts_s:.1f} s")
+        process, everybody = network.processes[rank], [PLACE, *network.processes]
+        cuts = {
+            "cut": [(rank, other), (other, rank)],
+            "one-way cut": [(rank, other)],
+            "isolation": [pair for each in everybody for pair in ((rank, each), (each, rank))],
+        }
+        if kind in ("kill", "power cut") and not process.is_dead:
+            network.kill(process, hangs_up=kind == "kill")
+            self.world.at(until_s, self.start, rank)
+        elif kind == "freeze":
+            process.frozen_until_s = max(process.frozen_until_s, until_s)
+        elif kind in ("stuck", "NaN"):
+            self.troubles[rank] = fault
+        elif kind == "outage":
+            network.refuses_until_s = max(network.refuses_until_s, until_s)
+        for pair in cuts.get(kind, ()):
+            network.cut_until_s[pair] = max(network.cut_until_s[pair], until_s)
+
+    @contextmanager
+    def _installed(self):
+        world, handler = self.world, logging.Handler()
+        handler.emit = lambda record: world.note(record.getMessage().removeprefix("distsgd: "))
+        replaced = {
+            "core.elastic.connections.Dialler": partial(Dialler, self.network),
+            "core.elastic.endpoint._own_hosts": lambda _: ["machine"],
+            "core.elastic.rendezvous._pid_space": lambda: None,
+            "core.meeting.blobs._in_parallel": map,
+            "own_loop.elastic.place.store_at": lambda *_: Store(self.network),
+            "own_loop.checkpoints.os.fsync": lambda _: None,
+        }
+        with ExitStack() as stack:
+            for name, value in replaced.items():
+                stack.enter_context(mock.patch(f"distsgd.{name}", value))
+            names = [name for name in vars(Environment) if not name.startswith("_")]
+            stack.enter_context(mock.patch.multiple(env, **{name: getattr(world, name) for name in names}))
+            stack.enter_context(mock.patch.multiple(logging.getLogger("distsgd"), handlers=[handler], propagate=False))
+            stack.enter_context(warnings.catch_warnings(action="always"))
+            warnings.showwarning = lambda text, *_: world.note(text)
+            stack.callback(gc.enable)
+            gc.disable()  # it would call finalizers in the middle of another worker's thread
+            yield
+
+
+def simulate(scenario, script=None):
+    with tempfile.TemporaryDirectory() as folder:
+        training = Training(scenario, folder).run(script)
+    training.world.log = [line.replace(folder, ".") for line in training.world.log]
+    return training
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("first", type=int)
+    parser.add_argument("end", type=int, nargs="?", help="the seed after the last")
+    parser.add_argument("--workers", type=int, help="by default 2 to 5")
+    parser.add_argument("--log", action="store_true")
+    options = parser.parse_args()
+    torch.set_num_threads(1)
+    seeds, broken, virtual_s = range(options.first, options.end or options.first + 1), 0, 0.0
+    for seed in seeds:
+        training = simulate(Scenario.of(seed, options.workers))
+        virtual_s += training.world.time_s
+        if options.log:
+            print(training.scenario, *training.world.log, sep="\n")
+        if rule := training.broken_rule():
+            broken += 1
+            print(f"seed {seed}: {rule}", flush=True)
+    print(f"{broken} of {len(seeds)} seeds break a rule. {virtual_s:.0f} virtual s took {time.process_time():.0f} CPU s")
+    raise SystemExit(bool(broken))
+
+
+if __name__ == "__main__":
+    main()
