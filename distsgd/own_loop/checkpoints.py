@@ -100,7 +100,7 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
             with suppress(NotSavedError):
                 _write_files(stepper, path, state, weights if leads and mesh.local_rank == 0 else None)
         if saves and (ranks := uploaders(stepper, optimizer._membership, leads)):
-            with suppress(NotSavedError):
+            with suppress(NotSavedError), optimizer._membership.uploading() if optimizer._membership else nullcontext():
                 upload(stepper, saves, state, ranks, is_copy=path is not None)
     if optimizer._membership:
         optimizer._membership.save_by_s = None

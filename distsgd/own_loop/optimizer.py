@@ -304,7 +304,8 @@ class DistributedOptimizer(Optimizer):
     def _averaged(self, *copies: Copy, only_reads: bool) -> Iterator[None]:
         is_average = self._stepper.worker.is_over or self._hidden
         model = nullcontext() if is_average else averaged_model(self._training("averaged()"), self._hidden, only_reads)
-        with model, averaged_copies(self._stepper, copies):
+        meeting = self._membership.meeting(may_be_alone=only_reads) if self._membership and not is_average else None
+        with meeting or nullcontext(), model, averaged_copies(self._stepper, copies):
             yield
 
     def finish(self, *copies: Copy) -> None:

@@ -12,6 +12,7 @@ import torch.distributed as dist
 from torch import Tensor
 from torch.utils._pytree import tree_leaves, tree_map_only
 
+from distsgd.core.elastic.newest import ORIGIN
 from distsgd.core.handles import Composed
 from distsgd.core.mapped_files import detach_from_files
 from distsgd.core.real.driver import Request
@@ -71,6 +72,10 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
     }
     if worker.faults.is_spoiled:
         ours["is_spoiled"] = True
+    if layout.is_elastic:
+        ours[ORIGIN] = worker.origin
+    if (transport := stepper.reduction.transport) and transport.membership.is_member:
+        ours["saved_with"] = transport.membership.view.label
     if stepper.chooser:
         ours[AUTO] = stepper.chooser.state()
     if worker.loop:
@@ -138,6 +143,9 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         stepper.continue_training(ours["settings"])
     if not ours and not method.keeps_workers_equal and (worker.step or not stepper.chooser):
         _warn(stepper, f"the state comes from a plain optimizer, so {method.name} starts without its own memory")
+    worker.saved_with = ours.get("saved_with") if ours else None
+    if ours:
+        worker.origin = ours.get(ORIGIN, 0)  # earlier releases, and trainings without `elastic`, have none
     if not ours or (method.synchronous and not ours["steps"]):
         if ours:
             Weights(ours["x"], ours["statistics"]).put_into(flat)

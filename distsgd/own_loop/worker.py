@@ -14,6 +14,7 @@ from distsgd.algorithms.pace import SPEEDS
 from distsgd.algorithms.worker import Group, Handle, Payload, Vector, Worker
 from distsgd.core.clock import clock_for
 from distsgd.core.compressing import Since
+from distsgd.core.environment import env
 from distsgd.core.handles import Composed, Ready, then
 from distsgd.core.real.driver import Request, drive
 from distsgd.core.real.exchange import Exchange, wait_for
@@ -92,6 +93,8 @@ class LoopWorker(RealWorker):
         self.on_change: Callable[[Tensor, Tensor], None] | None = None  # sees x and `since` before each mean
         self._exchanges: list[Request[dict[int, Payload]]] = []
         self._means: list[dist.Work] = []
+        self.origin = int(env.new_name()[:15], 16)  # of its state, with `elastic`. See `Activity`
+        self.saved_with: int | None = None  # the label of the view in which a loaded state was saved
         self.steps_taken = 0  # with `by_speed`: those that the script has seen
         self.stopwatch = Stopwatch(clock, self.breakdown)
         self.loop: UsersLoop | None = None

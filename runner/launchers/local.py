@@ -15,6 +15,7 @@ from distsgd import models
 from distsgd.core.conf.build import targets
 from distsgd.core.conf.declarations import declared
 from distsgd.core.network.sockets import Address
+from distsgd.core.open_files import allow_many
 from distsgd.runner import data
 from distsgd.runner.emulation.switch import Hosts, hosts_of
 from distsgd.runner.errors import InterruptedRunError, RunFailedError
@@ -23,7 +24,6 @@ from distsgd.runner.launchers.failures import error_of, first_failure
 from distsgd.runner.launchers.ports import torch_store
 from distsgd.runner.launchers.rendezvous import meet, store_kept, wait_for_node_0
 from distsgd.runner.launchers.supervisor import supervise
-from distsgd.runner.machine.open_files import allow_many
 from distsgd.runner.machine.sockets import make_room
 from distsgd.runner.runs import tracking
 from distsgd.runner.runs.folder import RunFolder

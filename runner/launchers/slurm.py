@@ -18,6 +18,7 @@ from typing import Any
 from rich.console import Console
 
 from distsgd.core.elastic.rendezvous import Rendezvous
+from distsgd.core.open_files import allow_many
 from distsgd.runner.configuration.slurm_settings import parameters
 from distsgd.runner.errors import ConfigError, LimitError, SubmissionError, UnreachableError
 from distsgd.runner.launchers import job_record, jobs, queue, sbatch, snapshot
@@ -25,7 +26,6 @@ from distsgd.runner.launchers.planned_runs import PlannedRun, beginning, finishe
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNNEEDED
 from distsgd.runner.launchers.slurm_task import SlurmTask, WorkerTask
 from distsgd.runner.machine import locks
-from distsgd.runner.machine.open_files import allow_many
 from distsgd.runner.machine.slurm import why_no_slurm
 from distsgd.runner.runs import saved_model
 from distsgd.runner.runs.files import Row, write_json

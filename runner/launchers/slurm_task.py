@@ -13,12 +13,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from distsgd.core.open_files import allow_many
 from distsgd.runner.errors import HaltedError, QueueError
 from distsgd.runner.launchers import queue, rendezvous
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNTIL_KILLED_S, attempt, job_id
 from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.machine.memory import kept_until_exit
-from distsgd.runner.machine.open_files import allow_many
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config
 

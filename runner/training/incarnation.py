@@ -74,6 +74,7 @@ class Incarnation:
         worker, self.membership, self.local = self.worker, team, team.local
         self.transport = ElasticTransport(worker, team)
         self.transport.guard.may_leave &= not self.needs_all
+        self.transport.membership.drops_stuck = not self.needs_all
         self.peers = self.evaluator.peers = PresentPeers(self.transport)
         if isinstance(start, int) and self.local.rank == 0:
             is_written(lambda: count_attempt(self.run.path, gpu_of(self.config), team.view.members.values()))

@@ -11,7 +11,7 @@ import logging
 import tempfile
 import time
 import warnings
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
@@ -58,6 +58,7 @@ class Scenario:
     relayed: tuple = ()
     host: int | None = None
     timeout_s: float = TIMEOUT_S
+    late_s: dict = field(default_factory=dict)  # by rank
 
     @classmethod
     def of(cls, seed, workers=None):
@@ -80,12 +81,12 @@ class Training:
         self.models = {}  # the checksum with which each rank has ended
         self.troubles = {}  # the fault that each rank will meet in its next step
         self.setbacks = []  # of living workers, each as (rank, from step, to step)
-        self._starts = 0
+        self._starts, self._script = 0, Training.script
 
     def run(self, script=None):
-        scenario, self._script = self.scenario, script or Training.script
+        scenario, self._script = self.scenario, script or self._script
         for rank in range(scenario.workers):
-            self.world.at(0, self.start, rank)
+            self.world.at(scenario.late_s.get(rank, 0), self.start, rank)
         for fault in scenario.faults:
             self.world.at(fault.at_s, self._suffer, fault)
         with self._installed():
@@ -123,10 +124,10 @@ class Training:
             self.finish(optimizer, weights)
 
     @contextmanager
-    def optimizer(self, rank, place="run"):
+    def optimizer(self, rank, start=None):
         scenario = self.scenario
-        model = torch.nn.ParameterList([torch.full([scenario.values], float(rank))])
-        team = {"elastic": place, "rank": rank, "workers": scenario.workers, "timeout_s": scenario.timeout_s}
+        model = torch.nn.ParameterList([torch.full([scenario.values], float(rank if start is None else start))])
+        team = {"elastic": "run", "rank": rank, "workers": scenario.workers, "timeout_s": scenario.timeout_s}
         inner = torch.optim.SGD(model.parameters(), 0.05, momentum=0.5)
         optimizer = DistributedOptimizer(inner, model, scenario.method, **METHODS[scenario.method], **team)
         try:
@@ -162,7 +163,8 @@ class Training:
     def _suffer(self, fault):
         kind, _, lasts_s, rank, other = fault
         network, until_s = self.network, self.world.time_s + lasts_s
-        self.world.note(f"FAULT: {kind} of {rank}{f' to {other}' * (kind in ('cut', 'one-way cut'))}, for {lasts_s:.1f} s")
+        far_end = f" to {other}" * (kind in ("cut", "one-way cut"))
+        self.world.note(f"FAULT: {kind} of {rank}{far_end}, for {lasts_s:.1f} s")
         process, everybody = network.processes[rank], [PLACE, *network.processes]
         cuts = {
             "cut": [(rank, other), (other, rank)],
@@ -206,8 +208,9 @@ class Training:
             yield
 
 
-def simulate(scenario, script=None):
-    with tempfile.TemporaryDirectory() as folder:
+def simulate(scenario, script=None, folder=None):
+    """The `folder` holds each rank's disk."""
+    with nullcontext(str(folder)) if folder else tempfile.TemporaryDirectory() as folder:
         training = Training(scenario, folder).run(script)
     training.world.log = [line.replace(folder, ".") for line in training.world.log]
     return training
@@ -230,7 +233,8 @@ def main():
         if rule := training.broken_rule():
             broken += 1
             print(f"seed {seed}: {rule}", flush=True)
-    print(f"{broken} of {len(seeds)} seeds break a rule. {virtual_s:.0f} virtual s took {time.process_time():.0f} CPU s")
+    cpu_s = time.process_time()
+    print(f"{broken} of {len(seeds)} seeds break a rule. {virtual_s:.0f} virtual seconds took {cpu_s:.0f} CPU seconds")
     raise SystemExit(bool(broken))
 
 

@@ -16,6 +16,7 @@ class Network:
 
     def __init__(self, world, delay_s, bandwidth, relayed=(), host=None):
         self.world, self.delay_s, self.bandwidth = world, delay_s, bandwidth
+        self.upload = bandwidth  # to the place
         self.relayed, self.host = relayed, host  # the ranks that can only connect through the place
         self.processes, self.diallers, self.values = {}, {}, {}
         self.cut_until_s = defaultdict(float)  # by (sender, receiver)
@@ -109,7 +110,7 @@ class Dialler:
 
     port = 1
 
-    def __init__(self, network, name, address, relay, use):
+    def __init__(self, network, name, address, relay, use, others):
         self.network, self.world, self.name, self.use = network, network.world, name, use
         self.process, self.is_closed = network.world.running.process, False
         self._links, self.dialled = defaultdict(Link), set()
@@ -192,7 +193,7 @@ class Store:
     def _ask(self, request, nbytes=0):
         if self.world.is_over:
             raise Killed
-        self._travel(self.rank, PLACE, nbytes // PACKET * PACKET / self.network.bandwidth)
+        self._travel(self.rank, PLACE, nbytes // PACKET * PACKET / self.network.upload)
         if self.network.refuses_until_s > self.world.time_s:
             raise ConnectionRefusedError("Connection refused")
         answer = request(self.network.values)

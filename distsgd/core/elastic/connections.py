@@ -55,11 +55,12 @@ class Connections:
         lost: Callable[[], None],
         port: int = 0,
         relay: Relay | None = None,
+        others: int = 1,
     ) -> None:
         self.name, self._received, self._lost = name, received, lost
         self.peers: dict[str, Peer] = {}
         self.changed = env.condition()
-        self._dialler, self._is_closed = Dialler(name, Address(host, port), relay, self._talk), False
+        self._dialler, self._is_closed = Dialler(name, Address(host, port), relay, self._talk, others), False
         self.port = self._dialler.port
         self._dialler.start()
 

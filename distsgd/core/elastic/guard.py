@@ -109,6 +109,7 @@ class Guard:
             rows = self.local.rows(torch.tensor([[*size, limit]], dtype=torch.float64, device="cpu"))
             size, limit = Size(*rows[:, :-1].amax(0).tolist()), float(rows[0, -1])
         self._publish(name, step, size)
+        self.membership.activity.begun = max(self.membership.activity.begun, step)
         self._rounds[name] += part != HANDOVER
         if not size.flaws and size.largest <= limit:
             self.usual[name] = usual or size.largest

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from distsgd.core.elastic.activity import Activity
 from distsgd.core.elastic.connections import Padding, Peer
 from distsgd.core.elastic.membership import Membership, PeerSettings, named
 from distsgd.core.elastic.packing import State as State
@@ -31,6 +32,7 @@ def join(
     offered: int = 0,
     check: Callable[[Row], None] = lambda _: None,
     not_before_s: float = 0.0,
+    origin: int | None = None,
 ) -> tuple[Membership, State | int] | None:
     """Return this worker's membership and a living worker's state, or the step of the checkpoint at which all begin.
 
@@ -38,12 +40,13 @@ def join(
     If no living worker has a state, `are_enough` says whether so many workers may begin without the others.
     `make_room` drops this worker's own state. It is only called once the whole of another has arrived.
     `offered` is the step of that state. If the living workers are behind it, they leave and join this worker.
+    If an `origin` is given, they only do so if it is that of their own state. Otherwise this worker is refused.
     `check` gets the record of each living member, and raises an error if this worker does not fit.
     Living workers do not admit this one until `env.now()` has reached `not_before_s`.
     `checkpoint`, `is_over` and `are_enough` may raise `OSError` while the meeting place is away.
     All processes of the worker must call this. The first one decides.
     """
-    wait = _Wait(seat, _SignsOfLife(seat), checkpoint, is_over, are_enough, offered, check, not_before_s)
+    wait = _Wait(seat, _SignsOfLife(seat), checkpoint, is_over, are_enough, offered, check, not_before_s, origin)
     local = seat.local
     while not local.of_first(wait.has_ended()):
         membership = Membership(seat)
@@ -126,6 +129,7 @@ class _SignsOfLife:
 
     def __init__(self, settings: PeerSettings) -> None:
         self.settings, self.times, self.changed_s = settings, list[object](), env.now()
+        self._progress, self._moved_s = list[object](), env.now()
 
     def dead_for_s(self, members: dict[int, str], reachable: dict[int, str]) -> float:
         """Return for how long all members have counted as dead. It is negative while one may be alive."""
@@ -135,6 +139,15 @@ class _SignsOfLife:
             self.times, self.changed_s = times, env.now()
         patience_s = max(2 * SHORTEST_DEATH_S, DEAD_AFTER * self.settings.detection_s) if times else SHORTEST_DEATH_S
         return env.now() - self.changed_s - patience_s
+
+    def stuck_for_s(self, membership: Membership) -> float:
+        """Return for how long the members have stood still beyond timeout_s, although they send heartbeats."""
+        statuses = [membership.links.peer(name).status for name in membership.view.members.values()]
+        progress = [(each.get("step"), each.get("exchanges"), each.get("pieces")) for each in statuses]
+        is_busy = any(activity.uploads or activity.waits for activity in map(Activity.of, statuses))
+        if progress != self._progress or is_busy or not any(statuses):
+            self._progress, self._moved_s = [*progress], env.now()
+        return env.now() - self._moved_s - self.settings.timeout_s
 
 
 @dataclass
@@ -149,6 +162,7 @@ class _Wait:
     offered: int
     check: Callable[[Row], None]
     not_before_s: float
+    origin: int | None
     begun_s: float = field(default_factory=lambda: env.now())
     connected_s: float = field(default_factory=lambda: env.now())  # when it last reached all living members
     said: str = ""
@@ -204,11 +218,13 @@ class _Wait:
         for entry in directory.living().values():
             if entry.peer.name in view.members.values():
                 self.check(entry.record)
-                membership.offered = self.offered if now_s >= self.not_before_s else None
+                if now_s >= self.not_before_s and self._may_offer_to(entry.peer):
+                    membership.offered = self.offered if self._shares_origin(entry.peer) else 0
         if membership.outage.problem:  # the members could not rewrite their records
             self.signs.changed_s = self.connected_s = now_s
             return True
         dead_for_s, cut_off = self.signs.dead_for_s(view.members, reachable), directory.cut_off()
+        dead_for_s = max(dead_for_s, self.signs.stuck_for_s(membership))
         if (members := view.members.keys() - {settings.rank}) and members <= {*directory.with_other_secret()}:
             raise _other_secret([settings.rank], sorted(members))
         if dead_for_s > 0 or {*view.members.values()} <= {*reachable.values()}:
@@ -230,6 +246,21 @@ class _Wait:
             is_time = dead_for_s > (0.0 if is_whole else settings.detection_s)
         if is_time and self.are_enough(len(ready)) and not self.is_over() and membership.refresh() is view:
             self._begin(membership, view, ready)
+        return True
+
+    def _shares_origin(self, member: Peer) -> bool:
+        return self.origin in (None, Activity.of(member.status).origin)
+
+    def _may_offer_to(self, member: Peer) -> bool:
+        """A later checkpoint of another training is refused. If this worker joined, its next save would replace it."""
+        if self._shares_origin(member) or not self.offered:
+            return True
+        if Activity.of(member.status).origin is None:
+            return False
+        if self.offered > (step := member.status["step"]):
+            problem = f"step {self.offered} does not come from the training in {self.settings.rendezvous}"
+            remedy = "delete it to join them, or stop them and start all workers together to continue from it"
+            raise ConfigError("checkpoint", ..., f"{problem}, whose workers are at step {step}", remedy)
         return True
 
     def _check_rank(self, name: str) -> None:
@@ -282,7 +313,8 @@ def _connected_to_each_other(membership: Membership) -> dict[int, str]:
     ready = {membership.rank: membership.name}
     for rank, name in sorted(membership.reachable().items()):
         status = membership.links.peer(name).status
-        if status["view"] <= membership.view.number and {*ready.values()} <= {*status["hears"]}:
+        is_waiting = status["view"] <= membership.view.number and not membership.are_members(name)
+        if is_waiting and {*ready.values()} <= {*status["hears"]}:
             ready[rank] = name
     return ready
 

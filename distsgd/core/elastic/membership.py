@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any, TypeVar
 
 from distsgd.core.aliases import alias
+from distsgd.core.elastic.activity import Activity
 from distsgd.core.elastic.connections import Connections, Key, Peer
 from distsgd.core.elastic.directory import Directory
 from distsgd.core.elastic.endpoint import PORT, endpoint
@@ -49,6 +50,8 @@ class Membership:
         self.step = self.exchanges = 0  # the worker sets these
         self.has_state = False  # only a worker with the current state may exclude others
         self.pieces_received = 0  # of states. The others wait for as long as this grows
+        self.activity = Activity()
+        self.drops_stuck = True  # a run that needs all its workers clears this
         self.has_nan = False  # in the weights that it would hand over
         self.may_be_alone = False  # once excluded, the worker sees only itself instead of an `ExcludedError`
         self.on_message: Callable[[Peer, Key], None] = lambda *_: None
@@ -62,11 +65,16 @@ class Membership:
         self._suspects: set[str] = set()  # only the heartbeats' thread knows whether this process was frozen
         self._beat_now, self._look_now, self._is_closed = env.event(), env.event(), False
         self._long_wait_s, self._slow_beat_s = LONG_WAIT_S, 0.0
-        self._handover_s = float("-inf")  # when another worker last received a piece of a state
+        self._progress_s = float("-inf")  # when it last had a reason to wait on, such as a state that keeps arriving
+        self._waited_s = float("-inf")  # when it last waited for another worker
+        self._woke_s = float("-inf")  # when this process last came out of a freeze
+        self._stuck: set[str] = set()  # members that send heartbeats, but have let this one wait for timeout_s
         store = seat.rendezvous.store
         own, relay = endpoint(seat.host, store), store.relay if store.relays else None
         try:
-            self.links = Connections(self.name, own.listens.host, self._received, self._wake, own.listens.port, relay)
+            self.links = Connections(
+                self.name, own.listens.host, self._received, self._wake, own.listens.port, relay, seat.size - 1
+            )
         except OSError as error:
             if not own.listens.port:
                 raise
@@ -116,6 +124,9 @@ class Membership:
                 self._check_wait(env.now() - begun_s, what)
                 self.changed.wait(self.beat_s)
         return found
+
+    def beat_soon(self) -> None:
+        self._beat_now.set()
 
     def pause(self) -> None:
         """Wait until it is worth looking at the meeting place again."""
@@ -240,11 +251,12 @@ class Membership:
     def _check_wait(self, waited_s: float, what: str) -> None:
         if self.failure is not None:
             raise self.failure
+        self._waited_s = env.now()
         for rank, name in self.view.members.items() if self.is_ending and self.is_member else ():
             if (step := self.links.peer(name).status.get("step", 0)) > self.step:
                 problem = f"worker {self.rank} ends at step {self.step}, but worker {rank} has gone on to step {step}"
                 raise RunFailedError(f"{problem}; give all workers the same number of steps")
-        if min(waited_s, env.now() - self._handover_s) > self.settings.timeout_s:
+        if min(waited_s, env.now() - self._progress_s) > self.settings.timeout_s and not self._drops_stuck():
             remedy = (
                 f"it {self.outage.problem}" if self.outage.problem else "if another worker is only slow, raise that"
             )
@@ -255,6 +267,20 @@ class Membership:
         if waited_s > self._long_wait_s:
             self._long_wait_s *= 2
             self.settings.say_soon(f"has waited {waited_s:.0f} s for {what} at step {self.step}{self._others()}")
+
+    def _drops_stuck(self) -> bool:
+        """Have the members left out that neither wait nor are ahead. Return whether there are new ones.
+
+        The meeting place learns of it first. If this worker hung up, a stuck one might be quicker to leave it out.
+        """
+        peers = {rank: self.links.peer(name) for rank, name in self.view.members.items() if name not in self._stuck}
+        busy = {rank: peer for rank, peer in peers.items() if peer.status and not Activity.of(peer.status).waits}
+        stuck = {rank: peer.name for rank, peer in busy.items() if peer.status["step"] <= self.step}
+        if not (stuck and self.drops_stuck and self.has_state):
+            return False
+        self._stuck, self._progress_s = self._stuck | {*stuck.values()}, env.now()
+        self.settings.say_soon(f"leaves out {named([*stuck])} after waiting for timeout_s={self.settings.timeout_s:g}")
+        return True
 
     def _others(self) -> str:
         """Describe the few members who are furthest behind."""
@@ -282,8 +308,8 @@ class Membership:
         if key == ("beat",):
             if not peer.status:
                 self._beat_now.set()  # the others wait to learn whom this worker hears
-            if parts[0]["pieces"] > peer.status.get("pieces", 0):
-                self._handover_s = env.now()
+            if parts[0]["pieces"] > peer.status.get("pieces", 0) or Activity.of(parts[0]).uploads:
+                self._progress_s = env.now()
             peer.status, newer = parts
             if self.are_members(peer.name):
                 self.adopt(View.of(newer) if newer else NO_VIEW)
@@ -304,6 +330,8 @@ class Membership:
             if (overslept_s := passed_s - 2 * self.beat_s) > 0:  # the others are not to blame
                 for peer in [*self.links.peers.values()]:
                     peer.heard_s = min(last_s, peer.heard_s + overslept_s)
+            if overslept_s > MAJORITY_FIRST / 2 * self.settings.detection_s:
+                self._woke_s = last_s
             self.outage.tick(min(passed_s, self.beat_s))
             self._suspects = silent = self._silent()
             if silent and not self.outage.problem:
@@ -322,6 +350,7 @@ class Membership:
         }
         status["gone"] = {name: self._gone[name] for name in stored.members.values() if name in self._gone}
         status |= {"step": self.step, "offered": self.offered, "pieces": self.pieces_received}
+        status["activity"] = vars(self.activity) | {"waits": env.now() - self._waited_s < 4 * max(self.beat_s, poll_s)}
         if are_all_due := env.now() >= self._slow_beat_s:  # a bucket charges for each
             self._slow_beat_s = env.now() + min(poll_s, self.settings.detection_s / 10)
         for peer in [*self.links.peers.values()]:
@@ -338,7 +367,7 @@ class Membership:
         others = [*map(self.links.peer, names - {self.name})]
         quiet = sum(self.is_silent(peer, MAJORITY_FIRST / 2) for peer in others)
         share = MAJORITY_FIRST if 2 * quiet < len(names) else 1 - self.beat_s / self.settings.detection_s
-        return {peer.name for peer in others if self.is_silent(peer, share)}
+        return {peer.name for peer in others if self.is_silent(peer, share) or peer.name in self._stuck}
 
     def _may_go_on_without(self, silent: set[str]) -> bool:
         """Without the place, that takes a majority. Half will do if the rest have hung up, or ran the server."""
@@ -392,6 +421,8 @@ class Membership:
         head_start_s = MAJORITY_FIRST / 2 * self.settings.detection_s
         if 2 * len(staying) < len(view.members) and self.outage.was_within(head_start_s):
             return  # a majority may have trained on, and gets time to store that
+        if 2 * len(staying) <= len(view.members) and env.now() - self._woke_s < head_start_s:
+            return  # so may half, while this process was frozen with its server
         if self.has_state and self.name in staying.values() and staying != stored.members and not self._is_closed:
             why = f"{named([rank for rank in stored.members if rank not in staying])} left" if silent else view.why
             if self.settings.rendezvous.propose(view := View(view.number + 1, staying, why, None, self.rank)):

@@ -1,10 +1,11 @@
 """Gives all workers that begin together the newest state among them.
 
 The state passes along a chain of the workers, so it crosses each link once, however many they are. If one fails, the
-others choose again. Nobody drops its own state before all have the new one.
+others choose again. Nobody drops its own state before all have the new one. Nothing is sent if all have it already.
 """
 
 import contextlib
+import hashlib
 import itertools
 from collections.abc import Callable, Sequence
 
@@ -16,13 +17,49 @@ from distsgd.core.elastic.spool import Spool
 from distsgd.core.elastic.transfer import BrokenTransferError, MakeRoom, Transfer, collected, opened
 from distsgd.core.elastic.transport import ElasticTransport
 
+ORIGIN = "origin"  # in a state; see `Activity`
 
-def newest_of_all(transport: ElasticTransport, state: Callable[[], State], make_room: MakeRoom) -> State:
+
+def newest_of_all(
+    transport: ElasticTransport, state: Callable[[], State], make_room: MakeRoom, saved_with: object = None
+) -> State:
     """Return the state with the most steps, or the first worker's among equals. All members must call this.
 
     A spoiled state comes last. The worker that has the chosen one gets its own tensors back.
+    So do all if their states are equal, or were all `saved_with` the same others at the same step.
     """
-    return opened(_agreed(transport, state(), make_room), transport.local, make_room)
+    own = state()
+    arrived = _shared_already(transport, own, saved_with) or _agreed(transport, own, make_room)
+    del own  # or `make_room` would free nothing
+    return opened(arrived, transport.local, make_room)
+
+
+def _shared_already(transport: ElasticTransport, own: State, saved_with: object) -> State | None:
+    """Return this worker's state, if it will do. It gets the first worker's origin."""
+    local, origin = transport.local, own.get(ORIGIN, 0)
+
+    def of_all(*row: int) -> list[list[int]]:
+        rows = transport.sum_now(torch.tensor(row, device="cpu"), "gather", step=0).rows()
+        return [each.tolist() for each in rows.values()]
+
+    together = saved_with is not None and _digest({"saved": [saved_with, origin, own["counters"]]})
+    steps, spoiled, marks, origins = zip(
+        *of_all(own["counters"][0], transport.worker.faults.is_spoiled, together, origin), strict=True
+    )
+    if not local.all(len({*steps}) == 1 and not any(spoiled)):
+        return None
+    if not local.all(len(marks) == 1 or (len({*marks}) == 1 and marks[0] != 0)):
+        digests = of_all(_digest(local.to_send(own | {ORIGIN: 0})))
+        if not local.all(all(each == digests[0] for each in digests)):
+            return None
+    return local.to_send(own | {ORIGIN: origins[0]})
+
+
+def _digest(state: State) -> int:
+    found = hashlib.sha256()
+    for piece in packed(state):
+        found.update(piece.numpy().data)
+    return int.from_bytes(found.digest()[:8], signed=True)
 
 
 def _agreed(transport: ElasticTransport, own: State, make_room: MakeRoom) -> State | Spool:

@@ -86,7 +86,8 @@ class Sums:
 
     def start(self, x: Tensor, ranks: Sequence[int], step: int, kind: Kind = "vector") -> OpenSum:
         """Start a sum without waiting. x must be on the CPU, and never change."""
-        group = name_of(ranks)
+        group, activity = name_of(ranks), self.membership.activity
+        activity.begun = max(activity.begun, step)
         with self.membership.changed:
             before = next((each for each in reversed(self._open) if each.group == group), self.last.get(group))
             place = (before.place[0], before.place[1] + 1) if before and before.place[0] >= step else (step, 0)

@@ -20,6 +20,7 @@ from distsgd.core.network import streams
 from distsgd.core.network.sockets import Address, Listener
 from distsgd.core.network.streams import BLOCK, ProtocolError, Stream, interrupt
 from distsgd.core.network.tls import SecretError, Security
+from distsgd.core.open_files import allow_many
 
 KEY = re.compile(r"([^./\0][^/\0]*(/|\Z))*")  # no name begins with a dot, so a key stays inside the folder
 MOST_REQUEST_BYTES = 4096
@@ -32,6 +33,7 @@ class Server:
     """Serves until `close`. Without a `folder`, it forgets everything then."""
 
     def __init__(self, address: Address, folder: Path | None = None) -> None:
+        allow_many()
         self.identity, self._security = uuid.uuid4().hex, Security()
         self._listener = Listener(address, self._serve)
         self._scratch = contextlib.ExitStack()

@@ -29,6 +29,7 @@ from distsgd.core.network.tls import SecretError, Security
 
 Relay = Callable[[str, str, Callable[[], bool]], Stream | None]  # see `Store.relay`
 STREAM_S, MOST_STREAMS = 0.008, 16  # a link gets one stream for each so many seconds of its round trip
+RELAYED_STREAMS = 32  # for all links of a worker together, because each takes one of the server's open files
 HEAD_START_S = 0.25  # of each address before the next
 LONGEST_RETRY_S = 2.0
 MOST_HELLO_BYTES = 512
@@ -48,7 +49,10 @@ class Link:
 class Dialler:
     """`use` gets the name and the stream of each new link, in a thread of its own. The stream is closed afterwards."""
 
-    def __init__(self, name: str, address: Address, relay: Relay | None, use: Callable[[str, Stream], None]) -> None:
+    def __init__(
+        self, name: str, address: Address, relay: Relay | None, use: Callable[[str, Stream], None], others: int = 1
+    ) -> None:
+        self._most_relayed = max(1, min(MOST_STREAMS, RELAYED_STREAMS // max(1, others)))
         self.name, self._relay, self._use, self._security = name, relay, use, Security()
         self._links: dict[str, Link] = {}
         self._arrived: dict[tuple[str, int], Stream] = {}  # the further streams of links that others are dialling
@@ -126,7 +130,7 @@ class Dialler:
                 stream.sendall(framed_json([name, self.name, label, index]))
                 read(stream, 1)
                 count = 1 + int((time.monotonic() - sent_s) / STREAM_S) if isinstance(plain, socket.socket) else 1
-                return stream, min(count, MOST_STREAMS)
+                return stream, min(count, self._most_relayed if is_relayed else MOST_STREAMS)
 
             first, count = greeted(0)
             first.sendall(bytes([count]))

@@ -2,17 +2,30 @@
 
 import contextlib
 import ipaddress
+import os
 import socket
 import threading
 import time
 from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
+from weakref import WeakSet
 
 from distsgd.core.network.streams import Stream, in_background, interrupt
 
 CONNECT_S, HANDSHAKE_S, RETRY_S = 2.0, 20.0, 0.2
 MOST_STRANGERS = 128  # connections that have not proved yet that they belong
+_OPEN = WeakSet[socket.socket]()
+
+
+def _close_in_child() -> None:
+    """A forked child may outlive this process. With its sockets, it would keep the port, and hide that death."""
+    for each in [*_OPEN]:
+        with contextlib.suppress(OSError):
+            each.close()
+
+
+os.register_at_fork(after_in_child=_close_in_child)
 
 
 class Address(NamedTuple):
@@ -54,6 +67,7 @@ def connect(address: Address, timeout_s: float = CONNECT_S) -> socket.socket:
 
 
 def _prepare(connection: socket.socket) -> None:
+    _OPEN.add(connection)
     connection.settimeout(HANDSHAKE_S)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -71,6 +85,7 @@ class Listener:
         has_both = not address.host and socket.has_dualstack_ipv6()
         family = socket.AF_INET6 if has_both or ":" in address.host else socket.AF_INET
         self._socket = socket.create_server(address, family=family, backlog=1024, dualstack_ipv6=has_both)
+        _OPEN.add(self._socket)
         self._socket.settimeout(RETRY_S)  # on macOS, `shutdown` neither wakes `accept` nor frees the port
         self.port: int = self._socket.getsockname()[1]
         self._serve, self._strangers, self._is_closed = serve, deque[Stream](), False

@@ -10,6 +10,7 @@ from torch.optim import Optimizer
 from torch.utils._pytree import tree_map_only
 
 from distsgd.core.elastic import snapshot
+from distsgd.core.elastic.newest import ORIGIN
 from distsgd.core.elastic.packing import State
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.own_loop.averaging import Weights, own_weights
@@ -46,6 +47,7 @@ def pack(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statefu
         "buffers_are_due": stepper.reduction.buffers.are_due,
         AUTO: stepper.chooser and stepper.chooser.state(),
         "method": stepper.method.description,
+        ORIGIN: stepper.worker.origin,
     }
 
 
@@ -68,6 +70,8 @@ def adopt(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statef
     if stepper.chooser:
         stepper.chooser.restore(saved[AUTO])
     stepper.continue_training(saved.get("method", ""))
+    stepper.worker.origin = transport.membership.activity.origin = saved.get(ORIGIN, 0)
+    stepper.worker.saved_with = None
     weights = Weights(*saved.pop("weights"))
     weights.put_into(stepper.flat)
     for stray, value in zip(stepper.reduction.wrappers.strays(), saved.pop("strays"), strict=True):

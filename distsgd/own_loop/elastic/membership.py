@@ -6,7 +6,7 @@ same line as the others, after their scheduler's step, evaluation and checkpoint
 
 import contextlib
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
 from functools import partial
 from typing import Any, TypeVar
@@ -29,7 +29,7 @@ from distsgd.core.survival import gossips
 from distsgd.errors import ConfigError, RunFailedError
 from distsgd.own_loop.averaging import Weights, own_weights, put_average
 from distsgd.own_loop.earlier_rule import comparable
-from distsgd.own_loop.elastic import fitting, handover
+from distsgd.own_loop.elastic import fitting, handover, meetings
 from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.elastic.quorum import Quorum
 from distsgd.own_loop.elastic.trainings import FINAL as FINAL
@@ -78,6 +78,25 @@ class ElasticLoop:
         """Whether no worker of a lower rank is present. All processes of this worker must ask together."""
         return self.local.all(self.transport is None or self.transport.membership.leads)
 
+    def uploading(self) -> contextlib.AbstractContextManager[None]:
+        """The others wait for an upload beyond timeout_s."""
+        return contextlib.nullcontext() if self.transport is None else self.transport.membership.activity.uploading()
+
+    @contextlib.contextmanager
+    def meeting(self, may_be_alone: bool) -> Iterator[None]:
+        """Surrounds an average of the model. If it `may_be_alone` and the others do not come, it has no peers."""
+        peers = self.worker.peers
+        if self.transport is not None and self.takes_part:
+            meetings.announce(membership := self.transport.membership, self.worker.step)
+            with self.stepper.watch:
+                if may_be_alone and not meetings.do_all_come(membership):
+                    self.peer.say(f"saves its own state of step {self.worker.step}, because the others train on")
+                    self.worker.peers = NoPeers()
+        try:
+            yield
+        finally:
+            self.worker.peers = peers
+
     def share(self, objects: Sequence[handover.Stateful]) -> None:
         if self.has_begun and [*map(id, objects)] != [*map(id, self.shared)]:
             problem = "differ from those of the first steps(), so a returning worker would get the wrong states"
@@ -123,6 +142,7 @@ class ElasticLoop:
             return
         worker.peers, self._received = PresentPeers(transport), None
         transport.membership.step, transport.membership.is_ending = worker.step, True
+        transport.membership.activity.meeting = [worker.step + 1]  # a lone save() must not wait for this worker
         stepper.finish()
         mean = put_average(stepper)
         x, statistics, others = loaded or mean
@@ -151,7 +171,8 @@ class ElasticLoop:
         for is_my_turn in (self._shard > 0, self.local.rank == 0):
             try:
                 if is_whole and is_my_turn:
-                    patiently(self.place.store, partial(self.training.write_final, final, self._shard), patience_s)
+                    with self.uploading():
+                        patiently(self.place.store, partial(self.training.write_final, final, self._shard), patience_s)
             except RunFailedError:
                 is_whole = False
             is_whole = self.local.all(is_whole)
@@ -209,7 +230,9 @@ class ElasticLoop:
 
         offered = 0 if faults.is_spoiled else worker.step if self._last_step is None else self._last_step
         check = partial(fitting.check_member, peer)
-        joined = join(peer, lambda: 0, is_over, quorum.holds, make_room, offered, check, faults.returns_s)
+        origin = None if self._last_step is not None else worker.origin  # a former member belongs here anyway
+        saved_with = None if stepper.was_loaded else worker.saved_with
+        joined = join(peer, lambda: 0, is_over, quorum.holds, make_room, offered, check, faults.returns_s, origin)
         if joined is None:
             self._come_late()
             return
@@ -217,7 +240,7 @@ class ElasticLoop:
         self.transport = stepper.reduction.transport = transport = ElasticTransport(worker, membership)
         transport.guard.has_scaler = any(isinstance(x, torch.GradScaler) and x.is_enabled() for x in self.shared)
         if isinstance(state, int):
-            state = newest_of_all(transport, partial(self._state, transport), make_room)
+            state = newest_of_all(transport, partial(self._state, transport), make_room, saved_with)
             if not state["counters"][0] and self.local.of_first(self._has_restarted(transport)):
                 if not self.local.all(not transport.absent):  # the one with the checkpoint has just failed
                     self._leave()

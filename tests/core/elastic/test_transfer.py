@@ -226,6 +226,7 @@ def test_a_state_that_keeps_arriving_does_not_count_against_the_timeout(team):
     joined = back.result()[0]
     until(lambda: donor.links.peer(joined.name).status["pieces"] == joined.pieces_received > 0)
     donor._check_wait(2 * donor.settings.timeout_s, "a mean")
-    donor._handover_s -= donor.settings.timeout_s
+    donor.drops_stuck = False
+    donor._progress_s -= donor.settings.timeout_s
     with pytest.raises(RunFailedError, match="longer than timeout_s"):
         donor._check_wait(2 * donor.settings.timeout_s, "a mean")

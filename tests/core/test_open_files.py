@@ -5,7 +5,7 @@ from __future__ import annotations
 import resource
 import subprocess
 
-from distsgd.runner.machine.open_files import ENOUGH, allow_many
+from distsgd.core.open_files import ENOUGH, allow_many
 
 
 def test_the_soft_limit_is_raised_here_and_for_what_is_started() -> None:
