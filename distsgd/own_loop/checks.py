@@ -193,6 +193,15 @@ def describe(parameters: Sequence[Tensor]) -> str:
     return f"{sum(each.numel() for each in parameters):,} trained parameters (checksum of their shapes: {shapes:08x})"
 
 
+def memory_format(parameters: Sequence[Tensor]) -> str:
+    """Describe the order of the values in memory. It is also their order in the method's vectors."""
+    dense = (torch.empty_like(local(each), device="meta") for each in parameters)
+    orders = [(index, each.dim_order()) for index, each in enumerate(dense) if not each.is_contiguous()]
+    if not orders:
+        return "contiguous weights"
+    return f"{len(orders)} weights in an order such as channels_last ({zlib.crc32(repr(orders).encode()):08x})"
+
+
 def workers_differ(flat: FlatModel, layout: Layout) -> bool:
     return bool(_differing([flat.read()], layout, _counterparts(flat, layout)))
 
@@ -214,7 +223,7 @@ def copy_first_model(flat: FlatModel, layout: Layout) -> bool:
     named = [*flat.model.named_parameters(), *((name, buffer) for name, _, buffer in flat.buffers())]
     different = _differing([local(each) for name, each in named if name not in flat.private], layout, ranks)
     for each in different:
-        each.copy_(layout.broadcast(each.contiguous(), ranks[0], layout.group_of(ranks)))
+        each.copy_(layout.broadcast(each.contiguous().to(flat.device), ranks[0], layout.group_of(ranks)))
     return bool(different)
 
 

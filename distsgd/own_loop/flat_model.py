@@ -186,6 +186,8 @@ class FlatModel:
     def is_loan(self, x: Vector) -> bool:
         return x is self._loan()
 
+    is_model = is_loan  # see `VectorMemory`
+
     def adopt(self, x: Vector) -> None:
         """Make x the loan and free its own memory, if the model shows it."""
         if self.shows(x) and self._loan() is None and (x.dtype, x.device) == (self.dtype, self.device):

@@ -120,8 +120,9 @@ class DistributedOptimizer(Optimizer):
         if offload:
             check_offload(built.algorithm, built.name)
         checks.check_fit(built, self.optimizers, named, layout)
-        same: dict[str, object] = {"method": str(auto or built.description), "model": checks.describe(parameters)}
-        same["seed"] = seed
+        same: dict[str, object] = {"method": str(auto or built.description)}
+        same["dtype"] = ", ".join(sorted({str(each.dtype) for each in parameters}))
+        same |= {"model": checks.describe(parameters), "memory_format": checks.memory_format(parameters), "seed": seed}
         same["steps_per_epoch"] = steps_per_epoch if built.synchronous else None
         checks.check_agreement(layout, **same)
         behaviours = checks.checked_behaviours(built, self.optimizers, layout, first.device)

@@ -13,6 +13,8 @@ from torch.utils._pytree import keystr, tree_leaves_with_path, tree_map_with_pat
 
 from distsgd.own_loop.flat_model import is_sharded
 
+KERNEL_SWITCHES = {"foreach", "fused", "capturable", "differentiable"}  # they may differ between machines
+
 
 def on_gpu(owner: object, state: Any) -> list[str]:
     """Return the paths of those tensors in the owner's state that `placed` would have to move back to a GPU."""
@@ -26,6 +28,8 @@ def placed(owner: Any, state: Any, device: torch.device, were_on_gpu: Collection
 
     So a state also fits if it comes from a worker without a GPU.
     """
+    if isinstance(owner, torch.GradScaler) and not state:  # it was disabled, as it usually is without CUDA
+        return owner.state_dict()
     if device.type == "cpu" or isinstance(owner, nn.Module):
         return state
     if isinstance(owner, Optimizer):  # torch leaves a learning rate that is a tensor where it is
@@ -34,6 +38,15 @@ def placed(owner: Any, state: Any, device: torch.device, were_on_gpu: Collection
     if not _devices(state):  # then the owner is not even asked, which would start a loader's workers
         return state
     return _moved(state, dict.fromkeys(were_on_gpu, device) | _devices(owner.state_dict()))
+
+
+def with_own_switches(owner: object, state: Any) -> Any:
+    """Return another worker's state for an optimizer, with the kernels that this machine has chosen."""
+    if not isinstance(owner, Optimizer) or len(state.get("param_groups", ())) != len(owner.param_groups):
+        return state
+    pairs = zip(state["param_groups"], owner.param_groups, strict=True)
+    groups = [saved | {key: own[key] for key in KERNEL_SWITCHES & {*own}} for saved, own in pairs]
+    return state | {"param_groups": groups}
 
 
 def _devices(state: Any) -> dict[str, torch.device]:

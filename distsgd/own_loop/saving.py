@@ -19,12 +19,12 @@ from distsgd.core.real.driver import Request
 from distsgd.core.serialization import decode, encode, instances_in
 from distsgd.errors import ConfigError, LoopError, require
 from distsgd.own_loop.averaging import Weights
-from distsgd.own_loop.checks import check_agreement, describe, differences
+from distsgd.own_loop.checks import check_agreement, describe, differences, memory_format
 from distsgd.own_loop.earlier_rule import continuing, migrated
 from distsgd.own_loop.fingerprints import same_bits
 from distsgd.own_loop.flat_model import is_sharded
 from distsgd.own_loop.method import AUTO, Method
-from distsgd.own_loop.placing import placed
+from distsgd.own_loop.placing import placed, with_own_switches
 from distsgd.own_loop.sharded_states import to_own_mesh
 from distsgd.own_loop.stepper import Boundary, Stepper
 
@@ -57,6 +57,7 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
         "method": stepper.method.classes,
         "settings": stepper.method.description,
         "model": describe(flat.parameters),
+        "memory_format": memory_format(flat.parameters),
         "rank": layout.rank,
         "workers": [*map(list, layout.rows)],
         "shard": _shard(stepper),
@@ -134,7 +135,8 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
     if ours and not is_from_here(stepper, ours):
         states = to_own_mesh(states, flat.parameters[0])
     for optimizer, state in zip(stepper.inner.optimizers, states, strict=True):
-        optimizer.load_state_dict(placed(optimizer, state, flat.device))
+        fitted = with_own_switches(optimizer, state) if stands_for_all else state
+        optimizer.load_state_dict(placed(optimizer, fitted, flat.device))
         optimizer.param_groups[0].pop(MARK, None)
         detach_from_files([*optimizer.state.values()])  # the next checkpoint may overwrite the file
     if ours and stepper.chooser:
@@ -242,6 +244,9 @@ def _check(stepper: Stepper, method: Method, ours: Saved) -> None:
         problem = f"was saved by {ours['method']}, but the method is {method.classes}"
         raise ConfigError("state_dict", ..., problem, f'to change the method, delete its key "{KEY}"')
     require(ours["model"] == model, "state_dict", ..., f"has {ours['model']}, but the model has {model}")
+    if (theirs := ours.get("memory_format")) not in (None, own := memory_format(stepper.flat.parameters)):
+        problem, remedy = f"has {theirs}, but the model has {own}", "give the model the memory format that it had"
+        raise ConfigError("state_dict", ..., problem, remedy)
     problem = f"holds {ours['shard'] or 'a whole model'}, but this process has {shard or 'a whole model'}"
     remedy = "keep the number of shards per worker, and let each rank save and load its own file"
     require(ours["shard"] == shard, "state_dict", ..., problem, remedy)

@@ -311,6 +311,8 @@ class Stepper:
             self.iterate = last if self.iterate is None else self.iterate
         while self.request is not None:  # background tasks cannot start again, so complete the step instead
             self.step(is_empty=True)
+        if self.iterate is not None and self.flat.is_loan(self.iterate):
+            self.flat.show(self.iterate)  # or reading the model would undo it, for parameters outside of their slots
         self.worker.step = boundary.steps
         self._mark_boundary()
 

@@ -202,5 +202,6 @@ class Steps:
                 self._take(is_empty=True)
             elif stepper.method.shares_gradients or reduction.spans_all:  # DDP ends with the last rank's model too
                 for each in map(local, (*reduction.parameters, *reduction.buffers.tensors)):
-                    each.copy_(layout.broadcast(each.contiguous(), source, layout.group_of(range(layout.ranks))))
+                    own = each.contiguous().to(self.flat.device)
+                    each.copy_(layout.broadcast(own, source, layout.group_of(range(layout.ranks))))
                 self.flat.write(self.flat.lend())

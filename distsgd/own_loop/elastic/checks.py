@@ -14,8 +14,7 @@ from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.fingerprints import checksum
 from distsgd.own_loop.flat_model import FlatModel, local
 from distsgd.own_loop.method import Method
-
-KERNEL_SWITCHES = {"foreach", "fused", "capturable", "differentiable"}  # they may differ between machines
+from distsgd.own_loop.placing import KERNEL_SWITCHES as KERNEL_SWITCHES
 
 
 def check_fit(method: Method) -> None:

@@ -15,7 +15,7 @@ from distsgd.core.elastic.packing import State
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.own_loop.averaging import Weights, own_weights
 from distsgd.own_loop.method import AUTO
-from distsgd.own_loop.placing import on_gpu, placed
+from distsgd.own_loop.placing import on_gpu, placed, with_own_switches
 from distsgd.own_loop.sharded_states import with_mesh, without_mesh
 from distsgd.own_loop.stepper import Boundary, Stepper
 
@@ -80,7 +80,7 @@ def adopt(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statef
     objects = *stepper.inner.optimizers, *shared
     states = with_mesh(saved.pop("states"), stepper.flat.parameters[0])
     for each, own, paths in zip(objects, states, saved.get("on_gpu", [()] * len(objects)), strict=True):
-        each.load_state_dict(placed(each, own, stepper.flat.device, paths))
+        each.load_state_dict(placed(each, with_own_switches(each, own), stepper.flat.device, paths))
     del states
     state = snapshot.restore(transport, stepper.method.algorithm, saved, weights.x)
     del weights

@@ -103,6 +103,12 @@ class ElasticLoop:
             raise ConfigError("shared", ..., f"the objects {problem}", "pass all of them to every call of steps()")
         self.shared = objects
         self.settings["shared"] = ", ".join(type(each).__name__ for each in objects) or "nothing"
+        if self.stepper.method.shares_gradients:  # a scaled gradient must not be averaged with a plain one
+            self.settings["GradScaler"] = "one that is enabled" if self._has_scaler else "none that is enabled"
+
+    @property
+    def _has_scaler(self) -> bool:
+        return any(isinstance(each, torch.GradScaler) and each.is_enabled() for each in self.shared)
 
     def undo_skipped_epoch(self) -> None:
         """Restore the shared objects, because the script may have stepped its scheduler in an epoch that it skipped."""
@@ -238,7 +244,7 @@ class ElasticLoop:
             return
         membership, state = joined
         self.transport = stepper.reduction.transport = transport = ElasticTransport(worker, membership)
-        transport.guard.has_scaler = any(isinstance(x, torch.GradScaler) and x.is_enabled() for x in self.shared)
+        transport.guard.has_scaler = self._has_scaler
         if isinstance(state, int):
             state = newest_of_all(transport, partial(self._state, transport), make_room, saved_with)
             if not state["counters"][0] and self.local.of_first(self._has_restarted(transport)):

@@ -3,6 +3,8 @@
 import contextlib
 import queue
 import socket
+import subprocess
+import sys
 from unittest import mock
 
 import pytest
@@ -21,7 +23,7 @@ HOST = "127.0.0.1"
 
 
 @contextlib.contextmanager
-def pair(reachable):
+def pair(reachable, others=1):
     """Yield workers a and b, and what each receives. Only the `reachable` ones can be dialled."""
     with contextlib.ExitStack() as stack:
         (closed := stack.enter_context(socket.socket())).bind((HOST, 0))
@@ -30,7 +32,7 @@ def pair(reachable):
 
         def worker(name):
             put = arrived[name].put
-            made = Connections(name, HOST, lambda _, *message: put(message), lambda: put("lost"), relay=relay)
+            made = Connections(name, HOST, lambda _, *message: put(message), lambda: put("lost"), 0, relay, others)
             return stack.enter_context(contextlib.closing(made))
 
         a, b = map(worker, "ab")
@@ -61,6 +63,42 @@ def test_messages_arrive_both_ways(reachable, streams, secret, monkeypatch):
             assert own.peer(other).link.is_relayed == (not reachable)
         a.close()
         assert arrived["b"].get(timeout=60) == "lost"
+
+
+@pytest.mark.parametrize(("others", "streams"), [(2, 16), (8, 4), (31, 1), (63, 1)])
+def test_relayed_links_have_fewer_streams_among_many_workers(others, streams, monkeypatch):
+    monkeypatch.setattr(dialling, "STREAM_S", 1e-9)
+    with pair("", others) as (a, _, arrived):
+        a.send("b", ("hello",))
+        arrived["b"].get(timeout=60)
+        [link] = a.peer("b").sockets
+        assert len(getattr(link, "streams", [link])) == streams
+
+
+SERVER_WITH_A_CHILD = """
+import os, resource, socket
+resource.setrlimit(resource.RLIMIT_NOFILE, (64, 512))
+from distsgd.core.meeting.client import Client
+from distsgd.core.meeting.server import Server
+from distsgd.core.network.sockets import Address
+
+server = Server(Address("127.0.0.1", 0))
+Client(Address("127.0.0.1", server.port)).names("")
+assert resource.getrlimit(resource.RLIMIT_NOFILE) == (512, 512)
+if os.fork() == 0:
+    print(server.port, flush=True)
+    input()
+os._exit(0)
+"""
+
+
+def test_a_server_may_open_many_files_and_its_child_does_not_keep_the_port():
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen([sys.executable, "-c", SERVER_WITH_A_CHILD], **pipes) as parent:
+        port = int(parent.stdout.readline())
+        assert parent.wait(60) == 0
+        Server(Address(HOST, port)).close()
+        parent.communicate("\n")
 
 
 @pytest.mark.parametrize("secret", ["", "the secret of these tests"])
