@@ -11,6 +11,7 @@ import logging
 import tempfile
 import time
 import warnings
+from collections import defaultdict
 from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
@@ -33,6 +34,7 @@ METHODS = {
     "sparseloco": {"period": PERIOD, "flush": False},
     "sgp": {},
 }
+EQUAL_AFTER_A_ROUND = "allreduce", "diloco", "local_sgd"
 KINDS = "kill", "power cut", "freeze", "stuck", "NaN", "cut", "one-way cut", "isolation", "outage"
 
 
@@ -42,6 +44,7 @@ class Fault(NamedTuple):
     lasts_s: float
     rank: int
     other: int = 0  # the far end of a cut
+    in_a_message: bool = False  # it waits until this rank sends, so that only some others get their part
 
 
 @dataclass
@@ -62,16 +65,17 @@ class Scenario:
 
     @classmethod
     def of(cls, seed, workers=None):
-        """The faults are over after a minute, so that all workers can meet again before the end."""
+        """A place that dies with a worker cannot keep the final model, so then all must meet again before the end."""
         draw = World(seed).stream("scenario")
-        workers = workers or draw.randint(2, 5)
-        faults = [
-            Fault(draw.choice(KINDS), draw.uniform(0, 35), draw.uniform(1, 25), *draw.sample(range(workers), 2))
-            for _ in range(draw.randint(1, 4))
-        ]
+        workers, host = workers or draw.randint(2, 5), draw.choice([None, None, 0])
+        steps, faults, at_s = 20 if host is None else 60, [], draw.uniform(0, 45 if host is None else 15)
+        for _ in range(draw.randint(1, 4)):
+            ranks, in_a_message = draw.sample(range(workers), 2), draw.random() < 0.5
+            faults.append(Fault(draw.choice(KINDS), at_s, draw.uniform(1, 25), *ranks, in_a_message))
+            at_s += draw.choice([0, draw.uniform(0, 7)])
         links = {"delay_s": draw.choice([0.001, 0.02, 0.15]), "bandwidth": draw.choice([1e9, 1e6, 2e3 * workers])}
-        place = {"relayed": draw.choice([(), (), (workers - 1,)]), "host": draw.choice([None, None, 0])}
-        return cls(seed, workers, draw.choice([*METHODS]), sorted(faults, key=lambda each: each.at_s), **links, **place)
+        relayed = draw.choice([(), (), (workers - 1,)])
+        return cls(seed, workers, draw.choice([*METHODS]), faults, steps, relayed=relayed, host=host, **links)
 
 
 class Training:
@@ -81,6 +85,7 @@ class Training:
         self.models = {}  # the checksum with which each rank has ended
         self.troubles = {}  # the fault that each rank will meet in its next step
         self.setbacks = []  # of living workers, each as (rank, from step, to step)
+        self.averages = defaultdict(set)  # the checksums that members had after a round, by their view and step
         self._starts, self._script = 0, Training.script
 
     def run(self, script=None):
@@ -101,6 +106,8 @@ class Training:
             return f"a wait does not end: only {sorted(self.models)} have finished"
         if len({*self.models.values()}) > 1:
             return f"the workers end with different models: {self.models}"
+        if split := [key for key, found in self.averages.items() if len(found) > 1]:
+            return f"members differ after a mean: (view, step) = {split[0]}"
         has_nan = any(fault.kind == "NaN" for fault in self.scenario.faults)  # a sound state wins, however old
         most = PERIOD + 1 + self.scenario.workers * (self.scenario.method == "sgp")  # by which members may differ
         if lost := [each for each in self.setbacks if each[1] - each[2] > most and not has_nan]:
@@ -152,8 +159,12 @@ class Training:
                 self.world.sleep(lasts_s)
             case Fault("NaN"):
                 weights.grad[0] = torch.nan
+        membership, was_sound = optimizer._membership.transport.membership, weights.grad.isfinite().all()
         optimizer.step()
         optimizer.zero_grad()
+        assert weights.isfinite().all() or not was_sound, "it has got another worker's NaN"
+        if self.scenario.method in EQUAL_AFTER_A_ROUND and (step + 1) % PERIOD == 0 and membership.is_member:
+            self.averages[membership.view.label, step].add(checksum(weights.detach()))
 
     def finish(self, optimizer, weights):
         optimizer.finish()
@@ -161,8 +172,12 @@ class Training:
         self.world.note(f"worker {optimizer.rank} ends with the model {self.models[optimizer.rank]}")
 
     def _suffer(self, fault):
-        kind, _, lasts_s, rank, other = fault
+        kind, _, lasts_s, rank, other, in_a_message = fault
         network, until_s = self.network, self.world.time_s + lasts_s
+        if in_a_message:
+            network.on_next_message[rank] = partial(self._suffer, fault._replace(in_a_message=False))
+        if in_a_message or rank in self.models:
+            return
         far_end = f" to {other}" * (kind in ("cut", "one-way cut"))
         self.world.note(f"FAULT: {kind} of {rank}{far_end}, for {lasts_s:.1f} s")
         process, everybody = network.processes[rank], [PLACE, *network.processes]

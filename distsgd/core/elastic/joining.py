@@ -249,7 +249,11 @@ class _Wait:
         return True
 
     def _shares_origin(self, member: Peer) -> bool:
-        return self.origin in (None, Activity.of(member.status).origin)
+        """Members that have not taken a step yet have nothing to lose, so this worker counts as starting with them."""
+        theirs = Activity.of(member.status).origin
+        if theirs is not None and member.status["step"] == 0:
+            self.origin = None
+        return self.origin in (None, theirs)
 
     def _may_offer_to(self, member: Peer) -> bool:
         """A later checkpoint of another training is refused. If this worker joined, its next save would replace it."""

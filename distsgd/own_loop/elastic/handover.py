@@ -70,6 +70,7 @@ def adopt(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statef
     if stepper.chooser:
         stepper.chooser.restore(saved[AUTO])
     stepper.continue_training(saved.get("method", ""))
+    transport.membership.step = saved["counters"][0]
     stepper.worker.origin = transport.membership.activity.origin = saved.get(ORIGIN, 0)
     stepper.worker.saved_with = None
     weights = Weights(*saved.pop("weights"))
