@@ -1,14 +1,31 @@
 """Add what Sphinx needs and a git host does not: the navigation, a title for every page, and index.html."""
 
+import re
 import shutil
 
 from sphinx.application import Sphinx
+
+BESIDE_THE_INDEX = {
+    "Reference": ["docs/site/reference", "docs/site/built-in", "CHANGELOG"],
+    "Contributing": ["CONTRIBUTING", "DESIGN", "scripts/README", "results/README"],
+}
+
+
+def navigation(index: str) -> str:
+    """Return a hidden table of contents for each section of the manual's index."""
+    sections = {"": ["docs/README"]}
+    for section in index.split("\n## ")[1:]:
+        sections[section.partition("\n")[0]] = [f"docs/{page}" for page in re.findall(r"\]\((.+?)\.md\)", section)]
+    for title, pages in BESIDE_THE_INDEX.items():
+        sections[title] = sections.get(title, []) + pages
+    trees = (["```{toctree}", f":caption: {title}", ":hidden:", "", *pages, "```"] for title, pages in sections.items())
+    return "\n".join(line for tree in trees for line in tree)
 
 
 def complete(app: Sphinx, page: str, source: list[str]) -> None:
     """Append the navigation to the home page. Give a title to result tables, which stay out of the navigation."""
     if page == app.config.root_doc:
-        source[0] += "\n" + (app.confdir / "navigation.md").read_text()
+        source[0] += "\n" + navigation((app.confdir.parent / "README.md").read_text())
     elif page.startswith("results/"):
         app.env.metadata[page]["orphan"] = True
         if not source[0].startswith("# "):

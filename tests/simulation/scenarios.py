@@ -24,6 +24,7 @@ from virtual_world import Process, World
 
 from distsgd import DistributedOptimizer
 from distsgd.core.environment import Environment, env
+from distsgd.own_loop.averaging import own_weights
 from distsgd.own_loop.fingerprints import checksum
 
 PERIOD, SAVE_EVERY, TIMEOUT_S = 2, 10, 300
@@ -34,7 +35,6 @@ METHODS = {
     "sparseloco": {"period": PERIOD, "flush": False},
     "sgp": {},
 }
-EQUAL_AFTER_A_ROUND = "allreduce", "diloco", "local_sgd"
 KINDS = "kill", "power cut", "freeze", "stuck", "NaN", "cut", "one-way cut", "isolation", "outage"
 
 
@@ -44,7 +44,7 @@ class Fault(NamedTuple):
     lasts_s: float
     rank: int
     other: int = 0  # the far end of a cut
-    in_a_message: bool = False  # it waits until this rank sends, so that only some others get their part
+    messages: int = 0  # it waits until this rank has sent so many, so that only some others get their part
 
 
 @dataclass
@@ -70,8 +70,8 @@ class Scenario:
         workers, host = workers or draw.randint(2, 5), draw.choice([None, None, 0])
         steps, faults, at_s = 20 if host is None else 60, [], draw.uniform(0, 45 if host is None else 15)
         for _ in range(draw.randint(1, 4)):
-            ranks, in_a_message = draw.sample(range(workers), 2), draw.random() < 0.5
-            faults.append(Fault(draw.choice(KINDS), at_s, draw.uniform(1, 25), *ranks, in_a_message))
+            ranks, messages = draw.sample(range(workers), 2), draw.choice([0, draw.randint(1, 4 * workers)])
+            faults.append(Fault(draw.choice(KINDS), at_s, draw.uniform(1, 25), *ranks, messages))
             at_s += draw.choice([0, draw.uniform(0, 7)])
         links = {"delay_s": draw.choice([0.001, 0.02, 0.15]), "bandwidth": draw.choice([1e9, 1e6, 2e3 * workers])}
         relayed = draw.choice([(), (), (workers - 1,)])
@@ -163,8 +163,8 @@ class Training:
         optimizer.step()
         optimizer.zero_grad()
         assert weights.isfinite().all() or not was_sound, "it has got another worker's NaN"
-        if self.scenario.method in EQUAL_AFTER_A_ROUND and (step + 1) % PERIOD == 0 and membership.is_member:
-            self.averages[membership.view.label, step].add(checksum(weights.detach()))
+        if self.scenario.method != "sgp" and (step + 1) % PERIOD == 0 and membership.is_member:
+            self.averages[membership.view.label, step].add(checksum(own_weights(optimizer._stepper).x))
 
     def finish(self, optimizer, weights):
         optimizer.finish()
@@ -172,11 +172,12 @@ class Training:
         self.world.note(f"worker {optimizer.rank} ends with the model {self.models[optimizer.rank]}")
 
     def _suffer(self, fault):
-        kind, _, lasts_s, rank, other, in_a_message = fault
+        kind, _, lasts_s, rank, other, messages = fault
         network, until_s = self.network, self.world.time_s + lasts_s
-        if in_a_message:
-            network.on_next_message[rank] = partial(self._suffer, fault._replace(in_a_message=False))
-        if in_a_message or rank in self.models:
+        if messages:
+            network.on_messages[rank] += [lambda: None] * (messages - 1)
+            network.on_messages[rank].append(partial(self._suffer, fault._replace(messages=0)))
+        if messages or rank in self.models:
             return
         far_end = f" to {other}" * (kind in ("cut", "one-way cut"))
         self.world.note(f"FAULT: {kind} of {rank}{far_end}, for {lasts_s:.1f} s")

@@ -6,6 +6,9 @@ from dataclasses import replace
 import pytest
 from scenarios import METHODS, Fault, Scenario, simulate
 
+from distsgd.core.elastic.connections import Connections
+from distsgd.core.environment import env
+
 pytestmark = pytest.mark.usefixtures("one_thread")
 MODEL_BYTES = 400_000
 SHORT = Scenario(steps=12, faults=[])
@@ -139,3 +142,16 @@ def test_checkpoints_of_one_step_from_different_trainings_are_not_taken_for_equa
         models_sent_to_begin(Scenario(seed, 2, steps=3, values=MODEL_BYTES // 4), tmp_path / name, start=seed)
     shutil.copytree(tmp_path / "b/1", tmp_path / "a/1", dirs_exist_ok=True)
     assert models_sent_to_begin(Scenario(2, 2, steps=6, values=MODEL_BYTES // 4), tmp_path / "a", start=0) > 1
+
+
+def test_a_worker_does_not_join_an_earlier_release(monkeypatch):
+    def as_released(links, name, key, parts=()):
+        if key == ("beat",) and env.current_thread().process.rank == 0:
+            parts = [{key: value for key, value in parts[0].items() if key != "activity"}, parts[1]]
+        send(links, name, key, parts)
+
+    send = Connections.send
+    monkeypatch.setattr(Connections, "send", as_released)
+    [error] = simulate(Scenario(workers=2, late_s={1: 80})).world.errors
+    assert error.startswith("worker 1")
+    assert "is an earlier release on worker 0" in error

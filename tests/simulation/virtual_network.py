@@ -22,7 +22,7 @@ class Network:
         self.cut_until_s = defaultdict(float)  # by (sender, receiver)
         self.refuses_until_s = 0.0
         self.bytes_sent = defaultdict(int)  # by rank
-        self.on_next_message = {}  # by rank: what happens once it sends more than a heartbeat
+        self.on_messages = defaultdict(deque)  # by rank: what happens at its next messages, heartbeats aside
 
     def is_open(self, sender, receiver):
         if self.host is not None and PLACE in (sender, receiver):
@@ -61,8 +61,8 @@ class Socket:
 
     def sendall(self, data):
         data = bytes(data)
-        if b'["beat"]' not in data[:16] and (action := self.network.on_next_message.pop(self.process.rank, None)):
-            self.world.at(self.world.time_s, action)
+        if b'["beat"]' not in data[:16] and (actions := self.network.on_messages[self.process.rank]):
+            self.world.at(self.world.time_s, actions.popleft())
         for start in range(0, len(data), PACKET):
             self._changed.wait_for(lambda: self.is_closed or len(self._under_way) * PACKET < WINDOW)
             if self.is_closed:
