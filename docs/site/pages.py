@@ -13,7 +13,7 @@ BESIDE_THE_INDEX = {
 
 def navigation(index: str) -> str:
     """Return a hidden table of contents for each section of the manual's index."""
-    sections = {"Manual": ["docs/README"]}
+    sections = {"Overview": ["docs/README"]}
     for section in index.split("\n## ")[1:]:
         sections[section.partition("\n")[0]] = [f"docs/{page}" for page in re.findall(r"\]\((.+?)\.md\)", section)]
     for title, pages in BESIDE_THE_INDEX.items():
