@@ -48,6 +48,7 @@ class Blocks(Stepwise):
     goes_on = True
     cycle: ClassVar[int | None] = 1  # counted in blocks; None if their communication varies
     reads_start: ClassVar[bool] = True  # `outer` uses the model at the start of the block
+    replays: ClassVar[bool] = False  # see `follow`
 
     def __post_init__(self) -> None:
         if self.period < 1:
@@ -87,6 +88,10 @@ class Blocks(Stepwise):
     def outer(self, worker: Worker, s: Any, mean: Vector) -> Vector:
         """Return the start of the next block, given this block's start `s.x` and the workers' `mean` at its end."""
         return mean
+
+    def follow(self, worker: Worker, s: Any, mean: Vector) -> None:
+        """Take the outer step of a block in which this worker had no part. `s.inner` has no model."""
+        s.x = self.stored_start(worker, self.outer(worker, s, mean), over=s.x)
 
     async def inner_step(self, worker: Worker, s: Any) -> None:
         await self.base.step(worker, s.inner)

@@ -64,7 +64,7 @@ class DiLoCo(Blocks):
 
     paper_symbols: ClassVar[Symbols] = {"H": "period", "mu": "outer_momentum"}
     short_run_momentum = "outer_momentum", 0.5
-    steps_in_place = reuses_memory = True
+    steps_in_place = reuses_memory = replays = True
 
     def __post_init__(self) -> None:
         super().__post_init__()

@@ -26,5 +26,5 @@ class LocalSGD(Blocks):
     """
 
     paper_symbols: ClassVar[Symbols] = {"H": "period", "K": "period", "tau": "period"}
-    steps_in_place = reuses_memory = True
+    steps_in_place = reuses_memory = replays = True
     reads_start = False

@@ -38,7 +38,7 @@ class QSR(Blocks):
 
     cycle = None  # blocks follow the learning rate
     paper_symbols: ClassVar[Symbols] = {"H": "period", "H0": "period", "alpha": "growth"}
-    steps_in_place = reuses_memory = True
+    steps_in_place = reuses_memory = replays = True
     reads_start = False
 
     def __post_init__(self) -> None:

@@ -50,7 +50,7 @@ class SparseLoCo(Blocks):
     flush: bool = field(default=True, kw_only=True)
 
     paper_symbols: ClassVar[Symbols] = {"H": "period"}
-    steps_in_place = reuses_memory = True
+    steps_in_place = reuses_memory = replays = True
 
     def __post_init__(self) -> None:
         super().__post_init__()

@@ -309,6 +309,8 @@ class Algorithm(Protocol):
             then works on the model directly, which saves two copies per step.
         reuses_memory: it also never reads a vector that it has given up, and it computes with `stored` ones only in
             `update`. Real processes then work in place, and can `offload`. It needs a `Stepwise` method.
+        replays: it is a `Blocks` method whose `outer` depends on nothing that differs between workers, such as the
+            learning rate of the moment. A returning worker can then replay the compressed rounds that it has missed.
 
     For `experiments plan`:
         has_interval: workers take only local steps between synchronizations, which are `period` steps apart.

@@ -11,7 +11,7 @@ from typing import Any, Self, cast
 from omegaconf import MISSING
 
 from distsgd.core.conf.build import Node as Node
-from distsgd.core.elastic.rendezvous import DETECTION_S as DETECTION_S
+from distsgd.core.elastic.timing import DETECTION_S as DETECTION_S
 from distsgd.models import PRETRAINED
 from distsgd.positional import also_by_position
 

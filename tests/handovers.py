@@ -10,7 +10,7 @@ import torch.distributed as dist
 from torch import nn
 
 from distsgd import DistributedOptimizer
-from distsgd.core.elastic import joining, membership
+from distsgd.core.elastic import timing
 from distsgd.own_loop.flat_model import local
 
 CPU = torch.device("cpu")
@@ -29,7 +29,7 @@ FAILURES = ("excluded", "restarted", "restarted with a checkpoint")
 
 
 def meet_quickly():
-    os.environ["GLOO_SOCKET_IFNAME"], membership.LONGEST_BEAT_S, joining.SHORTEST_DEATH_S = "lo", 0.02, 0.1
+    os.environ["GLOO_SOCKET_IFNAME"], timing.LONGEST_BEAT_S, timing.SHORTEST_DEATH_S = "lo", 0.02, 0.1
 
 
 def until(holds):

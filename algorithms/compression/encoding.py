@@ -25,7 +25,7 @@ import torch
 from torch import Tensor
 
 from distsgd.algorithms.compression.coder import CodedPhases, Coder, Phases
-from distsgd.algorithms.compression.pieces import Room, Rows, Sliced, cut
+from distsgd.algorithms.compression.pieces import Kept, Room, Rows, Sliced, cut
 from distsgd.algorithms.worker import Group, Handle, Payload, Vector, Worker
 
 Memory = dict[str, Vector]
@@ -64,6 +64,11 @@ class Compression(ABC):
     async def mean_into(self, worker: Worker, x: Sliced, out: Sliced, group: Group, memory: Memory, room: Room) -> None:
         """Write the mean of x to `out`, which may be x. Workers use this instead of `mean` if it `works_in_pieces`."""
         raise NotImplementedError
+
+    @property
+    def replays(self) -> bool:
+        """Whether a worker that had no part in a mean can compute it from `room.kept`."""
+        return False
 
     def gain_for(self, senders: int) -> float:
         """Return by how much a method may lengthen a mean, to make up for what is never sent."""
@@ -139,8 +144,7 @@ class Encoding(Compression):
 
     async def mean_into(self, worker: Worker, x: Sliced, out: Sliced, group: Group, memory: Memory, room: Room) -> None:
         ranks, count = group.ranks, len(group.ranks)
-        block = self.block if len(x) > 32 * count * self.block else 1  # padding would inflate a short vector
-        length = -(-len(x) // (count * block)) * block
+        length = self._row_length(len(x), count)
         if "vectors" in memory and memory["vectors"].shape != (count, length):  # the group had another size
             memory["vectors"] = in_blocks(memory["vectors"].flatten()[: len(x)], count * length).view(count, length)
             self.regroup(memory)
@@ -166,7 +170,25 @@ class Encoding(Compression):
             if slices_due and turn >= ahead:
                 means_due.append(send_mean(pieces[turn - ahead], await slices_due.popleft()()))
             if turn >= 2 * ahead:
-                phases.take(pieces[turn - 2 * ahead], await means_due.popleft()())
+                phases.take(columns := pieces[turn - 2 * ahead], means := await means_due.popleft()())
+                if room.kept is not None:
+                    room.kept.append((columns, means))
+                del means
+
+    @property
+    def replays(self) -> bool:
+        return self.works_in_pieces and type(self).mean_into is Encoding.mean_into
+
+    def replay(self, worker: Worker, kept: Kept, out: Tensor) -> None:
+        """Write the mean whose messages were `kept` to `out`."""
+        for columns, means in kept:
+            length = self._row_length(len(out), count := len(means[0]))
+            coder, rows = Coder(self, worker, out, count, length), Rows.of(out, count, length)
+            CodedPhases(rows, rows, coder, coder).take(columns, means)
+
+    def _row_length(self, values: int, count: int) -> int:
+        block = self.block if values > 32 * count * self.block else 1  # padding would inflate a short vector
+        return -(-values // (count * block)) * block
 
     def _messages(self, x: Sliced, count: int, length: int, most: int = MESSAGE_PIECES) -> tuple[list[slice], int]:
         """Return the columns of each message, and how many are sent ahead. That must not depend on the device."""

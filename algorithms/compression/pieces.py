@@ -19,6 +19,7 @@ ALIGNED = 128
 CPU_PIECE = 1 << 18  # values that fit into a core's cache, together with what is computed from them
 GPU_PIECE, GPU_PIECES = 1 << 20, 64  # a GPU takes at least so many values at once, and at most so many pieces
 _takes_all = ContextVar("takes_all", default=False)
+Kept = list[tuple[slice, Sequence[Tensor]]]  # the messages that give a mean: each with the columns that it is for
 
 
 class Sliced(Protocol):
@@ -165,6 +166,7 @@ class Room(NamedTuple):
     splits_messages: bool = True
     may_retry: bool = False  # if a worker fails, the mean starts again with the old feedback
     most_messages: int | None = None  # in each phase of a mean, if a transport has its own limit
+    kept: Kept | None = None  # a compression that `replays` appends its messages here
 
     def new(self, shape: Sequence[int], dtype: torch.dtype, device: torch.device) -> Tensor:
         """Allocate a tensor that is kept from one mean to the next."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import copy
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from random import Random
@@ -23,7 +23,7 @@ from torch import Tensor
 from distsgd.algorithms.compression.coder import Coder
 from distsgd.algorithms.compression.encoding import Encoding, Memory, in_blocks
 from distsgd.algorithms.compression.number_types import as_real, in_type_of, widened
-from distsgd.algorithms.compression.pieces import Room, Sliced, staged
+from distsgd.algorithms.compression.pieces import Kept, Room, Sliced, staged
 from distsgd.algorithms.compression.sparse_merging import Sent, clear, faded, senders, summed
 from distsgd.algorithms.worker import Group, Payload, Vector, Worker
 from distsgd.errors import require
@@ -31,6 +31,7 @@ from distsgd.errors import require
 PLACE, IS_LARGE, IS_NEGATIVE = 63, 64, 128  # the bits of a code
 CODES, SIZE_BYTES = 128, 4  # so many codes share a small and a large magnitude, each in bfloat16
 GPU_PIECES = 11.5  # each takes about 150 kernels. The last is short, because padding it doubles its memory
+Merged = Callable[[slice, Sent, Tensor], None]  # sees the messages and the mean of each piece
 
 
 @dataclass
@@ -124,7 +125,25 @@ class Sparse2Bit(Encoding):
             memory["vectors"] = coder.feed_back(memory.get("vectors"), len(x), room, self.decay, add)
         own = tuple(part[0] for part in coder.encoded(lambda piece: x[piece][None], whole))
         messages = [[part[None] for part in each] for each in await _from_all(worker, own, group)]
-        like = torch.empty((), dtype=x.dtype, device=x.device).expand(1, len(x))  # it holds no memory
+        if room.kept is not None:
+            room.kept.extend((whole, each) for each in messages)
+
+        def clear_unsent(piece: slice, sent: Sent, mean: Tensor) -> None:
+            with self._in_groups(as_real(memory["vectors"][:, piece]), x.device) as unsent:
+                clear(unsent, staleness.pop(0), sent, mean, group.ranks.index(worker.rank), CODES)
+
+        self._merge(messages, coder, out, clear_unsent if self._clears else None)
+
+    @property
+    def replays(self) -> bool:
+        return self.works_in_pieces and type(self).mean_into is Sparse2Bit.mean_into
+
+    def replay(self, worker: Worker, kept: Kept, out: Tensor) -> None:
+        self._merge([each for _, each in kept], Coder(self, worker, out, 1, pieces=GPU_PIECES), out, None)
+
+    def _merge(self, messages: Sequence[Sequence[Tensor]], coder: Coder, out: Sliced, merged: Merged | None) -> None:
+        whole = slice(0, len(out))
+        like = torch.empty((), dtype=coder.dtype, device=coder.device).expand(1, len(out))  # it holds no memory
         for piece in coder.cut(whole):
             parts = [each if piece == whole else self.part(each, piece) for each in messages]
             places, values = _decoded(parts, divisor=1 if self._is_over_senders else len(parts))
@@ -132,9 +151,8 @@ class Sparse2Bit(Encoding):
                 sent = Sent(places, values, senders(places, values, self.one_in))
                 values /= sent.counts.clamp(min=1)
             mean = summed(places, values, self.one_in)
-            if self._clears:
-                with self._in_groups(as_real(memory["vectors"][:, piece]), x.device) as unsent:
-                    clear(unsent, staleness.pop(0), sent, mean, group.ranks.index(worker.rank), CODES)
+            if merged is not None:
+                merged(piece, sent, mean)
             out[piece] = in_type_of(like, _cut_to(like[:, piece], mean))[0]
             del mean  # before the next one is made
 

@@ -1,9 +1,12 @@
-"""The clock, the threads and the chance of the code that survives failures.
+"""The clock, the threads, the signals and the chance of the code that survives failures.
 
 That code uses them only through `env`. So tests/simulation can run it unchanged, on a virtual clock and in an order
 that a seed fixes.
 """
 
+import contextlib
+import os
+import signal
 import threading
 import time
 import uuid
@@ -51,6 +54,16 @@ class Environment:
 
     def future(self) -> Future[Any]:
         return Future()
+
+    def handler_of(self, number: int) -> Any:
+        return signal.getsignal(number)
+
+    def handle(self, number: int, handler: Any) -> None:
+        with contextlib.suppress(ValueError):  # only the main thread gets signals
+            signal.signal(number, handler)
+
+    def raise_signal(self, number: int) -> None:
+        os.kill(os.getpid(), number)
 
 
 env = Environment()

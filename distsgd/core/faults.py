@@ -2,9 +2,8 @@
 
 from dataclasses import dataclass
 
+from distsgd.core.elastic import timing
 from distsgd.core.environment import env
-
-FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 1800.0
 
 
 @dataclass
@@ -18,5 +17,5 @@ class Faults:
         """Note a fault, and return how long to stay away. That doubles each time, because all wait for a handover."""
         pause_s = 0.0 if had_recovered else self.next_pause_s
         self.is_spoiled, self.returns_s = True, env.now() + pause_s
-        self.next_pause_s = min(LONGEST_PAUSE_S, 2 * pause_s or FIRST_PAUSE_S)
+        self.next_pause_s = min(timing.LONGEST_PAUSE_S, 2 * pause_s or timing.FIRST_PAUSE_S)
         return pause_s

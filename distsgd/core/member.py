@@ -11,6 +11,7 @@ from typing import Any, ClassVar, Protocol, TypeVar, cast
 import torch
 
 from distsgd.algorithms.compression.encoding import Compression, Encoding, Memory, Nothing
+from distsgd.algorithms.compression.pieces import Change, Kept
 from distsgd.algorithms.topology import Graph
 from distsgd.algorithms.worker import Group, Handle, Payload, Vector, Worker
 from distsgd.core.aliases import alias
@@ -40,6 +41,13 @@ class BatchQueue(Protocol):
 
     def take(self) -> int | None:
         """Return the number of the next mini-batch, or None if all are taken."""
+
+
+class Rounds(Protocol):
+    """Keeps the messages of compressed means, for returning workers. `elastic.rounds.RoundLog` explains the calls."""
+
+    def begin(self, present: Group) -> Kept | None: ...
+    def end(self, dtype: torch.dtype) -> None: ...
 
 
 class Clock(Protocol):
@@ -85,6 +93,7 @@ class Member(ABC):
         self.is_away = False  # see `runner.runtimes.attendance`
         self.may_lose_workers = False
         self.missed = Missed()
+        self.round_log: Rounds | None = None
         self.compression: Compression | None = None
         self.overlaps_means = False  # the algorithm awaits compressed means some steps later
         self._uses_compression = True  # False until a user's algorithm has shown that it does
@@ -326,18 +335,22 @@ class Member(ABC):
         memory: dict[str, Any] = self.error_feedback.setdefault(kind, {})
         room = self.memory.room._replace(may_retry=self.may_lose_workers, most_messages=self.most_messages)
         mean_over = partial(compressed_mean, compression, cast("Worker", self), x, since)
+        log = None if since is None else self.round_log
 
         async def attempt(present: Group) -> Any:
             if memory.get(MEMBERS) != [*present.ranks]:
                 compression.regroup(memory)
                 memory[MEMBERS] = [*present.ranks]
-            if len(present.ranks) == 1:  # all others are gone
+            kept = None if log is None else log.begin(present)
+            if len(present.ranks) == 1 and kept is None:  # all others are gone
                 self.note_alone(kind)
                 return x if in_place or since is None else x.clone()
-            return await mean_over(present, memory, room, None)  # another attempt would need x
+            return await mean_over(present, memory, room._replace(kept=kept), None)  # another attempt would need x
 
         if self.may_lose_workers:
             mean = await self.complete(attempt, group, memory)
+            if log is not None and since is not None:
+                log.end(Change(since, x).dtype)
         else:
             mean = await mean_over(group, memory, room, x if in_place else None)
         if in_place and mean is not x and mean.dtype == x.dtype:

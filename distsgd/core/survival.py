@@ -8,6 +8,8 @@ from typing import Any
 
 from distsgd.errors import ConfigError
 
+MOST_WORKERS = 256
+
 
 def methods_in(algorithm: Any) -> Iterator[Any]:
     """Yield a method and all methods inside it."""
@@ -25,6 +27,16 @@ def steps_in_place(algorithm: Any) -> bool:
 def reuses_memory(algorithm: Any) -> bool:
     """Return whether they all also declare `reuses_memory` in their own class."""
     return steps_in_place(algorithm) and all(vars(type(part)).get("reuses_memory") for part in methods_in(algorithm))
+
+
+def replays(algorithm: Any) -> bool:
+    """Return whether a method declares `replays` in its own class, and takes plain local steps."""
+    return bool(vars(type(algorithm)).get("replays")) and not algorithm.is_composite
+
+
+def shares_optimizer(algorithm: Any) -> bool:
+    """Workers that average only gradients stay equal only if their optimizers are equal too."""
+    return "gradients" in getattr(algorithm, "sends", ())
 
 
 def gossips(algorithm: Any) -> bool:
@@ -60,6 +72,12 @@ def check_survives(algorithm: Any, is_compressed: bool, method: str, key: str, v
         reason = f"with these settings it uses the class {type(unsure).__name__}, which does not say that it can"
         remedy = f"set goes_on = True or gossips = True in your own class, or {remedy}"
     raise ConfigError(key, value, f"{method} cannot do without a worker, because {reason}", remedy)
+
+
+def check_workers(key: str, value: object, workers: int, remedy: str) -> None:
+    if workers > MOST_WORKERS:
+        problem = f"makes {workers} workers, but at most {MOST_WORKERS} can survive failures, as each connects to all"
+        raise ConfigError(key, value, problem, remedy)
 
 
 def _declares(method: object, attribute: str) -> bool:

@@ -136,7 +136,7 @@ def average_copies(stepper: Stepper, copies: Sequence[Copy]) -> list[tuple[Tenso
         entries = unequal(stepper, [Entry(name, Kind.FROZEN, each, sharded) for name, each in named.items()])
         require(all(each.kind is Kind.FROZEN for each in entries), "copies", ..., "have other shapes on other ranks")
         changed = []
-        for name, mean in _merged(stepper, entries):
+        for name, mean in _merged(stepper, entries, is_exact=False):
             changed.append((tensor := local(named[name]), tensor.clone()))
             tensor.copy_(mean)
     return changed
@@ -149,7 +149,7 @@ def _content_of(copy: Copy) -> list[Any]:
     return [*copy] if isinstance(copy, Iterable) and not isinstance(copy, Tensor) else [None]
 
 
-def _merged(stepper: Stepper, entries: Sequence[Entry]) -> Iterator[tuple[str, Tensor]]:
+def _merged(stepper: Stepper, entries: Sequence[Entry], is_exact: bool = True) -> Iterator[tuple[str, Tensor]]:
     """Yield one value for all workers: the mean, or the first rank's where DDP would take it or no mean exists."""
     groups: dict[tuple[bool, bool, torch.dtype], list[tuple[str, Tensor]]] = {}
     for entry in entries:
@@ -164,8 +164,8 @@ def _merged(stepper: Stepper, entries: Sequence[Entry]) -> Iterator[tuple[str, T
             batch, members = members[:count], members[count:]
             joined = torch.cat([value.flatten().to(stepper.flat.device) for _, value in batch])
             if has_mean:
-                exact = in_float64(joined)  # equal numbers stay as they are
-                joined = stepper.worker.peers.mean(exact, of_processes=not sharded).to(dtype).to(joined.device)
+                sent = in_float64(joined) if is_exact else joined  # so equal numbers stay as they are
+                joined = stepper.worker.peers.mean(sent, of_processes=not sharded).to(dtype).to(joined.device)
             else:
                 joined = stepper.worker.peers.of_first(joined, of_processes=not sharded)
             for (name, value), piece in zip(batch, joined.split([value.numel() for _, value in batch]), strict=True):

@@ -2,16 +2,19 @@
 
 import itertools
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
 from distsgd.core.elastic.packing import State
+from distsgd.core.elastic.shelf import Shelf, Shelved
 from distsgd.core.meeting import places
 from distsgd.errors import require
-from distsgd.own_loop.bucket_saves import BucketSaves, Save
+from distsgd.own_loop.bucket_saves import BucketSaves, Save, storable
 from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.stepper import Stepper
 from distsgd.own_loop.together import gather, saving_into, say, together
+from distsgd.own_loop.uploads import Uploads
 
 AFRESH = "To begin afresh, delete that folder or use another"
 DOWNLOADS = 2
@@ -28,7 +31,15 @@ def uploaders(stepper: Stepper, loop: ElasticLoop | None, leads: bool) -> Sequen
     return worker.mesh.rows[worker.rank][: None if loop.local.is_sharded else 1] if leads else ()
 
 
-def upload(stepper: Stepper, saves: BucketSaves, state: State, ranks: Sequence[int], is_copy: bool) -> None:
+def upload(
+    stepper: Stepper,
+    saves: BucketSaves,
+    state: State,
+    ranks: Sequence[int],
+    is_copy: bool,
+    later: Uploads | None = None,
+) -> None:
+    """Return once the state is in the bucket, or on the local disk if it may be uploaded `later`."""
     worker, mesh = stepper.worker, stepper.worker.mesh
     may_fail = is_copy or (mesh.is_elastic and not worker.is_over)
 
@@ -41,8 +52,41 @@ def upload(stepper: Stepper, saves: BucketSaves, state: State, ranks: Sequence[i
         say(stepper, f"DOES NOT SAVE step {worker.step} into {saves}, which has step {last.number}. {AFRESH}")
         return
     new = Save(max(last.number, *gather(stepper, worker.step)), last.turn + 1, state["label"])
+    if later is not None and _start(stepper, later, saves, new, state, ranks):
+        return
     attempt(lambda: saves.write(new, mesh.rank, state) if mesh.rank in ranks else None)
     attempt(lambda: saves.complete(new, ranks) if mesh.rank == ranks[0] else None)
+
+
+def _start(
+    stepper: Stepper, uploads: Uploads, saves: BucketSaves, new: Save, state: State, ranks: Sequence[int]
+) -> bool:
+    """Return False if a disk has no room for the copy. Whichever process ends last marks the save as complete."""
+    rank, shelved = stepper.worker.mesh.rank, None
+    with together(stepper, f"save into {saves}"), suppress(OSError):
+        shelved = Shelf().put(storable(state)) if rank in ranks else None
+    if any(gather(stepper, shelved is None and rank in ranks)):
+        return False
+
+    def write(shelved: Shelved) -> None:
+        saves.write_pieces(new, rank, shelved.pieces())
+        if len(ranks) == 1 or saves.has_all(new, ranks):
+            saves.complete(new, ranks)
+
+    if shelved is not None:
+        uploads.start(partial(write, shelved), f"step {stepper.worker.step} into {saves}")
+    return True
+
+
+def is_postponed(stepper: Stepper, saves: BucketSaves, loop: ElasticLoop, newer_than: int) -> bool:
+    """Return whether the bucket has a newer checkpoint, but living workers are even further."""
+    step = None
+    with together(stepper, f"load from {saves}"), suppress(OSError):
+        if loop.local.rank == 0 and newer_than < (stored := saves.newest().number):
+            step = found if (found := loop.step_of_living_workers()) >= stored else None
+    if (step := gather(stepper, step)[0]) is not None:
+        say(stepper, f"does not download the checkpoint in {saves}, because living workers are at step {step}")
+    return step is not None
 
 
 def download(stepper: Stepper, saves: BucketSaves, newer_than: int) -> State:

@@ -19,10 +19,12 @@ import torch
 from torch import Tensor
 from torch.utils._pytree import tree_map_only
 
-from distsgd.core.elastic.packing import State, in_memory, packed, unpacked
-from distsgd.core.meeting.blobs import delete_all, read_blob, write_blob
+from distsgd.core.elastic.packing import Pieces, State, in_memory, packed, unpacked
+from distsgd.core.elastic.stored_states import read_state, write_state
+from distsgd.core.meeting.blobs import delete_all
 from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.meeting.store import as_json, get_json
+from distsgd.core.retention import outdated
 
 COPIES, MARK = "saved", ".complete"
 NAME = re.compile(r"(\d+)-(\d+)-([0-9a-f]{32})(\.complete)?")
@@ -39,6 +41,11 @@ class Save(NamedTuple):
 
 
 NO_SAVE = Save(-1, -1, "")
+
+
+def storable(state: State) -> State:
+    unpacked(packed(tree_map_only(Tensor, lambda _: None, state)))  # refuses now what `read` would refuse
+    return state | {"versions": state["model"]._metadata}
 
 
 class BucketSaves(NamedTuple):
@@ -66,14 +73,18 @@ class BucketSaves(NamedTuple):
         return max((save for save, is_mark in self._found() if is_mark), default=NO_SAVE)
 
     def write(self, save: Save, rank: int, state: State) -> None:
-        unpacked(packed(tree_map_only(Tensor, lambda _: None, state)))  # refuses now what `read` would refuse
-        pieces = packed(state | {"versions": state["model"]._metadata})
-        write_blob(self.bucket, self._key(f"{save}/rank{rank}"), (piece.numpy().tobytes() for piece in pieces))
+        self.write_pieces(save, rank, packed(storable(state)))
+
+    def write_pieces(self, save: Save, rank: int, pieces: Pieces) -> None:
+        write_state(self.bucket, self._key(f"{save}/rank{rank}"), pieces)
+
+    def has_all(self, save: Save, ranks: Sequence[int]) -> bool:
+        return all(get_json(self.bucket, self._key(f"{save}/rank{rank}")) for rank in ranks)
 
     def complete(self, save: Save, ranks: Sequence[int]) -> None:
         self.bucket.put(self._key(f"{save}{MARK}"), as_json({"ranks": ranks}))
         with contextlib.suppress(OSError):  # the next save deletes the rest
-            for older in {each for each, _ in self._found() if each < save}:
+            for older in outdated((each for each, _ in self._found()), [save]):
                 self.bucket.delete(self._key(f"{older}{MARK}"))
                 delete_all(self.bucket, self.bucket.sizes(self._key(str(older))))
 
@@ -82,9 +93,7 @@ class BucketSaves(NamedTuple):
         with contextlib.suppress(FileNotFoundError):
             if ranks := get_json(self.bucket, self._key(f"{save}{MARK}")).get("ranks"):
                 chosen = ranks[rank % len(ranks)]
-                parts = read_blob(self.bucket, self._key(f"{save}/rank{chosen}"))
-                pieces = (torch.frombuffer(bytearray(part), dtype=torch.uint8) for part in parts)
-                state = unpacked(pieces, _mapped if may_map else in_memory)
+                state = read_state(self.bucket, self._key(f"{save}/rank{chosen}"), _mapped if may_map else in_memory)
                 state["model"]._metadata = state.pop("versions")
                 return state
         return {}

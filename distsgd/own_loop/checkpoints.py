@@ -1,6 +1,7 @@
 """`optimizer.save` and `optimizer.load`: a folder with the average model and each rank's own state.
 
 model.pt               the `state_dict` of the workers' average. `load` does not need it
+model.json             with `elastic`: its step, and whether it is the final model
 200.rank0-of-2.pt      one rank's state. The number is the step, or larger if an earlier save has used it
 200.complete           all ranks have written their files. Only then are the files of older saves deleted
 
@@ -11,6 +12,7 @@ The folder may be in a bucket: see `bucket_checkpoints.py`. Workers that meet in
 import os
 import re
 import uuid
+import weakref
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
@@ -23,14 +25,17 @@ from torch import nn
 
 from distsgd.core.elastic.packing import State
 from distsgd.core.elastic.soundness import size_of
+from distsgd.core.files import write_json
 from distsgd.core.mapped_files import detach_from_files
 from distsgd.core.meeting import places
 from distsgd.core.meeting.bucket import Bucket
+from distsgd.core.retention import outdated
 from distsgd.errors import ConfigError, require
 from distsgd.own_loop import random_states
-from distsgd.own_loop.bucket_checkpoints import download, upload, uploaders
+from distsgd.own_loop.bucket_checkpoints import download, is_postponed, upload, uploaders
 from distsgd.own_loop.bucket_saves import BucketSaves
 from distsgd.own_loop.elastic.handover import Stateful, plain_numbers
+from distsgd.own_loop.elastic.membership import ElasticLoop, Postponed
 from distsgd.own_loop.flat_model import local
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.model_state import (
@@ -47,11 +52,12 @@ from distsgd.own_loop.saving import KEY, is_from_here
 from distsgd.own_loop.sharded_states import to_own_mesh
 from distsgd.own_loop.stepper import Stepper
 from distsgd.own_loop.together import NotSavedError, gather, saving_into, say, together
+from distsgd.own_loop.uploads import Uploads
 
 if TYPE_CHECKING:
     from distsgd.own_loop.optimizer import DistributedOptimizer
 
-FORMAT, MODEL = 1, "model.pt"
+FORMAT, MODEL, ABOUT_MODEL = 1, "model.pt", "model.json"
 NAME = re.compile(r"(\d+)\.(?:complete|rank(\d+)-of-(\d+)\.pt)")
 Folder = str | os.PathLike[str]
 Saveable = Stateful | torch.Generator
@@ -67,14 +73,14 @@ class File(NamedTuple):
 def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Saveable], frozen: bool = True) -> None:
     """Replace the folder's checkpoint. If this fails or is killed, the last one can still be loaded."""
     stepper, (path, saves) = optimizer._stepper, _checked(optimizer, folder, objects)
-    mesh, model = stepper.worker.mesh, stepper.flat.model
+    mesh, model, loop = stepper.worker.mesh, stepper.flat.model, optimizer._membership
     stepper.watch.meet("save()")
     if all(gather(stepper, _skips_epoch(optimizer))):
         where = f"the loop is at step {optimizer._total}, which the training has already passed"
         say(stepper, f"does not save into {folder}, because {where}")
         return
-    if optimizer._membership:
-        optimizer._membership.undo_skipped_epoch()
+    if loop:
+        loop.undo_skipped_epoch()
     label = max(gather(stepper, uuid.uuid4().hex))
     with optimizer._averaged(only_reads=True):
         if any(gather(stepper, stepper.worker.faults.is_spoiled)):  # as by NaN, so its last checkpoint stays
@@ -89,8 +95,8 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
             state["frozen"] = _unchanged(optimizer, state["model"])
             for key in state["frozen"]:
                 del state["model"][key], weights[key]
-        leads = optimizer._membership.leads if optimizer._membership else 0 in mesh.row  # elastic's 0 may be absent
-        if leads and path:
+        leads = loop.leads if loop else 0 in mesh.row  # elastic's 0 may be absent
+        if writes_model := path is not None and (_is_for_the_model(stepper, loop, path) if loop else leads):
             join_shards(weights, keep=mesh.local_rank == 0)
         with together(stepper, f"save into {folder}"):
             state |= {"kinds": _kinds(objects), "objects": [*map(_state_of, objects)]}
@@ -98,16 +104,20 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
             state["random"] = random_states.read(stepper.flat.device)
         if path:
             with suppress(NotSavedError):
-                _write_files(stepper, path, state, weights if leads and mesh.local_rank == 0 else None)
-        if saves and (ranks := uploaders(stepper, optimizer._membership, leads)):
-            with suppress(NotSavedError), optimizer._membership.uploading() if optimizer._membership else nullcontext():
-                upload(stepper, saves, state, ranks, is_copy=path is not None)
-    if optimizer._membership:
-        optimizer._membership.save_by_s = None
+                _write_files(stepper, path, state, weights if writes_model and mesh.local_rank == 0 else None)
+        if saves and (ranks := uploaders(stepper, loop, leads)):
+            with suppress(NotSavedError), loop.uploading() if loop else nullcontext():
+                later = _uploads_for(stepper, loop, optimizer._total) if loop else None
+                upload(stepper, saves, state, ranks, path is not None, later)
+    if loop:
+        loop.save_by_s = None
 
 
-def load(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Saveable]) -> bool:
+def load(
+    optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Saveable], may_postpone: bool = True
+) -> bool:
     """Resume from the folder's last complete checkpoint. Return False if there is none."""
+    given, loop = folder, optimizer._membership
     stepper, (path, saves) = optimizer._stepper, _checked(optimizer, folder, objects)
     mesh, is_elastic, folder = stepper.worker.mesh, stepper.worker.mesh.is_elastic, path or folder
     stepper.watch.meet("load()")
@@ -118,16 +128,19 @@ def load(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
     complete = [file.number for file in files if is_elastic or file.rank is None]
     number = max(gather(stepper, max(complete, default=-1)))
 
+    if saves and loop and may_postpone and not loop.has_begun and is_postponed(stepper, saves, loop, number):
+        loop.postponed = Postponed(partial(load, weakref.proxy(optimizer), given, objects, False), objects)
+        saves = None
     state = download(stepper, saves, newer_than=number) if saves else {}
     if not state:
         if path is None or number < 0:
-            return False
+            return loop is not None and loop.postponed is not None
         with together(stepper, f"load from {folder}"):
             file = _choose(path, [each for each in files if each.number == number], number, optimizer)
             with suppress(FileNotFoundError) if is_elastic else nullcontext():  # a living worker has just replaced it
                 state = read(file.path, may_map=not is_elastic)  # on NFS, that would break a mapped file
         if not all(gather(stepper, bool(state))):
-            return load(optimizer, folder, objects)
+            return load(optimizer, folder, objects, may_postpone)
     with together(stepper, f"load from {folder}"):
         require(state["format"] <= FORMAT, folder, ..., "comes from a newer distsgd", "upgrade distsgd")
         problem, remedy = f"were {state['kinds']} in {folder}", "pass the same objects to save() and load(), in order"
@@ -199,6 +212,26 @@ def _skips_epoch(optimizer: "DistributedOptimizer") -> bool:
     return has_jumped and total is not None and total < step
 
 
+def _is_for_the_model(stepper: Stepper, loop: ElasticLoop, folder: Path) -> bool:
+    """On each disk, the first worker that is present writes the average. A worker that saves alone has none."""
+    present, size, earlier = loop.averaged_with(), len(stepper.worker.mesh.row), set[int]()
+    with suppress(OSError):
+        earlier = {file.rank // size for file in _files(folder) if file.rank is not None}
+    own = stepper.worker.rank
+    return all(gather(stepper, own in present and not any(rank < own and rank in earlier for rank in present)))
+
+
+def _uploads_for(stepper: Stepper, loop: ElasticLoop, total: int | None) -> Uploads | None:
+    """Return None if the script must wait for the upload, because it may end next. A busy link skips a save."""
+    step, busy_with = stepper.worker.step, next(filter(None, gather(stepper, loop.uploads.what)), None)
+    goes_on = all(gather(stepper, loop.takes_part and not stepper.worker.is_over))
+    if busy_with and goes_on and step != total:
+        say(stepper, f"does not upload step {step}, because it is still uploading {busy_with}")
+        raise NotSavedError
+    loop.uploads.wait()
+    return loop.uploads if goes_on else None
+
+
 def _write_files(stepper: Stepper, folder: Path, state: State, weights: State | None) -> None:
     worker, mesh = stepper.worker, stepper.worker.mesh
     saving = partial(saving_into, stepper, folder, mesh.is_elastic and not worker.is_over)
@@ -210,11 +243,14 @@ def _write_files(stepper: Stepper, folder: Path, state: State, weights: State | 
         write(state, folder / f"{number}.rank{mesh.rank}-of-{mesh.ranks}.pt", mesh.rank)
     with saving():
         (folder / f"{number}.complete").touch()
-        for file in _files(folder):
-            if file.number < number or (file.number > number and file.rank == mesh.rank):
+        older = outdated((file.number for file in _files(folder)), [number])
+        for file in sorted(_files(folder), key=lambda file: file.rank is not None):
+            if file.number in older or (file.number > number and file.rank == mesh.rank):
                 file.path.unlink(missing_ok=True)
         if weights is not None:
             write(weights, folder / MODEL, mesh.rank)
+        if weights is not None and mesh.is_elastic:
+            write_json(folder / ABOUT_MODEL, {"step": worker.step, "is_final": worker.is_over})
 
 
 def _checked(

@@ -65,6 +65,8 @@ class DistributedOptimizer(Optimizer):
         rank: with `elastic`, this worker's number. By default it comes from the process group, RANK or a SLURM array.
         workers: with `elastic`, the number of all workers. Pass it together with `rank`.
         detection_s: with `elastic`, a worker is left out after so long a silence. None is 10.
+        full_handover: with `elastic`, this worker returns with another's optimizer state too, while all wait.
+            By default it keeps its own, if the method allows that, and gets only what it lacks.
         offload: keep the method's own state in pinned host memory instead of the GPU's, such as DiLoCo's momentum.
         settings: the method's settings, such as `period`. With `by_speed=True`, slower workers take fewer `steps()`.
 
@@ -91,6 +93,7 @@ class DistributedOptimizer(Optimizer):
         rank: int | None = None,
         workers: int | None = None,
         detection_s: float | None = None,
+        full_handover: bool = False,
         offload: bool = False,
         **settings: Any,
     ) -> None:
@@ -109,7 +112,14 @@ class DistributedOptimizer(Optimizer):
         if elastic not in (False, None):
             given = None if worker in (None, "gpu") else _layout(worker, first, timeout_s)
             place = Place(elastic, rank, workers, detection_s, timeout_s, None if isinstance(given, Solo) else given)
-        for key, value in {"rank": rank, "workers": workers, "detection_s": detection_s}.items():
+        require(isinstance(full_handover, bool), "full_handover", full_handover, "must be True or False")
+        only_elastic = {
+            "rank": rank,
+            "workers": workers,
+            "detection_s": detection_s,
+            "full_handover": full_handover or None,
+        }
+        for key, value in only_elastic.items():
             require(place or value is None, key, value, "only works with elastic=True")
         layout = place or _layout(worker, first, timeout_s)
         self.rank, self.workers = layout.worker, layout.workers
@@ -137,6 +147,7 @@ class DistributedOptimizer(Optimizer):
         self._hidden: list[Weights] = []  # this worker's weights during `averaged()`
         self._total: int | None = None  # of the last `steps()`, until `finish()` or a load
         self._loaded_step = 0
+        self._last_save: tuple[Any, ...] | None = None  # with `elastic`, the arguments of the last `save()`
         self._frozen: dict[str, str] | None = None  # the checksums of the weights that save(frozen=False) leaves out
         with plain_arithmetic(first.device), ExitStack() as on_error:
             entries = (*model.named_parameters(), *model.named_buffers())
@@ -157,7 +168,7 @@ class DistributedOptimizer(Optimizer):
             if place:
                 same |= elastic_checks.not_handed_over(flat, self.optimizers) | {"workers": place.workers}
                 same["worker"] = f"{place.local.size} {'shards' if place.local.is_sharded else 'processes'}"
-                self._membership = ElasticLoop(self._stepper, place, same)
+                self._membership = ElasticLoop(self._stepper, place, same, full_handover)
             self._steps = Steps(self._stepper, is_audited=place is None)
             self._pacing = Pacing(self._steps, loop) if (loop := self._stepper.worker.loop) else NoPacing()
             self._stepper.prepare(Boundary())
@@ -233,7 +244,7 @@ class DistributedOptimizer(Optimizer):
         their `shared` objects, such as a scheduler and a GradScaler. With `by_speed`, a slow worker's count has gaps,
         in which its schedulers are stepped for it.
         """
-        worker, membership = self._stepper.worker, self._membership
+        membership = self._membership
         require(isinstance(total, int), "total", total, "must be a whole number of steps")
         self._pacing.begin(self, total, shared)
         warn_if_too_short(self._stepper, total)
@@ -241,9 +252,18 @@ class DistributedOptimizer(Optimizer):
         if membership:
             elastic_checks.check_shared(shared, [self, *self.optimizers])
             membership.share(shared)
+        with membership.notices.holding() if membership else nullcontext():
+            yield from self._count(total)
+
+    def _count(self, total: int) -> Iterator[int]:
+        worker, membership = self._stepper.worker, self._membership
         while not (membership and worker.is_over):
             stepper = self._training("steps()")
             if membership:
+                with stepper.watch:
+                    [signal] = membership.local.largest(membership.notices.number) if membership.has_begun else [0]
+                if signal:
+                    membership.notices.deliver(signal, self._save_alone, stepper.close)
                 with plain_arithmetic(stepper.flat.device), stepper.watch:
                     membership.between_steps(total)
             if (step := worker.step) >= total or worker.is_over:
@@ -251,6 +271,12 @@ class DistributedOptimizer(Optimizer):
             yield from self._pacing.offer(step)
             if worker.step == step:
                 raise LoopError("the loop over steps() did not call step(); call it once for each step")
+
+    def _save_alone(self) -> None:
+        if self._membership and self._last_save:
+            self._membership.peer.say(f"saves step {self._stepper.worker.step} into {self._last_save[0]}, and stops")
+            with self._membership.alone():
+                checkpoints.save(self, *self._last_save)
 
     def step(self, closure: Callable[[], Any] | None = None, *, loss: Tensor | float | None = None) -> Any:
         """Take one step of the method with the model's gradients. Only LSGD needs the `loss`, to choose its leader."""
@@ -323,6 +349,7 @@ class DistributedOptimizer(Optimizer):
             stepper.watch.meet("finish()")
         if self._membership:
             with plain_arithmetic(stepper.flat.device), stepper.watch:
+                self._membership.announce_end()
                 average_copies(stepper, copies)
                 self._membership.finish()
             stepper.close()
@@ -398,6 +425,7 @@ class DistributedOptimizer(Optimizer):
         """
         with self._pacing.meeting("save()"):
             checkpoints.save(self, folder, objects, frozen)
+        self._last_save = (folder, objects, frozen) if self._membership else None
 
     def load(self, folder: checkpoints.Folder, *objects: checkpoints.Saveable) -> bool:
         """Resume from what `save` has written, or return False if there is nothing. All processes must call this."""

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from distsgd.core.survival import check_survives, goes_on, gossips, methods_in
+from distsgd.core.survival import check_survives, check_workers, goes_on, gossips, methods_in
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import chosen
 from distsgd.runner.schema import Config
@@ -16,6 +16,8 @@ def check(config: Config, algorithm: Any, is_compressed: bool) -> None:
     name, continues = chosen(config, "algorithm"), config.failures["collective"] == "continue"
     if continues:
         check_survives(algorithm, is_compressed, f"algorithm={name}", "failures.collective", "continue")
+        if not config.launcher.simulated:
+            check_workers("nodes", config.nodes, config.workers, "use fewer, or algorithm.worker=node")
         if gossips(algorithm):
             config["gossips"] = True
     needs_every_message = any(getattr(part, "needs_every_message", False) for part in methods_in(algorithm))

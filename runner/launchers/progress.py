@@ -11,7 +11,7 @@ from rich.console import Console
 from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeRemainingColumn
 from rich.table import Column
 
-from distsgd.core.elastic.rendezvous import NO_VIEW, Rendezvous
+from distsgd.core.elastic.rendezvous import KEPT_VIEWS, NO_VIEW, Rendezvous
 from distsgd.runner.launchers.planned_runs import say
 from distsgd.runner.launchers.tail import Tail
 from distsgd.runner.runs.divergence import has_diverged
@@ -185,8 +185,8 @@ class _News:
         with suppress(OSError):
             before, newest = self.view, self.team.newest(self.view)
             if not (self.logs or self.run.summary_file.exists()):  # all workers leave a finished run
-                self.view = newest
-                yield from (self.team.view(each).why for each in range(max(1, before.number + 1), newest.number + 1))
+                self.view, first = newest, max(1, before.number + 1, newest.number - KEPT_VIEWS + 1)
+                yield from (self.team.view(each).why for each in range(first, newest.number + 1))
         if (self.logs or self.view.members) and time.monotonic() - self.probed_s > SILENCE_S:
             if (error := unwritable(self.run.path)) and not self.is_full:  # the workers cannot log that
                 yield str(error)

@@ -4,8 +4,9 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
-from distsgd.core.meeting.blobs import delete_blob, read_blob, write_blob
+from distsgd.core.meeting.blobs import delete_blob
 from distsgd.core.meeting.store import Store
+from distsgd.core.retention import outdated
 from distsgd.runner.runs import checkpoints
 
 
@@ -25,6 +26,7 @@ class StoredCheckpoints:
         import torch
 
         from distsgd.core.elastic.packing import packed
+        from distsgd.core.elastic.stored_states import write_state
 
         if (step := max(checkpoints.steps(self.folder), default=0)) <= self._uploaded:
             return
@@ -32,21 +34,17 @@ class StoredCheckpoints:
             files = {rank: checkpoints.file_of(self.folder, step, rank) for rank in self.ranks}
             states = {rank: torch.load(file, "cpu", weights_only=True, mmap=True) for rank, file in files.items()}
             for rank, state in states.items():
-                write_blob(self.store, self._key(step, rank), (piece.numpy().tobytes() for piece in packed(state)))
-            for old in [*stored, step][: -checkpoints.KEPT]:
+                write_state(self.store, self._key(step, rank), packed(state))
+            for old in outdated(stored, [*stored, step], checkpoints.KEPT):
                 for rank in self.ranks:
                     delete_blob(self.store, self._key(old, rank))
         self._uploaded = step
 
     def download(self, step: int) -> None:
-        import torch
-
-        from distsgd.core.elastic.packing import unpacked
+        from distsgd.core.elastic.stored_states import read_state
 
         for rank in self.ranks:
-            parts = read_blob(self.store, self._key(step, rank))
-            pieces = (torch.frombuffer(bytearray(part), dtype=torch.uint8) for part in parts)
-            checkpoints.save(self.folder, step, rank, unpacked(pieces))
+            checkpoints.save(self.folder, step, rank, read_state(self.store, self._key(step, rank)))
         checkpoints.complete(self.folder, step)
 
     def delete_after(self, kept: int) -> None:

@@ -9,6 +9,7 @@ import shutil
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from distsgd.core.retention import outdated
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.runs.files import Row, read_json, replacing, write_json
 
@@ -42,11 +43,9 @@ def save(folder: Path, step: int, rank: int, content: dict[str, Any]) -> None:
 def complete(folder: Path, step: int, **about: Any) -> None:
     """Mark the checkpoint as complete and delete old ones. One process calls this after all have saved."""
     write_json(_place(folder, step) / "complete.json", {"step": step, **about})
-    kept = _complete(folder)[-KEPT:]
-    for place in (folder / "checkpoints").glob("step-*"):
-        if place not in kept and place < kept[-1]:  # including incomplete checkpoints
-            (place / "complete.json").unlink(missing_ok=True)
-            shutil.rmtree(place, ignore_errors=True)
+    for place in outdated((folder / "checkpoints").glob("step-*"), _complete(folder), KEPT):
+        (place / "complete.json").unlink(missing_ok=True)
+        shutil.rmtree(place, ignore_errors=True)
 
 
 def newest(folder: Path) -> Row | None:

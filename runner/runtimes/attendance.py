@@ -24,6 +24,7 @@ from distsgd.core.handles import Composed, then
 from distsgd.core.member import MEMBERS, Member, changes_of
 from distsgd.core.memory import VectorMemory
 from distsgd.core.serialization import instances_in
+from distsgd.core.survival import shares_optimizer
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.runtimes.gradients import StandIn
@@ -170,11 +171,6 @@ class Attendance:
             self._member.forget()
         self._member.error_feedback.clear()
         self._member.come_back()
-
-
-def shares_optimizer(algorithm: Algorithm) -> bool:
-    """Workers that average only gradients stay equal only if their optimizers are equal too."""
-    return "gradients" in getattr(algorithm, "sends", ())
 
 
 def vectors_in(state: Any) -> Iterator[Tensor]:

@@ -13,7 +13,6 @@ from pathlib import Path
 import torch
 import torch.distributed as dist
 
-from distsgd.core.elastic.joining import join
 from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.elastic.membership import ExcludedError, PeerSettings
 from distsgd.core.faults import Faults
@@ -47,9 +46,8 @@ def train_elastically(config: Config, folder: Path, device: torch.device, rank: 
         incarnation.worker.faults, faults.is_spoiled = faults, False
         with contextlib.closing(incarnation), contextlib.suppress(ExcludedError):
             offered = (checkpoint() or 0) if is_apart else 0
-            if joined := join(
-                settings, checkpoint, is_over, are_enough, offered=offered, not_before_s=faults.returns_s
-            ):
+            terms = {"checkpoint": checkpoint, "is_over": is_over, "are_enough": are_enough, "offered": offered}
+            if joined := incarnation.lifecycle.join(settings, **terms):
                 with contextlib.closing(joined[0]):
                     incarnation.live(*joined)
 

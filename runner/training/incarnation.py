@@ -11,21 +11,18 @@ from functools import partial
 import torch
 
 from distsgd.core.elastic import snapshot
-from distsgd.core.elastic.joining import State, admit
+from distsgd.core.elastic.lifecycle import Lifecycle
 from distsgd.core.elastic.membership import ExcludedError, Membership, named
-from distsgd.core.elastic.newest import newest_of_all
-from distsgd.core.elastic.packing import packed
-from distsgd.core.elastic.peers import PresentPeers
-from distsgd.core.elastic.transport import ElasticTransport
+from distsgd.core.elastic.packing import State, packed
 from distsgd.core.real.mesh import Mesh
 from distsgd.core.serialization import encode
+from distsgd.core.survival import shares_optimizer
 from distsgd.runner.errors import HaltedError, RunFailedError
 from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.runs import checkpoints, saved_model
 from distsgd.runner.runs.files import Row, RowWriter, read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import NEEDS_ALL, apart
-from distsgd.runner.runtimes.attendance import shares_optimizer
 from distsgd.runner.schema import Config
 from distsgd.runner.training.checkpointing import count_attempt
 from distsgd.runner.training.components import assemble
@@ -53,6 +50,7 @@ class Incarnation:
         self.journal = Journal(run.path, rank, goes_on=True)
         self.history = self.journal.evaluations = History(run.evaluations_file)
         self.recorder = Recorder(self.journal, config, self.worker, parts.iterations_per_epoch, "wall")
+        self.lifecycle = Lifecycle(self.worker, self._state, lambda: (parts.x, parts.problem.buffers().values()))
         self.saved_at, self.is_donor = 0, False
         self._unsaved_s: float | None = None  # when a checkpoint has failed
         if device.type == "cuda":  # compile and choose kernels now, while nobody waits for this worker
@@ -72,10 +70,10 @@ class Incarnation:
 
     def live(self, team: Membership, start: State | int) -> None:
         worker, self.membership, self.local = self.worker, team, team.local
-        self.transport = ElasticTransport(worker, team)
+        self.transport = self.lifecycle.enter(team)
         self.transport.guard.may_leave &= not self.needs_all
         self.transport.membership.drops_stuck = not self.needs_all
-        self.peers = self.evaluator.peers = PresentPeers(self.transport)
+        self.peers = self.evaluator.peers = self.lifecycle.peers
         if isinstance(start, int) and self.local.rank == 0:
             is_written(lambda: count_attempt(self.run.path, gpu_of(self.config), team.view.members.values()))
         if not isinstance(start, int):
@@ -144,7 +142,7 @@ class Incarnation:
 
     def _between_steps(self, signal: int) -> None:
         """After a mean over all workers, this worker's state stands for all. So it can be saved or handed over."""
-        worker, every, gossips = self.worker, self.config.checkpoint_every, self.config.gossips
+        worker, every = self.worker, self.config.checkpoint_every
         if signal:
             if not self.needs_all and self.local.of_first(self._must_save()):
                 self._save(is_last=True)
@@ -153,11 +151,9 @@ class Incarnation:
             if every is not None and worker.step // every > self.saved_at // every:
                 self._save_each()
             return
-        stands_for_all, self.transport.has_synchronized = self.transport.has_synchronized or gossips, False
         saves = every is not None and (not self.saved_at or worker.step // every > self.saved_at // every)
-        model = (lambda: (self.parts.x, self.parts.problem.buffers().values())) if stands_for_all else None
-        if not self.transport.guard.may_hand_over(model, worker.step, saves or self._unsaved_s is not None):
-            self.is_donor &= not stands_for_all
+        if not self.lifecycle.between_steps(saves=saves or self._unsaved_s is not None):
+            self.is_donor &= not self.lifecycle.has_met
             return
         if saves:
             self.saved_at = worker.step  # the first checkpoint comes early, because the run fails without one
@@ -165,12 +161,8 @@ class Incarnation:
                 self._save()
         elif self._unsaved_s and self.local.all(time.monotonic() - self._unsaved_s > SAVE_AGAIN_S) and self.leads:
             self._save()
-        start_s = worker.clock.host_s()
-        self.is_donor = bool(admit(self.membership, self._state, from_neighbour=gossips, padding=worker.wire.padding))
-        if self.is_donor:
-            handover_s = worker.clock.host_s() - start_s
-            worker.breakdown.wait_s += handover_s
-            worker.missed.time_s += handover_s
+        self.is_donor = (handover_s := self.lifecycle.admit()) is not None
+        worker.breakdown.wait_s += handover_s or 0.0
 
     def _must_save(self) -> bool:
         """Return whether to save before leaving. A living worker of lower rank would save or train on instead."""
@@ -233,7 +225,7 @@ class Incarnation:
             self.history.load(saved["evaluations"])
             return saved | {"evaluations": self.history.text, "last_sum": None}
 
-        if "x" in (newest := newest_of_all(self.transport, own, None)):
+        if "x" in (newest := self.lifecycle.newest(own)):
             self._adopt(newest)
         elif self.membership.entry[0].number > 0 and self.membership.entry[0].start is not None:
             raise RunFailedError(
@@ -297,8 +289,9 @@ class Incarnation:
             self._log(f"ENDS WITH ONLY {len(table) * worker.size // self.config.ranks} of {worker.size} workers")
         self._log(f"ends at step {worker.step}, with weights of checksum {_checksum(parts.x):08x}")
         write_patiently(self.journal.rows.store, self.config.launcher.timeout_s)
+        self.lifecycle.end()
         if self.is_apart:  # each machine writes its own summary
-            must_write, membership.is_ending = self.leads, True
+            must_write = self.leads
             has_model = must_write and self._save_model(evaluated)
             holders = [rank for rank, row in self.peers.table([has_model]).items() if row[0]]  # all have the table
             if has_model and min(holders, default=math.inf) >= self.config.gpus_per_node:

@@ -10,12 +10,11 @@ import torch.distributed as dist
 from harness import SMALL, configure, run_processes
 from methods import CPU
 
-from distsgd.core.elastic import membership
+from distsgd.core.elastic import lifecycle, timing
 from distsgd.core.files import read_json
 from distsgd.runner.config import conf_dir
 from distsgd.runner.runs import checkpoints
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.training import incarnation
 from distsgd.runner.training.components import Parts
 from distsgd.runner.training.elastic import train_elastically
 
@@ -48,7 +47,7 @@ def with_bad_gradient(config, folder, culprits, bad_step, factor, back_at):
                 time.sleep(0.01)
             yield x
 
-    def admit(team, *arguments, now=incarnation.admit, **keywords):
+    def admit(team, *arguments, now=lifecycle.admit, **keywords):
         return now(team, *arguments, **keywords) if team.step >= back_at else []
 
     def save(folder, step, rank, state, write=checkpoints.save):
@@ -56,9 +55,9 @@ def with_bad_gradient(config, folder, culprits, bad_step, factor, back_at):
         write(folder, step, rank, state)
 
     with (
-        mock.patch.object(membership, "LONGEST_BEAT_S", 0.02),
+        mock.patch.object(timing, "LONGEST_BEAT_S", 0.02),
         mock.patch.object(Parts, "iterates", spoiled),
-        mock.patch.object(incarnation, "admit", admit),
+        mock.patch.object(lifecycle, "admit", admit),
         mock.patch.object(checkpoints, "save", save),
     ):
         train_elastically(config, folder, CPU, dist.get_rank())

@@ -14,6 +14,7 @@ from torch import nn
 
 from distsgd import DistributedOptimizer
 from distsgd.core.elastic import membership as team
+from distsgd.core.elastic import timing
 from distsgd.core.elastic.joining import join
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner.runs.files import read_rows
@@ -34,7 +35,7 @@ CASES = {name: (*SMALL, *typed, "steps=14") for name, typed in METHODS.items()} 
 def elastically(config, folder, checkpoint=None):
     seat = team.PeerSettings(Rendezvous(folder), dist.get_rank(), config.workers, "127.0.0.1", 60, 60)
     with (
-        mock.patch.object(team, "LONGEST_BEAT_S", 0.02),
+        mock.patch.object(timing, "LONGEST_BEAT_S", 0.02),
         contextlib.closing(Incarnation(config, RunFolder(folder), CPU, seat.rank)) as life,
     ):
         members, start = join(seat, lambda: checkpoint, lambda: False)

@@ -23,7 +23,7 @@ from rank_pool import serve
 from torch import nn
 
 from distsgd import DistributedOptimizer
-from distsgd.core.elastic import membership
+from distsgd.core.elastic import timing
 from distsgd.core.elastic.connections import Connections
 from distsgd.core.files import read_json, write_json
 from distsgd.own_loop.fingerprints import checksum
@@ -184,7 +184,7 @@ def main(process, config, death):
     warnings.simplefilter("error")
     torch.set_num_threads(1)
     os.environ["GLOO_SOCKET_IFNAME"] = "lo"
-    membership.LONGEST_BEAT_S = 0.05
+    timing.LONGEST_BEAT_S = 0.05
     if death is not None:
         process.die_before_message(death)
     getattr(process, process.case.source)(config)

@@ -18,7 +18,7 @@ from torch import nn
 from distsgd import DistributedOptimizer
 from distsgd.core import choosing
 from distsgd.core.choosing import Choice, Facts
-from distsgd.core.elastic import joining, membership
+from distsgd.core.elastic import timing
 from distsgd.core.layers import Layer
 from distsgd.own_loop.auto import chooser, facts
 from distsgd.own_loop.auto.costs import sample_of
@@ -50,8 +50,8 @@ def measuring(link, step_s=1.0, top_k_part=chooser.TRIAL_PART, **found):
             mock.patch.object(chooser, "TRIAL_S", 1e9),
             mock.patch.object(chooser, "TOP_K_PART", top_k_part),
             mock.patch.object(chooser, "log", mock.Mock(warning=lambda text, *parts: said.append(text % parts))),
-            mock.patch.object(membership, "LONGEST_BEAT_S", 0.02),
-            mock.patch.object(joining, "SHORTEST_DEATH_S", 0.1),
+            mock.patch.object(timing, "LONGEST_BEAT_S", 0.02),
+            mock.patch.object(timing, "SHORTEST_DEATH_S", 0.1),
             mock.patch.dict(os.environ, GLOO_SOCKET_IFNAME="lo"),
         ):
             stack.enter_context(patch)

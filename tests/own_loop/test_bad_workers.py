@@ -15,8 +15,7 @@ from loops import loss_of, network, of_all, on_ranks, stored, vector, wrapped
 from small_pieces import small_pieces
 from torch import nn
 
-from distsgd.core import faults
-from distsgd.core.elastic import membership, soundness
+from distsgd.core.elastic import soundness, timing
 from distsgd.core.elastic.guard import Guard
 from distsgd.core.elastic.settings import PeerSettings
 from distsgd.own_loop.flat_model import local
@@ -47,7 +46,7 @@ def listening():
 
     with (
         mock.patch.dict(os.environ, GLOO_SOCKET_IFNAME="lo"),
-        mock.patch.object(membership, "LONGEST_BEAT_S", 0.02),
+        mock.patch.object(timing, "LONGEST_BEAT_S", 0.02),
         mock.patch.multiple(PeerSettings, say=say, say_soon=say),
     ):
         yield said
@@ -258,7 +257,7 @@ def test_if_all_diverge_they_say_so_and_end(tmp_path):
 
 @on_ranks(2)
 def test_a_worker_that_is_always_bad_stays_away(tmp_path):
-    with listening() as said, mock.patch.object(faults, "FIRST_PAUSE_S", 1000):
+    with listening() as said, mock.patch.object(timing, "FIRST_PAUSE_S", 1000):
         model, optimizer = elastic(tmp_path, period=2)
         for step in until_return(optimizer, tmp_path, optimizer.rank == 0):
             take_step(model, optimizer, step, 1 if optimizer.rank else math.nan)

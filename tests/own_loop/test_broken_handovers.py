@@ -7,9 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from loops import loss_of, network, stored, vector, wrapped
 
-from distsgd.core.elastic import joining, packing
+from distsgd.core.elastic import joining, packing, timing
 from distsgd.core.elastic.connections import Connections
-from distsgd.own_loop.elastic import quorum
 
 DETECTION_S = 60  # no healthy worker misses this
 
@@ -21,8 +20,8 @@ class KilledError(Exception):
 @pytest.fixture(autouse=True)
 def _small_and_quick(monkeypatch):
     monkeypatch.setattr(packing, "PIECE_BYTES", 100)
-    monkeypatch.setattr("distsgd.core.elastic.membership.LONGEST_BEAT_S", 0.02)
-    monkeypatch.setattr(joining, "SHORTEST_DEATH_S", 0.1)
+    monkeypatch.setattr(timing, "LONGEST_BEAT_S", 0.02)
+    monkeypatch.setattr(timing, "SHORTEST_DEATH_S", 0.1)
     monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
 
 
@@ -85,8 +84,7 @@ def skip_detection_time(monkeypatch):
 @pytest.mark.slow
 def test_the_last_worker_goes_on_from_its_own_state_if_its_donor_dies(tmp_path, monkeypatch):
     saved, weights = trained_alone(tmp_path)
-    monkeypatch.setattr(joining, "START_S", 0.0)
-    monkeypatch.setattr(quorum, "START_S", 0.0)
+    monkeypatch.setattr(timing, "START_S", 0.0)
     donor, last = Worker(tmp_path, 0, 2, saved[6]), Worker(tmp_path, 1, 2, saved[4])
     kill_halfway(donor, monkeypatch)
     donor.train(7)

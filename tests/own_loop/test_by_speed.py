@@ -17,7 +17,7 @@ from test_failing_loops import workers as workers
 from torch.optim.lr_scheduler import ChainedScheduler, ExponentialLR
 
 from distsgd.algorithms.pace import Loop
-from distsgd.core.elastic import joining, membership
+from distsgd.core.elastic import timing
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.errors import LoopError
 from distsgd.own_loop.averaging import own_weights
@@ -27,7 +27,7 @@ from distsgd.runner.training.components import assemble
 from distsgd.runner.training.simulation import Simulation
 
 CPU = torch.device("cpu")
-QUICK_BEATS = mock.patch.object(membership, "LONGEST_BEAT_S", 0.02)
+QUICK_BEATS = mock.patch.object(timing, "LONGEST_BEAT_S", 0.02)
 
 
 class Clock:
@@ -216,7 +216,7 @@ def test_a_worker_that_learns_late_that_all_have_come_does_not_fail(tmp_path):
 
 def script(folder, rank, workers, method, settings, limits):
     warnings.simplefilter("error")
-    joining.SHORTEST_DEATH_S = 0.5
+    timing.SHORTEST_DEATH_S = 0.5
     place = {"elastic": folder, "rank": rank, "workers": workers, "timeout_s": 200}
     model, optimizer, _ = parts = paced(method, make=failing.adam, period=4, **place, **settings)
     optimizer.load(folder / "saves", scheduler := ExponentialLR(optimizer, 0.999))

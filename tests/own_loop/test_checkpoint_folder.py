@@ -18,10 +18,8 @@ from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import fully_shard
 from torch.nn.parallel import DistributedDataParallel
 
-from distsgd.core.elastic import joining
-from distsgd.core.elastic import membership as team
+from distsgd.core.elastic import timing
 from distsgd.errors import LoopError
-from distsgd.own_loop import checkpoints
 
 
 def diloco(model=None, **settings):
@@ -297,8 +295,8 @@ def test_a_sharded_copy_resumes_with_fewer_workers(tmp_path):
     assert run_processes(with_sharded_copy, 2, tmp_path) == saved[:2]
 
 
-@mock.patch.object(team, "LONGEST_BEAT_S", 0.02)
-@mock.patch.object(joining, "SHORTEST_DEATH_S", 0.1)
+@mock.patch.object(timing, "LONGEST_BEAT_S", 0.02)
+@mock.patch.object(timing, "SHORTEST_DEATH_S", 0.1)
 def elastic_training(folder, name, stop, is_absent=False):
     with mock.patch.dict(os.environ, GLOO_SOCKET_IFNAME="lo"):
         place = {"rank": dist.get_rank(), "workers": 2} if name != "alone" else {"rank": 0, "workers": 1}
@@ -319,7 +317,7 @@ def elastic_training(folder, name, stop, is_absent=False):
 def test_with_elastic_the_others_save_for_an_absent_rank_0(tmp_path):
     if result := elastic_training(tmp_path, "team", 8, is_absent=dist.get_rank() == 0):
         model, optimizer = result
-        assert names_in(tmp_path / "checkpoint") == ["8.complete", "8.rank1-of-2.pt", checkpoints.MODEL]
+        assert names_in(tmp_path / "checkpoint") == ["8.complete", "8.rank1-of-2.pt", "model.json", "model.pt"]
         weights = torch.load(tmp_path / "checkpoint/model.pt")
         torch.testing.assert_close(weights, model.state_dict(), rtol=0, atol=0)
         other, resumed = elastic_training(tmp_path, "alone", 8)

@@ -15,10 +15,8 @@ from refusals import refused
 from torch import nn
 
 from distsgd import DistributedOptimizer
-from distsgd.core.elastic import joining
-from distsgd.core.elastic import membership as team
+from distsgd.core.elastic import timing
 from distsgd.errors import LoopError
-from distsgd.own_loop.elastic import quorum
 from distsgd.own_loop.elastic.place import Place
 
 METHODS = {
@@ -39,8 +37,8 @@ METHODS = {
 
 @pytest.fixture(autouse=True)
 def _on_this_machine(monkeypatch):
-    monkeypatch.setattr(team, "LONGEST_BEAT_S", 0.02)  # workers find each other sooner
-    monkeypatch.setattr(joining, "SHORTEST_DEATH_S", 0.1)
+    monkeypatch.setattr(timing, "LONGEST_BEAT_S", 0.02)  # workers find each other sooner
+    monkeypatch.setattr(timing, "SHORTEST_DEATH_S", 0.1)
     monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
     for name in ("RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE", "SLURM_ARRAY_TASK_ID"):
         monkeypatch.delenv(name, raising=False)
@@ -53,7 +51,7 @@ def alone(folder, method="diloco", **settings):
 @contextlib.contextmanager
 def not_waiting_for_others():
     """Let a worker begin at once. A short timeout_s would do that too, but a slow machine could miss it."""
-    with mock.patch.object(joining, "START_S", 0), mock.patch.object(quorum, "START_S", 0):
+    with mock.patch.object(timing, "START_S", 0):
         yield
 
 
@@ -88,7 +86,7 @@ def everything_seen(method, **settings):
 @pytest.mark.slow
 @on_ranks(2)
 def test_without_failures_nothing_changes(tmp_path):
-    with mock.patch.dict(os.environ, LOCAL_WORLD_SIZE="2"), mock.patch.object(team, "LONGEST_BEAT_S", 0.02):
+    with mock.patch.dict(os.environ, LOCAL_WORLD_SIZE="2"), mock.patch.object(timing, "LONGEST_BEAT_S", 0.02):
         for method, settings in METHODS.items():  # they share the folder, one after the other
             plain, counted = everything_seen(method, **settings)
             elastic, stats = everything_seen(method, **settings, elastic=tmp_path, detection_s=60)

@@ -17,7 +17,7 @@ from loops import loss_of, network, vector, wrapped
 from rank_pool import serve
 from torch import nn
 
-from distsgd.core.elastic import joining
+from distsgd.core.elastic import timing
 from distsgd.core.elastic.membership import Membership
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.own_loop.checks import checksum
@@ -38,7 +38,7 @@ def script(folder, rank, workers, method, settings, limits):
 
     warnings.simplefilter("error")
     Membership.is_silent = is_silent
-    joining.SHORTEST_DEATH_S = 0.5
+    timing.SHORTEST_DEATH_S = 0.5
     os.environ.update(RANK=str(rank), WORLD_SIZE=str(workers), GLOO_SOCKET_IFNAME="lo")
     model = network(nn.BatchNorm1d(9), seed=os.getpid())
     model, optimizer = wrapped(method, model, adam, elastic=folder, detection_s=1, timeout_s=200, **settings)

@@ -23,6 +23,7 @@ from test_checkpoint_folder import diloco, script
 from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import fully_shard
 
+from distsgd.core.elastic import timing
 from distsgd.core.meeting import bucket
 from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.network import dialling
@@ -175,7 +176,7 @@ def test_wrong_places_and_states_are_refused(url):
 
 @pytest.mark.parametrize("saves", [False, True])
 def test_a_training_that_never_saves_says_so_once(url, saves, monkeypatch, caplog):
-    monkeypatch.setattr(membership, "UNSAVED_S", 0)
+    monkeypatch.setattr(timing, "UNSAVED_S", 0)
     model, optimizer = alone(url)
     if saves:
         optimizer.save("checkpoints")

@@ -14,7 +14,7 @@ from loops import loss_of, network, stored, vector, wrapped
 from networks.reserved_port import reserved_port
 from refusals import refused
 
-from distsgd.core.elastic import joining
+from distsgd.core.elastic import joining, timing
 from distsgd.core.elastic.outage import Outage
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.core.meeting import client
@@ -23,16 +23,16 @@ from distsgd.core.meeting.server import Server
 from distsgd.core.network import dialling
 from distsgd.core.network.sockets import Address
 from distsgd.errors import ConfigError, LoopError
-from distsgd.own_loop.elastic import membership, quorum
+from distsgd.own_loop.elastic import membership
 
 NEVER = 10**9
 
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch):
-    monkeypatch.setattr("distsgd.core.elastic.membership.LONGEST_BEAT_S", 0.05)
-    monkeypatch.setattr(joining, "SHORTEST_DEATH_S", 0.1)
-    monkeypatch.setattr(joining, "SHORT_WAIT_S", 0)
+    monkeypatch.setattr(timing, "LONGEST_BEAT_S", 0.05)
+    monkeypatch.setattr(timing, "SHORTEST_DEATH_S", 0.1)
+    monkeypatch.setattr(timing, "SHORT_WAIT_S", 0)
     monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
     monkeypatch.setenv("DISTSGD_SECRET", "the secret of these tests")
 
@@ -166,7 +166,7 @@ def test_a_server_may_restart_and_gives_a_late_worker_the_final_model(team, addr
     with contextlib.closing(Server(address)):
         final = team.finish()
         assert "ENDS WITHOUT worker 2" in caplog.text
-        monkeypatch.setattr(quorum, "START_S", 0)  # it does not wait for the others to begin a new training
+        monkeypatch.setattr(timing, "START_S", 0)  # it does not wait for the others to begin a new training
         with pytest.warns(UserWarning, match="has finished"):  # noqa: PT031
             team.start(2)
             assert team.finish() == final
@@ -208,7 +208,7 @@ def test_a_failing_folder_ends_no_training(team, tmp_path, fault, caplog):
 
 
 def test_a_training_ends_although_its_server_is_gone(team, address, monkeypatch, caplog):
-    monkeypatch.setattr(membership, "FINAL_PATIENCE", 0.01)
+    monkeypatch.setattr(timing, "FINAL_PATIENCE", 0.01)
     team.place = f"tcp://{address}"
     team.start(0, 1, 2)
     team.train()
@@ -219,7 +219,7 @@ def test_a_training_ends_although_its_server_is_gone(team, address, monkeypatch,
 
 def test_a_newer_checkpoint_wins_although_it_comes_last(team, tmp_path, monkeypatch, caplog):
     settings = {"period": 4, "compression": "int4", "elastic": tmp_path / "old", "rank": 0, "workers": 2}
-    monkeypatch.setattr(joining, "START_S", 0)
+    monkeypatch.setattr(timing, "START_S", 0)
     model, optimizer = wrapped("streaming_diloco", **settings)
     for step in optimizer.steps(60):
         loss_of(model, step, [0]).backward()
@@ -260,7 +260,7 @@ def test_another_learning_rate_is_refused_and_disturbs_nobody(team, tmp_path):
 @pytest.mark.slow  # a real time limit, which may pass before the worker has tried to connect
 def test_a_worker_says_whom_it_cannot_reach(team, tmp_path, monkeypatch, caplog):
     close_all_ports(monkeypatch)
-    monkeypatch.setattr(joining, "START_S", 0)
+    monkeypatch.setattr(timing, "START_S", 0)
     team.place, team.size = tmp_path, 2
     team.start(0)
     team.train()
@@ -371,7 +371,7 @@ def test_a_worker_whose_secret_differs_from_the_others_does_not_begin_alone(team
             begin(wait, own, *more)
 
     monkeypatch.setattr(joining._Wait, "_begin", begin_when_refused)
-    monkeypatch.setattr(joining, "START_S", 0)
+    monkeypatch.setattr(timing, "START_S", 0)
     team.start(0)
     with refused("DISTSGD_SECRET", mentions="workers 1, 2"):
         team.running.pop(0).result(60)

@@ -18,8 +18,7 @@ from sparse_loop import RUN, SAVED_STEPS, Loop
 from typed import said
 
 from distsgd.algorithms.sparseloco import RELEASED
-from distsgd.core.elastic import joining
-from distsgd.own_loop.elastic import quorum
+from distsgd.core.elastic import timing
 from distsgd.runner.main import main
 from distsgd.runner.runs.folder import RunFolder
 
@@ -87,7 +86,7 @@ def test_a_worker_that_joins_takes_the_rule_of_the_others():
 
 
 def test_a_late_worker_takes_the_final_model():
-    with mock.patch.object(quorum, "START_S", 0), mock.patch.object(joining, "START_S", 0):
+    with mock.patch.object(timing, "START_S", 0):
         loop = Loop(elastic="finished", rank=1, workers=2)
         with pytest.warns(UserWarning, match="has finished"):
             assert loop.finish() == torch.load("weights-1.pt")["elastic"]

@@ -21,11 +21,10 @@ from safetensors.torch import load_file
 from typed import said
 
 import distsgd
-from distsgd.core.elastic import joining
+from distsgd.core.elastic import timing
 from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.meeting.server import Server
 from distsgd.core.network.sockets import Address
-from distsgd.own_loop.elastic import quorum
 from distsgd.runner.main import main
 from distsgd.runner.runs.folder import RunFolder
 
@@ -128,7 +127,7 @@ def test_a_loop_resumes_from_its_bucket(server, url):
 
 def late_weights(place):
     """The worker does not wait for others to begin a new training."""
-    with mock.patch.object(quorum, "START_S", 0), mock.patch.object(joining, "START_S", 0):
+    with mock.patch.object(timing, "START_S", 0):
         loop = Loop(elastic=place, rank=1, workers=2)
         with pytest.warns(UserWarning, match="has finished"):
             assert loop.finish() == []

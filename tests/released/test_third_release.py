@@ -16,7 +16,7 @@ from releases import THIRD, unpack
 from stored import COMPRESSED, ELASTIC, RUNS, STEPS, loop
 from typed import said
 
-from distsgd.core.elastic import joining
+from distsgd.core.elastic import timing
 from distsgd.runner.main import main
 from distsgd.runner.runs.folder import RunFolder
 
@@ -52,7 +52,7 @@ def test_a_run_resumes_from_its_checkpoint(name, step):
 
 def resumed(settings):
     os.environ.update(LOOPBACK)
-    with mock.patch.multiple(joining, DEAD_AFTER=0.25, SHORTEST_DEATH_S=0.1):  # the old workers count as dead sooner
+    with mock.patch.multiple(timing, DEAD_AFTER=0.25, SHORTEST_DEATH_S=0.1):  # the old workers count as dead sooner
         return loop(**settings)
 
 

@@ -8,12 +8,13 @@ python tests/simulation/scenarios.py 0 5 --workers 64
 import argparse
 import gc
 import logging
+import signal
 import tempfile
 import time
 import warnings
 from collections import defaultdict
 from contextlib import ExitStack, contextmanager, nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import NamedTuple
 from unittest import mock
@@ -28,11 +29,12 @@ from distsgd.own_loop.averaging import own_weights
 from distsgd.own_loop.fingerprints import checksum
 
 PERIOD, SAVE_EVERY, TIMEOUT_S = 2, 10, 300
+LARGE, PIECE_BYTES = 10_000, 3000  # values of a model that takes many pieces
 METHODS = {
     "allreduce": {},
     "diloco": {"period": PERIOD, "compression": "int8", "outer_momentum": 0.5},
     "local_sgd": {"period": PERIOD},
-    "sparseloco": {"period": PERIOD, "flush": False},
+    "sparseloco": {"period": PERIOD, "flush": False, "compression": "sparse_2bit"},
     "sgp": {},
 }
 KINDS = "kill", "power cut", "freeze", "stuck", "NaN", "cut", "one-way cut", "isolation", "outage"
@@ -62,6 +64,9 @@ class Scenario:
     host: int | None = None
     timeout_s: float = TIMEOUT_S
     late_s: dict = field(default_factory=dict)  # by rank
+    full_handover: bool = False
+    settings: dict = field(default_factory=dict)  # of the method, beside those in METHODS
+    dtype: torch.dtype = torch.float32
 
     @classmethod
     def of(cls, seed, workers=None):
@@ -75,7 +80,13 @@ class Scenario:
             at_s += draw.choice([0, draw.uniform(0, 7)])
         links = {"delay_s": draw.choice([0.001, 0.02, 0.15]), "bandwidth": draw.choice([1e9, 1e6, 2e3 * workers])}
         relayed = draw.choice([(), (), (workers - 1,)])
-        return cls(seed, workers, draw.choice([*METHODS]), faults, steps, relayed=relayed, host=host, **links)
+        method = draw.choice([*METHODS])
+        is_large = "compression" in METHODS[method] and workers <= 5 and draw.random() < 0.8  # it is worth replaying
+        faults = [
+            each._replace(kind="notice") if each.kind == "kill" and draw.random() < 0.3 else each for each in faults
+        ]
+        scenario = cls(seed, workers, method, faults, steps, values=LARGE if is_large else 200, **links)
+        return replace(scenario, relayed=relayed, host=host, full_handover=draw.random() < 0.1)
 
 
 class Training:
@@ -87,6 +98,7 @@ class Training:
         self.setbacks = []  # of living workers, each as (rank, from step, to step)
         self.averages = defaultdict(set)  # the checksums that members had after a round, by their view and step
         self._starts, self._script = 0, Training.script
+        self._away_s, self.world.on_exit = {}, self._exit
 
     def run(self, script=None):
         scenario, self._script = self.scenario, script or self._script
@@ -112,7 +124,19 @@ class Training:
         most = PERIOD + 1 + self.scenario.workers * (self.scenario.method == "sgp")  # by which members may differ
         if lost := [each for each in self.setbacks if each[1] - each[2] > most and not has_nan]:
             return f"an older state has won: (rank, from step, to step) = {lost[0]}"
+        if lost := self._left_out_needlessly():
+            return f"a healthy worker was left out: {lost[0]}"
         return None
+
+    def _left_out_needlessly(self):
+        """Those who have no fault must stay, if they are a majority and keep their meeting place."""
+        scenario = self.scenario
+        harmed = {fault.rank for fault in scenario.faults if fault.kind != "outage"}
+        harmed |= {fault.other for fault in scenario.faults if "cut" in fault.kind and fault.kind != "power cut"}
+        keeps_place = scenario.host not in harmed and all(fault.kind != "outage" for fault in scenario.faults)
+        if 2 * len(harmed) >= scenario.workers or not keeps_place or scenario.late_s:
+            return []
+        return [line for line in self.world.log if "was left out" in line and int(line.split()[2]) not in harmed]
 
     def start(self, rank):
         self._starts += 1
@@ -133,10 +157,15 @@ class Training:
     @contextmanager
     def optimizer(self, rank, start=None):
         scenario = self.scenario
-        model = torch.nn.ParameterList([torch.full([scenario.values], float(rank if start is None else start))])
+        model = torch.nn.ParameterList([torch.full([scenario.values], float(rank if start is None else start))]).to(
+            scenario.dtype
+        )
         team = {"elastic": "run", "rank": rank, "workers": scenario.workers, "timeout_s": scenario.timeout_s}
         inner = torch.optim.SGD(model.parameters(), 0.05, momentum=0.5)
-        optimizer = DistributedOptimizer(inner, model, scenario.method, **METHODS[scenario.method], **team)
+        settings = METHODS.get(scenario.method, {"period": PERIOD}) | scenario.settings
+        optimizer = DistributedOptimizer(
+            inner, model, scenario.method, full_handover=scenario.full_handover, **settings, **team
+        )
         try:
             yield optimizer, model[0]
         finally:
@@ -153,7 +182,7 @@ class Training:
         """Autograd is left out, because a greenlet must not wait inside it."""
         self.world.sleep(self.scenario.step_s * self.world.running.random.uniform(0.9, 1.1))
         target = torch.arange(len(weights)).mul(step + 1 + optimizer.rank / 7).sin()
-        weights.grad = weights.detach() - target
+        weights.grad = weights.detach() - target.to(weights.dtype)
         match self.troubles.pop(optimizer.rank, None):
             case Fault("stuck", _, lasts_s):
                 self.world.sleep(lasts_s)
@@ -190,6 +219,8 @@ class Training:
         if kind in ("kill", "power cut") and not process.is_dead:
             network.kill(process, hangs_up=kind == "kill")
             self.world.at(until_s, self.start, rank)
+        elif kind == "notice" and not process.is_dead:
+            self._notify(process, lasts_s)
         elif kind == "freeze":
             process.frozen_until_s = max(process.frozen_until_s, until_s)
         elif kind in ("stuck", "NaN"):
@@ -199,13 +230,28 @@ class Training:
         for pair in cuts.get(kind, ()):
             network.cut_until_s[pair] = max(network.cut_until_s[pair], until_s)
 
+    def _notify(self, process, away_s):
+        """Send SIGTERM. The worker is started again so long after its end."""
+        self._away_s[process] = away_s
+        if callable(handler := process.handlers.get(signal.SIGTERM)):
+            self.world.start(process, handler, signal.SIGTERM, None)
+        else:
+            self._exit(process)
+
+    def _exit(self, process):
+        if not process.is_dead and process.rank not in self.models:
+            self.network.kill(process, hangs_up=True)
+            self.world.at(self.world.time_s + self._away_s[process], self.start, process.rank)
+
     @contextmanager
     def _installed(self):
         world, handler = self.world, logging.Handler()
         handler.emit = lambda record: world.note(record.getMessage().removeprefix("distsgd: "))
         replaced = {
+            "core.clock.SUSPENSIONS.awake_s": lambda: world.time_s,
             "core.elastic.connections.Dialler": partial(Dialler, self.network),
             "core.elastic.endpoint._own_hosts": lambda _: ["machine"],
+            "core.elastic.packing.PIECE_BYTES": PIECE_BYTES,
             "core.elastic.rendezvous._pid_space": lambda: None,
             "core.meeting.blobs._in_parallel": map,
             "own_loop.elastic.place.store_at": lambda *_: Store(self.network),

@@ -9,6 +9,7 @@ import itertools
 import math
 import queue
 import random
+import signal
 import traceback
 from collections import deque
 from concurrent.futures import Future
@@ -35,6 +36,7 @@ class Process:
     frozen_until_s: float = 0.0
     threads: int = 0
     sockets: list = field(default_factory=list)
+    handlers: dict = field(default_factory=dict)  # by signal
 
 
 class Thread:
@@ -68,7 +70,7 @@ class World:
     def __init__(self, seed):
         self.seed, self.time_s, self.is_over = seed, 0.0, False
         self.scheduler, self.running = getcurrent(), None
-        self.log, self.errors = [], []
+        self.log, self.errors, self.on_exit = [], [], None
         self._events, self._order, self._threads = [], itertools.count(), []
 
     def stream(self, *purpose):
@@ -156,6 +158,17 @@ class World:
         future = Future()
         future._condition = Condition(self)
         return future
+
+    def handler_of(self, number):
+        return self.running.process.handlers.get(number, signal.SIG_DFL)
+
+    def handle(self, number, handler):
+        self.running.process.handlers[number] = handler
+
+    def raise_signal(self, number):
+        """Only signals without a handler are raised."""
+        self.on_exit(self.running.process)
+        self.wait(None)
 
 
 class Signal:

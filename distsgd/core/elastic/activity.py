@@ -1,9 +1,22 @@
-"""What a worker is busy with. Its heartbeats carry this, so that the others know whether it is worth waiting for."""
+"""Where a worker is in its life, and what it is busy with. Its heartbeats carry this."""
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from enum import IntEnum
 from typing import Any
+
+
+class Stage(IntEnum):
+    """One life passes through these in order, and may skip some. DESIGN.md draws them."""
+
+    WAITING = 0  # for others to begin with, or to be admitted
+    FOLLOWING = 1  # it replays the rounds of the members, who train on
+    RECEIVING = 2  # it is in the view, and the members wait until it has their state
+    MEMBER = 3
+    ENDING = 4  # it has taken its last step, so it expects the others to leave
+    EXCLUDED = 5  # it ends its step alone, and then begins a new life
+    LEFT = 6
 
 
 @dataclass
@@ -13,6 +26,9 @@ class Activity:
     begun: int = 0  # the last step for which it has sent something
     meeting: list[int] = field(default_factory=list)  # its last `save()` or `averaged()`. Later ones compare as larger
     origin: int | None = None  # of its state, once it has one. All states that descend from one start share it
+    stage: int = Stage.WAITING
+    marks: list[int] | None = None  # of the vectors from which it could replay rounds. None: it wants the full state
+    follows: str | None = None  # the member whose rounds it gets
 
     @classmethod
     def of(cls, status: Mapping[str, Any]) -> "Activity":

@@ -12,6 +12,7 @@ import torch
 from torch import Tensor
 
 from distsgd.core.elastic import soundness
+from distsgd.core.elastic.activity import Stage
 from distsgd.core.elastic.connections import Key, Peer
 from distsgd.core.elastic.membership import Membership
 from distsgd.core.elastic.soundness import BUFFERS, GRADIENT, WEIGHTS, Size, Values, size_of
@@ -159,7 +160,7 @@ class Guard:
 
     def _withdraw(self, why: str) -> None:
         team, self.may_leave = self.membership, False
-        team.has_state = False  # or it would take the others for dead when they hang up
+        team.reach(Stage.EXCLUDED)  # or it would take the others for dead when they hang up
         self.local.all(True)
         for peer in (others := self._others()):
             team.links.send(peer.name, ("leaves",), [why])
@@ -186,7 +187,7 @@ class Guard:
         team = self.membership
         if key[0] == "leaves":
             [why], ranks = peer.inbox.pop(key), {name: rank for rank, name in team.view.members.items()}
-            if team.is_ending and peer.name in ranks:  # the membership no longer reports who leaves
+            if team.stage is Stage.ENDING and peer.name in ranks:  # the membership no longer reports who leaves
                 team.settings.say_soon(f"leaves out worker {ranks[peer.name]}, which {why}")
             team.leave_out([peer.name], why)
         elif key[0] == "which size" and key in peer.inbox:

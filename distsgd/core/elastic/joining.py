@@ -1,26 +1,26 @@
 """How a worker joins: with the others at the start, or later with the state of a living worker."""
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 
-from distsgd.core.elastic.activity import Activity
-from distsgd.core.elastic.connections import Padding, Peer
+from distsgd.core.elastic import timing
+from distsgd.core.elastic.activity import Activity, Stage
+from distsgd.core.elastic.admitting import admit as admit
+from distsgd.core.elastic.connections import Peer
+from distsgd.core.elastic.following import Follower
 from distsgd.core.elastic.membership import Membership, PeerSettings, named
 from distsgd.core.elastic.packing import State as State
-from distsgd.core.elastic.packing import packed
 from distsgd.core.elastic.rendezvous import NO_VIEW, View
 from distsgd.core.elastic.spool import Spool
-from distsgd.core.elastic.transfer import BrokenTransferError, MakeRoom, Transfer, collected, opened
+from distsgd.core.elastic.transfer import EXTENT, STATE, BrokenTransferError, MakeRoom, Transfer, collected, opened
 from distsgd.core.environment import env
 from distsgd.core.files import Row
 from distsgd.core.network import tls
 from distsgd.core.network.streams import reason
 from distsgd.errors import ConfigError, RunFailedError
 
-START_S = 60.0  # a run starts without the workers that have not appeared by then; they join later
-DEAD_AFTER = 3  # all workers count as dead if no record has changed for this many times detection_s
-SHORTEST_DEATH_S = 4.0  # even if their records are gone, because reading a record may fail once
-SHORT_WAIT_S = 3.0  # a worker does not report such a wait
+SHORTEST_DEATH_S = timing.SHORTEST_DEATH_S  # the released name
 
 
 def join(
@@ -33,6 +33,7 @@ def join(
     check: Callable[[Row], None] = lambda _: None,
     not_before_s: float = 0.0,
     origin: int | None = None,
+    follower: Follower | None = None,
 ) -> tuple[Membership, State | int] | None:
     """Return this worker's membership and a living worker's state, or the step of the checkpoint at which all begin.
 
@@ -43,21 +44,25 @@ def join(
     If an `origin` is given, they only do so if it is that of their own state. Otherwise this worker is refused.
     `check` gets the record of each living member, and raises an error if this worker does not fit.
     Living workers do not admit this one until `env.now()` has reached `not_before_s`.
+    A `follower` catches up while this worker waits. Without one, it gets a member's full state.
     `checkpoint`, `is_over` and `are_enough` may raise `OSError` while the meeting place is away.
     All processes of the worker must call this. The first one decides.
     """
     wait = _Wait(seat, _SignsOfLife(seat), checkpoint, is_over, are_enough, offered, check, not_before_s, origin)
-    local = seat.local
+    wait.follower, local = follower, seat.local
     while not local.of_first(wait.has_ended()):
         membership = Membership(seat)
         try:
-            start = _first_state(membership, make_room) if wait.is_admitted(membership) else None
+            with follower.following(membership) if follower else nullcontext():
+                start = _first_state(membership, make_room, follower) if wait.is_admitted(membership) else None
             if isinstance(start, int):
                 _check_against_majority(membership, check)
             if local.all(start is not None):
-                membership.has_state = True
+                membership.reach(Stage.MEMBER)
                 wait.report_start(membership, has_joined=not isinstance(start, int))
-                return membership, opened(start, local, make_room) if isinstance(start, dict | Spool) else start or 0
+                if not isinstance(start, dict | Spool):
+                    return membership, start or 0
+                return membership, opened(start, local, make_room, follower.take() if follower else {})
         except BaseException:
             membership.close()
             raise
@@ -82,48 +87,6 @@ def _check_against_majority(membership: Membership, check: Callable[[Row], None]
         raise differences[min(differences)]
 
 
-def admit(
-    team: Membership, state: Callable[[], State], *, from_neighbour: bool, padding: Padding = lambda _: []
-) -> list[int]:
-    """Send this worker's state to the waiting workers that it is responsible for, and return their ranks.
-
-    The first member is responsible, or in gossip the next one in rank. The others need not agree on anything: they
-    cannot finish their next mean without this worker, and it has entered the new view by then.
-    The state is read from the live tensors, so this returns only when it is sent or its receivers are gone.
-    """
-    view, local = team.view, team.local
-
-    def donor(rank: int) -> int:
-        return min(view.members, key=lambda member: (member - rank) % team.settings.size if from_neighbour else member)
-
-    decides = local.rank == 0 and view.members.get(team.rank) == team.name
-    mine = {rank: name for rank, name in team.waiting().items() if donor(rank) == team.rank} if decides else {}
-    if _gives_way(team, view, mine, lead=team.settings.size if from_neighbour else 1):
-        mine = {}
-    if local.all(not mine):
-        return []
-    pieces = packed(local.to_send(state()))
-    local.all(True)  # no process has a pending mean any more, which would wait for the new members
-    is_accepted = decides and team.change(view, view.members | mine, f"{named([*mine])} joined")
-    mine, stored = local.of_first((mine if is_accepted else {}, team.stored))
-    team.adopt(stored)
-    transfer = Transfer(team, ("state",), lambda peer: peer.is_lost or not team.are_members(team.name, peer.name))
-    transfer.send(pieces, [*mine.values()], padding)
-    local.all(True)  # the other processes wait here, and not in the next step's NCCL, whose timeout may be shorter
-    return [*mine]
-
-
-def _gives_way(team: Membership, view: View, waiting: dict[int, str], lead: int) -> bool:
-    """Hand the training to a waiting worker whose state is newer. A member may be ahead by `lead` steps anyway."""
-    offers = ((team.links.peer(name).status["offered"], rank) for rank, name in waiting.items())
-    step, rank = max(offers, default=(0, 0))
-    if step <= (0 if team.has_nan else team.step + lead):
-        return False
-    state = "a state without NaN" if team.has_nan else "a newer state"
-    team.change(view, {rank: waiting[rank]}, f"worker {rank} has {state}, of step {step}", step)
-    return True
-
-
 class _SignsOfLife:
     """Watches the members' records. They tell a worker that is cut off from one whose peers are all dead."""
 
@@ -137,7 +100,11 @@ class _SignsOfLife:
         times: list[object] = [record["time"] for name, record in records if record.get("name") == name]
         if times != self.times or not {*members.values()}.isdisjoint(reachable.values()):
             self.times, self.changed_s = times, env.now()
-        patience_s = max(2 * SHORTEST_DEATH_S, DEAD_AFTER * self.settings.detection_s) if times else SHORTEST_DEATH_S
+        patience_s = (
+            max(2 * timing.SHORTEST_DEATH_S, timing.DEAD_AFTER * self.settings.detection_s)
+            if times
+            else timing.SHORTEST_DEATH_S
+        )
         return env.now() - self.changed_s - patience_s
 
     def stuck_for_s(self, membership: Membership) -> float:
@@ -145,7 +112,7 @@ class _SignsOfLife:
         statuses = [membership.links.peer(name).status for name in membership.view.members.values()]
         progress = [(each.get("step"), each.get("exchanges"), each.get("pieces")) for each in statuses]
         is_busy = any(activity.uploads or activity.waits for activity in map(Activity.of, statuses))
-        if progress != self._progress or is_busy or not any(statuses):
+        if progress != self._progress or is_busy or not any(statuses) or membership.progress_s > self._moved_s:
             self._progress, self._moved_s = [*progress], env.now()
         return env.now() - self._moved_s - self.settings.timeout_s
 
@@ -165,6 +132,7 @@ class _Wait:
     origin: int | None
     begun_s: float = field(default_factory=lambda: env.now())
     connected_s: float = field(default_factory=lambda: env.now())  # when it last reached all living members
+    follower: Follower | None = None
     said: str = ""
     foreign: set[tuple[str, float]] = field(default_factory=set)  # the names and times of other records of its rank
 
@@ -178,7 +146,8 @@ class _Wait:
         """Wait until this worker is a member. Return False if it must try again with a new name."""
         local, attempt_s, is_in_vain = membership.local, env.now(), False
         while True:
-            is_member, must_retry = local.of_first((membership.is_member, is_in_vain))  # often, so no wait times out
+            news = membership.is_member, is_in_vain, membership.offered
+            is_member, must_retry, membership.offered = local.of_first(news)  # often, so no wait times out
             if is_member or must_retry:
                 return is_member
             if local.rank > 0:
@@ -214,11 +183,14 @@ class _Wait:
         settings, view, reachable, now_s = self.settings, membership.view, membership.reachable(), env.now()
         if membership.is_member:  # it has just begun with the others, so the majority's settings decide
             return True
+        if self.follower is not None and self.follower.is_broken:
+            return False
         _check_release(membership, reachable)
         directory = membership.directory
         for entry in directory.living().values():
             if entry.peer.name in view.members.values():
                 self.check(entry.record)
+                self._forget_origin_at_start(entry.peer)
                 if now_s >= self.not_before_s and self._may_offer_to(entry.peer):
                     membership.offered = self.offered if self._shares_origin(entry.peer) else 0
         if membership.outage.problem:  # the members could not rewrite their records
@@ -232,29 +204,31 @@ class _Wait:
             self.connected_s = now_s
         elif cut_off and now_s - self.connected_s > settings.timeout_s:
             raise self._timed_out(directory.why_cut_off(min(cut_off)))
-        is_stuck = now_s - max(self.connected_s, attempt_s) > 2 * DEAD_AFTER * settings.detection_s
+        is_stuck = now_s - max(self.connected_s, attempt_s) > 2 * timing.DEAD_AFTER * settings.detection_s
         if (is_stuck and not cut_off) or any(each.peer.is_lost for each in cut_off.values()):
             return False
         if membership.stored.members.get(settings.rank) == membership.name and membership.is_left_out:
             return False
         self._check_rank(membership.name)
-        self._report(view, reachable)
+        if membership.stage is Stage.WAITING:
+            self._report(view, reachable)
         ready = _connected_to_each_other(membership)
         is_whole = len(ready) == settings.size
         if view is NO_VIEW:
-            is_time = is_whole or now_s - self.begun_s > min(START_S, settings.timeout_s)
+            is_time = is_whole or now_s - self.begun_s > min(timing.START_S, settings.timeout_s)
         else:
             is_time = dead_for_s > (0.0 if is_whole else settings.detection_s)
         if is_time and self.are_enough(len(ready)) and not self.is_over() and membership.refresh() is view:
             self._begin(membership, view, ready)
         return True
 
-    def _shares_origin(self, member: Peer) -> bool:
+    def _forget_origin_at_start(self, member: Peer) -> None:
         """Members that have not taken a step yet have nothing to lose, so this worker counts as starting with them."""
-        theirs = Activity.of(member.status).origin
-        if theirs is not None and member.status["step"] == 0:
+        if Activity.of(member.status).origin is not None and member.status["step"] == 0:
             self.origin = None
-        return self.origin in (None, theirs)
+
+    def _shares_origin(self, member: Peer) -> bool:
+        return self.origin in (None, Activity.of(member.status).origin)
 
     def _may_offer_to(self, member: Peer) -> bool:
         """A later checkpoint of another training is refused. If this worker joined, its next save would replace it."""
@@ -298,7 +272,7 @@ class _Wait:
             text = f"waits for {named(missing)} at {settings.rendezvous}"
         else:
             return
-        if text != self.said and env.now() - self.begun_s > SHORT_WAIT_S:
+        if text != self.said and env.now() - self.begun_s > timing.SHORT_WAIT_S:
             settings.say(text)
             self.said = text
 
@@ -330,7 +304,7 @@ def _connected_to_each_other(membership: Membership) -> dict[int, str]:
     return ready
 
 
-def _first_state(membership: Membership, make_room: MakeRoom) -> State | Spool | int | None:
+def _first_state(membership: Membership, make_room: MakeRoom, follower: Follower | None) -> State | Spool | int | None:
     """Return what a new member begins with, or None if it is excluded again or its donor fails."""
     rendezvous, own = membership.settings.rendezvous, membership.name
     if not membership.is_member and own not in membership.refresh().members.values():
@@ -348,7 +322,11 @@ def _first_state(membership: Membership, make_room: MakeRoom) -> State | Spool |
     def is_off(donor: Peer) -> bool:
         return membership.is_silent(donor) or not membership.are_members(own, donor.name)
 
+    donor = membership.links.peer(entered.members[entered.by])
     try:
-        return collected(Transfer(membership, ("state",), is_off).receive(entered.members[entered.by]), make_room)
+        state = collected(Transfer(membership, STATE, is_off).receive(donor.name), make_room)
     except BrokenTransferError:
         return None
+    if (extent := donor.inbox.pop(EXTENT, None)) is None:  # it has left meanwhile
+        return state if follower is None else None
+    return state if follower is None or follower.completes(*extent) else None

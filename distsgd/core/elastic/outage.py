@@ -1,10 +1,10 @@
 """Notices when the meeting place is full, slow or away, and says so once."""
 
+from distsgd.core.elastic import timing
 from distsgd.core.elastic.settings import PeerSettings
 from distsgd.core.environment import env
 
 NO_ANSWER = "it does not answer"
-REPEAT_S = 600.0  # a place that stays slow is reported only so often
 
 
 class Outage:
@@ -35,7 +35,7 @@ class Outage:
             self.problem = f"cannot use the meeting place {self.settings.rendezvous} ({why})"
             self._is_reported = why != NO_ANSWER or self._begun_s >= self._quiet_until_s
             if self._is_reported:
-                self._quiet_until_s = self._begun_s + REPEAT_S
+                self._quiet_until_s = self._begun_s + timing.REPEAT_S
                 self.settings.say_soon(f"{self.problem}, and keeps trying. Directly connected workers train on")
 
     def end(self) -> None:

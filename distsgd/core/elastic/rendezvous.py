@@ -2,7 +2,7 @@
 
 team/worker-00003.json     a record: the worker's name, address and step. The worker rewrites it as long as it lives
 team/worker-00003-1.json   the record of its second process, if it has several
-team/view-00000012.json    who takes part. The view with the highest number counts
+team/view-00000012.json    who takes part. The view with the highest number counts. Old ones are deleted
 
 A worker gets a new name whenever it starts or rejoins. Anyone may propose the next view, and the place lets only one
 of them create it. So there is no coordinator whose failure could stop the run.
@@ -16,15 +16,13 @@ import zlib
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
 
+from distsgd.core.elastic import timing
 from distsgd.core.environment import env
 from distsgd.core.files import Row
 from distsgd.core.meeting.folder import Folder
 from distsgd.core.meeting.store import Store, as_json, get_json
 
-DETECTION_S = 10.0
-FRESH_S = 30.0  # for readers outside the run, a worker is there if its record is younger than this
-REWRITTEN_S = 3.0  # a living worker rewrites its record within this time
-HALF_WRITTEN_S = 1.0  # a view that stays unreadable for so long is damaged
+KEPT_VIEWS = 100
 VIEW = re.compile(r"view-(\d{8})\.json")
 
 
@@ -77,15 +75,14 @@ class Rendezvous:
 
     def newest(self, known: View = NO_VIEW) -> View:
         """Return the current view. Passing an earlier one saves reading it again."""
-        found = map(VIEW.fullmatch, self.store.names(str(self._team)))
-        number = max((int(each[1]) for each in found if each), default=-1)
+        number = max(self._numbers(), default=-1)
         return known if number <= known.number else self.view(number)
 
     def view(self, number: int) -> View:
         """A view that was damaged, as by a power failure, has the members of the one before."""
         if number < 0:
             return NO_VIEW
-        key, deadline_s = self._view_key(number), env.now() + HALF_WRITTEN_S
+        key, deadline_s = self._view_key(number), env.now() + timing.HALF_WRITTEN_S
         while "members" not in (found := get_json(self.store, key)):
             if self.store.get(key) is None:
                 raise FileNotFoundError(f"{key} is gone")
@@ -94,13 +91,19 @@ class Rendezvous:
                 with contextlib.suppress(FileNotFoundError):
                     return View(number, self.view(number - 1).members)
                 return View(number, {})
-            env.sleep(HALF_WRITTEN_S / 20)
+            env.sleep(timing.HALF_WRITTEN_S / 20)
         return View.of(found | {"number": number})
 
     def propose(self, view: View) -> bool:
         """Create a view, unless another worker has just used its number. Return whether it was created."""
         content = view._replace(members=dict(sorted(view.members.items())))._asdict() | {"time": env.unix_time()}
-        return self.store.create(self._view_key(view.number), as_json(content))
+        if not self.store.create(self._view_key(view.number), as_json(content)):
+            return False
+        oldest = max(numbers := self._numbers(), default=0) - KEPT_VIEWS + 1
+        with contextlib.suppress(OSError):
+            for number in sorted(each for each in numbers if each < oldest)[:2]:
+                self.store.delete(self._view_key(number))
+        return view.number >= oldest  # or its number was only free because that view had been deleted
 
     def records_of_members(self) -> dict[int, Row]:
         """For readers outside the training. It is empty if the place cannot be read, as for another user."""
@@ -120,10 +123,13 @@ class Rendezvous:
             return True
         if all(map(_is_here, before.values())):
             return False
-        env.sleep(REWRITTEN_S)
+        env.sleep(timing.REWRITTEN_S)
         return any(record != before.get(rank) for rank, record in self.records_of_members().items())
 
     write_card, card = announce, record  # the released names
+
+    def _numbers(self) -> list[int]:
+        return [int(each[1]) for each in map(VIEW.fullmatch, self.store.names(str(self._team))) if each]
 
     def _record_key(self, rank: int, local_rank: int) -> str:
         return f"{self._team}/worker-{rank:05d}{f'-{local_rank}' * bool(local_rank)}.json"
@@ -134,7 +140,7 @@ class Rendezvous:
 
 def is_fresh(card: Row) -> bool:
     """Return whether a worker's record is young, and its process not known to be dead."""
-    return not is_dead(card) and bool(env.unix_time() - card.get("time", 0) < FRESH_S)
+    return not is_dead(card) and bool(env.unix_time() - card.get("time", 0) < timing.FRESH_S)
 
 
 def is_dead(record: Row) -> bool:

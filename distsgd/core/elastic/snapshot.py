@@ -1,6 +1,7 @@
 """What a returning worker gets from a living one, in `run-experiment` and in a user's loop alike.
 
 That is everything which must be equal on all workers. A worker's error feedback is its own, and starts again.
+A light snapshot of a method that `replays` lists its vectors apart, because the receiver may have them already.
 """
 
 from dataclasses import asdict
@@ -9,20 +10,26 @@ from typing import Any
 from torch import Tensor
 
 from distsgd.core.elastic.packing import State
+from distsgd.core.elastic.rounds import vectors_of, without_vectors
 from distsgd.core.elastic.sums import Sum, name_of
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.missed import Missed
 from distsgd.core.serialization import decode, encode, without_messages
-from distsgd.core.survival import gossips
+from distsgd.core.survival import gossips, replays
 from distsgd.core.vectors import as_it_is
 
 
-def capture(transport: ElasticTransport, algorithm: Any, state: Any, step: int, exchanges: int) -> State:
+def capture(
+    transport: ElasticTransport, algorithm: Any, state: Any, step: int, exchanges: int, is_light: bool = False
+) -> State:
     """Return a method's state without copying it. It holds the values of pending means, but no pending gossip."""
+    apart = {}
+    if is_light and replays(algorithm) and state is not None and state.x is not None:
+        state, apart = without_vectors(state), {"vectors": vectors_of(state)}
     encoded, worker = encode(without_messages(state, Tensor) if gossips(algorithm) else state), transport.worker
     transport.drain()
     sums = transport.sums.kept(name_of(worker.everyone.ranks))
-    return {
+    return apart | {
         "state": encoded,
         "counters": [step, exchanges],
         "last_sum": [*map(tuple, sums)],  # another member may still ask for them
@@ -39,7 +46,9 @@ def restore(transport: ElasticTransport, algorithm: Any, saved: State, x: Tensor
     """
     worker = transport.worker
     state = decode(saved.pop("state"))
-    if state is not None and gossips(algorithm):
+    if vectors := saved.pop("vectors", {}):
+        vars(state).update(vectors)
+    if vectors or (state is not None and gossips(algorithm)):
         algorithm.replace(state, as_it_is(x))
     worker.step, worker.exchanges = saved["counters"]
     worker.missed, transport.membership.exchanges = Missed(**saved["missed"]), worker.exchanges

@@ -127,6 +127,8 @@ class ElasticTransport:
     def exchange(
         self, outgoing: Mapping[int, Payload], incoming: Collection[int], like: Payload | None
     ) -> Request[dict[int, Payload]]:
+        if self._is_whole is not None and not (outgoing or incoming):  # a lone worker's compressed mean
+            return Request(dict)
         number, layout = self.worker.exchanges, like if like is not None else next(iter(outgoing.values()))
         if self._is_whole is None:
             sent = {x for payload in outgoing.values() or [layout] for x in payload if isinstance(x, Tensor)}

@@ -30,6 +30,8 @@ from distsgd.core.network.tls import SecretError, Security
 Relay = Callable[[str, str, Callable[[], bool]], Stream | None]  # see `Store.relay`
 STREAM_S, MOST_STREAMS = 0.008, 16  # a link gets one stream for each so many seconds of its round trip
 RELAYED_STREAMS = 32  # for all links of a worker together, because each takes one of the server's open files
+DIRECT_STREAMS = 512  # the same for its own open files, of which it may have only 1,024
+PINGS, ANSWERS_PINGS = 6, b"+"  # earlier releases greet with "."
 HEAD_START_S = 0.25  # of each address before the next
 LONGEST_RETRY_S = 2.0
 MOST_HELLO_BYTES = 512
@@ -53,6 +55,7 @@ class Dialler:
         self, name: str, address: Address, relay: Relay | None, use: Callable[[str, Stream], None], others: int = 1
     ) -> None:
         self._most_relayed = max(1, min(MOST_STREAMS, RELAYED_STREAMS // max(1, others)))
+        self._most_direct = max(1, min(MOST_STREAMS, DIRECT_STREAMS // max(1, others)))
         self.name, self._relay, self._use, self._security = name, relay, use, Security()
         self._links: dict[str, Link] = {}
         self._arrived: dict[tuple[str, int], Stream] = {}  # the further streams of links that others are dialling
@@ -124,15 +127,17 @@ class Dialler:
         label = uuid.uuid4().hex
         with contextlib.ExitStack() as stack:
 
-            def greeted(index: int) -> tuple[Stream, int]:
+            def greeted(index: int) -> tuple[Stream, float]:
                 plain = stack.enter_context(contextlib.closing(opened(index)))
                 stream, sent_s = self._security.open(plain, is_server=False), time.monotonic()
                 stream.sendall(framed_json([name, self.name, label, index]))
-                read(stream, 1)
-                count = 1 + int((time.monotonic() - sent_s) / STREAM_S) if isinstance(plain, socket.socket) else 1
-                return stream, min(count, self._most_relayed if is_relayed else MOST_STREAMS)
+                answers, trip_s = read(stream, 1) == ANSWERS_PINGS, time.monotonic() - sent_s
+                if index or not isinstance(plain, socket.socket):
+                    return stream, 0.0
+                return stream, _shortest_trip_s(stream, trip_s) if answers else trip_s
 
-            first, count = greeted(0)
+            first, trip_s = greeted(0)
+            count = min(1 + int(trip_s / STREAM_S), self._most_relayed if is_relayed else self._most_direct)
             first.sendall(bytes([count]))
             with ThreadPoolExecutor(count) as pool:
                 further = [stream for stream, _ in pool.map(greeted, range(1, count))]
@@ -152,14 +157,16 @@ class Dialler:
             match read_json(stream, MOST_HELLO_BYTES):
                 case [self.name, str(name), str(label), int(index)]:
                     self._listener.trust(plain)
-                    stream.sendall(b".")
+                    stream.sendall(ANSWERS_PINGS)
                 case _:
                     raise ProtocolError("it is meant for an earlier worker with this port")
             if index:
                 if self._pass_on((label, index), stream):
                     stack.pop_all()
                 return
-            indices = range(1, min(read(stream, 1)[0], MOST_STREAMS))
+            while not (count := read(stream, 1)[0]):
+                stream.sendall(b".")
+            indices = range(1, min(count, MOST_STREAMS))
             for each in indices if relayed else ():
                 in_background(self._accept_relayed, relayed, each)
             further = [stack.enter_context(contextlib.closing(self._take((label, each)))) for each in indices]
@@ -195,6 +202,18 @@ class Dialler:
                 stream.sendall(b".")
         stream.settimeout(None)
         self._use(name, stream)
+
+
+def _shortest_trip_s(stream: Stream, trip_s: float) -> float:
+    """A busy CPU makes some round trips long, and a long link all of them."""
+    for _ in range(PINGS):
+        if trip_s < STREAM_S:
+            break
+        sent_s = time.monotonic()
+        stream.sendall(bytes(1))
+        read(stream, 1)
+        trip_s = min(trip_s, time.monotonic() - sent_s)
+    return trip_s
 
 
 def _try_large_packets(stream: Stream, *, begins: bool) -> None:

@@ -90,11 +90,11 @@ class RealWorker(Member):
         self.loss = torch.zeros(())
         self.faults = Faults()
         self.memory = VectorMemory(problem.device)
-        self._algorithm: Any = None
+        self.algorithm: Any = None
 
     def use_memory(self, algorithm: Any, offload: bool = False) -> None:
         """Overwrite the vectors that a method gives up, if it allows that. Call this before it starts."""
-        device, self._algorithm = self.problem.device, algorithm
+        device, self.algorithm = self.problem.device, algorithm
         is_model = getattr(self.problem, "is_model", VectorMemory.is_model)
         self.memory = VectorMemory(device, reuses_memory(algorithm), offload and device.type != "cpu", is_model)
 
@@ -105,7 +105,7 @@ class RealWorker(Member):
         return cast("S", self.state)
 
     def placed(self, state: Any) -> Any:
-        return self.memory.placed(state, self._algorithm)
+        return self.memory.placed(state, self.algorithm)
 
     @cached_property
     def layers(self) -> Sequence[Layer]:

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from distsgd.core.elastic.membership import BEATS_PER_RECORD, LONGEST_BEAT_S
+from distsgd.core.elastic import timing
 from distsgd.core.elastic.rendezvous import is_dead
 from distsgd.core.elastic.settings import PeerSettings
 from distsgd.core.environment import env
@@ -41,8 +41,8 @@ def _check_rank_is_free(own: PeerSettings) -> None:
     """Refuse a rank whose record another process still rewrites. Its age says nothing, because clocks may differ."""
     rendezvous, rank = own.rendezvous, own.rank
     if (record := rendezvous.record(rank)) and not is_dead(record):
-        deadline_s = env.now() + 2 * BEATS_PER_RECORD * LONGEST_BEAT_S
+        deadline_s = env.now() + 2 * timing.BEATS_PER_RECORD * timing.LONGEST_BEAT_S
         while rendezvous.record(rank) == record and env.now() < deadline_s:
-            env.sleep(max(LONGEST_BEAT_S / 10, rendezvous.store.poll_s))
+            env.sleep(max(timing.LONGEST_BEAT_S / 10, rendezvous.store.poll_s))
         if rendezvous.record(rank) not in (record, {}):
             raise own.rank_is_taken(record)

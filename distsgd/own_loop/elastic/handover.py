@@ -9,11 +9,17 @@ from torch import nn
 from torch.optim import Optimizer
 from torch.utils._pytree import tree_map_only
 
+from distsgd.algorithms.compression.encoding import Compression
 from distsgd.core.elastic import snapshot
+from distsgd.core.elastic.guard import Model
 from distsgd.core.elastic.newest import ORIGIN
 from distsgd.core.elastic.packing import State
+from distsgd.core.elastic.rounds import Vectors, vectors_of
 from distsgd.core.elastic.transport import ElasticTransport
+from distsgd.core.survival import replays
+from distsgd.core.torch_shortcuts import is_torchs
 from distsgd.own_loop.averaging import Weights, own_weights
+from distsgd.own_loop.earlier_rule import continuing
 from distsgd.own_loop.method import AUTO
 from distsgd.own_loop.placing import on_gpu, placed, with_own_switches
 from distsgd.own_loop.sharded_states import with_mesh, without_mesh
@@ -33,29 +39,81 @@ def plain_numbers(state: Any) -> Any:
     return tree_map_only(np.generic, lambda number: number.item(), state)
 
 
-def pack(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Stateful]) -> State:
-    """Return this worker's state without copying it. It includes the optimizers, which AllReduce needs equal."""
-    boundary, (x, statistics, _) = stepper.boundary("steps()"), own_weights(stepper)
-    state = snapshot.capture(transport, stepper.method.algorithm, boundary.state, boundary.steps, stepper.exchanges)
+def pack(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Stateful], is_light: bool = False) -> State:
+    """Return this worker's state without copying it. A light one leaves the receiver its own optimizer's state."""
+    boundary, algorithm = stepper.boundary("steps()"), stepper.method.algorithm
+    state = snapshot.capture(transport, algorithm, boundary.state, boundary.steps, stepper.exchanges, is_light)
+    x = None if "vectors" in state else boundary.equal_to(own_weights(stepper).x)
     objects = *stepper.inner.optimizers, *shared
     states = [each.state_dict() for each in objects]
-    return state | {
-        "weights": (boundary.equal_to(x), statistics),
-        "states": without_mesh(plain_numbers(states)),
-        "on_gpu": [*map(on_gpu, objects, states)],
-        "strays": [each.detach() for each in stepper.reduction.wrappers.strays()],  # DDP would keep them equal
-        "buffers_are_due": stepper.reduction.buffers.are_due,
-        AUTO: stepper.chooser and stepper.chooser.state(),
-        "method": stepper.method.description,
-        ORIGIN: stepper.worker.origin,
-    }
+    states = [
+        own | {"state": {}} if _stays(stepper, each, is_light) else own
+        for each, own in zip(objects, states, strict=True)
+    ]
+    return (
+        rules_of(stepper)
+        | state
+        | {
+            "is_light": is_light,
+            "weights": (x, stepper.flat.statistics()),
+            "states": without_mesh(plain_numbers(states)),
+            "on_gpu": [*map(on_gpu, objects, states)],
+            "strays": [each.detach() for each in stepper.reduction.wrappers.strays()],  # DDP would keep them equal
+            "buffers_are_due": stepper.reduction.buffers.are_due,
+            ORIGIN: stepper.worker.origin,
+        }
+    )
 
 
-def make_room(stepper: Stepper, shared: Sequence[Stateful]) -> None:
+class Handover:
+    """What the `Lifecycle` needs of a user's loop. `settings` must be the same on all workers."""
+
+    def __init__(self, stepper: Stepper, settings: dict[str, object]) -> None:
+        self.stepper, self.settings = stepper, settings
+        self.shared: Sequence[Stateful] = ()
+
+    def state(self, is_light: bool = False) -> State:
+        transport = self.stepper.reduction.transport
+        assert transport is not None
+        return pack(self.stepper, transport, self.shared, is_light) | {"settings": self.settings}
+
+    def light_state(self) -> State:
+        return self.state(is_light=True)
+
+    def model(self) -> Model:
+        return own_weights(self.stepper)[:2]
+
+    def rules(self) -> State:
+        return rules_of(self.stepper)
+
+    def method_in(self, rules: State) -> tuple[Any, Compression | None]:
+        chooser = self.stepper.chooser
+        method = continuing(chooser.method_in(rules[AUTO]) if chooser else self.stepper.method, rules["method"])
+        return method.algorithm, method.compression
+
+    def own_vectors(self) -> Vectors:
+        if not replays(self.stepper.method.algorithm):
+            return {}
+        state = self.stepper.boundary("steps()").state
+        return {"x": self.stepper.flat.read()} if state is None else vectors_of(state)
+
+
+def rules_of(stepper: Stepper) -> State:
+    return {AUTO: stepper.chooser and stepper.chooser.state(), "method": stepper.method.description}
+
+
+def _stays(stepper: Stepper, each: Stateful, is_light: bool) -> bool:
+    """Torch's optimizers can go on from any state of their own. Another one may hold weights, or a schedule."""
+    return is_light and any(each is own and is_torchs(own) for own in stepper.inner.optimizers)
+
+
+def make_room(stepper: Stepper, shared: Sequence[Stateful], is_light: bool = False) -> None:
     """Drop the gradients, the method's state and whatever else `adopt` replaces instead of overwriting it."""
     stepper.release()
     drop_gradients(stepper)
     for each in (*stepper.inner.optimizers, *shared):
+        if _stays(stepper, each, is_light):
+            continue
         if isinstance(each, Optimizer) and type(each).load_state_dict is Optimizer.load_state_dict:
             each.state.clear()  # another loader might copy into the old state
 
@@ -71,9 +129,15 @@ def adopt(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statef
         stepper.chooser.restore(saved[AUTO])
     stepper.continue_training(saved.get("method", ""))
     transport.membership.step = saved["counters"][0]
+    is_light, worker = saved.get("is_light", False), stepper.worker
+    is_unfit = worker.faults.is_spoiled or worker.origin != saved.get(ORIGIN, 0)
+    if is_light and (is_unfit or stepper.method.declares("momentum", "reset")):
+        stepper.inner.forget()
     stepper.worker.origin = transport.membership.activity.origin = saved.get(ORIGIN, 0)
     stepper.worker.saved_with = None
     weights = Weights(*saved.pop("weights"))
+    if "vectors" in saved:
+        weights = weights._replace(x=saved["vectors"]["x"])
     weights.put_into(stepper.flat)
     for stray, value in zip(stepper.reduction.wrappers.strays(), saved.pop("strays"), strict=True):
         stray.copy_(value)
@@ -81,7 +145,10 @@ def adopt(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statef
     objects = *stepper.inner.optimizers, *shared
     states = with_mesh(saved.pop("states"), stepper.flat.parameters[0])
     for each, own, paths in zip(objects, states, saved.get("on_gpu", [()] * len(objects)), strict=True):
+        kept = dict(each.state) if isinstance(each, Optimizer) and _stays(stepper, each, is_light) else {}
         each.load_state_dict(placed(each, with_own_switches(each, own), stepper.flat.device, paths))
+        if kept and isinstance(each, Optimizer):
+            each.state.update(kept)
     del states
     state = snapshot.restore(transport, stepper.method.algorithm, saved, weights.x)
     del weights

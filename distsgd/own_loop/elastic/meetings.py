@@ -10,7 +10,7 @@ def announce(membership: Membership, step: int) -> None:
     """Tell the others that this worker averages the model after so many steps."""
     place, last = [step, membership.step == step], membership.activity.meeting  # True at the top of the loop
     membership.activity.meeting = [*place, last[2] + 1 if last[:2] == place else 0]
-    membership.beat_soon()
+    membership.beat_now.set()
 
 
 def do_all_come(membership: Membership) -> bool:

@@ -5,16 +5,19 @@ same line as the others, after their scheduler's step, evaluation and checkpoint
 """
 
 import contextlib
+import math
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import torch
 
-from distsgd.core.elastic.joining import State, admit, join
-from distsgd.core.elastic.newest import newest_of_all
+from distsgd.core.elastic import timing
+from distsgd.core.elastic.lifecycle import Lifecycle
+from distsgd.core.elastic.newest import ORIGIN
+from distsgd.core.elastic.packing import State
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.settings import PeerSettings, named
 from distsgd.core.elastic.soundness import size_of
@@ -25,44 +28,63 @@ from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.store import patiently
 from distsgd.core.missed import Missed
-from distsgd.core.survival import gossips
 from distsgd.errors import ConfigError, RunFailedError
-from distsgd.own_loop.averaging import Weights, own_weights, put_average
+from distsgd.own_loop.averaging import Weights, put_average
 from distsgd.own_loop.earlier_rule import comparable
 from distsgd.own_loop.elastic import fitting, handover, meetings
+from distsgd.own_loop.elastic.notices import Notices
 from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.elastic.quorum import Quorum
 from distsgd.own_loop.elastic.trainings import FINAL as FINAL
 from distsgd.own_loop.elastic.trainings import Training, last_training, open_training
 from distsgd.own_loop.peers import NoPeers
 from distsgd.own_loop.stepper import Boundary, Stepper
+from distsgd.own_loop.together import say
+from distsgd.own_loop.uploads import Uploads
 from distsgd.own_loop.watch import log
 
 T = TypeVar("T")
-UNSAVED_S = 600.0
 UNSAVED = "has not called optimizer.save() yet. Without that, the bucket cannot keep the training if all workers die"
-FINAL_PATIENCE = 3  # times detection_s. A training then ends without leaving its model in the meeting place
+
+
+class Postponed(NamedTuple):
+    """A download that is needless as long as living workers have the state of these objects."""
+
+    load: Callable[[], object]
+    objects: Sequence[object]
 
 
 class ElasticLoop:
     """`settings` must be the same on all workers. `shared` holds the script's objects that are handed over too."""
 
-    def __init__(self, stepper: Stepper, place: Place, settings: dict[str, object]) -> None:
+    def __init__(self, stepper: Stepper, place: Place, settings: dict[str, object], is_full: bool = False) -> None:
         self.stepper, self.worker, self.place, self.settings = stepper, stepper.worker, place, settings
         self.local, self.has_begun, self.worker.peers = place.local, False, NoPeers()
-        self.transport: ElasticTransport | None = None  # while this worker is in the training
-        self.shared: Sequence[handover.Stateful] = ()
+        self.handover = own = handover.Handover(stepper, settings)
+        self.lifecycle = Lifecycle(self.worker, own.state, own.model, None if is_full else own)
+        self.notices, self.uploads = Notices(self.lifecycle), Uploads(partial(say, stepper))
+        self.postponed: Postponed | None = None
         self.share(())
         self.worker.nans.faults = self.worker.faults if place.workers > 1 else None
         self._received: Sequence[Any] | None = None  # the states of the last join, while the script skips epochs
-        self._is_gossip = gossips(stepper.method.algorithm)
+        self._total = 0  # of the last `steps()`
         self._last_step: int | None = None  # the last that it began as a member
+        self._is_alone = False  # in a save
         self.has_led = False  # at the end of the training
-        self.save_by_s = env.now() + UNSAVED_S if isinstance(place.store, Bucket) else None
+        self.save_by_s = env.now() + timing.UNSAVED_S if isinstance(place.store, Bucket) else None
         self.training = Training(place.store, -1)
         stepper.on_close.callback(place.store.close)
+        stepper.on_close.callback(self.uploads.wait)
         if place.worker == 0 or not isinstance(place.store, Client):  # the others wait for the server in `steps()`
             self._find_training()
+
+    @property
+    def transport(self) -> ElasticTransport | None:
+        return self.lifecycle.transport
+
+    @property
+    def shared(self) -> Sequence[handover.Stateful]:
+        return self.handover.shared
 
     @property
     def peer(self) -> PeerSettings:
@@ -78,6 +100,21 @@ class ElasticLoop:
         """Whether no worker of a lower rank is present. All processes of this worker must ask together."""
         return self.local.all(self.transport is None or self.transport.membership.leads)
 
+    def averaged_with(self) -> Sequence[int]:
+        """Return the workers whose average the model shows in `save()`. They are none if this one saves alone."""
+        if self.transport is None or self.worker.size == 1:
+            return [self.worker.rank]
+        members = self.transport.membership.view.members
+        return [*members] if self.transport.membership.is_member and not self._is_alone else []
+
+    def step_of_living_workers(self) -> int:
+        """Return -1 if there are none. This may take seconds, and raises `OSError` as a `Store` does."""
+        rendezvous = self.place.seat(open_training(self.place.store).folder).rendezvous
+        before = rendezvous.records_of_members()
+        env.sleep(timing.REWRITTEN_S if before else 0)
+        now = rendezvous.records_of_members()
+        return max((record["step"] for rank, record in now.items() if record != before.get(rank)), default=-1)
+
     def uploading(self) -> contextlib.AbstractContextManager[None]:
         """The others wait for an upload beyond timeout_s."""
         return contextlib.nullcontext() if self.transport is None else self.transport.membership.activity.uploading()
@@ -85,23 +122,33 @@ class ElasticLoop:
     @contextlib.contextmanager
     def meeting(self, may_be_alone: bool) -> Iterator[None]:
         """Surrounds an average of the model. If it `may_be_alone` and the others do not come, it has no peers."""
-        peers = self.worker.peers
+        is_alone = False
         if self.transport is not None and self.takes_part:
             meetings.announce(membership := self.transport.membership, self.worker.step)
             with self.stepper.watch:
-                if may_be_alone and not meetings.do_all_come(membership):
+                if is_alone := may_be_alone and not meetings.do_all_come(membership):
                     self.peer.say(f"saves its own state of step {self.worker.step}, because the others train on")
-                    self.worker.peers = NoPeers()
+        with self.alone() if is_alone else contextlib.nullcontext():
+            yield
+
+    @contextlib.contextmanager
+    def alone(self) -> Iterator[None]:
+        peers, self.worker.peers, self._is_alone = self.worker.peers, NoPeers(), True
         try:
             yield
         finally:
-            self.worker.peers = peers
+            self.worker.peers, self._is_alone = peers, False
 
     def share(self, objects: Sequence[handover.Stateful]) -> None:
         if self.has_begun and [*map(id, objects)] != [*map(id, self.shared)]:
             problem = "differ from those of the first steps(), so a returning worker would get the wrong states"
             raise ConfigError("shared", ..., f"the objects {problem}", "pass all of them to every call of steps()")
-        self.shared = objects
+        self.handover.shared = objects
+        loaded = [
+            each for each in (self.postponed.objects if self.postponed else ()) if not isinstance(each, torch.Generator)
+        ]
+        if not {*map(id, loaded)} <= {*map(id, objects)}:  # the living workers would not send them
+            self._load_postponed()
         self.settings["shared"] = ", ".join(type(each).__name__ for each in objects) or "nothing"
         if self.stepper.method.shares_gradients:  # a scaled gradient must not be averaged with a plain one
             self.settings["GradScaler"] = "one that is enabled" if self._has_scaler else "none that is enabled"
@@ -117,28 +164,26 @@ class ElasticLoop:
 
     def between_steps(self, until: int) -> None:
         """Join if this worker is not a member. If another step follows, let waiting workers in."""
-        stepper, worker = self.stepper, self.worker
+        stepper, worker, self._total = self.stepper, self.worker, until
         self.undo_skipped_epoch()
         before, transport = self.transport, self._enter()
         if transport is None or worker.step >= until:
             if transport is not before:
                 self._received = None if transport is None else handover.states_of(stepper, self.shared)
             return
-        worker.peers, transport.membership.step, self._received = PresentPeers(transport), worker.step, None
-        self._last_step = worker.step
+        worker.peers, self._received, self._last_step = PresentPeers(transport), None, worker.step
         if self.save_by_s is not None and env.now() > self.save_by_s:
             self.save_by_s = None
             self.peer.say(UNSAVED)
-        # A newcomer could not repeat a mean that the method has already begun for the next step.
-        may_admit = self._is_gossip or (transport.has_synchronized and stepper.means == worker.means)
-        transport.has_synchronized = False
-        model = (lambda: own_weights(stepper)[:2]) if self.local.all(worker.step > 0 and may_admit) else None
-        if transport.guard.may_hand_over(model, worker.step):
-            start_s = env.now()
-            if admit(transport.membership, partial(self._state, transport), from_neighbour=self._is_gossip):
-                worker.missed.time_s += env.now() - start_s
+        if self.lifecycle.between_steps(is_settled=stepper.means == worker.means):
+            self.lifecycle.admit()
         if stepper.chooser:
             stepper.chooser.advance()
+
+    def announce_end(self) -> None:
+        """Tell a worker that saves alone not to wait for this one."""
+        if self.transport is not None:
+            self.transport.membership.activity.meeting = [self.worker.step + 1]
 
     def finish(self) -> None:
         """Complete the last block among those who are present. All take the model that the first of them writes."""
@@ -147,13 +192,14 @@ class ElasticLoop:
         if (transport := self.transport or self._enter()) is None:
             return
         worker.peers, self._received = PresentPeers(transport), None
-        transport.membership.step, transport.membership.is_ending = worker.step, True
-        transport.membership.activity.meeting = [worker.step + 1]  # a lone save() must not wait for this worker
+        self.lifecycle.end()
+        self.announce_end()
         stepper.finish()
         mean = put_average(stepper)
         x, statistics, others = loaded or mean
         weights = (x, statistics, others) if others else (x, statistics)
         final = {"weights": weights, "steps": worker.step, "missed": asdict(worker.missed), "settings": self.settings}
+        final |= {"total": self._total, ORIGIN: worker.origin}
         members = transport.membership.view.members
         self.has_led = self.leads  # any later, the first worker may have ended, and the next would lead too
         PresentPeers(transport).processes()  # nobody hangs up while its part of the last mean is on the way
@@ -165,7 +211,7 @@ class ElasticLoop:
 
     def _write_final(self, transport: ElasticTransport, final: State) -> None:
         """Return once some worker has written the final model, or the meeting place has failed for too long."""
-        membership, patience_s = transport.membership, FINAL_PATIENCE * self.place.detection_s
+        membership, patience_s = transport.membership, timing.FINAL_PATIENCE * self.place.detection_s
 
         def is_settled() -> bool:
             with contextlib.suppress(OSError):
@@ -195,9 +241,6 @@ class ElasticLoop:
         places.reach(store, "elastic", self.place.timeout.total_seconds(), may_host=self.place.rank == 0)
         self.training = Training(store, self.local.of_first(self._patiently(partial(open_training, store)).number))
 
-    def _state(self, transport: ElasticTransport) -> State:
-        return handover.pack(self.stepper, transport, self.shared) | {"settings": self.settings}
-
     def _enter(self) -> ElasticTransport | None:
         """Join, unless this worker is a member. Return None if the training is over."""
         if self.training.number < 0:
@@ -207,58 +250,97 @@ class ElasticLoop:
         while not (self.worker.is_over or (self.transport and self.local.all(self.transport.membership.is_member))):
             self._leave()
             self._join()
-        self.has_begun = True
+        self.has_begun, self.postponed = True, None
         if self.transport is not None and self.transport.membership.failure is not None:
             raise self.transport.membership.failure
         return self.transport
 
     def _leave(self) -> None:
         if self.transport is not None:
-            self.transport.close()
+            self.lifecycle.leave()
             self.worker.drain()
-        self.transport, self.worker.peers = None, NoPeers()
+        self.worker.peers = NoPeers()
 
     def _join(self) -> None:
         """Get the state of the living workers, the newest checkpoint of those who begin, or the final model."""
         stepper, worker, peer, training = self.stepper, self.worker, self.peer, self.training
-        follows_another = training.number > 0 and self._patiently(training.earlier.has_finished)
+        earlier = self._patiently(training.earlier.about_final) if training.number > 0 else {}
+        is_longer = self._total > earlier.get("total", math.inf) and earlier.get(ORIGIN) == worker.origin
+        follows_another = bool(earlier) and not is_longer
         faults, has_nan = worker.faults, worker.step > 0 and size_of([stepper.flat.read()]).has_nan
         faults.is_spoiled = not self.local.all(not (faults.is_spoiled or has_nan))
         if faults.is_spoiled and not self.has_begun:
             peer.say(f"has loaded a state of step {worker.step} with NaN or absurd values, so any other state wins")
-        quorum = Quorum(peer, has_state=worker.step > 0 and not faults.is_spoiled, follows_another=follows_another)
+        quorum = Quorum(
+            peer,
+            has_state=worker.step > 0 and not faults.is_spoiled,
+            follows_another=follows_another,
+            may_load=self.postponed is not None,
+        )
         is_filled = worker.step > 0 or any(each.state for each in stepper.inner.optimizers)
-        make_room = partial(handover.make_room, stepper, self.shared) if is_filled else None
+        make_room = self._make_room if is_filled else None
 
         def is_over() -> bool:
             is_superseded = last_training(training.store).number > training.number
-            return training.has_finished() or is_superseded or quorum.is_late()
+            must_load = quorum.may_load and quorum.is_asked
+            return training.has_finished() or is_superseded or quorum.is_late() or must_load
 
         offered = 0 if faults.is_spoiled else worker.step if self._last_step is None else self._last_step
         check = partial(fitting.check_member, peer)
         origin = None if self._last_step is not None else worker.origin  # a former member belongs here anyway
         saved_with = None if stepper.was_loaded else worker.saved_with
-        joined = join(peer, lambda: 0, is_over, quorum.holds, make_room, offered, check, faults.returns_s, origin)
+        joined = self.lifecycle.join(
+            peer,
+            checkpoint=lambda: 0,
+            is_over=is_over,
+            are_enough=quorum.holds,
+            make_room=make_room,
+            offered=offered,
+            check=check,
+            origin=origin,
+        )
+        if joined is None and self.postponed and self.local.of_first(quorum.is_asked):
+            self._load_postponed()
+            return
         if joined is None:
             self._come_late()
             return
         membership, state = joined
-        self.transport = stepper.reduction.transport = transport = ElasticTransport(worker, membership)
+        stepper.reduction.transport = transport = self.lifecycle.enter(membership)
         transport.guard.has_scaler = self._has_scaler
         if isinstance(state, int):
-            state = newest_of_all(transport, partial(self._state, transport), make_room, saved_with)
+            state = self.lifecycle.newest(self.handover.state, make_room, saved_with)
             if not state["counters"][0] and self.local.of_first(self._has_restarted(transport)):
                 if not self.local.all(not transport.absent):  # the one with the checkpoint has just failed
                     self._leave()
                     return
                 self._warn(f"all workers in {self.training} were gone, and none has a checkpoint, so they begin again")
             self._report_older_start(transport, state["counters"][0])
+            self._report_repeated_steps(earlier, state)
         self._check(state["settings"])
         if state["counters"][0] < worker.step - 1:  # an excluded worker may end one step alone
             text = "distsgd: rank %d goes back from step %d to step %d, because the others train on from there"
             log.warning(text, worker.rank, worker.step, state["counters"][0])
         stepper.reduction.reset()
         handover.adopt(stepper, transport, self.shared, state)
+
+    def _load_postponed(self) -> None:
+        postponed, self.postponed = self.postponed, None
+        if postponed is not None:
+            postponed.load()
+
+    def _make_room(self) -> None:
+        follower = self.lifecycle.follower
+        handover.make_room(self.stepper, self.shared, is_light=follower is not None and follower.is_light)
+
+    def _report_repeated_steps(self, earlier: State, state: State) -> None:
+        """A training that extends a finished one needs a checkpoint of its last step."""
+        step, ended = state["counters"][0], f"{self.training.earlier} has ended at step {earlier.get('steps')}"
+        if earlier.get(ORIGIN) == state[ORIGIN] and step < earlier["steps"]:
+            advice = "To extend a training from its end, call save() after its last step"
+            self.peer.say(f"REPEATS THE STEPS FROM {step}, its newest checkpoint, although {ended}. {advice}")
+        elif earlier.get("settings") == self.settings and not step:
+            self.peer.say(f"begins anew at step 0. {ended}, but no worker has loaded a checkpoint of it")
 
     def _come_late(self) -> None:
         """Take the final model. If the place was emptied meanwhile, look for the training of the others instead."""

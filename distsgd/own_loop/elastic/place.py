@@ -9,12 +9,14 @@ from typing import Any, TypeVar
 import torch.distributed as dist
 
 from distsgd.algorithms.worker import Group
+from distsgd.core.elastic import timing
 from distsgd.core.elastic.endpoint import endpoint
 from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.elastic.membership import PeerSettings
-from distsgd.core.elastic.rendezvous import DETECTION_S, Rendezvous
+from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.core.meeting.places import store_at
 from distsgd.core.real import interfaces
+from distsgd.core.survival import check_workers
 from distsgd.errors import ConfigError, require
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.watch import log
@@ -44,11 +46,12 @@ class Place(Layout):
         require(folder is True or is_path, "elastic", folder, f"must be True, {PLACES}")
         self.store = store_at(DEFAULT_FOLDER if folder is True else os.fspath(folder), "elastic")
         self.folder = getattr(self.store, "path", None)
-        self.detection_s = DETECTION_S if detection_s is None else detection_s
+        self.detection_s = timing.DETECTION_S if detection_s is None else detection_s
         is_time = isinstance(self.detection_s, int | float) and self.detection_s > 0
         require(is_time, "detection_s", detection_s, "must be a positive number")
         rank, workers = _given_by_the_launcher(given) if rank is None and workers is None else (rank, workers)
         require(isinstance(workers, int) and workers > 0, "workers", workers, "must be the number of all workers")
+        check_workers("workers", workers, workers, 'make each machine one worker, with worker="node"')
         require(isinstance(rank, int) and 0 <= rank < workers, "rank", rank, f"must be from 0 to {workers - 1}")
 
         self.inside = None if given is None else given.inside

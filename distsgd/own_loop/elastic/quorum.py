@@ -1,6 +1,6 @@
 """Decides whether the workers that are there may begin, if no living worker has a state."""
 
-from distsgd.core.elastic.joining import START_S
+from distsgd.core.elastic import timing
 from distsgd.core.elastic.membership import PeerSettings
 from distsgd.core.elastic.rendezvous import NO_VIEW
 from distsgd.core.environment import env
@@ -14,11 +14,13 @@ class Quorum:
     """In a used folder, only all workers together may begin from fresh weights.
 
     `has_state` says that this worker has a checkpoint. `follows_another` says that an earlier training finished.
+    A worker that `may_load` a newer checkpoint does that first.
     """
 
-    def __init__(self, seat: PeerSettings, has_state: bool, follows_another: bool) -> None:
+    def __init__(self, seat: PeerSettings, has_state: bool, follows_another: bool, may_load: bool = False) -> None:
+        self.may_load, self.is_asked = may_load, False
         self.seat, self.has_state, self.follows_another = seat, has_state, follows_another
-        self._begun_s, self._patience_s = env.now(), min(START_S, seat.timeout_s)
+        self._begun_s, self._patience_s = env.now(), min(timing.START_S, seat.timeout_s)
         self._gone_s: float | None = None  # when this worker saw that all members are gone
         self._has_said = self._has_told_of_doubt = False
 
@@ -28,7 +30,10 @@ class Quorum:
         return self.follows_another and has_waited and self.seat.rendezvous.newest() is NO_VIEW
 
     def holds(self, count: int) -> bool:
-        seat = self.seat
+        """It is only asked while no living worker has a state."""
+        seat, self.is_asked = self.seat, True
+        if self.may_load:
+            return False
         if count == seat.size:
             return True
         if count == 1 and getattr(seat.rendezvous.store, "is_in_doubt", False):  # the real server may only be away

@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 import torch
 
-from distsgd.core.elastic.packing import State, packed, unpacked
+from distsgd.core.elastic.packing import State, packed
+from distsgd.core.elastic.stored_states import read_state, write_state
 from distsgd.core.files import replacing
-from distsgd.core.meeting.blobs import read_blob, write_blob
 from distsgd.core.meeting.folder import Folder
 from distsgd.core.meeting.store import Store, get_json
 from distsgd.own_loop.fingerprints import checksum
@@ -45,8 +45,7 @@ class Training(NamedTuple):
     def write_final(self, final: State, shard: int) -> None:
         if not isinstance(self.store, Folder):
             about = {key: value for key, value in final.items() if key != "weights"}
-            parts = (piece.numpy().tobytes() for piece in packed(final))
-            write_blob(self.store, self._key(shard), parts, about=about, checksums=_checksums(final))
+            write_state(self.store, self._key(shard), packed(final), about=about, checksums=_checksums(final))
             return
         (self.store.path / self.folder).mkdir(parents=True, exist_ok=True)
         with replacing(self.store.path / f"{self._key(shard)}.pt") as draft, draft.open("wb") as file:
@@ -61,8 +60,16 @@ class Training(NamedTuple):
             return dict(torch.load(self.store.path / f"{self._key(shard)}.pt", map_location="cpu", weights_only=True))
         if own and (index := get_json(self.store, self._key(shard))).get("checksums") == _checksums(own):
             return own | dict(index["about"])
-        parts = read_blob(self.store, self._key(shard))
-        return unpacked(torch.frombuffer(bytearray(part), dtype=torch.uint8) for part in parts)
+        return read_state(self.store, self._key(shard))
+
+    def about_final(self) -> State:
+        """Return what `read_final` does, but without the weights. It is empty unless the training has finished."""
+        if not isinstance(self.store, Folder):
+            return dict(get_json(self.store, self._key(0)).get("about", {}))
+        if not self.has_finished():
+            return {}
+        final = torch.load(self.store.path / self.folder / FINAL, map_location="meta", weights_only=True)
+        return {key: value for key, value in final.items() if key != "weights"}
 
     def _key(self, shard: int) -> str:
         return f"{self.folder}/final{f'-{shard}' * bool(shard)}"

@@ -5,5 +5,4 @@ forward(
     "distsgd.core.elastic.membership",
     Team="Membership",
     Seat="PeerSettings",
-    BEATS_PER_CARD="BEATS_PER_RECORD",
 )

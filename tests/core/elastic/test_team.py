@@ -12,7 +12,8 @@ import torch.distributed as dist
 from commandline import until
 from harness import run_processes
 
-from distsgd.core.elastic import joining
+from distsgd.core.elastic import joining, timing
+from distsgd.core.elastic.activity import Stage
 from distsgd.core.elastic.membership import ExcludedError, Membership, PeerSettings
 from distsgd.core.elastic.rendezvous import Rendezvous, View
 from distsgd.core.elastic.sums import Sums
@@ -38,8 +39,8 @@ def teams(folder, size, detection_s=60.0):
 
 @pytest.fixture(autouse=True)
 def _quick_beats(monkeypatch):
-    monkeypatch.setattr("distsgd.core.elastic.membership.LONGEST_BEAT_S", 0.02)
-    monkeypatch.setattr(joining, "SHORTEST_DEATH_S", 0.1)
+    monkeypatch.setattr(timing, "LONGEST_BEAT_S", 0.02)
+    monkeypatch.setattr(timing, "SHORTEST_DEATH_S", 0.1)
 
 
 def against_gloo(folder, lengths):
@@ -76,7 +77,7 @@ def die_before_message(team, number):
         if key[0] in ("part", "sum") and next(counted) == number:
             for peer in [*team.links.peers.values()]:
                 peer.outbox.put(None)
-            team.has_state = False
+            team.reach(Stage.EXCLUDED)
             raise Dying
         send(name, key, parts)
 
@@ -186,10 +187,10 @@ def clock(monkeypatch):
 def test_a_majority_leaves_out_a_silent_member_sooner_than_a_minority(tmp_path, clock, silences_s, left_out):
     team = Membership(seat(tmp_path, 0, 3, detection_s=10.0))
     team.close()  # so its threads do not act on the silence
-    team.view, team.has_state = View(0, {0: team.name, 1: "b", 2: "c"}), True
+    team.view, team.activity.stage = View(0, {0: team.name, 1: "b", 2: "c"}), Stage.MEMBER
     for name, silence_s in silences_s.items():
         team.links.peer(name).heard_s = clock.now_s - silence_s
-    assert team._silent() == left_out
+    assert team.heartbeats.silent() == left_out
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ import torch
 from torch import nn
 from torch.testing._internal.two_tensor import TwoTensor
 
-from distsgd.core.elastic import joining, packing, spool, transfer
+from distsgd.core.elastic import joining, packing, spool, timing, transfer
 from distsgd.core.elastic.membership import PeerSettings
 from distsgd.core.elastic.packing import packed, unpacked
 from distsgd.core.elastic.rendezvous import Rendezvous
@@ -31,8 +31,8 @@ X = torch.arange(10.0 * PIECE)  # 40 pieces
 @pytest.fixture(autouse=True)
 def _small_and_quick(monkeypatch):
     monkeypatch.setattr(packing, "PIECE_BYTES", PIECE)
-    monkeypatch.setattr("distsgd.core.elastic.membership.LONGEST_BEAT_S", 0.02)
-    monkeypatch.setattr(joining, "SHORTEST_DEATH_S", 0.1)
+    monkeypatch.setattr(timing, "LONGEST_BEAT_S", 0.02)
+    monkeypatch.setattr(timing, "SHORTEST_DEATH_S", 0.1)
 
 
 @pytest.mark.filterwarnings("ignore:Validating sparse")
@@ -227,6 +227,6 @@ def test_a_state_that_keeps_arriving_does_not_count_against_the_timeout(team):
     until(lambda: donor.links.peer(joined.name).status["pieces"] == joined.pieces_received > 0)
     donor._check_wait(2 * donor.settings.timeout_s, "a mean")
     donor.drops_stuck = False
-    donor._progress_s -= donor.settings.timeout_s
+    donor.progress_s -= donor.settings.timeout_s
     with pytest.raises(RunFailedError, match="longer than timeout_s"):
         donor._check_wait(2 * donor.settings.timeout_s, "a mean")

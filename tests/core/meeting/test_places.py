@@ -13,7 +13,7 @@ import pytest
 from networks.reserved_port import reserved_port
 from refusals import refused
 
-from distsgd.core.elastic import rendezvous
+from distsgd.core.elastic import timing
 from distsgd.core.elastic.rendezvous import Rendezvous, View
 from distsgd.core.meeting import blobs, places
 from distsgd.core.meeting.client import Client
@@ -76,7 +76,7 @@ def test_others_cannot_read_the_names_of_workers(tmp_path):
 
 
 def test_a_view_that_a_power_failure_has_emptied_changes_nothing(tmp_path, monkeypatch):
-    monkeypatch.setattr(rendezvous, "HALF_WRITTEN_S", 0.01)
+    monkeypatch.setattr(timing, "HALF_WRITTEN_S", 0.01)
     (board := Rendezvous(tmp_path)).propose(View(0, {0: "a"}))
     (board.path / "view-00000001.json").touch()
     assert board.newest() == View(1, {0: "a"})
