@@ -224,8 +224,8 @@ def _is_for_the_model(stepper: Stepper, loop: ElasticLoop, folder: Path) -> bool
 def _uploads_for(stepper: Stepper, loop: ElasticLoop, total: int | None) -> Uploads | None:
     """Return None if the script must wait for the upload, because it may end next. A busy link skips a save."""
     step, busy_with = stepper.worker.step, next(filter(None, gather(stepper, loop.uploads.what)), None)
-    goes_on = all(gather(stepper, loop.takes_part and not stepper.worker.is_over))
-    if busy_with and goes_on and step != total:
+    goes_on = all(gather(stepper, loop.takes_part and step != total and not stepper.worker.is_over))
+    if busy_with and goes_on:
         say(stepper, f"does not upload step {step}, because it is still uploading {busy_with}")
         raise NotSavedError
     loop.uploads.wait()

@@ -244,7 +244,7 @@ class DistributedOptimizer(Optimizer):
         their `shared` objects, such as a scheduler and a GradScaler. With `by_speed`, a slow worker's count has gaps,
         in which its schedulers are stepped for it.
         """
-        membership = self._membership
+        worker, membership = self._stepper.worker, self._membership
         require(isinstance(total, int), "total", total, "must be a whole number of steps")
         self._pacing.begin(self, total, shared)
         warn_if_too_short(self._stepper, total)
@@ -253,30 +253,29 @@ class DistributedOptimizer(Optimizer):
             elastic_checks.check_shared(shared, [self, *self.optimizers])
             membership.share(shared)
         with membership.notices.holding() if membership else nullcontext():
-            yield from self._count(total)
+            while not (membership and worker.is_over):
+                stepper = self._training("steps()")
+                if membership:
+                    self._heed_signals(membership)
+                    with plain_arithmetic(stepper.flat.device), stepper.watch:
+                        membership.between_steps(total)
+                if (step := worker.step) >= total or worker.is_over:
+                    return
+                yield from self._pacing.offer(step)
+                if worker.step == step:
+                    raise LoopError("the loop over steps() did not call step(); call it once for each step")
 
-    def _count(self, total: int) -> Iterator[int]:
-        worker, membership = self._stepper.worker, self._membership
-        while not (membership and worker.is_over):
-            stepper = self._training("steps()")
-            if membership:
-                with stepper.watch:
-                    [signal] = membership.local.largest(membership.notices.number) if membership.has_begun else [0]
-                if signal:
-                    membership.notices.deliver(signal, self._save_alone, stepper.close)
-                with plain_arithmetic(stepper.flat.device), stepper.watch:
-                    membership.between_steps(total)
-            if (step := worker.step) >= total or worker.is_over:
-                return
-            yield from self._pacing.offer(step)
-            if worker.step == step:
-                raise LoopError("the loop over steps() did not call step(); call it once for each step")
+    def _heed_signals(self, loop: ElasticLoop) -> None:
+        def save() -> None:
+            if self._last_save:
+                loop.peer.say(f"saves step {self._stepper.worker.step} into {self._last_save[0]}, and stops")
+                with loop.alone():
+                    checkpoints.save(self, *self._last_save)
 
-    def _save_alone(self) -> None:
-        if self._membership and self._last_save:
-            self._membership.peer.say(f"saves step {self._stepper.worker.step} into {self._last_save[0]}, and stops")
-            with self._membership.alone():
-                checkpoints.save(self, *self._last_save)
+        with self._stepper.watch:
+            [number] = loop.local.largest(loop.notices.number) if loop.has_begun else [0]
+        if number:
+            loop.notices.deliver(number, save, self._stepper.close)
 
     def step(self, closure: Callable[[], Any] | None = None, *, loss: Tensor | float | None = None) -> Any:
         """Take one step of the method with the model's gradients. Only LSGD needs the `loss`, to choose its leader."""

@@ -2,12 +2,12 @@
 
 import contextlib
 import json
-import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from distsgd.core.elastic.rendezvous import Rendezvous, is_fresh
+from distsgd.core.environment import env
 from distsgd.core.meeting.client import Client
 from distsgd.core.network import tls
 from distsgd.core.network.streams import reason
@@ -67,7 +67,7 @@ class Gate:
 
     def __init__(self, roll: RollCall, config: Config, shared: Path) -> None:
         self.roll, self.config, self.shared = roll, config, shared
-        self._begun_s, self._said, self._unfit = time.monotonic(), set[str](), dict[int, str]()
+        self._begun_s, self._said, self._unfit = env.now(), set[str](), dict[int, str]()
         self._missing: list[int] = []
         self._ports: PortTest | None = None
         may_use_torch = is_bare(config) and not config.is_elastic and (config.asynchronous or not tls.has_secret())
@@ -92,7 +92,7 @@ class Gate:
                     if start := self._joined(present) or self._ended(present, has_result) or self._decided(present):
                         return start
             self._report(present)
-            time.sleep(max(POLL_S / 2, roll.store.poll_s))
+            env.sleep(max(POLL_S / 2, roll.store.poll_s))
 
     def close(self) -> None:
         if self._ports:
@@ -129,7 +129,7 @@ class Gate:
             is_same = other.run == own.run
             if not is_same and (own.run in (*other.earlier, *other.later) or other.run in (*own.earlier, *own.later)):
                 if other.stage == "training" and not other.has_left:  # at another run of the sweep
-                    self._begun_s = time.monotonic()
+                    self._begun_s = env.now()
                 continue
             problem = differences(own.compared, other.compared) or ("" if is_same else f"its run is {other.run}")
             if not problem and not other.has_left and node < self.config.nodes:
@@ -178,7 +178,7 @@ class Gate:
             patience_s = min(
                 SHARING_S if is_bare(config) else SILENT_BEATS * roll.beat_s, config.launcher.timeout_s / 2
             )
-            if len(waiting) < config.nodes and min(time.monotonic() - self._begun_s, roll.reached_for_s) < patience_s:
+            if len(waiting) < config.nodes and min(env.now() - self._begun_s, roll.reached_for_s) < patience_s:
                 return None
             return start._replace(step=max(map(max, steps)), is_shared=is_shared)
         if len(waiting) < config.nodes or (uses_torch := self._can_use_torch(waiting)) is None:
@@ -204,7 +204,7 @@ class Gate:
         return None if None in found.values() else True
 
     def _report(self, present: dict[int, Machine]) -> None:
-        roll, limit_s, waited_s = self.roll, self.config.launcher.timeout_s, time.monotonic() - self._begun_s
+        roll, limit_s, waited_s = self.roll, self.config.launcher.timeout_s, env.now() - self._begun_s
         ready = {roll.node, *(node for node, each in present.items() if each.stage == "waiting")}
         missing = [node for node in range(self.config.nodes) if node not in ready]
         missing = [0] if 0 in missing else missing

@@ -1,20 +1,19 @@
 """Each machine's launcher keeps a record in the meeting place, machines/node-00001.json, and reads the others'.
 
-A machine lives if its record changes, so no clocks have to agree. Node 0 runs the server, unless one answers.
+It lives while that changes, as a worker does. Node 0 runs the server, unless one answers.
 """
 
 import contextlib
 import math
-import threading
-import time
-import uuid
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from distsgd.core.environment import env
 from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.meeting.client import Client
+from distsgd.core.meeting.liveness import Sighting, rewritten
 from distsgd.core.meeting.store import Store, as_json, get_json
-from distsgd.core.network.streams import ProtocolError, in_background, reason
+from distsgd.core.network.streams import ProtocolError, reason
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.meeting import SETTING
@@ -51,13 +50,18 @@ class RollCall:
     def __init__(self, store: Store, node: int, nodes: int, own: Machine, say: Callable[[str], None]) -> None:
         self.store, self.node, self.own, self.say = store, node, own, say
         self.beat_s = max(BEAT_S, 2 * store.poll_s)
-        self.others: dict[int, Machine] = {}  # the last records, also of the dead
+        self._seen: dict[int, Sighting[Machine]] = {}  # replaced as a whole, so that any thread may read it
         self.problem: OSError | None = None
         self.refusal = ""  # why it is useless to wait
-        self._nodes, self._changed_s = [each for each in range(nodes) if each != node], dict[int, float]()
+        self._nodes = [each for each in range(nodes) if each != node]
         self._reached_s, self._has_looked, self._has_seat = math.inf, False, False
-        self._lock, self._news = threading.Lock(), threading.Event()
-        self._thread = in_background(self._keep_calling, name="roll call")
+        self._lock, self._news = env.lock(), env.event()
+        self._thread = env.spawn(self._keep_calling, name="roll call")
+
+    @property
+    def others(self) -> dict[int, Machine]:
+        """The last records, also of the dead."""
+        return {node: each.record for node, each in self._seen.items()}
 
     @property
     def is_host(self) -> bool:
@@ -66,7 +70,7 @@ class RollCall:
     @property
     def reached_for_s(self) -> float:
         """For how long the place has answered. It is negative while it does not."""
-        return time.monotonic() - self._reached_s
+        return env.now() - self._reached_s
 
     def tell(self, **news: Any) -> None:
         with self._lock:
@@ -76,8 +80,7 @@ class RollCall:
 
     def heard(self, beats: float = SILENT_BEATS) -> dict[int, Machine]:
         """Return the machines whose records have changed lately."""
-        since_s = time.monotonic() - beats * self.beat_s
-        return {node: each for node, each in self.others.items() if self._changed_s.get(node, -math.inf) > since_s}
+        return {node: each.record for node, each in self._seen.items() if each.silent_s < beats * self.beat_s}
 
     def living(self, beats: float = SILENT_BEATS) -> dict[int, Machine]:
         return {node: each for node, each in self.heard(beats).items() if not each.has_left}
@@ -92,7 +95,7 @@ class RollCall:
             self._news.clear()
             try:
                 self._call()
-                self.problem, self.refusal, self._reached_s = None, "", min(self._reached_s, time.monotonic())
+                self.problem, self.refusal, self._reached_s = None, "", min(self._reached_s, env.now())
             except OSError as error:
                 self.problem, self._reached_s = error, math.inf
                 if isinstance(error, PermissionError | ProtocolError):
@@ -116,23 +119,23 @@ class RollCall:
             self._has_seat = True
         self._write()
         for node in self._nodes:
-            if (found := self._read(node)) and found != self.others.get(node):
-                self.others = self.others | {node: found}
-                if self._has_looked:
-                    self._changed_s[node] = time.monotonic()
+            if (found := self._read(node)) and node in self._seen:
+                self._seen[node].see(found)
+            elif found:
+                self._seen = self._seen | {node: Sighting(found, is_new=self._has_looked)}
         self._has_looked = True
 
     def _check_seat(self) -> None:
         if (before := self._read(self.node)) and not before.has_left:
-            time.sleep(2 * self.beat_s)
-            if (now := self._read(self.node)) and now != before and not now.has_left:
+            now = rewritten(lambda: self._read(self.node), before, 2 * self.beat_s, 2 * self.beat_s)
+            if now and not now.has_left:
                 raise RunFailedError(
                     f"launcher.node_rank={self.node}: another command uses this number at {self.store}; "
                     "give each machine its own number, and each command its own meeting place"
                 )
 
     def _write(self) -> None:
-        record = self.own._replace(is_host=self.is_host, beat=uuid.uuid4().hex[:8])
+        record = self.own._replace(is_host=self.is_host, beat=env.new_name()[:8])
         self.store.put(_key(self.node), as_json(record._asdict()))
 
     def _read(self, node: int) -> Machine | None:

@@ -292,6 +292,8 @@ def test_a_rank_cannot_be_taken_twice(tmp_path):
         ("rank", {"rank": None, "workers": None}),
         ("rank", {"elastic": False}),
         ("workers", {"workers": None}),
+        ("workers", {"workers": 257}),
+        ("full_handover", {"full_handover": "yes"}),
         ("detection_s", {"detection_s": 0}),
     ],
 )

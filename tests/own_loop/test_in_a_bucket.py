@@ -5,7 +5,9 @@ import logging
 import multiprocessing
 import os
 import shutil
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from fractions import Fraction
 from pathlib import Path
 from unittest import mock
@@ -148,6 +150,65 @@ def test_the_newer_of_disk_and_bucket_wins_and_either_may_fail(proxy, url, caplo
     optimizer.finish()
     with full_disk, pytest.raises(LoopError, match="full"):  # no later save would make up for it
         optimizer.save("checkpoints")
+
+
+def test_the_training_goes_on_during_an_upload(proxy, url, caplog):
+    def held(request):
+        assert "parts" not in request.path or is_free.wait(60)
+        return request.forward()
+
+    (model, optimizer), is_free = alone(url), threading.Event()
+    proxy.answer = held
+    for step in optimizer.steps(4):
+        train(model, optimizer, [step], [0])
+        if step == 0:
+            weights = vector(model)
+        if step < 2:
+            optimizer.save(f"{url}/saved")
+    assert BucketSaves(Bucket(f"{url}/saved")).newest().number == -1
+    assert "does not upload step 2, because it is still uploading step 1" in caplog.text
+    is_free.set()
+    optimizer.finish()
+    model, optimizer = alone("team")
+    assert optimizer.load(f"{url}/saved")
+    assert torch.equal(vector(model), weights)
+
+
+@pytest.mark.parametrize("case", ["they live", "they die", "they lack an object"])
+def test_a_worker_downloads_the_checkpoint_only_if_the_living_cannot_replace_it(url, case, monkeypatch):
+    def first_worker():
+        for step in first.steps(NEVER):
+            train(model, first, [step], [0])
+            time.sleep(0.01)
+            if must_stop.is_set():
+                break
+        first._stepper.close()
+
+    monkeypatch.setattr(timing, "SHORTEST_DEATH_S", 0.5)
+    (model, first), must_stop = diloco(elastic=url, rank=0, workers=2, detection_s=3), threading.Event()
+    objects = [torch.GradScaler("cpu")] * (case == "they lack an object")
+    with mock.patch.object(timing, "START_S", 0):
+        go_on(model, first, 3)
+    first.save("first", *objects)
+    shutil.rmtree("first")
+    with (
+        ThreadPoolExecutor() as pool,
+        mock.patch.object(BucketSaves, "read", autospec=True, side_effect=BucketSaves.read) as read,
+    ):
+        running = pool.submit(first_worker)
+        try:
+            _, second = diloco(elastic=url, rank=1, workers=2, detection_s=3)
+            assert second.load("first", *objects)
+            assert read.call_count == 0
+            if case == "they die":
+                must_stop.set()
+                running.result()
+                monkeypatch.setattr(timing, "START_S", 0)
+            step = next(second.steps(NEVER))
+            second._stepper.close()
+        finally:
+            must_stop.set()
+    assert (read.call_count, step == 3) == (case != "they live", case == "they die")
 
 
 def test_an_older_state_never_replaces_a_newer_one(url, caplog):

@@ -38,6 +38,8 @@ METHODS = {
     "sgp": {},
 }
 KINDS = "kill", "power cut", "freeze", "stuck", "NaN", "cut", "one-way cut", "isolation", "outage"
+VARIANTS = {"kill": "notice", "isolation": "cut off", "cut": "reset"}  # SIGTERM; only from the workers; of a connection
+OF_TWO = "cut", "one-way cut", "reset"
 
 
 class Fault(NamedTuple):
@@ -83,7 +85,7 @@ class Scenario:
         method = draw.choice([*METHODS])
         is_large = "compression" in METHODS[method] and workers <= 5 and draw.random() < 0.8  # it is worth replaying
         faults = [
-            each._replace(kind="notice") if each.kind == "kill" and draw.random() < 0.3 else each for each in faults
+            each._replace(kind=VARIANTS.get(each.kind, each.kind)) if draw.random() < 0.3 else each for each in faults
         ]
         scenario = cls(seed, workers, method, faults, steps, values=LARGE if is_large else 200, **links)
         return replace(scenario, relayed=relayed, host=host, full_handover=draw.random() < 0.1)
@@ -94,6 +96,7 @@ class Training:
         self.scenario, self.folder, self.world = scenario, folder, World(scenario.seed)
         self.network = Network(self.world, scenario.delay_s, scenario.bandwidth, scenario.relayed, scenario.host)
         self.models = {}  # the checksum with which each rank has ended
+        self.leaders = []  # at the end. Each would upload the final checkpoint
         self.troubles = {}  # the fault that each rank will meet in its next step
         self.setbacks = []  # of living workers, each as (rank, from step, to step)
         self.averages = defaultdict(set)  # the checksums that members had after a round, by their view and step
@@ -129,14 +132,21 @@ class Training:
         return None
 
     def _left_out_needlessly(self):
-        """Those who have no fault must stay, if they are a majority and keep their meeting place."""
+        """Those who have no fault must stay, if they are a majority and keep their meeting place.
+
+        Even without the place, each fault may cost only one worker.
+        """
         scenario = self.scenario
         harmed = {fault.rank for fault in scenario.faults if fault.kind != "outage"}
-        harmed |= {fault.other for fault in scenario.faults if "cut" in fault.kind and fault.kind != "power cut"}
+        harmed |= {fault.other for fault in scenario.faults if fault.kind in OF_TWO}
         keeps_place = scenario.host not in harmed and all(fault.kind != "outage" for fault in scenario.faults)
+        left_out = {int(line.split()[2]): line for line in self.world.log if "was left out" in line}
+        harms = sum(fault.kind != "outage" for fault in scenario.faults)
+        if scenario.host is None and 2 * harms < scenario.workers and len(left_out) > harms:
+            return [*left_out.values()][harms:]
         if 2 * len(harmed) >= scenario.workers or not keeps_place or scenario.late_s:
             return []
-        return [line for line in self.world.log if "was left out" in line and int(line.split()[2]) not in harmed]
+        return [line for rank, line in left_out.items() if rank not in harmed]
 
     def start(self, rank):
         self._starts += 1
@@ -198,6 +208,7 @@ class Training:
     def finish(self, optimizer, weights):
         optimizer.finish()
         self.models[optimizer.rank] = checksum(weights.detach())
+        self.leaders += [optimizer.rank] * optimizer._membership.has_led
         self.world.note(f"worker {optimizer.rank} ends with the model {self.models[optimizer.rank]}")
 
     def _suffer(self, fault):
@@ -208,12 +219,13 @@ class Training:
             network.on_messages[rank].append(partial(self._suffer, fault._replace(messages=0)))
         if messages or rank in self.models:
             return
-        far_end = f" to {other}" * (kind in ("cut", "one-way cut"))
+        far_end = f" to {other}" * (kind in OF_TWO)
         self.world.note(f"FAULT: {kind} of {rank}{far_end}, for {lasts_s:.1f} s")
         process, everybody = network.processes[rank], [PLACE, *network.processes]
         cuts = {
             "cut": [(rank, other), (other, rank)],
             "one-way cut": [(rank, other)],
+            "cut off": [pair for each in network.processes for pair in ((rank, each), (each, rank))],
             "isolation": [pair for each in everybody for pair in ((rank, each), (each, rank))],
         }
         if kind in ("kill", "power cut") and not process.is_dead:
@@ -221,6 +233,10 @@ class Training:
             self.world.at(until_s, self.start, rank)
         elif kind == "notice" and not process.is_dead:
             self._notify(process, lasts_s)
+        elif kind == "reset":
+            for socket in (each for each in process.sockets if each.other.process.rank == other):
+                socket.shutdown()
+                socket.other.shutdown()
         elif kind == "freeze":
             process.frozen_until_s = max(process.frozen_until_s, until_s)
         elif kind in ("stuck", "NaN"):

@@ -1,13 +1,12 @@
 """Keeps a worker's record in the meeting place, and dials the workers whose records it finds there."""
 
-from dataclasses import dataclass, field
-
 from distsgd.core.elastic.connections import Connections, Peer
 from distsgd.core.elastic.endpoint import ADDRESS, PORT, Endpoint
 from distsgd.core.elastic.rendezvous import View
 from distsgd.core.elastic.settings import PeerSettings
 from distsgd.core.environment import env
 from distsgd.core.files import Row
+from distsgd.core.meeting.liveness import Sighting
 
 OPEN_A_PORT = (
     f"let one of them reach the other: open a port and set {PORT}, name its address in {ADDRESS}, "
@@ -15,15 +14,13 @@ OPEN_A_PORT = (
 )
 
 
-@dataclass
-class Entry:
+class Entry(Sighting[Row]):
     """The latest record of another rank."""
 
-    record: Row
-    peer: Peer
-    rewrites: int = 0  # seen while it had no connection. They show that it lives, whatever its clock says
-    changed_s: float = field(default_factory=lambda: env.now())
-    is_reported: bool = False
+    def __init__(self, record: Row, peer: Peer) -> None:
+        super().__init__(record, is_new=True)
+        self.peer, self.is_reported = peer, False
+        self.rewrites = 0  # seen while it had no connection
 
 
 class Directory:
@@ -79,7 +76,7 @@ class Directory:
         return f"cannot connect to worker {rank}{f' at {tried}' * bool(tried)}; {OPEN_A_PORT}"
 
     def _rewrites(self, entry: Entry, times: int) -> bool:
-        is_recent = env.now() - entry.changed_s < 3 * max(self._every_s, self.settings.rendezvous.store.poll_s)
+        is_recent = entry.silent_s < 3 * max(self._every_s, self.settings.rendezvous.store.poll_s)
         return entry.rewrites >= times and is_recent and not _answers(entry.peer)
 
     def _enter(self, rank: int, record: Row, view: View) -> None:
@@ -89,9 +86,8 @@ class Directory:
                 self.links.drop(entry.peer)
             self.entries = self.entries | {rank: Entry(record, self.links.peer(record["name"]))}
             self.links.dial(record["name"], record["host"], record["port"], record.get("other_hosts", ()))
-        elif record != entry.record:
+        elif entry.see(record):
             entry.rewrites = 0 if _answers(entry.peer) else entry.rewrites + 1
-            entry.record, entry.changed_s = record, env.now()
 
     def _report(self) -> None:
         for rank, entry in self.entries.items():

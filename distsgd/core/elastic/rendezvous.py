@@ -20,6 +20,7 @@ from distsgd.core.elastic import timing
 from distsgd.core.environment import env
 from distsgd.core.files import Row
 from distsgd.core.meeting.folder import Folder
+from distsgd.core.meeting.liveness import rewritten
 from distsgd.core.meeting.store import Store, as_json, get_json
 
 KEPT_VIEWS = 100
@@ -123,8 +124,17 @@ class Rendezvous:
             return True
         if all(map(_is_here, before.values())):
             return False
-        env.sleep(timing.REWRITTEN_S)
-        return any(record != before.get(rank) for rank, record in self.records_of_members().items())
+        return bool(self.living_members(before))
+
+    def living_members(self, before: dict[int, Row] | None = None) -> list[Row]:
+        """Return the records of some members that are seen to rewrite them. This may take seconds."""
+        known = self.records_of_members() if before is None else before
+
+        def changed() -> list[Row]:
+            return [record for rank, record in self.records_of_members().items() if record != known.get(rank)]
+
+        poll_s = max(timing.LONGEST_BEAT_S, self.store.poll_s)
+        return (rewritten(changed, [], timing.REWRITTEN_S, poll_s) if known else None) or []
 
     write_card, card = announce, record  # the released names
 

@@ -5,8 +5,8 @@ from collections.abc import Mapping
 from distsgd.core.elastic import timing
 from distsgd.core.elastic.rendezvous import is_dead
 from distsgd.core.elastic.settings import PeerSettings
-from distsgd.core.environment import env
 from distsgd.core.files import Row
+from distsgd.core.meeting.liveness import rewritten
 from distsgd.errors import ConfigError
 from distsgd.own_loop.checks import check_same
 
@@ -41,8 +41,7 @@ def _check_rank_is_free(own: PeerSettings) -> None:
     """Refuse a rank whose record another process still rewrites. Its age says nothing, because clocks may differ."""
     rendezvous, rank = own.rendezvous, own.rank
     if (record := rendezvous.record(rank)) and not is_dead(record):
-        deadline_s = env.now() + 2 * timing.BEATS_PER_RECORD * timing.LONGEST_BEAT_S
-        while rendezvous.record(rank) == record and env.now() < deadline_s:
-            env.sleep(max(timing.LONGEST_BEAT_S / 10, rendezvous.store.poll_s))
-        if rendezvous.record(rank) not in (record, {}):
+        within_s = 2 * timing.BEATS_PER_RECORD * timing.LONGEST_BEAT_S
+        poll_s = max(timing.LONGEST_BEAT_S / 10, rendezvous.store.poll_s)
+        if rewritten(lambda: rendezvous.record(rank), record, within_s, poll_s):
             raise own.rank_is_taken(record)

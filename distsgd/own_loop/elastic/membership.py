@@ -28,10 +28,10 @@ from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.store import patiently
 from distsgd.core.missed import Missed
-from distsgd.errors import ConfigError, RunFailedError
+from distsgd.errors import ConfigError
 from distsgd.own_loop.averaging import Weights, put_average
 from distsgd.own_loop.earlier_rule import comparable
-from distsgd.own_loop.elastic import fitting, handover, meetings
+from distsgd.own_loop.elastic import fitting, handover, meetings, starts
 from distsgd.own_loop.elastic.notices import Notices
 from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.elastic.quorum import Quorum
@@ -52,6 +52,10 @@ class Postponed(NamedTuple):
 
     load: Callable[[], object]
     objects: Sequence[object]
+
+    def is_covered_by(self, shared: Sequence[object]) -> bool:
+        """A generator is only restored for the rank that has saved it."""
+        return {id(each) for each in self.objects if not isinstance(each, torch.Generator)} <= {*map(id, shared)}
 
 
 class ElasticLoop:
@@ -110,10 +114,7 @@ class ElasticLoop:
     def step_of_living_workers(self) -> int:
         """Return -1 if there are none. This may take seconds, and raises `OSError` as a `Store` does."""
         rendezvous = self.place.seat(open_training(self.place.store).folder).rendezvous
-        before = rendezvous.records_of_members()
-        env.sleep(timing.REWRITTEN_S if before else 0)
-        now = rendezvous.records_of_members()
-        return max((record["step"] for rank, record in now.items() if record != before.get(rank)), default=-1)
+        return max((record["step"] for record in rendezvous.living_members()), default=-1)
 
     def uploading(self) -> contextlib.AbstractContextManager[None]:
         """The others wait for an upload beyond timeout_s."""
@@ -144,10 +145,7 @@ class ElasticLoop:
             problem = "differ from those of the first steps(), so a returning worker would get the wrong states"
             raise ConfigError("shared", ..., f"the objects {problem}", "pass all of them to every call of steps()")
         self.handover.shared = objects
-        loaded = [
-            each for each in (self.postponed.objects if self.postponed else ()) if not isinstance(each, torch.Generator)
-        ]
-        if not {*map(id, loaded)} <= {*map(id, objects)}:  # the living workers would not send them
+        if self.postponed and not self.postponed.is_covered_by(objects):
             self._load_postponed()
         self.settings["shared"] = ", ".join(type(each).__name__ for each in objects) or "nothing"
         if self.stepper.method.shares_gradients:  # a scaled gradient must not be averaged with a plain one
@@ -203,31 +201,11 @@ class ElasticLoop:
         members = transport.membership.view.members
         self.has_led = self.leads  # any later, the first worker may have ended, and the next would lead too
         PresentPeers(transport).processes()  # nobody hangs up while its part of the last mean is on the way
-        self._write_final(transport, final)
+        self.training.publish(transport.membership, final, self._shard)
         if missing := [rank for rank in range(worker.size) if rank not in members and worker.rank in members]:
             share = worker.missed.summary(worker.size)["present_share"]
             self.peer.say(f"ENDS WITHOUT {named(missing)}. The model has {int(100 * share)} % of all workers' steps")
         self._end_with(self.training, final)
-
-    def _write_final(self, transport: ElasticTransport, final: State) -> None:
-        """Return once some worker has written the final model, or the meeting place has failed for too long."""
-        membership, patience_s = transport.membership, timing.FINAL_PATIENCE * self.place.detection_s
-
-        def is_settled() -> bool:
-            with contextlib.suppress(OSError):
-                if self.training.has_finished():
-                    return True
-            return membership.is_member and membership.outage.seconds > patience_s
-
-        is_whole = membership.must_write(is_settled, "the final model")
-        for is_my_turn in (self._shard > 0, self.local.rank == 0):
-            try:
-                if is_whole and is_my_turn:
-                    with self.uploading():
-                        patiently(self.place.store, partial(self.training.write_final, final, self._shard), patience_s)
-            except RunFailedError:
-                is_whole = False
-            is_whole = self.local.all(is_whole)
 
     @property
     def _shard(self) -> int:
@@ -310,13 +288,13 @@ class ElasticLoop:
         transport.guard.has_scaler = self._has_scaler
         if isinstance(state, int):
             state = self.lifecycle.newest(self.handover.state, make_room, saved_with)
-            if not state["counters"][0] and self.local.of_first(self._has_restarted(transport)):
+            if not state["counters"][0] and self.local.of_first(starts.has_restarted(membership)):
                 if not self.local.all(not transport.absent):  # the one with the checkpoint has just failed
                     self._leave()
                     return
                 self._warn(f"all workers in {self.training} were gone, and none has a checkpoint, so they begin again")
-            self._report_older_start(transport, state["counters"][0])
-            self._report_repeated_steps(earlier, state)
+            starts.report_older_start(membership, state["counters"][0])
+            starts.report_repeated_steps(membership, training.earlier, earlier, state)
         self._check(state["settings"])
         if state["counters"][0] < worker.step - 1:  # an excluded worker may end one step alone
             text = "distsgd: rank %d goes back from step %d to step %d, because the others train on from there"
@@ -332,15 +310,6 @@ class ElasticLoop:
     def _make_room(self) -> None:
         follower = self.lifecycle.follower
         handover.make_room(self.stepper, self.shared, is_light=follower is not None and follower.is_light)
-
-    def _report_repeated_steps(self, earlier: State, state: State) -> None:
-        """A training that extends a finished one needs a checkpoint of its last step."""
-        step, ended = state["counters"][0], f"{self.training.earlier} has ended at step {earlier.get('steps')}"
-        if earlier.get(ORIGIN) == state[ORIGIN] and step < earlier["steps"]:
-            advice = "To extend a training from its end, call save() after its last step"
-            self.peer.say(f"REPEATS THE STEPS FROM {step}, its newest checkpoint, although {ended}. {advice}")
-        elif earlier.get("settings") == self.settings and not step:
-            self.peer.say(f"begins anew at step 0. {ended}, but no worker has loaded a checkpoint of it")
 
     def _come_late(self) -> None:
         """Take the final model. If the place was emptied meanwhile, look for the training of the others instead."""
@@ -360,20 +329,6 @@ class ElasticLoop:
                 "To train again, start all workers together, or use another folder",
                 depth=7,
             )
-
-    def _has_restarted(self, transport: ElasticTransport) -> bool:
-        with contextlib.suppress(OSError):
-            views = map(self.peer.rendezvous.view, range(transport.membership.view.number, 0, -1))
-            return any(view.start is not None for view in views)
-        return False
-
-    def _report_older_start(self, transport: ElasticTransport, step: int) -> None:
-        for rank, entry in transport.membership.directory.entries.items():
-            if rank not in transport.membership.view.members and (reached := entry.record.get("step", 0)) > step:
-                self.peer.say(
-                    f"begins at step {step}, although worker {rank} had reached step {reached}. "
-                    "If that one returns with a newer checkpoint, all go on from there"
-                )
 
     def _end_with(self, training: Training, own: State | None = None) -> None:
         """Take a training's final model. A member keeps its `own` if the meeting place has none."""

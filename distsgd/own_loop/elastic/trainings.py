@@ -7,16 +7,21 @@ training-0/final-1.pt   with FSDP2, the shard of each worker's second process. I
 A server or a bucket has the blobs `final` and `final-1` instead, which hold no pickle.
 """
 
+import contextlib
 import re
+from functools import partial
 from typing import NamedTuple
 
 import torch
 
+from distsgd.core.elastic import timing
+from distsgd.core.elastic.membership import Membership
 from distsgd.core.elastic.packing import State, packed
 from distsgd.core.elastic.stored_states import read_state, write_state
 from distsgd.core.files import replacing
 from distsgd.core.meeting.folder import Folder
-from distsgd.core.meeting.store import Store, get_json
+from distsgd.core.meeting.store import Store, get_json, patiently
+from distsgd.errors import RunFailedError
 from distsgd.own_loop.fingerprints import checksum
 
 FINAL = "final.pt"
@@ -41,6 +46,26 @@ class Training(NamedTuple):
         if isinstance(self.store, Folder):  # NFS remembers that a file was missing, unless its folder is listed
             return FINAL in self.store.names(self.folder)
         return self.store.get(self._key(0)) is not None
+
+    def publish(self, membership: Membership, final: State, shard: int) -> None:
+        """Return once some worker has written the final model, or the meeting place has failed for too long."""
+        local, patience_s = membership.local, timing.FINAL_PATIENCE * membership.settings.detection_s
+
+        def is_settled() -> bool:
+            with contextlib.suppress(OSError):
+                if self.has_finished():
+                    return True
+            return membership.is_member and membership.outage.seconds > patience_s
+
+        is_whole = membership.must_write(is_settled, "the final model")
+        for is_my_turn in (shard > 0, local.rank == 0):
+            try:
+                if is_whole and is_my_turn:
+                    with membership.activity.uploading():
+                        patiently(self.store, partial(self.write_final, final, shard), patience_s)
+            except RunFailedError:
+                is_whole = False
+            is_whole = local.all(is_whole)
 
     def write_final(self, final: State, shard: int) -> None:
         if not isinstance(self.store, Folder):

@@ -1,10 +1,12 @@
 """Two workers get one link, whoever can dial, and their messages arrive whole and in order."""
 
 import contextlib
+import itertools
 import queue
 import socket
 import subprocess
 import sys
+import time
 from unittest import mock
 
 import pytest
@@ -69,6 +71,17 @@ def test_messages_arrive_both_ways(reachable, streams, secret, monkeypatch):
 def test_relayed_links_have_fewer_streams_among_many_workers(others, streams, monkeypatch):
     monkeypatch.setattr(dialling, "STREAM_S", 1e-9)
     with pair("", others) as (a, _, arrived):
+        a.send("b", ("hello",))
+        arrived["b"].get(timeout=60)
+        [link] = a.peer("b").sockets
+        assert len(getattr(link, "streams", [link])) == streams
+
+
+@pytest.mark.parametrize(("trips_s", "streams"), [([0.1, 0.05, 0.001], 1), ([0.5, *[0.041] * dialling.PINGS], 6)])
+def test_only_a_link_whose_round_trips_are_all_long_gets_more_streams(trips_s, streams, monkeypatch):
+    times = itertools.chain.from_iterable((0.0, each) for each in itertools.chain(trips_s, itertools.repeat(0.0)))
+    monkeypatch.setattr(dialling, "time", mock.Mock(monotonic=lambda: next(times), sleep=time.sleep))
+    with pair("b") as (a, _, arrived):
         a.send("b", ("hello",))
         arrived["b"].get(timeout=60)
         [link] = a.peer("b").sockets
