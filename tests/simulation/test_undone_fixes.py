@@ -59,7 +59,7 @@ FIXES = {  # the function, its text with and without the fix, a scenario, and th
     ),
     "nobody waits for a skipped exchange": (
         (Exchanges, "find", ' and peer.status.get("exchanges", 0) < number', ""),
-        Scenario.of(41),
+        Scenario(0, 4, "sgp", [Fault("kill", 5, 1, rank=1), Fault("stuck", 9, 8, rank=3)], steps=14, timeout_s=30),
         "a healthy worker has failed",
     ),
 }

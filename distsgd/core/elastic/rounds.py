@@ -9,7 +9,7 @@ import hashlib
 import math
 import tempfile
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple
 
 import torch
@@ -23,6 +23,7 @@ from distsgd.core.elastic.shelf import Shelf, Shelved
 from distsgd.core.network.streams import reason
 from distsgd.core.real.worker import RealWorker
 from distsgd.core.serialization import encode
+from distsgd.core.staging import to_host
 from distsgd.core.survival import replays
 
 Vectors = dict[str, Tensor]  # by their names in the method's state
@@ -46,9 +47,16 @@ def without_vectors(state: Any) -> Any:
 def mark_of(vectors: Vectors) -> int:
     """A round changes values all over a vector, so a sample will do. An odd stride meets every place of a block."""
     found = hashlib.sha256()
-    for _, x in sorted(vectors.items()):
-        found.update(x[:: len(x) // SAMPLES | 1].cpu().contiguous().view(torch.uint8).numpy().data)
+    for sample in _on_host([x[:: len(x) // SAMPLES | 1] for _, x in sorted(vectors.items())]):
+        found.update(sample.view(torch.uint8).numpy().data)
     return int.from_bytes(found.digest()[:8])
+
+
+def _on_host(tensors: Sequence[Tensor]) -> list[Tensor]:
+    """A GPU sends them together, through pinned memory."""
+    flat = [x.contiguous().view(-1) for x in tensors]
+    copies = flat if all(x.is_cpu for x in flat) else to_host(flat)
+    return [each.view(x.shape) for each, x in zip(copies, tensors, strict=True)]
 
 
 class Marked(NamedTuple):
@@ -138,12 +146,13 @@ class RoundLog:
         return are_small or len(self._present) < self.worker.size
 
     def _round(self, kept: Kept, dtype: torch.dtype) -> State:
+        copies = iter(_on_host([x for _, parts in kept for x in parts]))
         return {
             "state": encode(without_vectors(self.worker.state)),
             "step": self.worker.step,
             "members": [*self._present],
             "dtype": str(dtype).removeprefix("torch."),
-            "messages": [(columns.start, columns.stop, [*parts]) for columns, parts in kept],
+            "messages": [(columns.start, columns.stop, [next(copies) for _ in parts]) for columns, parts in kept],
         }
 
     def _put(self, state: State, is_round: bool) -> Shelved | None:
