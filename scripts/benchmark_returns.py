@@ -7,8 +7,8 @@ Both train an MLP on Fashion-MNIST with sparseloco and AdamW, at a fixed pace.
 
 bytes   counts at the network interface of one of two workers, heartbeats and headers included.
 kills   kills one of four workers every 500 steps, on links where a model takes 100 steps. It restarts after 2 s.
-        The ways to return run side by side, each in a network of its own. torchft's row needs
-        `pip install torchft 'opentelemetry-sdk==1.39.*'`, and is run with the first seed only.
+        Speeds come from the first seed, whose runs take turns. torchft mostly waits for its links, and runs beside
+        them. It needs `pip install torchft 'opentelemetry-sdk==1.39.*'`. Later seeds run together, for the loss.
 """
 
 import argparse
@@ -19,8 +19,10 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import pairwise
+from multiprocessing.process import BaseProcess
 from pathlib import Path
 
+import torch
 from networks import internet as networks
 from networks.internet import Internet, Machine
 from peers import with_torchft
@@ -174,23 +176,27 @@ def suffer_kills(seeds: int) -> str:
     lines = ["| how it returns | steps per s without kills | speed kept with kills | steps taken | held-out loss |"]
     lines.append("|---|--:|--:|--:|---|")
     with tempfile.TemporaryDirectory() as folder:
-        peer = [networks.forked(partial(_with_kills, way, 0, Path(folder, "3-0"))) for way in ways[3:]]
-        for seed in range(seeds):
-            runs = [partial(_with_kills, way, seed, Path(folder, f"{i}-{seed}")) for i, way in enumerate(ways[:3])]
-            for process in [*map(networks.forked, runs)]:
-                process.join()
+
+        def start(index: int, seed: int) -> BaseProcess:
+            return networks.forked(partial(_with_kills, ways[index], seed, Path(folder, f"{index}-{seed}")))
+
+        peer = [start(3, 0)] if len(ways) > 3 else []
+        for index in range(3):
+            start(index, 0).join()
         for process in peer:
             process.join()
+        for seed in range(1, seeds):
+            for process in [start(index, seed) for index in range(3)]:
+                process.join()
         for index, way in enumerate(ways):
             found = [[*map(float, file.read_text().split())] for file in sorted(Path(folder).glob(f"{index}-*"))]
             if len(found) < (seeds if index < 3 else 1):
                 lines.append(f"| {way} | failed | | | |")
                 continue
-            before, _, taken, losses = zip(*found, strict=True)
-            kept = ", ".join(f"{100 * each[1] / each[0]:.0f}" for each in found)
-            cells = f"{statistics.mean(before):.1f} | {kept} % | {100 * statistics.mean(taken):.0f} %"
+            (before, after, taken, _), losses = found[0], [each[-1] for each in found]
+            cells = f"{before:.1f} | {100 * after / before:.0f} % | {100 * taken:.0f} %"
             lines.append(f"| {way} | {cells} | {', '.join(f'{each:.4f}' for each in losses)} |")
-    return "Four workers, 2,000 steps and three kills. Lists have one number for each seed.\n\n" + "\n".join(lines)
+    return "Four workers, 2,000 steps and three kills. The loss is listed for each seed.\n\n" + "\n".join(lines)
 
 
 def main() -> None:
@@ -203,6 +209,7 @@ def main() -> None:
         raise SystemExit(problem)
     own_loops.prepare()
     images()
+    torch.set_flush_denormal(True)  # AdamW's moments of dead units would slow the CPU down
     print(text := f"{described}.\n{count_bytes() if options.what == 'bytes' else suffer_kills(options.seeds)}")
     if options.write:
         (RESULTS / f"returns_{options.what}.md").write_text(text + "\n")

@@ -9,7 +9,7 @@ import hashlib
 import math
 import tempfile
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from typing import Any, NamedTuple
 
 import torch
@@ -47,16 +47,9 @@ def without_vectors(state: Any) -> Any:
 def mark_of(vectors: Vectors) -> int:
     """A round changes values all over a vector, so a sample will do. An odd stride meets every place of a block."""
     found = hashlib.sha256()
-    for sample in _on_host([x[:: len(x) // SAMPLES | 1] for _, x in sorted(vectors.items())]):
+    for sample in to_host([x[:: len(x) // SAMPLES | 1] for _, x in sorted(vectors.items())]):
         found.update(sample.view(torch.uint8).numpy().data)
     return int.from_bytes(found.digest()[:8])
-
-
-def _on_host(tensors: Sequence[Tensor]) -> list[Tensor]:
-    """A GPU sends them together, through pinned memory."""
-    flat = [x.contiguous().view(-1) for x in tensors]
-    copies = flat if all(x.is_cpu for x in flat) else to_host(flat)
-    return [each.view(x.shape) for each, x in zip(copies, tensors, strict=True)]
 
 
 class Marked(NamedTuple):
@@ -146,7 +139,7 @@ class RoundLog:
         return are_small or len(self._present) < self.worker.size
 
     def _round(self, kept: Kept, dtype: torch.dtype) -> State:
-        copies = iter(_on_host([x for _, parts in kept for x in parts]))
+        copies = iter(to_host([x for _, parts in kept for x in parts]))
         return {
             "state": encode(without_vectors(self.worker.state)),
             "step": self.worker.step,
