@@ -6,6 +6,7 @@ import warnings
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import torch
@@ -147,7 +148,8 @@ class DistributedOptimizer(Optimizer):
         self._hidden: list[Weights] = []  # this worker's weights during `averaged()`
         self._total: int | None = None  # of the last `steps()`, until `finish()` or a load
         self._loaded_step = 0
-        self._last_save: tuple[Any, ...] | None = None  # with `elastic`, the arguments of the last `save()`
+        self._resumes_from: str | None = None  # the folder of `load()`
+        self._last_save: tuple[Any, ...] | None = None  # with `elastic`, the arguments of the last `save()` there
         self._frozen: dict[str, str] | None = None  # the checksums of the weights that save(frozen=False) leaves out
         with plain_arithmetic(first.device), ExitStack() as on_error:
             entries = (*model.named_parameters(), *model.named_buffers())
@@ -424,13 +426,16 @@ class DistributedOptimizer(Optimizer):
         """
         with self._pacing.meeting("save()"):
             checkpoints.save(self, folder, objects, frozen)
-        self._last_save = (folder, objects, frozen) if self._membership else None
+        if self._membership and str(Path(folder)) == self._resumes_from:  # any other may hold the best model
+            self._last_save = folder, objects, frozen
 
     def load(self, folder: checkpoints.Folder, *objects: checkpoints.Saveable) -> bool:
         """Resume from what `save` has written, or return False if there is nothing. All processes must call this."""
         self._training("load()")
         self._pacing.check_place("load()")
-        return checkpoints.load(self, folder, objects)
+        has_loaded = checkpoints.load(self, folder, objects)
+        self._resumes_from = str(Path(folder))
+        return has_loaded
 
     def add_param_group(self, param_group: dict[str, Any]) -> None:
         raise LoopError(f"a running method cannot take more parameters; {NEW_OPTIMIZER}")

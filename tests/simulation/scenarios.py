@@ -269,7 +269,7 @@ class Training:
             "core.elastic.endpoint._own_hosts": lambda _: ["machine"],
             "core.elastic.packing.PIECE_BYTES": PIECE_BYTES,
             "core.elastic.rendezvous._pid_space": lambda: None,
-            "core.meeting.blobs._in_parallel": map,
+            "core.meeting.blobs.UNDER_WAY": 1,  # the place's link is not shared here
             "own_loop.elastic.place.store_at": lambda *_: Store(self.network),
             "own_loop.checkpoints.os.fsync": lambda _: None,
         }

@@ -15,6 +15,7 @@ import torch
 from scenarios import PERIOD, Fault, Scenario, simulate
 from test_long_runs import ended_well, said
 
+from distsgd.core.elastic import rounds
 from distsgd.core.elastic.connections import Connections
 from distsgd.core.elastic.shelf import Shelf
 
@@ -34,7 +35,8 @@ def trained(scenario, folder=None, keeps_disk=True):
         send(links, name, key, parts)
 
     def script(training, rank):
-        with training.optimizer(rank, start=0) as (optimizer, weights):
+        is_new = not keeps_disk and training.world.time_s > 1  # or it would replay from the initial weights
+        with training.optimizer(rank, start=is_new) as (optimizer, weights):
             if keeps_disk:
                 optimizer.load(f"{training.folder}/{rank}")
             for step in training.steps(optimizer):
@@ -61,8 +63,8 @@ def replayed(training):
 @pytest.mark.parametrize("fault", [KILL, GAP], ids=["from a checkpoint", "after a gap"])
 def test_a_worker_gets_only_the_rounds_that_it_has_missed(fault, workers):
     training, models, _ = trained(replace(SLOW, workers=workers, faults=[fault], steps=40))
-    [rounds] = replayed(training)
-    assert 2 <= rounds <= 6
+    [missed] = replayed(training)
+    assert 2 <= missed <= 6
     assert models < 0.15
 
 
@@ -77,8 +79,8 @@ def test_the_side_that_yields_after_a_split_replays_from_the_last_common_round(h
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("workers", [2, 3])
 def test_an_empty_disk_costs_one_model_and_nobody_waits_for_it(workers):
-    training, models, longest = trained(replace(SLOW, workers=workers, faults=[KILL]), keeps_disk=False)
-    assert 1 < models < 1.2 or replayed(training)
+    _, models, longest = trained(replace(SLOW, workers=workers, faults=[KILL]), keeps_disk=False)
+    assert 1 < models < 1.2
     assert longest < 1.5
 
 
@@ -142,8 +144,24 @@ def test_the_others_wait_for_a_worker_that_cannot_catch_up():
 @pytest.mark.parametrize("at_s", [62, 80])
 def test_a_follower_outlives_its_donor(at_s):
     faults = [Fault("kill", 45, 10, rank=2), Fault("kill", at_s, 5, rank=0)]
-    training = ended_well(simulate(replace(SLOW, faults=faults, steps=60), lambda *given: without_a_disk(*given)))
+    training = ended_well(simulate(replace(SLOW, faults=faults, steps=60), without_a_disk))
     assert said(training, "worker 2 has joined")
+
+
+@pytest.mark.parametrize("differs", [False, True])
+def test_a_late_worker_replays_from_its_initial_weights_only_if_all_of_them_are_equal(differs, monkeypatch):
+    def script(training, rank):
+        with training.optimizer(rank, start=0) as (optimizer, weights):
+            weights.data[1] += differs * rank  # no sample has this place
+            for step in training.steps(optimizer):
+                training.step(optimizer, weights, step)
+            training.finish(optimizer, weights)
+
+    monkeypatch.setattr(rounds, "SAMPLES", 100)
+    training = ended_well(simulate(replace(SMALL, workers=2, faults=[], late_s={1: 70}), script))
+    assert replayed(training)
+    assert bool(said(training, "downloads the model")) == differs
+    assert said(training, "worker 1 has joined")
 
 
 def without_a_disk(training, rank):

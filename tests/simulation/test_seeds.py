@@ -12,7 +12,7 @@ from scenarios import Scenario, simulate
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 LIBRARY = Path(__file__).parents[2] / "distsgd"
-IN_THE_GATE, IN_ALL = 90, 240
+IN_THE_GATE, IN_ALL = 120, 240
 
 
 def seeds():

@@ -12,7 +12,7 @@ from distsgd.core.elastic.activity import Activity
 from distsgd.core.elastic.connections import Peer
 from distsgd.core.elastic.membership import Membership
 from distsgd.core.elastic.packing import Pieces, State, packed
-from distsgd.core.elastic.rounds import Marked, RoundLog
+from distsgd.core.elastic.rounds import Marked, RoundLog, digest_of, vectors_of
 from distsgd.core.elastic.shelf import Shelved
 from distsgd.core.elastic.transfer import FEED, Transfer
 
@@ -117,5 +117,6 @@ class Feeds:
             else:
                 return
             header = {"rules": self.rules(), "mark": mark, "states": len(first)}
+            header["digest"] = None if mark is None else digest_of(vectors_of(self.log.worker.state))  # after `first`
             header["bytes"] = sum(each.nbytes for each in first)
             self._feeds[name] = Feed(self.membership, name, header, first)

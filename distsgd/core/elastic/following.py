@@ -19,7 +19,7 @@ from distsgd.core.elastic.activity import Stage
 from distsgd.core.elastic.connections import DTYPES, Peer
 from distsgd.core.elastic.membership import Membership
 from distsgd.core.elastic.packing import Pieces, State, unpacked
-from distsgd.core.elastic.rounds import Vectors, mark_of, vectors_of
+from distsgd.core.elastic.rounds import Vectors, digest_of, mark_of, vectors_of
 from distsgd.core.elastic.transfer import FEED, BrokenTransferError, Transfer
 from distsgd.core.member import MEMBERS, changes_of
 from distsgd.core.memory import VectorMemory
@@ -93,13 +93,23 @@ class Follower:
     def _take_all(self, pieces: Pieces) -> None:
         header = unpacked(pieces)
         algorithm = self._prepare(header)
-        for first in pieces:
-            if self._is_stopped:
-                raise BrokenTransferError
-            if "vectors" in (state := unpacked(chain([first], pieces))):
-                self._vectors = self.worker.memory.placed(state.pop("vectors"))
-            else:
-                self._replay(algorithm, state)
+        states = (unpacked(chain([first], pieces)) for first in pieces)
+        for _ in range(header["states"]):
+            self._take(algorithm, next(states))
+        if header["mark"] is not None and header["digest"] != digest_of(self._vectors):
+            self.known, self._vectors = {}, {}
+            self.membership.settings.say("has other weights than the members had, so its replay is of no use")
+            raise BrokenTransferError
+        for state in states:
+            self._take(algorithm, state)
+
+    def _take(self, algorithm: Any, state: State) -> None:
+        if self._is_stopped:
+            raise BrokenTransferError
+        if "vectors" in state:
+            self._vectors = self.worker.memory.placed(state.pop("vectors"))
+        else:
+            self._replay(algorithm, state)
 
     def _prepare(self, header: State) -> Any:
         """Take over the members' method, and the vectors from which they feed."""

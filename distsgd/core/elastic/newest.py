@@ -5,14 +5,13 @@ others choose again. Nobody drops its own state before all have the new one. Not
 """
 
 import contextlib
-import hashlib
 import itertools
 from collections.abc import Callable, Sequence
 
 import torch
 
 from distsgd.core.elastic.membership import Membership
-from distsgd.core.elastic.packing import State, packed
+from distsgd.core.elastic.packing import State, digest, packed
 from distsgd.core.elastic.spool import Spool
 from distsgd.core.elastic.transfer import BrokenTransferError, MakeRoom, Transfer, collected, opened
 from distsgd.core.elastic.transport import ElasticTransport
@@ -42,24 +41,17 @@ def _shared_already(transport: ElasticTransport, own: State, saved_with: object)
         rows = transport.sum_now(torch.tensor(row, device="cpu"), "gather", step=0).rows()
         return [each.tolist() for each in rows.values()]
 
-    together = saved_with is not None and _digest({"saved": [saved_with, origin, own["counters"]]})
+    together = saved_with is not None and digest({"saved": [saved_with, origin, own["counters"]]})
     steps, spoiled, marks, origins = zip(
         *of_all(own["counters"][0], transport.worker.faults.is_spoiled, together, origin), strict=True
     )
     if not local.all(len({*steps}) == 1 and not any(spoiled)):
         return None
     if not local.all(len(marks) == 1 or (len({*marks}) == 1 and marks[0] != 0)):
-        digests = of_all(_digest(local.to_send(own | {ORIGIN: 0})))
+        digests = of_all(digest(local.to_send(own | {ORIGIN: 0})))
         if not local.all(all(each == digests[0] for each in digests)):
             return None
     return local.to_send(own | {ORIGIN: origins[0]})
-
-
-def _digest(state: State) -> int:
-    found = hashlib.sha256()
-    for piece in packed(state):
-        found.update(piece.numpy().data)
-    return int.from_bytes(found.digest()[:8], signed=True)
 
 
 def _agreed(transport: ElasticTransport, own: State, make_room: MakeRoom) -> State | Spool:

@@ -3,6 +3,7 @@
 The bytes are a JSON description, followed by the content of each tensor. A tensor that occurs twice is packed once.
 """
 
+import hashlib
 import json
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable, Iterator
@@ -32,6 +33,14 @@ def packed(state: State) -> Pieces:
     text = json.dumps([tree, forms]).encode()
     head = torch.frombuffer(bytearray(len(text).to_bytes(8, "big") + text), dtype=torch.uint8)
     return _in_pieces(map(_bytes_of, chain([head], tensors)))
+
+
+def digest(state: State) -> int:
+    """Return a checksum of all its bits."""
+    found = hashlib.sha256()
+    for piece in packed(state):
+        found.update(piece.numpy().data)
+    return int.from_bytes(found.digest()[:8], signed=True)
 
 
 def in_memory(like: Tensor) -> Tensor:

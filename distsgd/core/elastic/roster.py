@@ -101,8 +101,11 @@ class Roster:
             return {}
         outside = {rank: name for rank, name in self.reachable().items() if rank not in view.members}
         members = {*view.members.values()}
-        ready = {rank: name for rank, name in outside.items() if self.links.peer(name).status["offered"] is not None}
-        return {rank: name for rank, name in ready.items() if members <= {*self.links.peer(name).status["hears"]}}
+
+        def is_ready(status: dict[str, Any]) -> bool:
+            return "activity" in status and status["offered"] is not None and members <= {*status["hears"]}
+
+        return {rank: name for rank, name in outside.items() if is_ready(self.links.peer(name).status)}
 
     def leave_out(self, names: Collection[str], why: str = "left") -> None:
         """Go on without these workers at once. The other members and the meeting place learn of it afterwards."""

@@ -1,7 +1,7 @@
 """Keeps the messages of the last rounds on the disk, so that a returning worker can replay what it has missed.
 
 Between two blocks, all workers of a method that `replays` have the same *vectors*, such as the model and the outer
-momentum. A round's compressed messages turn them into the next ones. A *mark* tells such vectors from others.
+momentum. A round's compressed messages turn them into the next ones. A *mark* finds such vectors in the log.
 """
 
 import copy
@@ -17,7 +17,7 @@ from torch import Tensor
 
 from distsgd.algorithms.compression.pieces import Kept
 from distsgd.algorithms.worker import Group
-from distsgd.core.elastic.packing import State
+from distsgd.core.elastic.packing import State, digest
 from distsgd.core.elastic.roster import Roster
 from distsgd.core.elastic.shelf import Shelf, Shelved
 from distsgd.core.network.streams import reason
@@ -45,11 +45,15 @@ def without_vectors(state: Any) -> Any:
 
 
 def mark_of(vectors: Vectors) -> int:
-    """A round changes values all over a vector, so a sample will do. An odd stride meets every place of a block."""
+    """A sample is cheap enough for each round. `digest_of` later shows whether the rest was equal too."""
     found = hashlib.sha256()
     for sample in to_host([x[:: len(x) // SAMPLES | 1] for _, x in sorted(vectors.items())]):
         found.update(sample.view(torch.uint8).numpy().data)
     return int.from_bytes(found.digest()[:8])
+
+
+def digest_of(vectors: Vectors) -> int:
+    return digest({name: x.detach() for name, x in sorted(vectors.items())})
 
 
 class Marked(NamedTuple):

@@ -5,9 +5,10 @@ import errno
 import uuid
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from typing import Any, TypeVar
 
+from distsgd.core.environment import env
 from distsgd.core.meeting.store import Store, as_json, get_json
 
 T = TypeVar("T")
@@ -63,12 +64,23 @@ def _part(key: str, version: str, number: int) -> str:
 
 
 def _in_parallel(function: Callable[[Any], T], items: Iterable[Any]) -> Iterator[T]:
-    """Like `Executor.map`, but it takes only a few items ahead."""
-    with ThreadPoolExecutor(UNDER_WAY) as pool:
-        under_way = deque[Future[T]]()
+    """Like `Executor.map`, but it takes only a few items ahead, and still works while the script exits."""
+
+    def run(item: Any, future: Future[T]) -> None:
+        try:
+            future.set_result(function(item))
+        except BaseException as error:
+            future.set_exception(error)
+
+    under_way = deque[Future[T]]()
+    try:
         for item in items:
-            under_way.append(pool.submit(function, item))
+            under_way.append(env.future())
+            env.spawn(run, item, under_way[-1], name="blobs")
             if len(under_way) == UNDER_WAY:
                 yield under_way.popleft().result()
         while under_way:
             yield under_way.popleft().result()
+    finally:
+        for future in under_way:
+            future.exception()
