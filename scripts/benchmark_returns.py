@@ -131,7 +131,8 @@ def _in_a_bucket(pair: Pair) -> Iterator[Row]:
     times = times_of(pair.first)
     waited = (times[SAVE_EVERY] - times[SAVE_EVERY - 1]) / pair.job.step_s / 50
     yield "the step with a save into a bucket, in transfers of a model", f"{waited:.2f}"
-    until(lambda: any(pair.first.disk.parents[1].glob("bucket/**/*.complete")), "the upload", pair.machines)
+    saved = pair.first.disk.parents[1] / "bucket/data/distsgd/run/saved/out"
+    until(lambda: any(saved.glob("*.complete")), "the upload", pair.machines)
     yield "return with an empty disk, through a bucket", pair.with_an_empty_disk()
 
 

@@ -126,8 +126,9 @@ class RollCall:
         self._has_looked = True
 
     def _check_seat(self) -> None:
-        if (before := self._read(self.node)) and not before.has_left:
-            now = rewritten(lambda: self._read(self.node), before, 2 * self.beat_s, 2 * self.beat_s)
+        before = self._read(self.node)
+        if before and not before.has_left:
+            now = rewritten(lambda: self._read(self.node) or before, before, 2 * self.beat_s, 2 * self.beat_s)
             if now and not now.has_left:
                 raise RunFailedError(
                     f"launcher.node_rank={self.node}: another command uses this number at {self.store}; "

@@ -137,6 +137,8 @@ class Training:
         Even without the place, each fault may cost only one worker.
         """
         scenario = self.scenario
+        if scenario.late_s:  # a late worker may bring a newer state
+            return []
         harmed = {fault.rank for fault in scenario.faults if fault.kind != "outage"}
         harmed |= {fault.other for fault in scenario.faults if fault.kind in OF_TWO}
         keeps_place = scenario.host not in harmed and all(fault.kind != "outage" for fault in scenario.faults)
@@ -144,7 +146,7 @@ class Training:
         harms = sum(fault.kind != "outage" for fault in scenario.faults)
         if scenario.host is None and 2 * harms < scenario.workers and len(left_out) > harms:
             return [*left_out.values()][harms:]
-        if 2 * len(harmed) >= scenario.workers or not keeps_place or scenario.late_s:
+        if 2 * len(harmed) >= scenario.workers or not keeps_place:
             return []
         return [line for rank, line in left_out.items() if rank not in harmed]
 
