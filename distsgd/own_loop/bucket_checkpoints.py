@@ -28,6 +28,7 @@ def uploaders(stepper: Stepper, loop: ElasticLoop | None, leads: bool) -> Sequen
         return [*range(worker.mesh.ranks)]
     if loop.transport is None:
         leads = loop.has_led if worker.is_over else worker.rank == 0
+    leads |= not loop.local.all(not loop.is_stopping)  # the others may be stopping too
     return worker.mesh.rows[worker.rank][: None if loop.local.is_sharded else 1] if leads else ()
 
 
@@ -74,7 +75,7 @@ def _start(
             saves.complete(new, ranks)
 
     if shelved is not None:
-        uploads.start(partial(write, shelved), f"step {stepper.worker.step} into {saves}")
+        uploads.add(str(saves), stepper.worker.step, partial(write, shelved))
     return True
 
 
@@ -82,7 +83,7 @@ def is_postponed(stepper: Stepper, saves: BucketSaves, loop: ElasticLoop, newer_
     """Return whether the bucket has a newer checkpoint, but living workers are even further."""
     step = None
     with together(stepper, f"load from {saves}"), suppress(OSError):
-        if loop.local.rank == 0 and newer_than < (stored := saves.newest().number):
+        if loop.local.rank == 0 and stepper.worker.size > 1 and newer_than < (stored := saves.newest().number):
             step = found if (found := loop.step_of_living_workers()) >= stored else None
     if (step := gather(stepper, step)[0]) is not None:
         say(stepper, f"does not download the checkpoint in {saves}, because living workers are at step {step}")

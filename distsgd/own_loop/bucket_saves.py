@@ -9,17 +9,16 @@ No key is written by two saves, so a slow worker cannot damage a newer checkpoin
 import contextlib
 import os
 import re
-import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote
 
-import torch
 from torch import Tensor
 from torch.utils._pytree import tree_map_only
 
 from distsgd.core.elastic.packing import Pieces, State, in_memory, packed, unpacked
+from distsgd.core.elastic.spool import in_a_file
 from distsgd.core.elastic.stored_states import read_state, write_state
 from distsgd.core.meeting.blobs import delete_all
 from distsgd.core.meeting.bucket import Bucket
@@ -28,7 +27,6 @@ from distsgd.core.retention import outdated
 
 COPIES, MARK = "saved", ".complete"
 NAME = re.compile(r"(\d+)-(\d+)-([0-9a-f]{32})(\.complete)?")
-MAPPED_BYTES = 1 << 18  # a smaller tensor is not worth a file
 
 
 class Save(NamedTuple):
@@ -93,7 +91,7 @@ class BucketSaves(NamedTuple):
         with contextlib.suppress(FileNotFoundError):
             if ranks := get_json(self.bucket, self._key(f"{save}{MARK}")).get("ranks"):
                 chosen = ranks[rank % len(ranks)]
-                state = read_state(self.bucket, self._key(f"{save}/rank{chosen}"), _mapped if may_map else in_memory)
+                state = read_state(self.bucket, self._key(f"{save}/rank{chosen}"), in_a_file if may_map else in_memory)
                 state["model"]._metadata = state.pop("versions")
                 return state
         return {}
@@ -104,13 +102,3 @@ class BucketSaves(NamedTuple):
 
     def _key(self, name: str) -> str:
         return f"{self.folder}/{name}".lstrip("/")
-
-
-def _mapped(like: Tensor) -> Tensor:
-    """Return a tensor in a temporary file, if the disk has room. It takes no memory beside the state it replaces."""
-    if like.nbytes >= MAPPED_BYTES and hasattr(os, "posix_fallocate"):  # macOS lacks it
-        with contextlib.suppress(OSError, RuntimeError), tempfile.NamedTemporaryFile() as file:
-            os.posix_fallocate(file.fileno(), 0, like.nbytes)
-            row = torch.from_file(file.name, shared=True, size=like.numel(), dtype=like.dtype, device="cpu")
-            return row.as_strided(like.shape, like.stride())
-    return in_memory(like)

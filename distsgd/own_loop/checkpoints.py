@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import torch
 from torch import nn
+from torch.optim.lr_scheduler import LRScheduler
 
 from distsgd.core.elastic.packing import State
 from distsgd.core.elastic.soundness import size_of
@@ -95,6 +96,8 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
             state["frozen"] = _unchanged(optimizer, state["model"])
             for key in state["frozen"]:
                 del state["model"][key], weights[key]
+        if loop and loop.notices.is_resumed_from(folder):
+            state["resumed_at"], loop.notices.saved = str(loop.place.store), (folder, objects, frozen)
         leads = loop.leads if loop else 0 in mesh.row  # elastic's 0 may be absent
         if writes_model := path is not None and (_is_for_the_model(stepper, loop, path) if loop else leads):
             join_shards(weights, keep=mesh.local_rank == 0)
@@ -107,7 +110,7 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
                 _write_files(stepper, path, state, weights if writes_model and mesh.local_rank == 0 else None)
         if saves and (ranks := uploaders(stepper, loop, leads)):
             with suppress(NotSavedError), loop.uploading() if loop else nullcontext():
-                later = _uploads_for(stepper, loop, optimizer._total) if loop else None
+                later = _uploads_for(stepper, loop, saves, optimizer._total) if loop else None
                 upload(stepper, saves, state, ranks, path is not None, later)
     if loop:
         loop.save_by_s = None
@@ -128,9 +131,12 @@ def load(
     complete = [file.number for file in files if is_elastic or file.rank is None]
     number = max(gather(stepper, max(complete, default=-1)))
 
+    may_postpone &= all(map(_is_read_by_nobody, objects))
     if saves and loop and may_postpone and not loop.has_begun and is_postponed(stepper, saves, loop, number):
-        loop.postponed = Postponed(partial(load, weakref.proxy(optimizer), given, objects, False), objects)
+        loop.postponed = Postponed(partial(_load_later, weakref.proxy(optimizer), given, objects), objects)
         saves = None
+    if loop:  # an empty folder has nothing to lose
+        loop.notices.resumes_from, loop.notices.saved = given, (given, objects, True) if saves or path else None
     state = download(stepper, saves, newer_than=number) if saves else {}
     if not state:
         if path is None or number < 0:
@@ -154,12 +160,17 @@ def load(
             optimizer._frozen = state["frozen"]
         load_untrained(state["model"], stepper.flat.model)
     optimizer.load_state_dict(state["optimizer"])
+    if loop:  # a folder that this training has only read may hold the best model of another
+        is_ours = state.get("resumed_at") == str(loop.place.store)
+        loop.notices.saved = (given, objects, "frozen" not in state) if is_ours else None
     is_own = state["optimizer"][KEY]["rank"] == mesh.rank  # its file's name proves nothing, because it may be a copy
     with together(stepper, f"load from {folder}"):
         states = detach_from_files(state["objects"])
         if not is_from_here(stepper, state["optimizer"][KEY]):
             states = to_own_mesh(states, stepper.flat.parameters[0])
         for each, saved, paths in zip(objects, states, state.get("on_gpu", [()] * len(objects)), strict=True):
+            if isinstance(each, LRScheduler):
+                _report_old_length(stepper, each, saved)
             if not isinstance(each, torch.Generator):
                 each.load_state_dict(placed(each, saved, stepper.flat.device, paths))
             elif is_own:  # with another rank's random numbers, both would draw the same batches
@@ -167,6 +178,25 @@ def load(
         if is_own:
             random_states.restore(detach_from_files(state["random"]), stepper.flat.device)
     return True
+
+
+def _report_old_length(stepper: Stepper, scheduler: LRScheduler, saved: State) -> None:
+    """Torch restores a schedule's length too. In a longer training, a cosine would then rise again."""
+    for key in ("T_max", "total_iters", "total_steps"):
+        if key in saved and (own := getattr(scheduler, key, saved[key])) != saved[key]:
+            what = f"{type(scheduler).__name__} with {key}={saved[key]}, and not your {own}"
+            say(stepper, f"GOES ON WITH THE CHECKPOINT'S {what}. To change a schedule's length, use LambdaLR")
+
+
+def _load_later(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Saveable]) -> None:
+    total = optimizer._total
+    load(optimizer, folder, objects, may_postpone=False)
+    optimizer._total = total
+
+
+def _is_read_by_nobody(each: Saveable) -> bool:
+    """A script may look at its own objects right after `load()`, as for the epoch or its place in the data."""
+    return isinstance(each, LRScheduler | torch.GradScaler | torch.Generator | nn.Module)
 
 
 def read(path: Path, may_map: bool = True) -> Any:
@@ -221,15 +251,14 @@ def _is_for_the_model(stepper: Stepper, loop: ElasticLoop, folder: Path) -> bool
     return all(gather(stepper, own in present and not any(rank < own and rank in earlier for rank in present)))
 
 
-def _uploads_for(stepper: Stepper, loop: ElasticLoop, total: int | None) -> Uploads | None:
-    """Return None if the script must wait for the upload, because it may end next. A busy link skips a save."""
-    step, busy_with = stepper.worker.step, next(filter(None, gather(stepper, loop.uploads.what)), None)
-    goes_on = all(gather(stepper, loop.takes_part and step != total and not stepper.worker.is_over))
-    if busy_with and goes_on:
-        say(stepper, f"does not upload step {step}, because it is still uploading {busy_with}")
-        raise NotSavedError
+def _uploads_for(stepper: Stepper, loop: ElasticLoop, saves: BucketSaves, total: int | None) -> Uploads | None:
+    """Return None if the script has left its loop. It then waits for the upload."""
+    is_inside = loop.takes_part and stepper.worker.step != total and not stepper.worker.is_over
+    if all(gather(stepper, is_inside or loop.is_stopping)):
+        return loop.uploads
+    loop.uploads.drop(str(saves))
     loop.uploads.wait()
-    return loop.uploads if goes_on else None
+    return None
 
 
 def _write_files(stepper: Stepper, folder: Path, state: State, weights: State | None) -> None:

@@ -6,7 +6,6 @@ import warnings
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import torch
@@ -148,8 +147,6 @@ class DistributedOptimizer(Optimizer):
         self._hidden: list[Weights] = []  # this worker's weights during `averaged()`
         self._total: int | None = None  # of the last `steps()`, until `finish()` or a load
         self._loaded_step = 0
-        self._resumes_from: str | None = None  # the folder of `load()`
-        self._last_save: tuple[Any, ...] | None = None  # with `elastic`, the arguments of the last `save()` there
         self._frozen: dict[str, str] | None = None  # the checksums of the weights that save(frozen=False) leaves out
         with plain_arithmetic(first.device), ExitStack() as on_error:
             entries = (*model.named_parameters(), *model.named_buffers())
@@ -254,11 +251,14 @@ class DistributedOptimizer(Optimizer):
         if membership:
             elastic_checks.check_shared(shared, [self, *self.optimizers])
             membership.share(shared)
-        with membership.notices.holding() if membership else nullcontext():
+        with membership.notices.holding(self._save_alone) if membership else nullcontext():
             while not (membership and worker.is_over):
                 stepper = self._training("steps()")
                 if membership:
-                    self._heed_signals(membership)
+                    with stepper.watch:
+                        number = membership.notices.agreed() if membership.has_begun else 0
+                    if number:
+                        membership.notices.deliver(number, self._save_alone, stepper.close)
                     with plain_arithmetic(stepper.flat.device), stepper.watch:
                         membership.between_steps(total)
                 if (step := worker.step) >= total or worker.is_over:
@@ -267,17 +267,10 @@ class DistributedOptimizer(Optimizer):
                 if worker.step == step:
                     raise LoopError("the loop over steps() did not call step(); call it once for each step")
 
-    def _heed_signals(self, loop: ElasticLoop) -> None:
-        def save() -> None:
-            if self._last_save:
-                loop.peer.say(f"saves step {self._stepper.worker.step} into {self._last_save[0]}, and stops")
-                with loop.alone():
-                    checkpoints.save(self, *self._last_save)
-
-        with self._stepper.watch:
-            [number] = loop.local.largest(loop.notices.number) if loop.has_begun else [0]
-        if number:
-            loop.notices.deliver(number, save, self._stepper.close)
+    def _save_alone(self, *arguments: Any) -> None:
+        assert self._membership is not None
+        with self._membership.alone():
+            checkpoints.save(self, *arguments)
 
     def step(self, closure: Callable[[], Any] | None = None, *, loss: Tensor | float | None = None) -> Any:
         """Take one step of the method with the model's gradients. Only LSGD needs the `loss`, to choose its leader."""
@@ -426,16 +419,12 @@ class DistributedOptimizer(Optimizer):
         """
         with self._pacing.meeting("save()"):
             checkpoints.save(self, folder, objects, frozen)
-        if self._membership and str(Path(folder)) == self._resumes_from:  # any other may hold the best model
-            self._last_save = folder, objects, frozen
 
     def load(self, folder: checkpoints.Folder, *objects: checkpoints.Saveable) -> bool:
         """Resume from what `save` has written, or return False if there is nothing. All processes must call this."""
         self._training("load()")
         self._pacing.check_place("load()")
-        has_loaded = checkpoints.load(self, folder, objects)
-        self._resumes_from = str(Path(folder))
-        return has_loaded
+        return checkpoints.load(self, folder, objects)
 
     def add_param_group(self, param_group: dict[str, Any]) -> None:
         raise LoopError(f"a running method cannot take more parameters; {NEW_OPTIMIZER}")

@@ -125,6 +125,29 @@ def test_steps_counts_like_range(tmp_path):
     optimizer.finish()
 
 
+def test_a_group_that_the_script_has_kept_still_sets_the_learning_rate(tmp_path):
+    results = []
+    for model, optimizer in (wrapped("diloco"), alone(tmp_path)):
+        [group] = optimizer.param_groups
+        for total in (2, 2, 4):
+            for step in optimizer.steps(total):
+                group["lr"] = 0.1 * step
+                loss_of(model, step, [0]).backward()
+                optimizer.step()
+        optimizer.finish()
+        results.append(vector(model))
+    assert torch.equal(*results)
+
+
+def test_a_checkpoint_that_brings_a_shorter_schedule_says_so(tmp_path, caplog):
+    for length in (2, 2, 4):
+        model, optimizer = wrapped("diloco")
+        optimizer.load(tmp_path, scheduler := torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, length))
+        train(model, optimizer, 2)
+        optimizer.save(tmp_path, scheduler)
+        assert ("CosineAnnealingLR with T_max=2, and not your 4" in caplog.text) == (length == 4)
+
+
 def test_the_default_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     model, optimizer = alone(True)

@@ -5,6 +5,9 @@ import logging
 import multiprocessing
 import os
 import shutil
+import signal
+import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -152,26 +155,69 @@ def test_the_newer_of_disk_and_bucket_wins_and_either_may_fail(proxy, url, caplo
         optimizer.save("checkpoints")
 
 
-def test_the_training_goes_on_during_an_upload(proxy, url, caplog):
+def test_the_training_goes_on_during_uploads_and_the_newest_of_each_folder_follows(proxy, url, caplog):
     def held(request):
-        assert "parts" not in request.path or is_free.wait(60)
+        if "parts" in request.path:
+            has_begun.set()
+            assert is_free.wait(60)
         return request.forward()
 
-    (model, optimizer), is_free = alone(url), threading.Event()
+    (model, optimizer), has_begun, is_free, weights = alone(url), threading.Event(), threading.Event(), {}
     proxy.answer = held
-    for step in optimizer.steps(4):
+    for step in optimizer.steps(5):
         train(model, optimizer, [step], [0])
-        if step == 0:
-            weights = vector(model)
-        if step < 2:
-            optimizer.save(f"{url}/saved")
-    assert BucketSaves(Bucket(f"{url}/saved")).newest().number == -1
-    assert "does not upload step 2, because it is still uploading step 1" in caplog.text
+        for name in {0: ["last"], 1: ["best", "last"], 3: ["last"]}.get(step, ()):
+            optimizer.save(f"{url}/{name}")
+            weights[name] = vector(model)
+        assert has_begun.wait(60)
+    assert BucketSaves(Bucket(f"{url}/last")).newest().number == -1
+    assert f"does not upload step 2 to {url}/last, because a newer one is due" in caplog.text
     is_free.set()
     optimizer.finish()
-    model, optimizer = alone("team")
-    assert optimizer.load(f"{url}/saved")
-    assert torch.equal(vector(model), weights)
+    for name, saved in weights.items():
+        model, optimizer = alone("team")
+        assert optimizer.load(f"{url}/{name}")
+        assert torch.equal(vector(model), saved)
+
+
+EXITS_DURING_AN_UPLOAD = """
+import sys, time, torch, distsgd
+from distsgd.own_loop.bucket_saves import BucketSaves
+write = BucketSaves.write_pieces
+BucketSaves.write_pieces = lambda *arguments: (time.sleep(1), write(*arguments))
+model = torch.nn.Linear(2, 2)
+inner = torch.optim.SGD(model.parameters())
+optimizer = distsgd.DistributedOptimizer(inner, model, "local_sgd", elastic=True, rank=0, workers=1)
+for step in optimizer.steps(10):
+    model(torch.ones(2)).sum().backward()
+    optimizer.step()
+    optimizer.save(sys.argv[1])
+    break
+"""
+
+
+@pytest.mark.slow
+def test_a_script_that_ends_without_finish_waits_for_its_upload(url, variables):
+    subprocess.run([sys.executable, "-c", EXITS_DURING_AN_UPLOAD, url], env=os.environ | variables, check=True)
+    assert BucketSaves(Bucket(url)).newest().number == 1
+
+
+def test_a_worker_that_has_left_after_a_signal_still_uploads(url):
+    def stop(*_):
+        optimizer.save(f"{url}/saved")
+        raise InterruptedError
+
+    (model, optimizer), before = alone("team"), signal.signal(signal.SIGINT, stop)
+    with pytest.raises(InterruptedError):  # noqa: PT012
+        for step in optimizer.steps(5):
+            signal.raise_signal(signal.SIGINT)
+            team = optimizer._membership.transport.membership
+            team._check_wait(timing.HURRIED_S + 1, "a mean")
+            assert not team.is_member
+            train(model, optimizer, [step], [0])
+    signal.signal(signal.SIGINT, before)
+    optimizer._stepper.close()
+    assert BucketSaves(Bucket(f"{url}/saved")).newest().number == 1
 
 
 @pytest.mark.parametrize("case", ["they live", "they die", "they lack an object"])

@@ -67,6 +67,7 @@ class Scenario:
     timeout_s: float = TIMEOUT_S
     late_s: dict = field(default_factory=dict)  # by rank
     full_handover: bool = False
+    notice: int = signal.SIGTERM
     settings: dict = field(default_factory=dict)  # of the method, beside those in METHODS
     dtype: torch.dtype = torch.float32
 
@@ -249,10 +250,10 @@ class Training:
             network.cut_until_s[pair] = max(network.cut_until_s[pair], until_s)
 
     def _notify(self, process, away_s):
-        """Send SIGTERM. The worker is started again so long after its end."""
+        """Send a signal. The worker is started again so long after its end."""
         self._away_s[process] = away_s
-        if callable(handler := process.handlers.get(signal.SIGTERM)):
-            self.world.start(process, handler, signal.SIGTERM, None)
+        if callable(handler := process.handlers.get(self.scenario.notice)):
+            self.world.start(process, handler, self.scenario.notice, None)
         else:
             self._exit(process)
 

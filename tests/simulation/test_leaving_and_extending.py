@@ -34,6 +34,22 @@ def test_a_notice_lets_a_worker_save_and_the_others_go_on_at_once(method, tmp_pa
     assert json.loads((tmp_path / "1/model.json").read_text()) == {"step": 10, "is_final": False}
 
 
+@pytest.mark.parametrize("is_ours", [True, False])
+def test_a_notice_before_the_first_save_replaces_only_a_checkpoint_that_the_script_would(is_ours, tmp_path):
+    def script(training, rank):
+        with training.optimizer(rank) as (optimizer, weights):
+            optimizer.load(tmp_path / ("0" if is_ours else "start"))
+            for step in training.steps(optimizer):
+                training.step(optimizer, weights, step)
+            optimizer.save(tmp_path / "0")
+            training.finish(optimizer, weights)
+
+    ended_well(simulate(Scenario(workers=1, steps=4), script))
+    training = simulate(Scenario(workers=1, steps=9, faults=[Fault("notice", 3, 1e6, rank=0)]), folder=tmp_path)
+    assert saved_steps(tmp_path / "0") == [6 if is_ours else 4]
+    assert bool(said(training, "stops without a checkpoint")) != is_ours
+
+
 def test_a_notice_ends_the_wait_for_a_stuck_worker(tmp_path):
     faults = [Fault("stuck", 25, 1e6, rank=0), Fault("notice", 40, 1e6, rank=1)]
     training = simulate(Scenario(workers=2, steps=20, faults=faults, timeout_s=100), folder=tmp_path)
@@ -41,16 +57,17 @@ def test_a_notice_ends_the_wait_for_a_stuck_worker(tmp_path):
     assert float(line.split()[0]) < 41
 
 
-def test_the_scripts_own_handler_runs_at_the_top_of_the_loop_and_may_save(tmp_path):
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGUSR2])
+def test_the_scripts_own_handler_runs_at_the_top_of_the_loop_and_may_save(number, tmp_path):
     def script(training, rank):
         with training.optimizer(rank) as (optimizer, weights):
-            training.world.handle(signal.SIGTERM, handler := lambda *_: optimizer.save(tmp_path))
+            training.world.handle(number, handler := lambda *_: optimizer.save(tmp_path))
             for step in training.steps(optimizer):
                 training.step(optimizer, weights, step)
-            assert training.world.handler_of(signal.SIGTERM) is handler
+            assert training.world.handler_of(number) is handler
             training.finish(optimizer, weights)
 
-    training = ended_well(simulate(Scenario(steps=10, faults=[Fault("notice", 9, 0, rank=1)]), script))
+    training = ended_well(simulate(Scenario(steps=10, faults=[Fault("notice", 9, 0, rank=1)], notice=number), script))
     assert said(training, f"worker 1 saves its own state of step {saved_steps(tmp_path)[0]}")
     assert not (tmp_path / "model.pt").exists()
 

@@ -1,6 +1,7 @@
 """Replays the members' rounds while a worker waits to be admitted. `feeding` has the other side.
 
 It works on vectors of its own, in a thread. So the worker's state stays whole, in case it is the last one.
+They take the room of the gradients, and one more model size. Beside a GPU they stay on the host.
 """
 
 import copy
@@ -20,6 +21,7 @@ from distsgd.core.elastic.connections import DTYPES, Peer
 from distsgd.core.elastic.membership import Membership
 from distsgd.core.elastic.packing import Pieces, State, unpacked
 from distsgd.core.elastic.rounds import Vectors, digest_of, mark_of, vectors_of
+from distsgd.core.elastic.spool import in_a_file
 from distsgd.core.elastic.transfer import FEED, BrokenTransferError, Transfer
 from distsgd.core.member import MEMBERS, changes_of
 from distsgd.core.memory import VectorMemory
@@ -114,7 +116,8 @@ class Follower:
     def _prepare(self, header: State) -> Any:
         """Take over the members' method, and the vectors from which they feed."""
         worker, mark, (algorithm, compression) = self.worker, header["mark"], self.method_in(header["rules"])
-        worker.memory = VectorMemory(worker.memory.device, reuses_memory(algorithm), worker.memory.offloads)
+        device, reuses = worker.problem.device, reuses_memory(algorithm)
+        worker.memory = VectorMemory(device, reuses, offloads=reuses and device.type != "cpu")
         worker.compress(compression, algorithm)
         if mark is None or mark in self.known:
             self._vectors = {}  # frees them first
@@ -128,7 +131,12 @@ class Follower:
         worker.step, worker.error_feedback = kept["step"], {changes_of(""): {MEMBERS: kept["members"]}}
         vars(state).update(self._vectors)
         messages: Kept = [(slice(*ends), [staged(x, device) for x in parts]) for *ends, parts in kept["messages"]]
-        change = torch.empty(len(state.x), dtype=DTYPES[kept["dtype"]], device=device)
+        like = torch.empty(len(state.x), dtype=DTYPES[kept["dtype"]], device="meta")
+        change = (
+            in_a_file(like)
+            if device.type == "cpu" and len(self._vectors) > 1
+            else torch.empty_like(like, device=device)
+        )
         cast("Encoding", worker.compression).replay(cast("Worker", worker), messages, change)
         algorithm.follow(worker, state, worker.update(lambda change, x: x - widened(change), change, state.x))
         self._vectors = vectors_of(state)

@@ -170,4 +170,4 @@ class Lifecycle:
 
 
 def _copied(vectors: Callable[[], Vectors]) -> Vectors:
-    return {name: x.clone() for name, x in vectors().items()}
+    return {name: x.to("cpu", copy=True) for name, x in vectors().items()}

@@ -143,7 +143,8 @@ class RoundLog:
         return are_small or len(self._present) < self.worker.size
 
     def _round(self, kept: Kept, dtype: torch.dtype) -> State:
-        copies = iter(to_host([x for _, parts in kept for x in parts]))
+        tensors = [x for _, parts in kept for x in parts]
+        copies = iter(tensors if tensors[0].is_cpu else to_host(tensors))
         return {
             "state": encode(without_vectors(self.worker.state)),
             "step": self.worker.step,

@@ -19,7 +19,7 @@ class Shelf:
 
     def __init__(self) -> None:
         self._file, self.nbytes = tempfile.TemporaryFile(buffering=0), 0  # noqa: SIM115
-        weakref.finalize(self, self._file.close)
+        weakref.finalize(self, self._file.close).atexit = False  # an upload may still read it then
 
     def put(self, state: State) -> "Shelved":
         start = self.nbytes

@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import logging
+import os
 import shutil
 import tempfile
 import weakref
@@ -12,9 +13,10 @@ from typing import IO
 import torch
 from torch import Tensor
 
-from distsgd.core.elastic.packing import Pieces
+from distsgd.core.elastic.packing import Pieces, in_memory
 
 SPARE_BYTES = 64 << 20  # stay free on the disk, which may also hold the workers' records
+MAPPED_BYTES = 1 << 18  # a smaller tensor is not worth a file
 log = logging.getLogger("distsgd")
 
 
@@ -71,3 +73,13 @@ class Spool:
                 raise OSError(errno.EIO, "the temporary file with another worker's state is too short")
             rest = rest[count:]
         return piece
+
+
+def in_a_file(like: Tensor) -> Tensor:
+    """Return a tensor in a temporary file, if the disk has room. It takes no memory beside the state it replaces."""
+    if like.nbytes >= MAPPED_BYTES and hasattr(os, "posix_fallocate"):  # macOS lacks it
+        with contextlib.suppress(OSError, RuntimeError), tempfile.NamedTemporaryFile() as file:
+            os.posix_fallocate(file.fileno(), 0, like.nbytes)
+            row = torch.from_file(file.name, shared=True, size=like.numel(), dtype=like.dtype, device="cpu")
+            return row if like.dim() == 1 else row.as_strided(like.shape, like.stride())  # a view is never overwritten
+    return in_memory(like)

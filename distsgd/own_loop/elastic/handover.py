@@ -146,13 +146,24 @@ def adopt(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statef
     states = with_mesh(saved.pop("states"), stepper.flat.parameters[0])
     for each, own, paths in zip(objects, states, saved.get("on_gpu", [()] * len(objects)), strict=True):
         kept = dict(each.state) if isinstance(each, Optimizer) and _stays(stepper, each, is_light) else {}
-        each.load_state_dict(placed(each, with_own_switches(each, own), stepper.flat.device, paths))
+        _load(each, placed(each, with_own_switches(each, own), stepper.flat.device, paths))
         if kept and isinstance(each, Optimizer):
             each.state.update(kept)
     del states
     state = snapshot.restore(transport, stepper.method.algorithm, saved, weights.x)
     del weights
     stepper.start(Boundary(state, None, stepper.worker.step))
+
+
+def _load(each: Stateful, state: Any) -> None:
+    """Torch would replace an optimizer's groups, but the script may have kept one to set its learning rate."""
+    groups = each.param_groups if isinstance(each, Optimizer) else []
+    each.load_state_dict(state)
+    if isinstance(each, Optimizer) and type(each).load_state_dict is Optimizer.load_state_dict:
+        for group, loaded in zip(groups, map(dict, each.param_groups), strict=True):
+            group.clear()
+            group.update(loaded)
+        each.param_groups = groups
 
 
 def states_of(stepper: Stepper, shared: Sequence[Stateful]) -> list[Any]:
@@ -163,4 +174,4 @@ def states_of(stepper: Stepper, shared: Sequence[Stateful]) -> list[Any]:
 
 def load_states(stepper: Stepper, shared: Sequence[Stateful], states: Sequence[Any]) -> None:
     for each, own in zip((*stepper.inner.optimizers, *shared), states, strict=True):
-        each.load_state_dict(own if isinstance(each, Optimizer | nn.Module) else copy.deepcopy(own))  # it may change it
+        _load(each, own if isinstance(each, Optimizer | nn.Module) else copy.deepcopy(own))  # it may change it

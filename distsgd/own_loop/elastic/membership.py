@@ -66,7 +66,7 @@ class ElasticLoop:
         self.local, self.has_begun, self.worker.peers = place.local, False, NoPeers()
         self.handover = own = handover.Handover(stepper, settings)
         self.lifecycle = Lifecycle(self.worker, own.state, own.model, None if is_full else own)
-        self.notices, self.uploads = Notices(self.lifecycle), Uploads(partial(say, stepper))
+        self.notices, self.uploads = Notices(self.lifecycle, partial(say, stepper)), Uploads(partial(say, stepper))
         self.postponed: Postponed | None = None
         self.share(())
         self.worker.nans.faults = self.worker.faults if place.workers > 1 else None
@@ -104,6 +104,11 @@ class ElasticLoop:
         """Whether no worker of a lower rank is present. All processes of this worker must ask together."""
         return self.local.all(self.transport is None or self.transport.membership.leads)
 
+    @property
+    def is_stopping(self) -> bool:
+        """Whether it saves alone or has got a signal. It then cannot count on another worker's checkpoint."""
+        return self._is_alone or (self.transport is not None and self.transport.membership.is_hurried)
+
     def averaged_with(self) -> Sequence[int]:
         """Return the workers whose average the model shows in `save()`. They are none if this one saves alone."""
         if self.transport is None or self.worker.size == 1:
@@ -114,7 +119,8 @@ class ElasticLoop:
     def step_of_living_workers(self) -> int:
         """Return -1 if there are none. This may take seconds, and raises `OSError` as a `Store` does."""
         rendezvous = self.place.seat(open_training(self.place.store).folder).rendezvous
-        return max((record["step"] for record in rendezvous.living_members()), default=-1)
+        others = (record for record in rendezvous.living_members() if record["rank"] != self.worker.rank)
+        return max((record["step"] for record in others), default=-1)
 
     def uploading(self) -> contextlib.AbstractContextManager[None]:
         """The others wait for an upload beyond timeout_s."""
@@ -266,6 +272,8 @@ class ElasticLoop:
         offered = 0 if faults.is_spoiled else worker.step if self._last_step is None else self._last_step
         check = partial(fitting.check_member, peer)
         origin = None if self._last_step is not None else worker.origin  # a former member belongs here anyway
+        if is_filled and self.lifecycle.catching_up:  # catching up needs their room
+            handover.drop_gradients(stepper)
         saved_with = None if stepper.was_loaded else worker.saved_with
         joined = self.lifecycle.join(
             peer,

@@ -4,65 +4,107 @@ import os
 import signal
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
 from distsgd.core.elastic.activity import Stage
 from distsgd.core.elastic.lifecycle import Lifecycle
 from distsgd.core.environment import env
+from distsgd.errors import LoopError
 
-NUMBERS: tuple[int, ...] = signal.SIGINT, signal.SIGTERM
+STOPS = signal.SIGINT, signal.SIGTERM
+NUMBERS: tuple[int, ...] = *STOPS, signal.SIGUSR1, signal.SIGUSR2  # SLURM's warnings, if the script handles them
+Save = Callable[..., None]  # like `optimizer.save`, but without the other workers
 DEFAULTS = signal.SIG_DFL, signal.default_int_handler
 
 
 class Notices:
-    def __init__(self, lifecycle: Lifecycle) -> None:
-        self.lifecycle = lifecycle
-        self.number = 0  # of the signal that is held
+    def __init__(self, lifecycle: Lifecycle, say: Callable[[str], None]) -> None:
+        self.lifecycle, self.say = lifecycle, say
+        self.resumes_from: str | os.PathLike[str] | None = None  # the folder of `load()`
+        self.saved: tuple[Any, ...] | None = None  # the arguments with which to save there
+        self._number = 0  # of the signal that is held
         self._handlers: dict[int, Any] = {}  # the script's
         self._holds_in: int | None = None  # a forked child has another pid
 
+    def is_resumed_from(self, folder: str | os.PathLike[str]) -> bool:
+        return self.resumes_from is not None and Path(folder) == Path(self.resumes_from)
+
     @contextmanager
-    def holding(self) -> Iterator[None]:
+    def holding(self, save: Save) -> Iterator[None]:
         """Enclose the script's loop."""
         self._holds_in = os.getpid()
         for number in NUMBERS:
-            if (handler := env.handler_of(number)) not in (None, signal.SIG_IGN, self._receive):
-                self._handlers[number] = handler
-                env.handle(number, self._receive)
+            if number in STOPS or callable(env.handler_of(number)):
+                self._replace(number, self._receive)
         try:
             yield
         finally:
-            self._holds_in = None
-            for number, handler in self._handlers.items():
-                if env.handler_of(number) == self._receive:
-                    env.handle(number, handler)
-            if self.number:  # the script has left its loop. An exception would be lost here, so it comes later
-                env.spawn(_send_soon, self._take())
+            self._holds_in, number = None, self._number
+            try:
+                if number and self.lifecycle.transport and self.lifecycle.membership.local.size == 1:
+                    self._save_by_default(number, save)  # the signal may have ended its loader, and so its loop
+            finally:
+                self._release()
+                for each in NUMBERS:
+                    self._put_back(each, self._receive)
+                if number:  # an exception would be lost here, so it comes later
+                    env.spawn(_send_soon, number)
 
-    def deliver(self, number: int, save: Callable[[], None], leave: Callable[[], None]) -> None:
-        """Let a signal act. If the script has no handler of its own, its worker saves first."""
-        self._take()
-        if (handler := self._handlers.get(number, signal.SIG_DFL)) in DEFAULTS:
-            save()
-        if handler is signal.SIG_DFL:
+    def agreed(self) -> int:
+        """Return the signal that any process of this worker holds, or 0. All of them must call this."""
+        return self.lifecycle.membership.local.largest(self._number)[0] if self.lifecycle.transport else 0
+
+    def deliver(self, number: int, save: Save, leave: Callable[[], None]) -> None:
+        self._save_by_default(number, save)
+        self._release()
+        if (handler := self._handlers.get(number, signal.SIG_DFL)) is signal.SIG_DFL:
             leave()
         _act(handler, number, None)
 
-    def _take(self) -> int:
-        number, self.number = self.number, 0
-        if self.lifecycle.transport is not None:
-            self.lifecycle.membership.is_hurried = False
-        return number
+    def _save_by_default(self, number: int, save: Save) -> None:
+        """A script with a handler of its own decides for itself."""
+        if self._handlers.get(number, signal.SIG_DFL) not in DEFAULTS:
+            return
+        if self.saved is None:
+            self.say("stops without a checkpoint, because its script has not saved into the folder that it loads from")
+            return
+        self.say(f"saves step {self.lifecycle.worker.step} into {self.saved[0]}, and stops")
+        try:
+            save(*self.saved)
+        except LoopError as error:
+            self.say(f"COULD NOT SAVE: {error}")
 
     def _receive(self, number: int, frame: Any) -> None:
         transport = self.lifecycle.transport
-        if self.number or self._holds_in != os.getpid() or not transport or transport.membership.stage < Stage.MEMBER:
-            self.number = 0
+        if self._number or self._holds_in != os.getpid() or not transport or transport.membership.stage < Stage.MEMBER:
+            self._release()
             _act(self._handlers[number], number, frame)
             return
-        self.number, transport.membership.is_hurried = number, True
+        self._number, transport.membership.is_hurried = number, True
+        if callable(env.handler_of(signal.SIGCHLD)):  # a DataLoader's would raise an error in the middle of the step
+            self._replace(signal.SIGCHLD, _ignore)
         name = signal.Signals(number).name
         transport.membership.settings.say_soon(f"has got {name}, and ends its step first. A second one acts at once")
+
+    def _release(self) -> None:
+        self._number = 0
+        self._put_back(signal.SIGCHLD, _ignore)
+        if self.lifecycle.transport is not None and self.lifecycle.membership.is_member:
+            self.lifecycle.membership.is_hurried = False
+
+    def _replace(self, number: int, ours: Any) -> None:
+        if (handler := env.handler_of(number)) not in (None, signal.SIG_IGN, ours):
+            self._handlers[number] = handler
+            env.handle(number, ours)
+
+    def _put_back(self, number: int, ours: Any) -> None:
+        if env.handler_of(number) == ours:
+            env.handle(number, self._handlers[number])
+
+
+def _ignore(*_: object) -> None:
+    """Unlike SIG_IGN, this leaves a child's exit code to whoever waits for it."""
 
 
 def _act(handler: Any, number: int, frame: Any) -> None:
