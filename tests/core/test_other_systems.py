@@ -15,10 +15,10 @@ import torch
 
 import distsgd
 from distsgd.core import resources, torch_shortcuts
+from distsgd.core.elastic import spool
 from distsgd.core.elastic.rendezvous import is_dead
 from distsgd.core.network import sockets
 from distsgd.core.real import interfaces
-from distsgd.own_loop import bucket_saves
 from distsgd.own_loop.idle_buckets import IdleBuckets
 
 
@@ -39,8 +39,8 @@ def test_a_living_worker_is_told_from_a_dead_one_without_proc():
 def test_calls_that_macos_lacks_have_a_fallback(monkeypatch):
     for name in ("posix_fallocate", "sched_getaffinity"):
         monkeypatch.delattr(os, name, raising=False)
-    like = torch.empty(bucket_saves.MAPPED_BYTES, dtype=torch.uint8, device="meta")
-    assert bucket_saves._mapped(like).shape == like.shape
+    like = torch.empty(spool.MAPPED_BYTES, dtype=torch.uint8, device="meta")
+    assert spool.in_a_file(like).shape == like.shape
     assert 1 <= resources.cores() <= os.cpu_count()
 
 

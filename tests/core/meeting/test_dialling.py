@@ -1,11 +1,11 @@
 """Two workers get one link, whoever can dial, and their messages arrive whole and in order."""
 
 import contextlib
-import itertools
 import queue
 import socket
 import subprocess
 import sys
+import threading
 import time
 from unittest import mock
 
@@ -79,8 +79,12 @@ def test_relayed_links_have_fewer_streams_among_many_workers(others, streams, mo
 
 @pytest.mark.parametrize(("trips_s", "streams"), [([0.1, 0.05, 0.001], 1), ([0.5, *[0.041] * dialling.PINGS], 6)])
 def test_only_a_link_whose_round_trips_are_all_long_gets_more_streams(trips_s, streams, monkeypatch):
-    times = itertools.chain.from_iterable((0.0, each) for each in itertools.chain(trips_s, itertools.repeat(0.0)))
-    monkeypatch.setattr(dialling, "time", mock.Mock(monotonic=lambda: next(times), sleep=time.sleep))
+    def monotonic():
+        """Each thread sees these round trips, and then none that takes time."""
+        return next(vars(own).setdefault("times", (at_s for each in trips_s for at_s in (0.0, each))), 0.0)
+
+    own = threading.local()
+    monkeypatch.setattr(dialling, "time", mock.Mock(monotonic=monotonic, sleep=time.sleep))
     with pair("b") as (a, _, arrived):
         a.send("b", ("hello",))
         arrived["b"].get(timeout=60)
