@@ -10,7 +10,7 @@ LONG = {  # a slow test belongs to the first group with a pattern for its file
     "failures": """
         contract/test_attendance.py contract/test_bad_runs.py contract/test_elastic.py contract/test_kills.py
         contract/test_own_connections.py core/meeting/*
-        own_loop/test_bad_workers.py own_loop/test_broken_handovers.py own_loop/test_elastic_loop.py
+        own_loop/test_bad_workers.py own_loop/test_elastic_loop.py
         own_loop/test_failing_loops.py own_loop/test_in_a_bucket.py own_loop/test_machines_anywhere.py
         own_loop/test_catching_up_for_real.py
         runner/runtimes/test_handover_memory.py core/elastic/*

@@ -255,19 +255,6 @@ def test_if_all_diverge_they_say_so_and_end(tmp_path):
         assert delay or optimizer.stats()["steps_lost"] == 0
 
 
-@on_ranks(2)
-def test_a_worker_that_is_always_bad_stays_away(tmp_path):
-    with listening() as said, mock.patch.object(timing, "FIRST_PAUSE_S", 1000):
-        model, optimizer = elastic(tmp_path, period=2)
-        for step in until_return(optimizer, tmp_path, optimizer.rank == 0):
-            take_step(model, optimizer, step, 1 if optimizer.rank else math.nan)
-            time.sleep(0.02)
-        optimizer.finish()
-    assert is_sound(vector(model))
-    assert optimizer.stats()["present_share"] == 0.5
-    assert sum("had NaN" in each for each in said) == 2
-
-
 @pytest.mark.slow
 @on_ranks(2)
 def test_unusual_but_healthy_training_leaves_nobody_out(tmp_path):

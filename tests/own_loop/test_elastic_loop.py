@@ -177,17 +177,6 @@ def abandoned(folder):
     return stored(optimizer.state_dict())
 
 
-@not_waiting_for_others()
-def test_a_lone_worker_needs_a_checkpoint_to_revive_a_training(tmp_path):
-    saved = abandoned(tmp_path)
-    with pytest.raises(LoopError, match="no checkpoint"):
-        next(alone(tmp_path, workers=2, timeout_s=0.3, detection_s=0.2)[1].steps(10))
-    _, optimizer = alone(tmp_path, rank=1, workers=2, detection_s=0.2)
-    optimizer.load_state_dict(saved)
-    assert next(optimizer.steps(10)) == 5
-    optimizer.finish()
-
-
 def test_skipped_epochs_do_not_move_the_schedule(tmp_path):
     def rates(folder, saved=None, epochs=4):
         model, optimizer = alone(folder)
@@ -267,15 +256,6 @@ def test_all_end_with_the_weights_that_the_first_has_loaded(tmp_path):
     pairs, best = [alone(tmp_path, rank=rank, workers=2) for rank in range(2)], [network(seed=7), network(seed=8)]
     with ThreadPoolExecutor() as pool:
         assert all(torch.equal(x, vector(best[0])) for x in pool.map(run, range(2)))
-
-
-@not_waiting_for_others()
-def test_another_number_of_workers_is_refused_at_once(tmp_path):
-    _, first = alone(tmp_path, rank=1, workers=2)
-    next(first.steps(1))
-    with refused("workers", 1, mentions="workers=2"):
-        next(alone(tmp_path)[1].steps(1))
-    first.finish()
 
 
 def test_all_workers_together_begin_again_without_a_checkpoint(tmp_path):

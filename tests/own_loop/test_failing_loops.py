@@ -186,31 +186,6 @@ def test_a_killed_and_a_frozen_worker_return(workers, method, settings, equal_ev
 
 
 @pytest.mark.slow
-def test_the_newest_checkpoint_serves_when_all_were_gone(workers):
-    workers.begin(2, "diloco", period=3)
-    workers.kill(0)
-    workers.train(1)
-    workers.kill(1)
-    seen, saved = len(workers.rows(0)), torch.load(workers.folder / "1.pt")
-    workers.start(0, 1)
-    workers.train(0, 1)
-    assert workers.rows(0)[seen]["step"] == saved[1]["distsgd"]["steps"]
-    assert workers.rows(0)[seen]["x"] == checksum(saved[1]["distsgd"]["x"])
-    workers.finish()
-
-
-def test_a_worker_that_sleeps_through_the_end_gets_the_final_model(workers):
-    workers.begin(2, "diloco", period=3)
-    workers.freeze(0)
-    workers.train(1)
-    workers.limits[1] = workers.limits[0]
-    workers.limits[0] += 1
-    until(lambda: not workers.processes[1].is_alive())
-    workers.thaw(0)
-    workers.finish()
-
-
-@pytest.mark.slow
 def test_the_script_in_the_manual_survives_with_one_torchrun_per_machine(tmp_path):
     page = (Path(__file__).parents[2] / "docs/elastic-loop.md").read_text()
     code, arguments = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[:2]

@@ -5,12 +5,12 @@ import errno
 import shutil
 import threading
 import time
-from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
+from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import pytest
 import torch
-from loops import loss_of, network, stored, vector, wrapped
+from loops import loss_of, network, vector, wrapped
 from networks.reserved_port import reserved_port
 from refusals import refused
 
@@ -22,8 +22,7 @@ from distsgd.core.meeting.folder import Folder
 from distsgd.core.meeting.server import Server
 from distsgd.core.network import dialling
 from distsgd.core.network.sockets import Address
-from distsgd.errors import ConfigError, LoopError
-from distsgd.own_loop.elastic import membership
+from distsgd.errors import LoopError
 
 NEVER = 10**9
 
@@ -51,16 +50,14 @@ class Team:
 
     def __init__(self, pool):
         self.pool, self.place, self.size, self.last = pool, None, 3, NEVER
-        self.running, self.steps, self.doomed, self.broken = {}, {}, set(), set()
-        self.saved, self.choosing_last = {}, threading.Lock()
+        self.running, self.steps, self.doomed = {}, {}, set()
+        self.choosing_last = threading.Lock()
 
-    def start(self, *ranks, saved=None, **settings):
+    def start(self, *ranks, **settings):
         for rank in ranks:
             place = {"elastic": self.place, "rank": rank, "workers": self.size, "timeout_s": 60, "detection_s": 60}
             method = {"period": 4, "compression": "int4"}
             model, optimizer = wrapped("streaming_diloco", network(seed=rank), **place | method | settings)
-            if saved:
-                optimizer.load_state_dict(saved)
             self.steps[rank] = []
             self.running[rank] = self.pool.submit(self._train, model, optimizer)
 
@@ -68,13 +65,12 @@ class Team:
         with contextlib.closing(optimizer._stepper):
             for step in optimizer.steps(NEVER):
                 if optimizer.rank in self.doomed:
-                    self.saved[optimizer.rank] = stored(optimizer.state_dict())
                     return None
                 with self.choosing_last:
                     if step >= self.last:
                         break
                 self.steps[optimizer.rank].append(step)
-                loss_of(model, step, [optimizer.rank]).mul(torch.nan if optimizer.rank in self.broken else 1).backward()
+                loss_of(model, step, [optimizer.rank]).backward()
                 optimizer.step()
                 optimizer.zero_grad()
                 time.sleep(0.005)
@@ -207,56 +203,6 @@ def test_a_failing_folder_ends_no_training(team, tmp_path, fault, caplog):
     assert fault == "emptied" or "cannot use the meeting place" in caplog.text
 
 
-def test_a_training_ends_although_its_server_is_gone(team, address, monkeypatch, caplog):
-    monkeypatch.setattr(timing, "FINAL_PATIENCE", 0.01)
-    team.place = f"tcp://{address}"
-    team.start(0, 1, 2)
-    team.train()
-    team.kill(0)
-    team.finish()
-    assert caplog.text.count("has the final model, but") == 2
-
-
-def test_a_newer_checkpoint_wins_although_it_comes_last(team, tmp_path, monkeypatch, caplog):
-    settings = {"period": 4, "compression": "int4", "elastic": tmp_path / "old", "rank": 0, "workers": 2}
-    monkeypatch.setattr(timing, "START_S", 0)
-    model, optimizer = wrapped("streaming_diloco", **settings)
-    for step in optimizer.steps(60):
-        loss_of(model, step, [0]).backward()
-        optimizer.step()
-        optimizer.zero_grad()
-    saved = stored(optimizer.state_dict())
-    optimizer.finish()
-
-    team.place, team.size = tmp_path / "new", 2
-    model, early = wrapped("streaming_diloco", **settings | {"elastic": team.place})
-    next(early.steps(1))
-    assert "BEGINS WITH ONLY 1 of 2 workers, without worker 1" in caplog.text
-    team.start(1, saved=saved)
-    team.until(early._membership.transport.membership.waiting)
-    team.steps[0] = []
-    team.running[0] = team.pool.submit(team._train, model, early)
-    team.until(lambda: team.steps[1])
-    team.train()
-    team.finish()
-    assert team.steps[1][0] == 60
-    assert not {*range(20, 60)} & {*team.steps[0]}
-
-
-def test_another_learning_rate_is_refused_and_disturbs_nobody(team, tmp_path):
-    team.place, team.size = tmp_path, 2
-    team.start(0, 1)
-    team.train()
-    team.kill(1)
-    place = {"period": 4, "compression": "int4", "elastic": tmp_path, "rank": 1, "workers": 2}
-    _, other = wrapped("streaming_diloco", network(), lambda model: torch.optim.SGD(model.parameters(), 0.123), **place)
-    with refused("lr of the optimizer", mentions="0.123"):
-        next(other.steps(1))
-    team.train()
-    team.finish()
-    assert team.steps[0] == [*range(team.last)]
-
-
 @pytest.mark.slow  # a real time limit, which may pass before the worker has tried to connect
 def test_a_worker_says_whom_it_cannot_reach(team, tmp_path, monkeypatch, caplog):
     close_all_ports(monkeypatch)
@@ -268,52 +214,6 @@ def test_a_worker_says_whom_it_cannot_reach(team, tmp_path, monkeypatch, caplog)
     with pytest.raises(LoopError, match=r"cannot connect to worker 0 at 127.0.0.1:\d+ \(timed out\).*_PORT"):
         team.running.pop(1).result(60)
     assert f"worker 1 waits for worker 0 at {tmp_path}" in caplog.text
-
-
-@pytest.mark.filterwarnings("ignore:.*NaN")
-def test_an_old_checkpoint_wins_against_a_lone_worker_with_nan(team, tmp_path):
-    team.place, team.size = tmp_path, 2
-    team.start(0, 1)
-    team.train()
-    team.kill(1)
-    team.train()
-    team.broken.add(0)
-    team.train()
-    team.broken.clear()
-    team.start(1, saved=team.saved[1])
-    team.until(lambda: team.steps[1])
-    team.train()
-    team.finish()
-    assert team.steps[1][0] == team.saved[1]["distsgd"]["steps"]
-
-
-def test_workers_that_begin_together_must_count_alike(team, tmp_path):
-    team.place, team.size = tmp_path, 2
-    team.start(1, workers=3)
-    team.start(0)
-    with refused("workers", 3):
-        team.running.pop(1).result(60)
-    team.train()
-
-
-def test_two_that_start_together_cannot_share_a_rank(team, tmp_path, monkeypatch):
-    monkeypatch.setattr(membership.fitting, "check_before_joining", lambda _: None)  # neither had a record yet
-    team.place = tmp_path
-    twins = [team.start(1) or team.running.pop(1) for _ in range(2)]
-    with refused("rank", 1):
-        wait(twins, 60, FIRST_COMPLETED).done.pop().result()
-
-
-def test_a_worker_with_fewer_steps_is_told_so(team, tmp_path):
-    team.place, team.size = tmp_path, 2
-    team.start(0, period=40)
-    model, short = wrapped("streaming_diloco", period=40, compression="int4", elastic=tmp_path, rank=1, workers=2)
-    for step in short.steps(3):
-        loss_of(model, step, [1]).backward()
-        short.step()
-    with contextlib.closing(short._stepper), pytest.raises(LoopError, match="the same number of steps"):
-        short.finish()
-    team.train()
 
 
 @pytest.mark.slow  # a real time limit, which may pass before the server answers
@@ -347,16 +247,6 @@ def test_one_pair_that_loses_its_relay_does_not_split_the_team(team, address, mo
         team.train()
         team.finish()
     assert team.steps[0] == team.steps[2] == [*range(team.last)]
-
-
-def test_at_the_start_the_settings_of_the_majority_win(team, tmp_path):
-    team.place = tmp_path
-    team.start(0, period=6)
-    team.start(1, 2)
-    with pytest.raises(ConfigError, match="period"):
-        team.running.pop(0).result(60)
-    team.train()
-    team.finish()
 
 
 def test_a_worker_whose_secret_differs_from_the_others_does_not_begin_alone(team, tmp_path, monkeypatch, caplog):

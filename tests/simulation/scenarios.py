@@ -168,17 +168,16 @@ class Training:
             self.finish(optimizer, weights)
 
     @contextmanager
-    def optimizer(self, rank, start=None):
+    def optimizer(self, rank, /, start=None, lr=0.05, **changes):
         scenario = self.scenario
         model = torch.nn.ParameterList([torch.full([scenario.values], float(rank if start is None else start))]).to(
             scenario.dtype
         )
         team = {"elastic": "run", "rank": rank, "workers": scenario.workers, "timeout_s": scenario.timeout_s}
-        inner = torch.optim.SGD(model.parameters(), 0.05, momentum=0.5)
+        inner = torch.optim.SGD(model.parameters(), lr, momentum=0.5)
         settings = METHODS.get(scenario.method, {"period": PERIOD}) | scenario.settings
-        optimizer = DistributedOptimizer(
-            inner, model, scenario.method, full_handover=scenario.full_handover, **settings, **team
-        )
+        arguments = settings | team | {"full_handover": scenario.full_handover} | changes
+        optimizer = DistributedOptimizer(inner, model, scenario.method, **arguments)
         try:
             yield optimizer, model[0]
         finally:
