@@ -46,7 +46,7 @@ class BMUF(Blocks):
 
     paper_symbols: ClassVar[Symbols] = {"H": "period", "eta": "block_momentum", "zeta": "block_lr"}
     short_run_momentum = "block_momentum", 0.3
-    steps_in_place = replays = True
+    steps_in_place = replays = counts_workers = True
 
     def begin(self, worker: Worker, x: Vector) -> State:
         return State(x, self.begin_base(worker, x))

@@ -50,7 +50,7 @@ class EagerDiLoCo(Blocks):
     sends = frozenset({"early changes"})
     paper_symbols: ClassVar[Symbols] = {"H": "period", "mu": "outer_momentum"}
     short_run_momentum = "outer_momentum", 0.5
-    steps_in_place = reuses_memory = True
+    steps_in_place = reuses_memory = counts_workers = True
 
     def __post_init__(self) -> None:
         super().__post_init__()

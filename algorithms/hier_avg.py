@@ -36,7 +36,7 @@ class HierAVG(Stepwise):
     S: int | None = None
     momentum: Literal["keep", "reset"] = "keep"
 
-    goes_on = True
+    goes_on = counts_workers = True
     steps_in_place = reuses_memory = True
 
     def __post_init__(self) -> None:

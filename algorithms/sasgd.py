@@ -63,7 +63,7 @@ class SASGD(Stepwise):
     momentum: Literal["keep", "reset"] = "keep"
 
     sends = frozenset({"changes"})  # the sums
-    goes_on = True
+    goes_on = counts_workers = True
     paper_symbols: ClassVar[Symbols] = {"lr_p": "global_rate", "lr_s": "local_rate"}
 
     def __post_init__(self) -> None:

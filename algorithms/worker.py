@@ -303,6 +303,7 @@ class Algorithm(Protocol):
             `sends`, they go on in the background until they are awaited.
         gossips: it can do so because it only exchanges with neighbours, and copes with a missing message.
         needs_everyone: why it can do neither, for the error message.
+        counts_workers: its rule depends on the number of workers, so no machine can be added to its training.
 
     For GPUs and for `distsgd.DistributedOptimizer`. Subclasses do not inherit it:
         steps_in_place: it only passes each gradient to `descend`, and never reads the old x afterwards. The optimizer

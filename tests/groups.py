@@ -16,6 +16,7 @@ LONG = {  # a slow test belongs to the first group with a pattern for its file
         runner/runtimes/test_handover_memory.py core/elastic/*
         commands/test_firewalls.py commands/test_real_failures.py commands/test_separate_disks.py
     """,
+    "join": "cli/*",
     "simulation": "simulation/*",
     "devices": "devices/*",
     "own-loop": "own_loop/* contract/test_own_loop.py",

@@ -10,12 +10,10 @@ from pathlib import Path
 from statistics import mean
 
 import pytest
-import torch
-from commandline import finish, start, type_in
+from commandline import type_in
 from contest import rematch, report
 from contest.kept import Kept, refuse
 from contest.standings import Standings
-from networks.reserved_port import reserved_port
 from suite import report as learning
 from suite.halves import HELD_OUT
 from suite.kept import Kept as KeptTrainings
@@ -94,23 +92,6 @@ def test_the_first_own_loop_prints_what_the_page_shows(tmp_path: Path) -> None:
     *_, loss, stats = done.stdout.splitlines()
     assert float(loss.split()[-1]) < 0.1
     assert stats.partition("'wait_s'")[0] in page
-
-
-@pytest.mark.multiproc
-@pytest.mark.slow
-def test_two_machines_without_a_shared_folder_end_with_the_same_model(tmp_path):
-    code = blocks("python", (ROOT / "docs/machines.md").read_text())[0].replace("2000", "500")
-    code = code.replace("import distsgd\n", "import distsgd\ntorch.manual_seed(0)\n")
-    address, machines = f"tcp://localhost:{reserved_port()}", []
-    variables = {"WORLD_SIZE": "2", "DISTSGD_SECRET": "0123456789abcdef" * 2}
-    for rank in "10":
-        (tmp_path / rank).mkdir()
-        (tmp_path / rank / "train.py").write_text(code)
-        machines.append(start("train.py", address, cwd=tmp_path / rank, command="python", RANK=rank, **variables))
-    for done in [*map(finish, machines)]:
-        assert done.status == 0, done.stderr
-        assert float(done.stdout.split()[-1]) < 0.2  # an untrained model has about 0.5
-    torch.testing.assert_close(*(torch.load(tmp_path / rank / "model.pt") for rank in "01"), rtol=0, atol=0)
 
 
 def test_every_option_that_the_manual_names_exists() -> None:

@@ -15,6 +15,7 @@ from test_manual import PAGES, ROOT, blocks
 from timing.simulating import summary_of
 from typer.testing import CliRunner
 
+from distsgd.cli.main import parser
 from distsgd.runner import experiments, main
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.studies import catalogue
@@ -67,6 +68,11 @@ def test_experiments_knows_every_command_and_flag(line):
     command = typer.main.get_command(experiments.app).commands[name]
     flags = {flag for each in command.params for flag in each.opts + each.secondary_opts}
     assert {word.partition("=")[0] for word in words if word.startswith("--")} <= flags
+
+
+@pytest.mark.parametrize("line", typed("distsgd"))
+def test_distsgd_knows_every_command_and_flag(line):
+    assert parser().parse_args(shlex.split(line.partition(" -- ")[0])).name == line.split()[0]
 
 
 def test_every_script_that_a_page_names_exists():

@@ -51,6 +51,12 @@ def goes_on(algorithm: Any) -> bool:
     return all(_declares(part, "goes_on") for part in methods_in(algorithm))
 
 
+def may_grow(algorithm: Any) -> bool:
+    """Return whether workers can be added to a running training. A user's class might read `worker.size`."""
+    parts = [*methods_in(algorithm)]
+    return goes_on(algorithm) and all(_is_built_in(each) and not _declares(each, "counts_workers") for each in parts)
+
+
 def check_survives(algorithm: Any, is_compressed: bool, method: str, key: str, value: str) -> None:
     """Refuse a method that cannot lose a worker. The user typed `method` to choose it, and `key=value` to survive."""
     remedy = "use a method that only averages (allreduce, local_sgd, diloco) or only gossips (sgp, dpsgd, noloco)"

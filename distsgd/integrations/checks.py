@@ -5,16 +5,35 @@ from typing import Any
 
 from distsgd.errors import require
 
-SHARDING = {"DEEPSPEED": "DeepSpeed", "FSDP": "the framework's FSDP", "MEGATRON_LM": "Megatron-LM", "XLA": "XLA"}
+SHARDING = {
+    "DEEPSPEED": "DeepSpeed",
+    "FSDP": "the framework's FSDP",
+    "FSDP1": "FSDP1",
+    "MEGATRON_LM": "Megatron-LM",
+    "XLA": "XLA",
+}
+INSTEAD = (
+    "remove it to use DDP. If the model needs several GPUs, use distsgd join or elastic= with FSDP2: "
+    'fsdp=True and fsdp_config={"version": 2} in Trainer, fsdp_version: 2 in Accelerate, '
+    "or ModelParallelStrategy in Lightning"
+)
 
 
 def check_settings(settings: Mapping[str, Any]) -> None:
-    problem = "needs a loop over optimizer.steps(), and a framework's process group cannot lose a worker"
-    require(not settings.get("elastic"), "elastic", settings.get("elastic"), problem, "write your own loop")
+    """Check those of a training without `elastic`."""
+    problem = "only works with elastic, because otherwise the framework shares out the data"
+    require("own_data" not in settings, "own_data", settings.get("own_data"), problem)
 
 
 def check_backend(key: str, value: object, backend: str) -> None:
     """`backend` is the name of one of Accelerate's distributed types."""
-    problem = f"{SHARDING.get(backend)} averages the gradients of all processes in every step, so no method can run"
-    remedy = "use plain DDP, or shard inside each worker in your own loop, with fully_shard and worker="
-    require(backend not in SHARDING, key, value, problem, remedy)
+    problem = f"{SHARDING.get(backend)} averages the gradients and takes the steps by itself, so no method can run"
+    require(backend not in SHARDING, key, value, problem, INSTEAD)
+
+
+def check_accelerator(accelerator: Any, is_elastic: bool) -> None:
+    """FSDP2 may shard the model inside a machine, if that is a world of its own."""
+    backend = name = accelerator.distributed_type.name
+    if is_elastic and backend == "FSDP":
+        backend = "" if accelerator.is_fsdp2 else "FSDP1"
+    check_backend("distributed_type", name, backend)

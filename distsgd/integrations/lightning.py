@@ -21,8 +21,10 @@ from lightning.pytorch.strategies import DDPStrategy
 
 from distsgd.algorithms.worker import Algorithm
 from distsgd.core.files import replacing
-from distsgd.integrations import checks, rank_files
-from distsgd.integrations.parts import all_averaged, trained_by
+from distsgd.integrations import checks, one_world, rank_files
+from distsgd.integrations.elastic.fit import attach
+from distsgd.integrations.elastic.team import Team, is_elastic
+from distsgd.integrations.parts import all_averaged, copies_in, trained_by, with_length
 from distsgd.own_loop.optimizer import DistributedOptimizer
 from distsgd.own_loop.short_runs import warn_if_too_short
 
@@ -35,24 +37,36 @@ class DistributedStrategy(DDPStrategy):
     >>> trainer = lightning.Trainer(strategy=DistributedStrategy("diloco", period=100))
 
     The trainer then validates and saves the workers' average, and `fit()` leaves it in the model.
-    `ddp` holds arguments for Lightning's `DDPStrategy`.
+    `ddp` holds arguments for Lightning's `DDPStrategy`. `distribute` explains `elastic` and `own_data`.
     """
 
     def __init__(
         self, method: str | Algorithm = "allreduce", *, ddp: Mapping[str, Any] | None = None, **settings: Any
     ) -> None:
-        checks.check_settings(settings)
+        self.team = Team(method, settings) if is_elastic(settings) else None
+        if self.team is None:
+            checks.check_settings(settings)
         super().__init__(**ddp or {})
         self.method, self.settings = method, settings
         self._hooks = _Hooks()
+        self._has_own_disk = False
         self._writes_at_once = False  # the model shows the average until its checkpoint is written
+
+    def setup(self, trainer: Trainer) -> None:
+        if self.team is not None and trainer.state.fn == "fit":
+            attach(trainer, self.team)
+        with one_world.sending_only_differences():
+            super().setup(trainer)
 
     def setup_optimizers(self, trainer: Trainer) -> None:
         super().setup_optimizers(trainer)
-        module = trainer.lightning_module
+        if self.team is not None:
+            return
+        module, asks = trainer.lightning_module, self.method == "auto" and "total_steps" not in self.settings
+        settings = with_length(self.method, self.settings, trainer.estimated_stepping_batches if asks else None)
         parts = [trained_by(each, module.children()) if len(self.optimizers) > 1 else None for each in self.optimizers]
         self._hooks.optimizers = [
-            DistributedOptimizer(optimizer, module if part is None else part, self.method, **self.settings)
+            DistributedOptimizer(optimizer, module if part is None else part, self.method, **settings)
             for optimizer, part in zip(self.optimizers, parts, strict=True)
         ]
         self.optimizers = [*self._hooks.optimizers]
@@ -93,7 +107,7 @@ class DistributedStrategy(DDPStrategy):
                 checkpoint["optimizer_states"] = [each.state_dict(all_ranks=True) for each in optimizers]
         if label is None or storage_options is not None:
             super().save_checkpoint(checkpoint, filepath, storage_options)
-        elif self.is_global_zero:  # Lightning would first build the whole file in memory
+        elif self._writes_into(Path(filepath).expanduser().parent):  # Lightning would first build the file in memory
             (path := Path(filepath).expanduser()).parent.mkdir(parents=True, exist_ok=True)
             with replacing(path) as draft, draft.open("wb") as file:
                 torch.save(checkpoint, file)
@@ -102,6 +116,8 @@ class DistributedStrategy(DDPStrategy):
 
     def remove_checkpoint(self, filepath: Any) -> None:
         super().remove_checkpoint(filepath)
+        if self.local_rank == 0 and self._has_own_disk and self._is_plain_file(filepath):
+            Path(filepath).expanduser().unlink(missing_ok=True)
         self._remove_states(filepath)
 
     def load_checkpoint(self, checkpoint_path: Any, *args: Any, **kwargs: Any) -> dict[str, Any]:
@@ -120,6 +136,11 @@ class DistributedStrategy(DDPStrategy):
             return dict(checkpoint)
         own = rank_files.read(path.parent / FOLDER / checkpoint[KEY], rank) if KEY in checkpoint else {}
         return dict(checkpoint) | (own or {"optimizer_states": [rank_files.own_part(each, rank) for each in states]})
+
+    def _writes_into(self, folder: Path) -> bool:
+        """Without a shared disk, each machine needs the checkpoint to resume."""
+        self._has_own_disk = not one_world.is_shared(folder)
+        return self.is_global_zero or (self.local_rank == 0 and self._has_own_disk)
 
     def _is_plain_file(self, path: Any) -> bool:
         """With a URL or another `CheckpointIO`, a checkpoint is one object that holds the states of all ranks."""
@@ -154,7 +175,4 @@ class _Hooks(Callback):
 
 
 def _copies(trainer: Trainer) -> list[torch.nn.Module]:
-    """Return the models that callbacks keep, as EMA and SWA do."""
-    callbacks: list[Callback] = trainer.callbacks  # type: ignore[attr-defined]
-    modules = (each for callback in callbacks for each in vars(callback).values() if isinstance(each, torch.nn.Module))
-    return [each for each in modules if any(True for _ in each.parameters())]
+    return copies_in(trainer.callbacks)  # type: ignore[attr-defined]

@@ -1,12 +1,38 @@
-"""Helps with scripts that have several optimizers, each for a part of the model, such as a GAN."""
+"""What the integrations share. Some scripts have several optimizers, each for a part of the model, such as a GAN."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
+from functools import partial, wraps
+from typing import Any
 
 from torch import nn
 from torch.optim import Optimizer
 
+from distsgd.own_loop.method import AUTO
 from distsgd.own_loop.optimizer import DistributedOptimizer
+
+
+def surround(owner: Any, name: str, around: Callable[..., Any]) -> None:
+    """Replace a method of one object. `around` gets the original as its first argument."""
+    original = getattr(owner, name)
+    vars(owner)[name] = wraps(original)(partial(around, original))
+
+
+def with_length(method: object, settings: Mapping[str, Any], steps: float | None) -> dict[str, Any]:
+    """Give "auto" the length of the training, if the framework knows it and the user has not said it."""
+    is_known = method == AUTO and steps is not None and 0 < steps < float("inf")
+    return ({"total_steps": int(steps or 0)} if is_known else {}) | dict(settings)
+
+
+def put_inside(outer: Any, optimizer: Optimizer) -> None:
+    """Replace the optimizer in Accelerate's wrapper. Unpickling does all that it takes, also for a GradScaler."""
+    outer.__setstate__({"optimizer": optimizer})
+
+
+def copies_in(callbacks: Iterable[object]) -> list[nn.Module]:
+    """Return the models that Lightning's callbacks keep, as EMA and SWA do."""
+    modules = (each for callback in callbacks for each in vars(callback).values() if isinstance(each, nn.Module))
+    return [each for each in modules if any(True for _ in each.parameters())]
 
 
 def trained_by(optimizer: Optimizer, modules: Iterable[nn.Module]) -> nn.Module | None:

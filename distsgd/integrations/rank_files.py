@@ -4,9 +4,12 @@ A rank without such a file takes the framework's. That file may come from a plai
 from `state_dict(all_ranks=True)`. Map it into memory with `mmap`, so that a rank reads only the part that it needs.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from copy import deepcopy
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from distsgd.own_loop import checkpoints
 from distsgd.own_loop.checkpoints import write
@@ -21,7 +24,7 @@ State = dict[str, Any]
 
 def save(optimizer: DistributedOptimizer, folder: Path, state: State) -> None:
     """Write this rank's file, and wait until all ranks have written theirs."""
-    rank = optimizer._stepper.worker.mesh.rank
+    rank = _rank_of(optimizer)
     with together(optimizer._stepper, f"save into {folder}"):
         folder.mkdir(parents=True, exist_ok=True)
         write(plain_numbers(state), folder / NAME.format(rank), rank)
@@ -30,7 +33,24 @@ def save(optimizer: DistributedOptimizer, folder: Path, state: State) -> None:
 def load(optimizer: DistributedOptimizer, folder: Path) -> State:
     """Return this rank's state, or {} if it has no file. All ranks must call this."""
     with together(optimizer._stepper, f"load from {folder}"):
-        return read(folder, optimizer._stepper.worker.mesh.rank)
+        return read(folder, _rank_of(optimizer))
+
+
+@contextmanager
+def without_the_method(outer: Any, is_sharded: bool) -> Iterator[None]:
+    """Show the inner optimizer in Accelerate's wrapper. FSDP2's own files have no room for the method's state."""
+    ours = getattr(outer, "optimizer", None)
+    if not (is_sharded and isinstance(ours, DistributedOptimizer)):
+        yield
+        return
+    with mock.patch.object(outer, "optimizer", ours.optimizers[0]):
+        yield
+
+
+def _rank_of(optimizer: DistributedOptimizer) -> int:
+    """Return the framework's rank. With `elastic`, it only counts the processes of this machine."""
+    mesh = optimizer._stepper.worker.mesh
+    return mesh.local_rank if mesh.is_elastic else mesh.rank
 
 
 def read(folder: Path, rank: int) -> State:

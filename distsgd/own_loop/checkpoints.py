@@ -180,6 +180,11 @@ def load(
     return True
 
 
+def newest_step(folder: Path) -> int:
+    """Return the step of an elastic worker's checkpoint on this disk, or -1."""
+    return max((file.number for file in _files(folder)), default=-1)
+
+
 def _report_old_length(stepper: Stepper, scheduler: LRScheduler, saved: State) -> None:
     """Torch restores a schedule's length too. In a longer training, a cosine would then rise again."""
     for key in ("T_max", "total_iters", "total_steps"):

@@ -22,6 +22,11 @@ from distsgd.own_loop.method import Method
 from distsgd.own_loop.parameters import overlapping
 from distsgd.own_loop.probe import Behaviour, behaviour_of
 
+REMEDIES = {
+    "data": "use the same, or tell distsgd join with --own-data on all machines that each has its own",
+    "order of the data": "give the script the same seed on all machines",
+}
+
 
 def check_arguments(optimizers: Sequence[Any], model: Any, steps_per_epoch: Any, seed: Any, timeout_s: Any) -> None:
     usage = 'write DistributedOptimizer(optimizer, model, "diloco")'
@@ -165,7 +170,9 @@ def check_agreement(layout: Layout, **values: object) -> None:
 def check_same(name: str, values: Mapping[str, object], other_name: str, others: Mapping[str, object]) -> None:
     for key in (key for key in values if others[key] != values[key]):
         one, other = differences(str(values[key]), str(others[key]))
-        raise ConfigError(key, ..., f"{name} has {one}, but {other_name} has {other}", "use the same")
+        raise ConfigError(
+            key, ..., f"{name} has {one}, but {other_name} has {other}", REMEDIES.get(key, "use the same")
+        )
 
 
 def differences(one: str, other: str) -> tuple[str, str]:

@@ -38,6 +38,7 @@ class Layout(Mesh):
     """
 
     is_elastic = False
+    may_grow = False  # then `workers` is the most that there can be
     reduces_on_host = False  # some process has a device whose tensors gloo cannot reduce
 
     def __init__(self, worker: Processes, sharded: bool, device: torch.device, timeout_s: float) -> None:
@@ -76,6 +77,11 @@ class Layout(Mesh):
     def watched(self) -> "Layout | None":
         """The processes that can watch each other through the store of the script's process group."""
         return self
+
+    @property
+    def sharers(self) -> int:
+        """The number of workers among which an epoch is shared out."""
+        return self.workers
 
     def allow_asynchronous_messages(self) -> None:
         self.quiet = self._take_group(range(self.ranks), gloo=True, timeout=NO_TIMEOUT)

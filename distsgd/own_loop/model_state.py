@@ -1,7 +1,8 @@
 """Converts a model's `state_dict` for checkpoints: strips DDP's and torch.compile's prefixes, and joins shards."""
 
 from collections import OrderedDict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from itertools import accumulate
 from typing import Any
 
@@ -17,6 +18,11 @@ from distsgd.own_loop.flat_model import is_sharded, local, reshard
 
 def unwrapped_state(model: nn.Module) -> dict[str, Any]:
     return _renamed(model.state_dict(), _wrappers(model))
+
+
+def plain_names(model: nn.Module) -> Callable[[str], str]:
+    """Return the function that gives a key the name that it has in `unwrapped_state`."""
+    return partial(_rename, _wrappers(model))
 
 
 def untrained(weights: dict[str, Any], model: nn.Module, trained: Sequence[Tensor]) -> dict[str, Any]:
@@ -95,12 +101,14 @@ def _wrappers(model: nn.Module) -> list[tuple[str, str]]:
     return prefixes[::-1]
 
 
-def _renamed(state: dict[str, Any], prefixes: Sequence[tuple[str, str]]) -> dict[str, Any]:
-    def rename(key: str) -> str:
-        for old, new in prefixes:
-            key = new + key.removeprefix(old) if key.startswith(old) else key
-        return key
+def _rename(prefixes: Sequence[tuple[str, str]], key: str) -> str:
+    for old, new in prefixes:
+        key = new + key.removeprefix(old) if key.startswith(old) else key
+    return key
 
+
+def _renamed(state: dict[str, Any], prefixes: Sequence[tuple[str, str]]) -> dict[str, Any]:
+    rename = partial(_rename, prefixes)
     result = OrderedDict((rename(key), value) for key, value in state.items())
     versions = getattr(state, "_metadata", {})  # load_state_dict reads each module's version here
     vars(result)["_metadata"] = {rename(f"{name}.".lstrip("."))[:-1]: each for name, each in versions.items()}

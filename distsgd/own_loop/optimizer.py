@@ -4,8 +4,9 @@ import os
 import sys
 import warnings
 import weakref
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
 from contextlib import ExitStack, contextmanager, nullcontext
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import torch
@@ -18,6 +19,8 @@ from distsgd.algorithms.worker import Algorithm
 from distsgd.core import torch_names
 from distsgd.core.accounting import all_reduce_bytes
 from distsgd.core.conf.checks import check_offload
+from distsgd.core.joined import Outcome, joined
+from distsgd.core.survival import may_grow
 from distsgd.errors import LoopError, require
 from distsgd.own_loop import checkpoints, checks, passing_on, saving, wrappers
 from distsgd.own_loop.auto.chooser import Auto, Chooser
@@ -31,9 +34,12 @@ from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.finishing import finish_together
 from distsgd.own_loop.flat_model import NEW_OPTIMIZER, FlatModel, is_sharded, reshard
 from distsgd.own_loop.inner import Inner
+from distsgd.own_loop.joined import arguments as launched
+from distsgd.own_loop.joined.loop import Calls, JoinedLoop
 from distsgd.own_loop.layout import Layout, Processes, Solo
 from distsgd.own_loop.method import AUTO, Option, make_method
 from distsgd.own_loop.probe import holds_a_copy
+from distsgd.own_loop.sampler import SharedSampler
 from distsgd.own_loop.short_runs import warn_if_too_short
 from distsgd.own_loop.showing import averaged_copies, averaged_model
 from distsgd.own_loop.stepper import STEPPERS, Boundary, Stepper
@@ -61,7 +67,7 @@ class DistributedOptimizer(Optimizer):
         seed: for the method's random choices. It must be the same on all processes.
         timeout_s: the longest wait for another process.
         elastic: go on when workers fail. They meet at "tcp://HOST:PORT", in a bucket such as "s3://NAME/run", or in a
-            shared folder; True is ./elastic-team. Loop over `steps()`.
+            shared folder; True is ./elastic-team. Loop over `steps()`. `distsgd join` sets this, and the next two.
         rank: with `elastic`, this worker's number. By default it comes from the process group, RANK or a SLURM array.
         workers: with `elastic`, the number of all workers. Pass it together with `rank`.
         detection_s: with `elastic`, a worker is left out after so long a silence. None is 10.
@@ -72,7 +78,7 @@ class DistributedOptimizer(Optimizer):
 
     Attributes:
         rank: This worker's number.
-        workers: The number of all workers.
+        workers: The number of all workers. Under `distsgd join`, machines that are added later are not counted.
         optimizers: The list of inner optimizers.
         defaults: The first inner optimizer's defaults, as in torch.
     """
@@ -100,6 +106,10 @@ class DistributedOptimizer(Optimizer):
         self.optimizers = [*optimizer] if isinstance(optimizer, Sequence) else [optimizer]
         checks.check_arguments(self.optimizers, model, steps_per_epoch, seed, timeout_s)
         auto = None
+        if launcher := joined():
+            times, settings = launched.arguments(launcher, method, settings, detection_s, timeout_s)
+            (detection_s, timeout_s), worker = times, "node" if worker is None else worker
+            compression = settings.pop("compression", compression)
         if isinstance(method, str) and method == AUTO:
             auto = Auto.checked(settings, topology=topology, compression=compression, offload=offload)
             method, settings = "allreduce", {}
@@ -109,9 +119,14 @@ class DistributedOptimizer(Optimizer):
         named = checks.trained_parameters(self.optimizers, model, private)
         first, *_ = parameters = [*named.values()]
         place = None
-        if elastic not in (False, None):
-            given = None if worker in (None, "gpu") else _layout(worker, first, timeout_s)
-            place = Place(elastic, rank, workers, detection_s, timeout_s, None if isinstance(given, Solo) else given)
+        if launcher or elastic not in (False, None):
+            given = None if worker in (None, "gpu") and not launcher else _layout(worker, first, timeout_s)
+            given = None if isinstance(given, Solo) else given
+            if launcher:
+                tried = make_method(method, settings, topology, compression, launcher.shares, steps_per_epoch)
+                place = Place.of(launcher, may_grow(tried.algorithm), detection_s, timeout_s, given)
+            else:
+                place = Place(elastic, rank, workers, detection_s, timeout_s, given)
         require(isinstance(full_handover, bool), "full_handover", full_handover, "must be True or False")
         only_elastic = {
             "rank": rank,
@@ -122,7 +137,8 @@ class DistributedOptimizer(Optimizer):
         for key, value in only_elastic.items():
             require(place or value is None, key, value, "only works with elastic=True")
         layout = place or _layout(worker, first, timeout_s)
-        self.rank, self.workers = layout.worker, layout.workers
+        self.rank = layout.worker
+        self.workers = max(launcher.shares, self.rank + 1) if launcher else layout.workers
         built = make_method(method, settings, topology, compression, layout.workers, steps_per_epoch)
         if place:
             elastic_checks.check_fit(built)
@@ -162,12 +178,15 @@ class DistributedOptimizer(Optimizer):
                 require(not is_stale, "model", ..., problem, "build the model with the same seed on all ranks")
             self._stepper = Stepper(built, LoopWorker(layout, inner, built, steps_per_epoch, seed, offload), ddps)
             on_error.callback(self._stepper.close)
-            together = other_arguments(worker, elastic, rank, workers)
+            together = "" if launcher else other_arguments(worker, elastic, rank, workers)
             self._chooser = self._stepper.chooser = Chooser(self._stepper, auto, together) if auto else None
             if place:
                 same |= elastic_checks.not_handed_over(flat, self.optimizers) | {"workers": place.workers}
                 same["worker"] = f"{place.local.size} {'shards' if place.local.is_sharded else 'processes'}"
                 self._membership = ElasticLoop(self._stepper, place, same, full_handover)
+            self._joined = None
+            if launcher and self._membership:
+                self._joined = JoinedLoop(self._membership, launcher, _calls_of(weakref.proxy(self)))
             self._steps = Steps(self._stepper, is_audited=place is None)
             self._pacing = Pacing(self._steps, loop) if (loop := self._stepper.worker.loop) else NoPacing()
             self._stepper.prepare(Boundary())
@@ -251,21 +270,43 @@ class DistributedOptimizer(Optimizer):
         if membership:
             elastic_checks.check_shared(shared, [self, *self.optimizers])
             membership.share(shared)
+        if self._joined and not worker.is_over:
+            self._joined.begin(total)
+            self._total = total  # a load has reset it
         with membership.notices.holding(self._save_alone) if membership else nullcontext():
             while not (membership and worker.is_over):
                 stepper = self._training("steps()")
                 if membership:
-                    with stepper.watch:
-                        number = membership.notices.agreed() if membership.has_begun else 0
-                    if number:
-                        membership.notices.deliver(number, self._save_alone, stepper.close)
+                    membership.obey_signals(self._save_alone)
+                    if self._joined and worker.step < total:
+                        self._joined.obey()
                     with plain_arithmetic(stepper.flat.device), stepper.watch:
                         membership.between_steps(total)
                 if (step := worker.step) >= total or worker.is_over:
                     return
+                if self._joined:
+                    self._joined.before_step()
                 yield from self._pacing.offer(step)
                 if worker.step == step:
                     raise LoopError("the loop over steps() did not call step(); call it once for each step")
+
+    def sampler(
+        self, data: Sized | int, batch_size: int, *, batches_per_step: int = 1, shuffle: bool = True
+    ) -> SharedSampler:
+        """Return a `batch_sampler` that shares the data out among the workers that are present. It never ends.
+
+        >>> loader = DataLoader(dataset, batch_sampler=optimizer.sampler(dataset, 32))
+        >>> for step, batch in zip(optimizer.steps(1000), loader):
+
+        `batch_size` is that of this process. Checkpoints and returning workers get their place in the data.
+        """
+        stepper, seed = self._training("sampler()"), self._stepper.worker.seed if shuffle else None
+        if self._membership and self._membership.has_begun and not stepper.shares.is_used:
+            raise LoopError("sampler() was called after this worker has joined the others; call it before steps()")
+        sampler = SharedSampler(stepper.shares, stepper.worker.mesh, data, batch_size, batches_per_step, seed)
+        if self._membership and not (self._membership.has_begun or self._membership.has_own_data):
+            self._membership.settings["data"] = f"{sampler}"
+        return sampler
 
     def _save_alone(self, *arguments: Any) -> None:
         assert self._membership is not None
@@ -336,7 +377,7 @@ class DistributedOptimizer(Optimizer):
         """
         self._total = None
         if self._stepper.worker.is_over:
-            self._stepper.close()
+            self._close_finished()
             return
         stepper = self._training("finish()")
         with self._pacing.meeting("finish()"):
@@ -346,13 +387,18 @@ class DistributedOptimizer(Optimizer):
                 self._membership.announce_end()
                 average_copies(stepper, copies)
                 self._membership.finish()
-            stepper.close()
+            self._close_finished()
             return
         if stepper.worker.step == 0:
             warnings.warn(
                 "finish() found no steps; call step() on DistributedOptimizer, not the inner one", stacklevel=2
             )
         finish_together(stepper, copies)
+
+    def _close_finished(self) -> None:
+        self._stepper.close()
+        if self._joined:
+            self._joined.report(Outcome.FINISHED)
 
     def stats(self) -> dict[str, float]:
         """Return this process's totals, without evaluation and checkpoints.
@@ -364,15 +410,16 @@ class DistributedOptimizer(Optimizer):
         machine from `least_speedup` to `most_speedup`. Later it may add the measured `machines_worth`.
         """
         worker = self._stepper.worker
+        workers = self._membership.workers if self._membership else worker.size
         worker.clock.now()  # counts the waits that a GPU has not reached yet
         return {
             "steps": worker.step,
             **({"steps_taken": worker.steps_taken} if worker.loop else {}),
             "bytes_sent": worker.breakdown.bytes_sent,
-            "allreduce_bytes": worker.step * all_reduce_bytes(self._stepper.reduction.nbytes, worker.size),
+            "allreduce_bytes": worker.step * all_reduce_bytes(self._stepper.reduction.nbytes, workers),
             "wait_s": worker.breakdown.wait_s,
             **(self._chooser.stats() if self._chooser else {}),
-        } | (worker.missed.summary(worker.size) if self._membership else {})
+        } | (worker.missed.summary(workers) if self._membership else {})
 
     def state_dict(self, *, all_ranks: bool = False) -> dict[str, Any]:
         """Return this process's state, including its weights and the method's memory.
@@ -433,7 +480,7 @@ class DistributedOptimizer(Optimizer):
         raise LoopError("DistributedOptimizer cannot be copied or pickled; save its state_dict() instead")
 
     def __repr__(self) -> str:
-        return f"DistributedOptimizer({self._stepper.method.description}, workers={self._stepper.worker.size})"
+        return f"DistributedOptimizer({self._stepper.method.description}, workers={self.workers})"
 
     def _training(self, call: str) -> Stepper:
         if self._stepper.is_closed:
@@ -452,6 +499,11 @@ def _layout(worker: Processes, first: Tensor, timeout_s: float) -> Layout:
     torch_names.check("a process group", "DistributedOptimizer in a process group")
     with plain_arithmetic(first.device):
         return Layout(worker, is_sharded(first), first.device, timeout_s)
+
+
+def _calls_of(optimizer: DistributedOptimizer) -> Calls:
+    save, load = partial(checkpoints.save, optimizer), partial(checkpoints.load, optimizer)
+    return Calls(save, load, partial(DistributedOptimizer._averaged, optimizer, only_reads=True))
 
 
 def _close(stepper: Stepper) -> None:

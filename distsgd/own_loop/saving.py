@@ -79,6 +79,8 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
         ours["saved_with"] = transport.membership.view.label
     if stepper.chooser:
         ours[AUTO] = stepper.chooser.state()
+    if stepper.shares.is_used:
+        ours["shares"] = stepper.shares.state(in_step=not layout.is_elastic)
     if worker.loop:
         ours["steps_taken"] = worker.steps_taken
     if own_parameters := flat.named(private) | dict(hidden):
@@ -148,6 +150,8 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
     worker.saved_with = ours.get("saved_with") if ours else None
     if ours:
         worker.origin = ours.get(ORIGIN, 0)  # earlier releases, and trainings without `elastic`, have none
+    if ours and "shares" in ours:
+        stepper.shares.restore(ours["shares"])
     if not ours or (method.synchronous and not ours["steps"]):
         if ours:
             Weights(ours["x"], ours["statistics"]).put_into(flat)

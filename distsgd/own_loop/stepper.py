@@ -26,6 +26,7 @@ from distsgd.own_loop.method import Method
 from distsgd.own_loop.nans import Cause, sum_of
 from distsgd.own_loop.reduction import Reduction
 from distsgd.own_loop.registry import Registry
+from distsgd.own_loop.shares import Shares
 from distsgd.own_loop.watch import NoWatch, Watch, log
 from distsgd.own_loop.worker import Backward, LoopWorker
 from distsgd.own_loop.wrappers import Wrappers
@@ -107,6 +108,7 @@ class Stepper:
         self.iterate: Vector | None = None  # the model that the method wants evaluated
         self.request: Backward | None = None
         self.chooser: Choosing | None = None
+        self.shares = Shares(layout.worker, layout.sharers)
         self.is_closed, self.on_close = False, contextlib.ExitStack()
         self.before_loading: int | None = None  # the model's checksum, if weights were loaded since the last step
         self._requests: Generator[Backward, None, None] | None = None
@@ -131,6 +133,10 @@ class Stepper:
     def was_loaded(self) -> bool:
         """Whether the script has loaded other weights into the model since the last step."""
         return self.before_loading is not None and self.before_loading != checksum(self.flat.read())
+
+    def keep_weights(self) -> None:
+        """Make `finish()` end with the model's current weights, as if the script had loaded them."""
+        self.before_loading, self.iterate = -1, None
 
     @property
     def shows_own_model(self) -> bool:

@@ -93,6 +93,7 @@ class Steps:
                 self._take(is_empty)
         finally:
             inner.closure = None
+        stepper.shares.end_step()
         return closure and closure.result
 
     def skip(self, clip: Callable[[], Any] | None) -> None:
@@ -118,6 +119,7 @@ class Steps:
             if stepper.worker.given_loss is None:
                 stepper.worker.given_loss = math.inf
             self._take(is_empty=not is_early, is_unclipped=is_early and clip is None)
+        stepper.shares.end_step()
         self._drop_gradients()
 
     def pass_over(self) -> None:

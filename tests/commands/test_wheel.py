@@ -51,6 +51,8 @@ def test_it_holds_what_a_run_needs(wheel: Path) -> None:
     assert any(name.endswith("licenses/runner/data/digits.LICENSE") for name in names)
     assert {name.partition("/")[0] for name in names if ".dist-info" not in name} == {"distsgd"}
     assert "run-experiment = distsgd.entry_points:run_experiment" in entry_points
+    assert "distsgd = distsgd.cli.main:main" in entry_points
+    assert "distsgd/cli/startup/sitecustomize.py" in names
     assert "experiments = distsgd.entry_points:experiments" in entry_points
 
 

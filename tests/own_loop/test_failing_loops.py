@@ -189,9 +189,9 @@ def test_a_killed_and_a_frozen_worker_return(workers, method, settings, equal_ev
 def test_the_script_in_the_manual_survives_with_one_torchrun_per_machine(tmp_path):
     page = (Path(__file__).parents[2] / "docs/elastic-loop.md").read_text()
     code, arguments = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[:2]
-    code = re.sub(r"optimizer = distsgd\.Dist.*\n", lambda _: arguments, code).replace("2000", "800")
+    code = re.sub(r"optimizer = distsgd\.Dist.*\n", lambda _: arguments, code).replace("1000", "800")
     pause = "    while step == 300 and not os.path.exists('go'):\n        __import__('time').sleep(0.01)\n"
-    (tmp_path / "train.py").write_text(re.sub(r"for step in .*\n", lambda found: found[0] + pause, code))
+    (tmp_path / "train.py").write_text(re.sub(r"for step, x in .*\n", lambda found: found[0] + pause, code))
     [options] = re.findall(r"torchrun (--standalone.*) train.py", page)
     options = re.sub(r"per-node=\d+", "per-node=2", options).split()
     typed = ["--local-addr=127.0.0.1", *options, "train.py"]

@@ -33,11 +33,11 @@ class Directory:
         self._record = endpoint.announced(links.port) | {"size": settings.size, "processes": settings.local.size}
         self._record |= {"name": links.name, "compared": dict(settings.compared)}
 
-    def announce(self, step: int) -> None:
+    def announce(self, step: int, **more: Row) -> None:
         if env.now() >= self._due_s:
             rendezvous, rank, local_rank = self.settings.rendezvous, self.settings.rank, self.settings.local.rank
             is_server = getattr(rendezvous.store, "is_here", False)
-            rendezvous.announce(rank, local_rank, step=step, is_server=is_server, **self._record)
+            rendezvous.announce(rank, local_rank, step=step, is_server=is_server, **self._record, **more)
             self._due_s = env.now() + max(self._every_s, rendezvous.store.poll_s)  # GCS allows no more
 
     def withdraw(self) -> None:
@@ -46,7 +46,9 @@ class Directory:
             rendezvous.withdraw(rank)
 
     def connect(self, view: View) -> None:
-        for rank in sorted({*range(self.settings.size), *view.members} - {self.settings.rank}):
+        if self.settings.seats is not None:
+            self.settings.seats.refresh()
+        for rank in sorted({*self.settings.expected, *view.members} - {self.settings.rank}):
             entry = self.entries.get(rank)
             if not (entry and entry.peer.name == view.members.get(rank) and _answers(entry.peer)):
                 record = self.settings.rendezvous.record(rank, self.settings.local.rank)

@@ -81,7 +81,7 @@ class Guard:
         Call this between any two steps, with None if no handover is possible. Another worker may see that differently.
         """
         team, unanswered = self.membership, self._unanswered
-        if model is None or self.local.all(not saves and len(team.view.members) == team.settings.size):
+        if model is None or self.local.all(not saves and team.misses_nobody):
             for values in (WEIGHTS, BUFFERS):
                 self._publish(f"{values.name} {HANDOVER}", step, None)
             return False

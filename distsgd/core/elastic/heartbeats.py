@@ -9,7 +9,7 @@ from distsgd.core.elastic import timing
 from distsgd.core.elastic.activity import Activity, Stage
 from distsgd.core.elastic.connections import Peer
 from distsgd.core.elastic.rendezvous import NO_VIEW, View
-from distsgd.core.elastic.roster import Roster
+from distsgd.core.elastic.roster import OFFERS, Roster
 from distsgd.core.environment import env
 
 
@@ -35,6 +35,8 @@ class Heartbeats:
             roster.adopt(View.of(newer) if newer else NO_VIEW)
             for name, why in status["gone"].items():
                 roster.leave_out([name], why)
+            for kind in roster.notes_of(peer.name).get(OFFERS, ()):
+                roster.offer(kind)
         elif status["view"] > roster.view.number:
             roster.look_now.set()
 
@@ -91,7 +93,7 @@ class Heartbeats:
             "offered": roster.offered,
             "pieces": roster.pieces_received,
             "activity": vars(roster.activity) | {"waits": waits},
-        }
+        } | ({"notes": roster.notes} if roster.notes else {})
 
     def _may_go_on_without(self, silent: set[str]) -> bool:
         """Without the place, that takes a majority. Half will do if the rest have hung up, or ran the server."""

@@ -165,18 +165,20 @@ class _Wait:
 
     def report_start(self, membership: Membership, *, has_joined: bool) -> None:
         settings, members = self.settings, membership.view.members
-        count = f"{len(members)} of {settings.size} workers"
+        count = membership.count_of(members)
         if has_joined:
             settings.say(f"has joined with the state of the others, and trains with {count}")
         elif (entered := membership.entry[0]).start and entered.by not in entered.members:
             settings.say(f"goes on from its state of step {entered.start}, and the others join it")
-        elif missing := [rank for rank in range(settings.size) if rank not in members]:
+        elif len(members) < settings.enough and (
+            missing := [rank for rank in settings.expected if rank not in members]
+        ):
             advice = "same secret and place" if settings.rendezvous.store.relays else "same folder, on a shared disk"
             settings.say(
                 f"BEGINS WITH ONLY {count}, without {named(missing)}. All need the {advice}: {settings.rendezvous}"
             )
         elif self.said:
-            settings.say(f"begins with all {settings.size} workers")
+            settings.say(f"begins with all {len(members)} workers")
 
     def _goes_on(self, membership: Membership, attempt_s: float) -> bool:
         """Look at the others once, and begin with them if it is time. Return False if a new name may help."""
@@ -193,6 +195,8 @@ class _Wait:
                 self._forget_origin_at_start(entry.peer)
                 if now_s >= self.not_before_s and self._may_offer_to(entry.peer):
                     membership.offered = self.offered if self._shares_origin(entry.peer) else 0
+        if settings.seats is not None:
+            self._check_against_first(membership)
         if membership.outage.problem:  # the members could not rewrite their records
             self.signs.changed_s = self.connected_s = now_s
             return True
@@ -213,7 +217,7 @@ class _Wait:
         if membership.stage is Stage.WAITING:
             self._report(view, reachable)
         ready = _connected_to_each_other(membership)
-        is_whole = len(ready) == settings.size
+        is_whole = len(ready) >= settings.enough
         if view is NO_VIEW:
             is_time = is_whole or now_s - self.begun_s > min(timing.START_S, settings.timeout_s)
         else:
@@ -221,6 +225,13 @@ class _Wait:
         if is_time and self.are_enough(len(ready)) and not self.is_over() and membership.refresh() is view:
             self._begin(membership, view, ready)
         return True
+
+    def _check_against_first(self, membership: Membership) -> None:
+        """Refuse this worker before anybody begins with it. The first one then waits for a machine that fits."""
+        living = membership.directory.living()
+        has_members = any(membership.are_members(each.peer.name) for each in living.values())
+        if not has_members and (first := min(living, default=membership.rank)) < membership.rank:
+            self.check(living[first].record)
 
     def _forget_origin_at_start(self, member: Peer) -> None:
         """Members that have not taken a step yet have nothing to lose, so this worker counts as starting with them."""
@@ -268,8 +279,10 @@ class _Wait:
         settings = self.settings
         if members := [rank for rank, name in view.members.items() if reachable.get(rank) == name]:
             text = f"waits for the next average of {named(members)}, to get their state"
-        elif missing := [rank for rank in range(settings.size) if rank not in {*reachable, settings.rank}]:
+        elif missing := [rank for rank in settings.expected if rank not in {*reachable, settings.rank}]:
             text = f"waits for {named(missing)} at {settings.rendezvous}"
+        elif (lacking := settings.enough - len(reachable) - 1) > 0:
+            text = f"waits for {lacking} more of {settings.enough} machines at {settings.rendezvous}"
         else:
             return
         if text != self.said and env.now() - self.begun_s > timing.SHORT_WAIT_S:
@@ -295,11 +308,13 @@ def _other_secret(own: list[int], others: list[int]) -> ConfigError:
 
 def _connected_to_each_other(membership: Membership) -> dict[int, str]:
     """Return this worker, and others that wait at the same view and can all hear each other."""
-    ready = {membership.rank: membership.name}
-    for rank, name in sorted(membership.reachable().items()):
+    ready, reachable = {membership.rank: membership.name}, membership.reachable()
+    settings, entries = membership.settings, membership.directory.entries
+    for rank, name in sorted(reachable.items()):
         status = membership.links.peer(name).status
         is_waiting = status["view"] <= membership.view.number and not membership.are_members(name)
-        if is_waiting and {*ready.values()} <= {*status["hears"]}:
+        fits = settings.seats is None or entries[rank].record.get("compared") == settings.compared
+        if is_waiting and fits and {*ready.values()} <= {*status["hears"]}:
             ready[rank] = name
     return ready
 

@@ -19,7 +19,7 @@ class Lookout:
 
     def keep_looking(self) -> None:
         roster, directory = self.roster, self.roster.directory
-        tasks = self._read_view, lambda: directory.announce(roster.step), lambda: directory.connect(roster.view)
+        tasks = self._read_view, self._announce, lambda: directory.connect(roster.view)
         while roster.stage < Stage.LEFT:
             if all([self._succeeds(task) for task in tasks if roster.stage < Stage.LEFT]):  # noqa: C419
                 for peer in [*roster.links.peers.values()] if roster.outage.problem else ():
@@ -44,6 +44,15 @@ class Lookout:
                 self.roster.outage.begin(reason(error))
             return False
         return True
+
+    def _announce(self) -> None:
+        roster = self.roster
+        if roster.settings.seats is None:
+            roster.directory.announce(roster.step)
+            return
+        relayed = {rank: roster.links.peer(name).link.is_relayed for rank, name in roster.reachable().items()}
+        links = {str(rank): "relayed" if is_relayed else "direct" for rank, is_relayed in relayed.items()}
+        roster.directory.announce(roster.step, report=roster.report | {"stage": roster.stage.name, "links": links})
 
     def _read_view(self) -> None:
         known, found = self.roster.stored, self.rendezvous.newest()

@@ -19,6 +19,8 @@ from distsgd.core.environment import env
 from distsgd.core.network.streams import reason
 from distsgd.errors import ConfigError
 
+OFFERS = "offers"  # in a worker's notes; see `last_step`
+
 
 class Roster:
     """It starts no thread. `changed` guards it, and is notified of each message and each new view."""
@@ -38,16 +40,18 @@ class Roster:
         self.pieces_received = 0  # of states. The others wait for as long as this grows
         self.waited_s = float("-inf")  # when it last waited for another worker
         self.progress_s = float("-inf")  # when it last had a reason to wait on, such as a state that keeps arriving
+        self.notes: dict[str, Any] = {}  # what the worker's heartbeats tell the others beside its status
+        self.passed: dict[str, int] = {}  # the last point at which it could have stopped, by kind
+        self.report: dict[str, Any] = {}  # for `distsgd status`. It goes into the record
         self.beat_now, self.look_now = env.event(), env.event()
 
     def connect(self, received: Callable[[Peer, Key, list[Any]], None]) -> None:
         """Open this worker's port."""
         settings, store = self.settings, self.settings.rendezvous.store
         own, relay = endpoint(settings.host, store), store.relay if store.relays else None
+        others = max(settings.enough, len(settings.expected)) - 1
         try:
-            self.links = Connections(
-                self.name, own.listens.host, received, self.wake, own.listens.port, relay, settings.size - 1
-            )
+            self.links = Connections(self.name, own.listens.host, received, self.wake, own.listens.port, relay, others)
         except OSError as error:
             if not own.listens.port:
                 raise
@@ -82,6 +86,27 @@ class Roster:
         """Whether this is the first worker that is present. It writes what the training has only once."""
         return next(iter(self.view.members.values()), None) == self.name
 
+    @property
+    def misses_nobody(self) -> bool:
+        return all(rank in self.view.members for rank in self.settings.expected)
+
+    def count_of(self, members: Collection[int]) -> str:
+        return f"{len(members)} of {len({*members, *self.settings.expected})} workers"
+
+    def notes_of(self, name: str) -> dict[str, Any]:
+        return dict(self.links.peer(name).status.get("notes", {}))
+
+    def note(self, key: str, value: Any) -> None:
+        with self.changed:
+            self.notes = self.notes | {key: value}  # another thread may be sending the old ones
+
+    def offer(self, kind: str, point: int | None = None) -> None:
+        """Offer to stop at a point, by default the next one. Only the first offer of each kind counts."""
+        with self.changed:
+            if kind not in (offers := self.notes.get(OFFERS, {})):
+                self.note(OFFERS, offers | {kind: self.passed.get(kind, -1) + 1 if point is None else point})
+                self.beat_now.set()
+
     def are_members(self, *names: str) -> bool:
         return {*names} <= {*self.view.members.values()}
 
@@ -97,7 +122,7 @@ class Roster:
     def waiting(self) -> dict[int, str]:
         """Return the workers that are connected to all members, and wait to be admitted."""
         view = self.view
-        if len(view.members) == self.settings.size or self.outage.problem:
+        if self.misses_nobody or self.outage.problem:
             return {}
         outside = {rank: name for rank, name in self.reachable().items() if rank not in view.members}
         members = {*view.members.values()}
@@ -150,7 +175,7 @@ class Roster:
 
     def _report(self, view: View) -> None:
         if self.name in view.members.values():
-            self.settings.say_soon(f"trains on with {len(view.members)} of {self.settings.size} workers: {view.why}")
+            self.settings.say_soon(f"trains on with {self.count_of(view.members)}: {view.why}")
             return
         why = f" ({view.why if self.is_left_out else self.stored.why})"
         why = " (the others could not hear it)" if why == f" (worker {self.rank} left)" else why

@@ -75,7 +75,7 @@ class RoundLog:
         self._kept: Kept | None = None  # of the mean that is under way
         self._present: tuple[int, ...] = ()
         self._members = len(roster.view.members)  # of the last round
-        self._nbytes, self._lone_bytes = 0, 0.0
+        self._nbytes, self._lone_bytes = 0, 0.0  # of the rounds in the log, and of those that it has taken alone
 
     @property
     def is_possible(self) -> bool:
@@ -110,10 +110,8 @@ class RoundLog:
             self._rounds, self._nbytes, self._lone_bytes = deque(), 0, math.inf if members == 1 else 0.0
             return
         self._rounds.append(Marked(mark_of(vectors_of(self.worker.state)), shelved))
-        self._nbytes, self._lone_bytes = (
-            self._nbytes + shelved.nbytes,
-            self._lone_bytes + shelved.nbytes * (members == 1),
-        )
+        self._nbytes += shelved.nbytes
+        self._lone_bytes += shelved.nbytes * (members == 1)
         while self._nbytes > self.vector_bytes:
             self._nbytes -= self._rounds.popleft().content.nbytes
 
@@ -140,7 +138,7 @@ class RoundLog:
         if len(self._present) == 1:
             return self.is_followed or self._lone_bytes < self.vector_bytes / 2
         are_small = self.worker.compression is not None and self.worker.compression.sends_to_all
-        return are_small or len(self._present) < self.worker.size
+        return are_small or len(self._present) < len(self.roster.settings.expected)
 
     def _round(self, kept: Kept, dtype: torch.dtype) -> State:
         tensors = [x for _, parts in kept for x in parts]

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.elastic.rendezvous import Rendezvous
+from distsgd.core.elastic.seats import Seats
 from distsgd.core.environment import env
 from distsgd.core.files import Row
 from distsgd.errors import ConfigError
@@ -16,12 +17,25 @@ log = logging.getLogger("distsgd")
 class PeerSettings(NamedTuple):
     rendezvous: Rendezvous
     rank: int
-    size: int  # the number of all workers
+    size: int  # the number of all workers. With `seats`, the most that there can be
     host: str | None  # the address to listen on; None: all
     detection_s: float
     timeout_s: float
     local: LocalGroup = LocalGroup()
     compared: Mapping[str, object] = {}  # what must be the same on all workers. It goes into the record
+    seats: Seats | None = None  # if `distsgd join` hands out the ranks
+
+    @property
+    def expected(self) -> Sequence[int]:
+        """The ranks that take part, or would if nothing had failed."""
+        if self.seats is None:
+            return range(self.size)
+        return [rank for rank in sorted({*self.seats.expected, self.rank}) if rank < self.size]
+
+    @property
+    def enough(self) -> int:
+        """So many workers begin without waiting for more."""
+        return self.size if self.seats is None else self.seats.enough
 
     @property
     def board(self) -> Rendezvous:  # the released name

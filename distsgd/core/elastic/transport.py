@@ -140,7 +140,7 @@ class ElasticTransport:
             found = self._noting_delay(lambda: self._exchanges.receive(number, incoming))
             if self._is_whole is None:  # only now, because a worker with NaN leaves instead of sending
                 stayed = {rank for rank, name in members.items() if rank in found or self.membership.are_members(name)}
-                self.worker.missed.count(step, self._missing(stayed))
+                self._count_missed(step, stayed)
             senders = self._replicas.common(found, incoming)
             received = self._assembled({rank: found[rank] for rank in senders}, forms)
             if self._is_whole is None or len(senders) == len(incoming):
@@ -226,7 +226,10 @@ class ElasticTransport:
             self._is_whole &= len(present) == len(group.ranks)
         elif len(group.ranks) == self.worker.size:
             self.has_synchronized = True
-            self.worker.missed.count(step, self._missing(present))
+            self._count_missed(step, present)
+
+    def _count_missed(self, step: int, present: Collection[int]) -> None:
+        self.worker.missed.count(step, [rank for rank in self.membership.settings.expected if rank not in present])
 
     def _noting_delay(self, wait: Callable[[], T]) -> T:
         """Call `wait`. If it is the first to end since a worker left or joined, its time is lost to that failure."""

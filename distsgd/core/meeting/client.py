@@ -40,7 +40,7 @@ class Client:
     def host(self) -> None:
         """Run the server in this process, unless one answers. It lives until `close`."""
         try:
-            self._identity()
+            self.identity()
             return
         except (SecretError, ProtocolError):
             raise
@@ -147,7 +147,8 @@ class Client:
             connection.close()
             raise
 
-    def _identity(self) -> str:
+    def identity(self) -> str:
+        """Return that of the server which answers at the address."""
         connection, stream = self._connect(self.address)
         with connection:
             return str(_ask(stream, "identity", "")[1])
@@ -156,7 +157,7 @@ class Client:
         """The address may belong to another machine, whose server was only away or late."""
         while not self._is_closed.wait(2):
             with contextlib.suppress(OSError):
-                if self._identity() != server.identity:
+                if self.identity() != server.identity:
                     log.warning("distsgd: a server answers at %s now, so this process stops listening", self.address)
                     self.server, self.is_here = None, False
                     server.close()

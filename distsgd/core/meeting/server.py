@@ -5,6 +5,7 @@ A request is the JSON [operation, key] and a value. An answer is the JSON [error
 
 import contextlib
 import logging
+import math
 import re
 import socket
 import tempfile
@@ -45,16 +46,18 @@ class Server:
         self._clients: dict[socket.socket, tuple[str, float]] = {}  # the key and the time of the last request
         self._unpaired: dict[str, tuple[socket.socket, _Relay]] = {}
         self._refused: set[str] = set()
+        self.was_reached = False  # by somebody who has the secret
         self._listener.start()
 
-    def linger(self, folder: str, silence_s: float) -> None:
+    def linger(self, folder: str, silence_s: float, most_s: float = math.inf) -> None:
         """Wait until the clients that use a folder have left, or have asked for nothing for so long."""
 
         def is_busy(key: str, asked_s: float) -> bool:
             return key.startswith(folder) and time.monotonic() - asked_s < (PART_S if ".parts/" in key else silence_s)
 
+        end_s = time.monotonic() + most_s
         with self._changed:
-            while any(is_busy(*each) for each in self._clients.values()):
+            while any(is_busy(*each) for each in self._clients.values()) and time.monotonic() < end_s:
                 self._changed.wait(0.2)
 
     def close(self) -> None:
@@ -84,7 +87,7 @@ class Server:
                 log.warning("distsgd: the meeting place has refused %s, because %s", host, error)
             raise
         with self._changed:
-            self._clients[client] = "", 0.0
+            self._clients[client], self.was_reached = ("", 0.0), True
         self._listener.trust(client)
         client.settimeout(None)
         return stream

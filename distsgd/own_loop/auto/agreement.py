@@ -24,8 +24,8 @@ def measured_rounds(total_steps: int, period: int) -> range:
 
 
 class Agreement:
-    def __init__(self, worker: LoopWorker, rounds: range) -> None:
-        self.worker, self.rounds, self._noted = worker, rounds, 0
+    def __init__(self, worker: LoopWorker, rounds: range, workers: int | None = None) -> None:
+        self.worker, self.rounds, self._noted, self._workers = worker, rounds, 0, workers or worker.size
         length = min(MOST_VALUES, math.ceil(len(worker.inner.flat.home) / ROUNDS))
         self._samples = torch.zeros(len(rounds), max(1, length), dtype=torch.float32, device="cpu")
 
@@ -44,5 +44,5 @@ class Agreement:
         squares = [float(each.double().square().sum()) for each in (self._samples, mean)]
         rows = of_all(self.worker, [*squares, self._noted])
         own, common, _ = rows.sum(0).tolist()
-        is_whole = len(rows) == self.worker.size * len(self.worker.mesh.row) and len(rows[:, 2].unique()) == 1
-        return min(own / common, self.worker.size) if common and is_whole else None
+        is_whole = len(rows) == self._workers * len(self.worker.mesh.row) and len(rows[:, 2].unique()) == 1
+        return min(own / common, self._workers) if common and is_whole else None

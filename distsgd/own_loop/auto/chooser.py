@@ -89,6 +89,10 @@ class Chooser:
     def choice(self) -> Choice | None:
         return None if self.progress.expected_s is None else self.progress.running
 
+    @property
+    def _workers(self) -> int:
+        return measuring.workers_on(self.progress.link, self.worker)
+
     def stats(self) -> dict[str, float]:
         progress, expected = self.progress, self._expected()
         if progress.expected_s is None:
@@ -216,7 +220,7 @@ class Chooser:
         if progress.expected_s is None or progress.forecast is None:
             return None
         expected = choosing.Estimate(progress.running, progress.expected_s, *progress.forecast)
-        return expected if progress.worth is None else choosing.with_worth(expected, progress.worth, self.worker.size)
+        return expected if progress.worth is None else choosing.with_worth(expected, progress.worth, self._workers)
 
     def _watch_agreement(self) -> None:
         """We know what the agreement predicts only for sparseloco, with workers that take equally many steps.
@@ -228,7 +232,7 @@ class Chooser:
         if choice and choice.period and choice.method == "sparseloco" and not choice.by_speed:
             rounds = measured_rounds(self.settings.total_steps, choice.period)
             if self._expected() and rounds and self.progress.worth is None:
-                self._agreement = Agreement(worker, rounds)
+                self._agreement = Agreement(worker, rounds, self._workers)
                 worker.on_change = self._agreement.note
 
     def _report_worth(self, agreement: Agreement) -> None:
@@ -236,7 +240,7 @@ class Chooser:
             self.progress.worth = worth = agreement.worth()
         self._watch_agreement()
         if worth is not None and (expected := self._expected()):
-            self._say(report.line_on_worth(worth, self.worker.size, expected))
+            self._say(report.line_on_worth(worth, self._workers, expected))
 
     def _limits(self) -> dict[str, set[str]]:
         """Return the reasons that hold in any process, each with the kinds of choice that it rules out."""

@@ -59,8 +59,8 @@ def sample_of(layers: Sequence[Layer], most: int) -> list[Layer]:
 class Costs:
     """Times the methods' own code on random vectors. It sends nothing, and does not touch the model."""
 
-    def __init__(self, worker: LoopWorker) -> None:
-        flat, self.clock, self.group = worker.inner.flat, worker.clock, worker.everyone
+    def __init__(self, worker: LoopWorker, workers: int | None = None) -> None:
+        flat, self.clock, self.group = worker.inner.flat, worker.clock, Group(worker.everyone.ranks[:workers])
         self._is_gpu = is_accelerator(flat.device)
         on_gpu = min(MOST_VALUES["cuda"], len(flat.home) // GPU_SHARE) if self._is_gpu else 0
         layers = sample_of(flat.layers, max(MOST_VALUES["cpu"], on_gpu))

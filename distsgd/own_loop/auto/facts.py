@@ -49,10 +49,16 @@ def model_bytes(worker: LoopWorker) -> int:
     return sum(each.numel() for each in worker.inner.flat.parameters) * worker.inner.flat.dtype.itemsize
 
 
+def workers_on(link: Link | None, worker: LoopWorker) -> int:
+    """Return the number of workers to choose for. If machines can be added, they are those that were measured."""
+    return link.workers if link and worker.mesh.may_grow else worker.size
+
+
 def before_any_step(worker: LoopWorker, link: Link, total_steps: int) -> Facts:
     """Return what follows from the link and the model. The step time is still unknown."""
     flat, nbytes = worker.inner.flat, model_bytes(worker)
-    facts = Facts(worker.size, total_steps, 0.0, link.latency_s, link.wire_s(nbytes, worker.size), {})
+    workers = workers_on(link, worker)
+    facts = Facts(workers, total_steps, 0.0, link.latency_s, link.wire_s(nbytes, workers), {})
     facts = replace(facts, nbytes=nbytes, itemsize=flat.dtype.itemsize, is_elastic=worker.mesh.is_elastic)
     is_nccl = not (worker.mesh.host_staged or facts.is_elastic)
     facts = replace(facts, most_messages=worker.most_messages, is_nccl=is_nccl)
@@ -87,7 +93,7 @@ def with_memory(facts: Facts, worker: LoopWorker) -> Facts:
 
 def with_costs(facts: Facts, worker: LoopWorker) -> Facts:
     """Add the time to compress, and that of an outer step."""
-    costs = Costs(worker)
+    costs = Costs(worker, facts.workers)
     named = {name: make_method("local_sgd", {}, None, name, 2, None).compression for name in (*INTEGERS, SPARSE)}
     named[SPARSE] = SparseLoCo().adapt_compression(cast("Compression", named[SPARSE]))
     named |= {str(Choice(compression="power_sgd", rank=rank).codec): PowerSGD(rank) for rank in facts.thin_shares}

@@ -13,7 +13,7 @@ UNKNOWN = (
 )
 OWN_COLLECTIVES = (
     "THAT GAIN IS TOO HIGH, because your loop itself waits for the network in every step; remove its all_reduce or "
-    "barrier, or give Hugging Face's Trainer average_tokens_across_devices=False"
+    "barrier, or start it with distsgd join"
 )
 
 

@@ -8,6 +8,7 @@ from typing import Any
 import torch
 from torch.optim import Optimizer
 
+from distsgd.core.joined import Outcome
 from distsgd.core.survival import check_survives
 from distsgd.errors import LoopError, require
 from distsgd.own_loop.elastic.membership import ElasticLoop
@@ -69,6 +70,8 @@ def check_shared(shared: Sequence[Any], optimizers: Sequence[Optimizer]) -> None
 
 def check_step(membership: ElasticLoop, has_scaler: bool) -> None:
     if not membership.takes_part:
+        if membership.place.joined:
+            membership.place.joined.report(Outcome.REFUSED)
         raise LoopError("with elastic, workers join in steps(); write: for step in optimizer.steps(total)")
     request = membership.stepper.request
     averages_gradients = request is not None and request.mean_over is not None

@@ -62,6 +62,7 @@ def pack(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statefu
             "buffers_are_due": stepper.reduction.buffers.are_due,
             ORIGIN: stepper.worker.origin,
         }
+        | ({"floor": stepper.shares.floor} if stepper.shares.is_used else {})
     )
 
 

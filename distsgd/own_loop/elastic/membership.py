@@ -7,6 +7,7 @@ same line as the others, after their scheduler's step, evaluation and checkpoint
 import contextlib
 import math
 import warnings
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
 from functools import partial
@@ -23,6 +24,7 @@ from distsgd.core.elastic.settings import PeerSettings, named
 from distsgd.core.elastic.soundness import size_of
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.environment import env
+from distsgd.core.joined import Outcome
 from distsgd.core.meeting import places
 from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.meeting.client import Client
@@ -31,13 +33,14 @@ from distsgd.core.missed import Missed
 from distsgd.errors import ConfigError
 from distsgd.own_loop.averaging import Weights, put_average
 from distsgd.own_loop.earlier_rule import comparable
-from distsgd.own_loop.elastic import fitting, handover, meetings, starts
-from distsgd.own_loop.elastic.notices import Notices
+from distsgd.own_loop.elastic import fitting, handover, meetings, sharing, starts
+from distsgd.own_loop.elastic.notices import Notices, Save
 from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.elastic.quorum import Quorum
 from distsgd.own_loop.elastic.trainings import FINAL as FINAL
-from distsgd.own_loop.elastic.trainings import Training, last_training, open_training
+from distsgd.own_loop.elastic.trainings import Training, entries_of, last_training, open_training
 from distsgd.own_loop.peers import NoPeers
+from distsgd.own_loop.shares import Shares
 from distsgd.own_loop.stepper import Boundary, Stepper
 from distsgd.own_loop.together import say
 from distsgd.own_loop.uploads import Uploads
@@ -45,6 +48,8 @@ from distsgd.own_loop.watch import log
 
 T = TypeVar("T")
 UNSAVED = "has not called optimizer.save() yet. Without that, the bucket cannot keep the training if all workers die"
+
+FINISHED: Counter[str] = Counter()  # under `distsgd join`: the trainings that this process has ended, by its folder
 
 
 class Postponed(NamedTuple):
@@ -75,11 +80,16 @@ class ElasticLoop:
         self._last_step: int | None = None  # the last that it began as a member
         self._is_alone = False  # in a save
         self.has_led = False  # at the end of the training
+        self.has_own_data = False
+        if place.joined and place.joined.own_data:
+            self.use_own_data()
         self.save_by_s = env.now() + timing.UNSAVED_S if isinstance(place.store, Bucket) else None
         self.training = Training(place.store, -1)
         stepper.on_close.callback(place.store.close)
         stepper.on_close.callback(self.uploads.wait)
-        if place.worker == 0 or not isinstance(place.store, Client):  # the others wait for the server in `steps()`
+        if place.joined:  # a script that is started again passes through the same trainings
+            self.training = Training(place.store, FINISHED[place.joined.folder])
+        elif place.worker == 0 or not isinstance(place.store, Client):  # the others wait for the server in `steps()`
             self._find_training()
 
     @property
@@ -108,6 +118,11 @@ class ElasticLoop:
     def is_stopping(self) -> bool:
         """Whether it saves alone or has got a signal. It then cannot count on another worker's checkpoint."""
         return self._is_alone or (self.transport is not None and self.transport.membership.is_hurried)
+
+    @property
+    def workers(self) -> int:
+        """The number of workers that take part, or would if nothing had failed."""
+        return max(self.peer.enough, len(self.peer.expected))
 
     def averaged_with(self) -> Sequence[int]:
         """Return the workers whose average the model shows in `save()`. They are none if this one saves alone."""
@@ -146,6 +161,10 @@ class ElasticLoop:
         finally:
             self.worker.peers, self._is_alone = peers, False
 
+    def use_own_data(self) -> None:
+        """Let this worker go through all its batches, whoever else is present."""
+        self.has_own_data, self.stepper.shares = True, Shares(0, 1)
+
     def share(self, objects: Sequence[handover.Stateful]) -> None:
         if self.has_begun and [*map(id, objects)] != [*map(id, self.shared)]:
             problem = "differ from those of the first steps(), so a returning worker would get the wrong states"
@@ -166,6 +185,12 @@ class ElasticLoop:
         if self._received is not None:
             handover.load_states(self.stepper, self.shared, self._received)
 
+    def obey_signals(self, save: Save) -> None:
+        with self.stepper.watch:
+            number = self.notices.agreed() if self.has_begun else 0
+        if number:
+            self.notices.deliver(number, save, self.stepper.close)
+
     def between_steps(self, until: int) -> None:
         """Join if this worker is not a member. If another step follows, let waiting workers in."""
         stepper, worker, self._total = self.stepper, self.worker, until
@@ -179,8 +204,13 @@ class ElasticLoop:
         if self.save_by_s is not None and env.now() > self.save_by_s:
             self.save_by_s = None
             self.peer.say(UNSAVED)
-        if self.lifecycle.between_steps(is_settled=stepper.means == worker.means):
+        may_admit = self.lifecycle.between_steps(is_settled=stepper.means == worker.means)
+        if is_shared := stepper.shares.is_used:
+            sharing.compare(stepper.shares, transport.membership, self.lifecycle.has_met, self.has_own_data)
+        if may_admit:
             self.lifecycle.admit()
+        if is_shared and not self.has_own_data:
+            sharing.follow(stepper.shares, transport.membership)
         if stepper.chooser:
             stepper.chooser.advance()
 
@@ -204,12 +234,14 @@ class ElasticLoop:
         weights = (x, statistics, others) if others else (x, statistics)
         final = {"weights": weights, "steps": worker.step, "missed": asdict(worker.missed), "settings": self.settings}
         final |= {"total": self._total, ORIGIN: worker.origin}
+        if self.place.joined and not self.local.is_sharded:
+            final["entries"] = entries_of(stepper.flat)
         members = transport.membership.view.members
         self.has_led = self.leads  # any later, the first worker may have ended, and the next would lead too
         PresentPeers(transport).processes()  # nobody hangs up while its part of the last mean is on the way
         self.training.publish(transport.membership, final, self._shard)
-        if missing := [rank for rank in range(worker.size) if rank not in members and worker.rank in members]:
-            share = worker.missed.summary(worker.size)["present_share"]
+        if missing := [rank for rank in self.peer.expected if rank not in members and worker.rank in members]:
+            share = worker.missed.summary(self.workers)["present_share"]
             self.peer.say(f"ENDS WITHOUT {named(missing)}. The model has {int(100 * share)} % of all workers' steps")
         self._end_with(self.training, final)
 
@@ -248,7 +280,8 @@ class ElasticLoop:
     def _join(self) -> None:
         """Get the state of the living workers, the newest checkpoint of those who begin, or the final model."""
         stepper, worker, peer, training = self.stepper, self.worker, self.peer, self.training
-        earlier = self._patiently(training.earlier.about_final) if training.number > 0 else {}
+        launched = self.place.joined
+        earlier = self._patiently(training.earlier.about_final) if training.number > 0 and not launched else {}
         is_longer = self._total > earlier.get("total", math.inf) and earlier.get(ORIGIN) == worker.origin
         follows_another = bool(earlier) and not is_longer
         faults, has_nan = worker.faults, worker.step > 0 and size_of([stepper.flat.read()]).has_nan
@@ -265,7 +298,10 @@ class ElasticLoop:
         make_room = self._make_room if is_filled else None
 
         def is_over() -> bool:
-            is_superseded = last_training(training.store).number > training.number
+            if launched and (launched.must_leave or (peer.seats and peer.seats.must_stop)):
+                launched.report(Outcome.STOPPED)
+                raise SystemExit(0)
+            is_superseded = not launched and last_training(training.store).number > training.number
             must_load = quorum.may_load and quorum.is_asked
             return training.has_finished() or is_superseded or quorum.is_late() or must_load
 
@@ -294,10 +330,10 @@ class ElasticLoop:
         membership, state = joined
         stepper.reduction.transport = transport = self.lifecycle.enter(membership)
         transport.guard.has_scaler = self._has_scaler
-        if isinstance(state, int):
+        if begins_together := isinstance(state, int):
             state = self.lifecycle.newest(self.handover.state, make_room, saved_with)
             if not state["counters"][0] and self.local.of_first(starts.has_restarted(membership)):
-                if not self.local.all(not transport.absent):  # the one with the checkpoint has just failed
+                if not self.local.all(len(membership.view.members) >= peer.enough):  # one with a checkpoint has failed
                     self._leave()
                     return
                 self._warn(f"all workers in {self.training} were gone, and none has a checkpoint, so they begin again")
@@ -307,6 +343,8 @@ class ElasticLoop:
         if state["counters"][0] < worker.step - 1:  # an excluded worker may end one step alone
             text = "distsgd: rank %d goes back from step %d to step %d, because the others train on from there"
             log.warning(text, worker.rank, worker.step, state["counters"][0])
+        if not (begins_together and state["counters"][0] == worker.step):  # or it keeps its own place in the data
+            stepper.shares.take_over(state.get("floor", 0))
         stepper.reduction.reset()
         handover.adopt(stepper, transport, self.shared, state)
 
@@ -323,7 +361,7 @@ class ElasticLoop:
         """Take the final model. If the place was emptied meanwhile, look for the training of the others instead."""
 
         def finished() -> int | None:
-            is_last = last_training(self.place.store).number <= self.training.number
+            is_last = last_training(self.place.store).number <= self.training.number and not self.place.joined
             candidates = [self.training, self.training.earlier][: 1 + is_last]
             return next((each.number for each in candidates if each.has_finished()), None)
 
@@ -332,9 +370,12 @@ class ElasticLoop:
             return
         self._end_with(training := Training(self.place.store, number))
         if not self.has_begun:
+            again = (
+                "join under another name" if self.place.joined else "start all workers together, or use another folder"
+            )
             self._warn(
                 f"the training in {training} has finished, so rank {self.worker.rank} only takes its final model. "
-                "To train again, start all workers together, or use another folder",
+                f"To train again, {again}",
                 depth=7,
             )
 
@@ -359,6 +400,8 @@ class ElasticLoop:
             stepper.prepare(Boundary(steps=final["steps"]))
         worker.faults.is_spoiled = False
         worker.is_over, worker.missed, stepper.iterate = True, Missed(**final["missed"]), None
+        if self.place.joined:
+            FINISHED[self.place.joined.folder] = training.number + 1
 
     def _check(self, theirs: dict[str, object]) -> None:
         try:

@@ -23,6 +23,8 @@ class Notices:
         self.lifecycle, self.say = lifecycle, say
         self.resumes_from: str | os.PathLike[str] | None = None  # the folder of `load()`
         self.saved: tuple[Any, ...] | None = None  # the arguments with which to save there
+        self.always_saves = False  # the handlers are a framework's, and not the script's own decision
+        self.was_delivered = False  # a handler has got a signal, and has let the script go on
         self._number = 0  # of the signal that is held
         self._handlers: dict[int, Any] = {}  # the script's
         self._holds_in: int | None = None  # a forked child has another pid
@@ -61,10 +63,11 @@ class Notices:
         if (handler := self._handlers.get(number, signal.SIG_DFL)) is signal.SIG_DFL:
             leave()
         _act(handler, number, None)
+        self.was_delivered = True
 
     def _save_by_default(self, number: int, save: Save) -> None:
         """A script with a handler of its own decides for itself."""
-        if self._handlers.get(number, signal.SIG_DFL) not in DEFAULTS:
+        if self._handlers.get(number, signal.SIG_DFL) not in DEFAULTS and not (self.always_saves and self.saved):
             return
         if self.saved is None:
             self.say("stops without a checkpoint, because its script has not saved into the folder that it loads from")

@@ -14,6 +14,9 @@ from distsgd.core.elastic.endpoint import endpoint
 from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.elastic.membership import PeerSettings
 from distsgd.core.elastic.rendezvous import Rendezvous
+from distsgd.core.elastic.seats import MOST_MACHINES, Seats
+from distsgd.core.joined import Joined
+from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.places import store_at
 from distsgd.core.real import interfaces
 from distsgd.core.survival import check_workers
@@ -38,6 +41,8 @@ class Place(Layout):
 
     is_elastic = True
     watched: Layout | None = None
+    joined: Joined | None = None
+    seats: Seats | None = None
 
     def __init__(
         self, folder: Any, rank: Any, workers: Any, detection_s: Any, timeout_s: float, given: Layout | None = None
@@ -49,7 +54,7 @@ class Place(Layout):
         self.detection_s = timing.DETECTION_S if detection_s is None else detection_s
         is_time = isinstance(self.detection_s, int | float) and self.detection_s > 0
         require(is_time, "detection_s", detection_s, "must be a positive number")
-        rank, workers = _given_by_the_launcher(given) if rank is None and workers is None else (rank, workers)
+        rank, workers = given_by_the_launcher(given) if rank is None and workers is None else (rank, workers)
         require(isinstance(workers, int) and workers > 0, "workers", workers, "must be the number of all workers")
         check_workers("workers", workers, workers, 'make each machine one worker, with worker="node"')
         require(isinstance(rank, int) and 0 <= rank < workers, "rank", rank, f"must be from 0 to {workers - 1}")
@@ -72,9 +77,33 @@ class Place(Layout):
         if size > 1 and self.local_rank == 0 and restarts and os.environ.get("TORCHELASTIC_USE_AGENT_STORE") == "True":
             log.warning(STALE_STORE)
 
+    @classmethod
+    def of(cls, joined: Joined, may_grow: bool, detection_s: Any, timeout_s: float, given: Layout | None) -> "Place":
+        """Return the place that `distsgd join` has handed out."""
+        if given is not None and given.workers > 1:
+            problem = "makes several workers of this command's processes, but distsgd join makes one of each machine"
+            raise ConfigError("worker", ..., problem, "leave out worker=, and let torchrun span only this machine")
+        if not may_grow and joined.rank >= joined.shares:
+            problem = f"depends on the number of machines, and this training has all its {joined.shares}"
+            raise ConfigError("method", ..., problem, "to add machines, use allreduce, diloco or sparseloco")
+        workers = MOST_MACHINES if may_grow else joined.shares
+        place = cls(joined.place, joined.rank, workers, detection_s, timeout_s, given)
+        place.joined, place.may_grow = joined, may_grow
+        place.seats = Seats(place.store, min(joined.machines, workers))
+        if isinstance(place.store, Client):
+            place.store.is_here = joined.serves
+        return place
+
+    @property
+    def sharers(self) -> int:
+        if self.joined is None:
+            return self.workers
+        return 1 if self.joined.own_data else self.joined.shares
+
     def seat(self, training: Path | str) -> PeerSettings:
         times = self.detection_s, self.timeout.total_seconds()
-        return PeerSettings(Rendezvous(training, self.store), self.worker, self.workers, self.host, *times, self.local)
+        rendezvous = Rendezvous(training, self.store)
+        return PeerSettings(rendezvous, self.worker, self.workers, self.host, *times, self.local, seats=self.seats)
 
     def gather(self, value: T) -> list[T]:
         """Assume that the other workers have the same values as this one. They compare settings when they join."""
@@ -88,7 +117,7 @@ class Place(Layout):
         return self.inside
 
 
-def _given_by_the_launcher(given: Layout | None) -> tuple[int, int]:
+def given_by_the_launcher(given: Layout | None) -> tuple[int, int]:
     """Return this worker's rank and the number of workers."""
     env = os.environ
     if given is not None:

@@ -4,7 +4,7 @@ from distsgd.core.elastic import timing
 from distsgd.core.elastic.membership import PeerSettings
 from distsgd.core.elastic.rendezvous import NO_VIEW
 from distsgd.core.environment import env
-from distsgd.errors import LoopError
+from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.watch import log
 
 IF_FORWARDED = "If that port is forwarded to this machine, give rank 0 tcp://0.0.0.0:PORT"
@@ -34,8 +34,13 @@ class Quorum:
         seat, self.is_asked = self.seat, True
         if self.may_load:
             return False
-        if count == seat.size:
+        if count >= seat.enough:
             return True
+        if seat.seats is not None and not self.has_state and seat.rendezvous.newest() is NO_VIEW:
+            if env.now() - self._begun_s > seat.timeout_s:
+                problem = f"only {count} of {seat.enough} machines have come within timeout_s={seat.timeout_s:g}"
+                raise ConfigError("--machines", seat.enough, problem, f"start the others with {seat.rendezvous}")
+            return False
         if count == 1 and getattr(seat.rendezvous.store, "is_in_doubt", False):  # the real server may only be away
             if env.now() - self._begun_s > seat.timeout_s:
                 problem = f"nothing has reached rank 0 at {seat.rendezvous} within timeout_s={seat.timeout_s:g}"
@@ -53,7 +58,7 @@ class Quorum:
             return True
         problem = f"all workers in {seat.rendezvous} are gone, and rank {seat.rank} has no checkpoint"
         if waited_s > seat.timeout_s:
-            raise LoopError(f"{problem}; load one before steps(), or start all {seat.size} workers to begin again")
+            raise LoopError(f"{problem}; load one before steps(), or start all {seat.enough} workers to begin again")
         if not self._has_said:
             self._has_said = True
             log.warning("distsgd: %s, so it waits for the others", problem)

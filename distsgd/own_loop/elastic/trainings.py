@@ -8,6 +8,7 @@ A server or a bucket has the blobs `final` and `final-1` instead, which hold no 
 """
 
 import contextlib
+import math
 import re
 from functools import partial
 from typing import NamedTuple
@@ -15,6 +16,7 @@ from typing import NamedTuple
 import torch
 
 from distsgd.core.elastic import timing
+from distsgd.core.elastic.connections import DTYPES
 from distsgd.core.elastic.membership import Membership
 from distsgd.core.elastic.packing import State, packed
 from distsgd.core.elastic.stored_states import read_state, write_state
@@ -23,6 +25,8 @@ from distsgd.core.meeting.folder import Folder
 from distsgd.core.meeting.store import Store, get_json, patiently
 from distsgd.errors import RunFailedError
 from distsgd.own_loop.fingerprints import checksum
+from distsgd.own_loop.flat_model import FlatModel
+from distsgd.own_loop.model_state import plain_names
 
 FINAL = "final.pt"
 
@@ -109,6 +113,29 @@ def open_training(store: Store) -> Training:
     """Return the training that is under way, or else the next."""
     last = last_training(store)
     return Training(store, last.number + last.has_finished())
+
+
+def entries_of(flat: FlatModel) -> State:
+    """Describe a final model's weights, so that `named_weights` needs no model."""
+    names, slots = plain_names(flat.model), flat.cut(flat.home)
+    forms = zip(flat.layers, slots, flat.parameters, strict=True)
+    return {
+        "trained": [
+            [names(layer.name), [*slot.shape], [*slot.stride()], str(each.dtype)] for layer, slot, each in forms
+        ],
+        "buffers": [names(name) for name, _, _ in flat.buffers()],
+    }
+
+
+def named_weights(final: State) -> State:
+    """Return the trained weights and the buffers of a final model, as in a `state_dict`."""
+    (x, statistics, *_), trained = final["weights"], final["entries"]["trained"]
+    pieces = x.split([math.prod(shape) for _, shape, _, _ in trained])
+    weights = {
+        name: piece.as_strided(shape, strides).to(DTYPES[dtype.removeprefix("torch.")], copy=True)
+        for piece, (name, shape, strides, dtype) in zip(pieces, trained, strict=True)
+    }
+    return weights | dict(zip(final["entries"]["buffers"], statistics, strict=True))
 
 
 def _checksums(final: State) -> list[int]:

@@ -1,0 +1,1 @@
+"""The command `distsgd`. It needs only what the library needs, and only `fetch` loads torch."""

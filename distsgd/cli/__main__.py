@@ -1,0 +1,5 @@
+"""`python -m distsgd.cli` is `distsgd`."""
+
+from distsgd.cli.main import main
+
+main()

@@ -1,0 +1,133 @@
+"""Reads the command line of `distsgd`."""
+
+import argparse
+import logging
+import math
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from distsgd.cli.terminal import plain
+from distsgd.core.conf.build import nearest
+from distsgd.core.conf.options import options_of
+from distsgd.core.elastic.seats import MOST_MACHINES
+from distsgd.core.meeting import places
+from distsgd.core.meeting.serving import serve_until_stopped
+from distsgd.core.meeting.store import Store
+from distsgd.core.network.streams import reason
+from distsgd.errors import ConfigError, DistsgdError, require
+
+PLACE = "tcp://HOST:PORT/NAME, a bucket such as s3://BUCKET/NAME, or a shared folder"
+EXAMPLE = "distsgd join tcp://HOST:29500/run-1 --machines 2 -- python train.py"
+SET_BY_JOIN = "elastic", "rank", "workers", "worker", "method"
+
+
+def parser() -> argparse.ArgumentParser:
+    about = "Train one model on any machines. All need the same DISTSGD_SECRET in their environment."
+    main = argparse.ArgumentParser("distsgd", description=about, epilog=f"On each machine: {EXAMPLE}")
+    commands = main.add_subparsers(dest="name", required=True, metavar="COMMAND")
+
+    def command(name: str, text: str, **more: Any) -> argparse.ArgumentParser:
+        return commands.add_parser(name, help=text, description=f"{text[0].upper()}{text[1:]}.", **more)
+
+    usage = "distsgd join PLACE [flags] -- COMMAND"
+    join = command("join", "start a training command on this machine, as one of several", usage=usage, epilog=EXAMPLE)
+    status = command("status", "show each machine's state, step, speed and link")
+    stop = command("stop", "make all machines save at one step and exit; the same join continues")
+    fetch = command("fetch", "download the current model, while the training goes on")
+    serve = command("serve", "run a meeting place on a machine that does not train")
+    for each in (join, status, stop, fetch):
+        each.add_argument("place", metavar="PLACE", help=PLACE)
+
+    join.add_argument("--machines", type=int, metavar="N", help="wait for so many at the start; more can come later")
+    join.add_argument("--method", metavar="NAME", help="such as sparseloco or allreduce (default: auto)")
+    join.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="such as period=16; repeatable")
+    join.add_argument("--own-data", action="store_true", help="each machine has other data, and uses all of it")
+    join.add_argument("--restarts", type=int, default=5, metavar="N", help="after crashes in a row (default: 5)")
+    join.add_argument("--save-every", type=float, default=600, metavar="S", help="seconds (default: 600)")
+    join.add_argument("--folder", type=Path, default=Path(".distsgd"), help="for checkpoints (default: .distsgd)")
+    status.add_argument("--watch", action="store_true", help="show it again every few seconds, until Ctrl-C")
+    status.add_argument("--format", choices=["table", "json"], default="table")
+    stop.add_argument("--machine", type=int, metavar="RANK", help="retire only this machine; the others go on")
+    fetch.add_argument("--output", "-o", type=Path, default=Path("model.pt"), help="a new file (default: model.pt)")
+    serve.add_argument("address", nargs="?", default="29500", help="PORT, or HOST:PORT to listen on one address only")
+    serve.add_argument("--folder", type=Path, help="keep records and final models here (default: a temporary folder)")
+    return main
+
+
+def main(words: Sequence[str] | None = None) -> None:
+    words = [*(sys.argv[1:] if words is None else words)]
+    end = words.index("--") if "--" in words else len(words)
+    options, rest = (reader := parser()).parse_known_args(words[:end])
+    if rest or (options.name != "join" and end < len(words)):
+        advice = f". Write -- before your command: {EXAMPLE}" * (options.name == "join")
+        reader.error(f"unrecognized arguments: {' '.join(rest or words[end:])}{advice}")
+    logging.basicConfig(format="%(message)s")
+    try:
+        sys.exit(_run(options, words[end + 1 :]))
+    except (DistsgdError, OSError) as error:
+        text = (
+            f"cannot use {getattr(options, 'place', 'a file')}: {reason(error)}"
+            if isinstance(error, OSError)
+            else error
+        )
+        print(f"distsgd: {plain(text)}", file=sys.stderr)
+        sys.exit(2 if isinstance(error, ConfigError) else 1)
+    except KeyboardInterrupt:
+        sys.exit(130)
+
+
+def _run(options: argparse.Namespace, command: list[str]) -> int:
+    from distsgd.cli import fetching, status, stopping
+    from distsgd.cli.launcher import Launcher, Plan
+
+    if options.name == "serve":
+        serve_until_stopped(options.address, options.folder)
+        return 0
+    store = places.store_at(options.place, "PLACE")
+    if options.name == "join":
+        _check_join(options, command)
+        flags = options.machines, options.method, _settings(options.set), options.own_data, options.save_every
+        return Launcher(store, Plan(command, options.folder, options.restarts, *flags)).run()
+    _reach(store)
+    if options.name == "status":
+        status.show(store, options.watch, options.format)
+    elif options.name == "stop":
+        stopping.stop(store, options.machine)
+    else:
+        fetching.fetch(store, options.output)
+    return 0
+
+
+def _reach(store: Store) -> None:
+    try:
+        store.names("")
+    except OSError as error:
+        remedy = "check the address and the secret. A server that belongs to distsgd join ends with its training"
+        raise DistsgdError(f"cannot use {store} ({reason(error)}); {remedy}") from None
+
+
+def _check_join(options: argparse.Namespace, command: list[str]) -> None:
+    require(command, "COMMAND", ..., "is missing", f"write it after --, as in: {EXAMPLE}")
+    is_count = options.machines is None or 1 <= options.machines <= MOST_MACHINES
+    require(is_count, "--machines", options.machines, f"must be from 1 to {MOST_MACHINES}")
+    require(options.restarts >= 0, "--restarts", options.restarts, "must be 0 or more")
+    require(0 < options.save_every < math.inf, "--save-every", options.save_every, "must be a positive number")
+    if options.method not in (None, *(known := ["auto", *options_of("algorithm")])):
+        raise ConfigError("--method", options.method, "there is no such method", nearest(options.method, known))
+
+
+def _settings(pairs: Sequence[str]) -> dict[str, Any]:
+    settings = {}
+    for pair in pairs:
+        key, has_value, text = pair.partition("=")
+        require(key and has_value, "--set", pair, "must be KEY=VALUE, such as period=16")
+        require(key not in SET_BY_JOIN, "--set", pair, "is decided by distsgd join and its flags", "leave it out")
+        try:
+            settings[key] = float(text) if "e" in text and text[:1].isdigit() else yaml.safe_load(text)  # as in 1e-3
+        except (yaml.YAMLError, ValueError):
+            raise ConfigError("--set", pair, "its value must be a number, a word or a YAML mapping") from None
+    return settings

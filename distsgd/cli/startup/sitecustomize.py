@@ -1,0 +1,55 @@
+"""Python runs this at its start, in the processes of `distsgd join`. Any Python may do so, so it needs no package.
+
+It waits for the script to import torch or a framework, and then lets `distsgd.integrations.hooks` adapt that module.
+"""
+
+import importlib.machinery
+import importlib.util
+import os
+import sys
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+WATCHED = {
+    "torch.optim",
+    "transformers.trainer",
+    "accelerate.accelerator",
+    "lightning.pytorch.trainer.trainer",
+    "pytorch_lightning.trainer.trainer",
+    "deepspeed",
+}
+
+
+class Finder:
+    """It finds what the others would, and adds a call to the end of the import."""
+
+    def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
+        if name not in WATCHED:
+            return None
+        others = (each.find_spec(name, path, target) for each in sys.meta_path if each is not self)
+        spec: Any = next(filter(None, others), None)
+        if spec is not None and isinstance(spec.loader, importlib.machinery.SourceFileLoader):
+            execute = spec.loader.exec_module
+            spec.loader.exec_module = lambda module: (execute(module), adapt(module))
+        return spec
+
+
+def adapt(module: ModuleType) -> None:
+    if importlib.util.find_spec("distsgd") is None:
+        sys.exit(f"distsgd: {sys.executable} cannot import distsgd, and would train alone; install it there too")
+    importlib.import_module("distsgd.integrations.hooks").adapt(module)
+
+
+def run_the_hidden_one() -> None:
+    """This file takes the place of the sitecustomize.py that the system or the user may have."""
+    rest = [each for each in sys.path if Path(each).resolve() != Path(__file__).resolve().parent]
+    spec = importlib.machinery.PathFinder.find_spec("sitecustomize", rest)
+    if spec is not None and spec.loader is not None:
+        spec.loader.exec_module(importlib.util.module_from_spec(spec))
+
+
+if __name__ == "sitecustomize":
+    if os.environ.get("DISTSGD_JOINED"):
+        sys.meta_path.insert(0, Finder())
+    run_the_hidden_one()

@@ -1,0 +1,57 @@
+"""Which ranks `distsgd join` has handed out, and what the other commands ask of the training.
+
+machines/00003.json       the record of the launcher that has this rank. It rewrites it as long as it lives
+machines/00003.claim-7    whoever has created the claim with the highest number has the rank
+machines/00003.retired    the others no longer expect this rank
+machines/00003.retire     asks that launcher to leave for good
+machines/stop             asks all to save at one step, and to exit
+machines/fetch-LABEL      asks for the model, as the blob fetched/LABEL
+
+The names say all that a worker needs, so it takes one request to learn them.
+"""
+
+import re
+
+from distsgd.core.meeting.store import Store
+
+FOLDER, STOP, FETCH, FETCHED = "machines", "stop", "fetch-", "fetched"
+MOST_MACHINES = 64
+RECORD, RETIRED, RETIRE = "json", "retired", "retire"
+
+
+def key_of(rank: int, kind: str = RECORD) -> str:
+    return f"{FOLDER}/{rank:05d}.{kind}"
+
+
+class Seats:
+    """`enough` machines may begin a training. Any thread may read this, and `refresh` raises what a `Store` does."""
+
+    def __init__(self, store: Store, enough: int = 1) -> None:
+        self.store, self.enough = store, enough
+        self._names: frozenset[str] = frozenset()
+
+    def refresh(self) -> "Seats":
+        self._names = frozenset(self.store.names(FOLDER))
+        return self
+
+    def ranks(self, kind: str = RECORD) -> list[int]:
+        """Return the ranks that have a key of this kind."""
+        found = (re.fullmatch(rf"(\d{{5}})\.{kind}", name) for name in self._names)
+        return sorted(int(each[1]) for each in found if each)
+
+    def claims(self, rank: int) -> list[int]:
+        found = (re.fullmatch(rf"{rank:05d}\.claim-(\d+)", name) for name in self._names)
+        return sorted(int(each[1]) for each in found if each)
+
+    @property
+    def expected(self) -> list[int]:
+        """The ranks that take part, or would if nothing had failed."""
+        return sorted({*self.ranks()} - {*self.ranks(RETIRED)})
+
+    @property
+    def must_stop(self) -> bool:
+        return STOP in self._names
+
+    @property
+    def fetches(self) -> list[str]:
+        return sorted(name.removeprefix(FETCH) for name in self._names if name.startswith(FETCH))

@@ -1,0 +1,309 @@
+"""Lets a loop that uses Accelerate survive failures, through its training loader.
+
+The script's own counters cannot be set. So a returning machine passes through the completed epochs without a batch.
+Nothing marks the end of such a script either. So the model shows the average whenever the script leaves its loader.
+"""
+
+import atexit
+import gc
+import itertools
+import math
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import nullcontext
+from typing import Any
+
+import torch.distributed as dist
+from torch import nn
+from torch.optim import Optimizer
+from torch.optim.lr_scheduler import LRScheduler
+from torch.utils.data import DataLoader, SequentialSampler
+
+from distsgd.core.choosing import USUAL_STEPS
+from distsgd.errors import ConfigError, LoopError, require
+from distsgd.integrations.elastic.driver import Driver
+from distsgd.integrations.elastic.loader import SharedLoader
+from distsgd.integrations.elastic.sources import length_of
+from distsgd.integrations.elastic.team import Team
+from distsgd.integrations.parts import put_inside, surround, trained_by
+from distsgd.own_loop.averaging import Weights
+from distsgd.own_loop.elastic import handover
+from distsgd.own_loop.steps import plain_arithmetic
+from distsgd.own_loop.watch import log
+
+MOST_EMPTY_EPOCHS = 100_000
+TOTAL = "give the number of steps as total_steps=N, or to distsgd join as --set total_steps=N"
+NO_LOADER = "pass the training DataLoader to prepare() together with the optimizer, and take each batch from it"
+
+
+class Position:
+    """The batches that each machine has taken so far."""
+
+    def __init__(self) -> None:
+        self.batches = 0
+
+    def state_dict(self) -> dict[str, int]:
+        return {"batches": self.batches}
+
+    def load_state_dict(self, state: dict[str, int]) -> None:
+        self.batches = state["batches"]
+
+
+class ElasticAccelerator:
+    """It takes the place of one accelerator's `prepare`, and so sees all that the script prepares."""
+
+    def __init__(self, accelerator: Any, team: Team, prepare: Callable[..., Any]) -> None:
+        self.accelerator, self.team, self._prepare = accelerator, team, prepare
+        self.driver: Driver | None = None
+        self.loader: SharedLoader | None = None
+        self.position, self._outer = Position(), None
+        self._epoch = self._whole_length = 0  # of the script; of the loader before it was shared out
+        self._joined_with: list[Any] | None = None  # the shared states, while the script skips epochs
+        self._has_skipped = self._has_stepped = False
+        surround(accelerator, "backward", self._note_loss)
+        surround(accelerator, "skip_first_batches", self._not_skipping)
+        surround(accelerator, "wait_for_everyone", self._at_the_end)
+        surround(accelerator, "end_training", self._finishing)
+        accelerator.prepare = self.prepare
+
+    def prepare(self, *objects: Any, **options: Any) -> Any:
+        optimizers = [each for each in objects if isinstance(each, Optimizer)]
+        problem, remedy = "with elastic, only one can train", "join them into one, or write your own loop"
+        require(len(optimizers) + (self._outer is not None) < 2, "optimizers", ..., problem, remedy)
+        training = None if self.loader else _training_loader(objects, is_certain=bool(optimizers))
+        prepared = self._prepare(*objects, **options)
+        results = [*prepared] if len(objects) > 1 else [prepared]
+        for place, (given, result) in enumerate(zip(objects, results, strict=True)):
+            if given is training and training is not None:
+                seed = self.accelerator.dataloader_config.data_seed or 0
+                self.loader, self._whole_length = SharedLoader(result, self.team, seed), length_of(given) or 0
+                results[place] = TrainingLoader(self.loader, self._batches)
+            elif isinstance(given, DataLoader):
+                results[place] = OtherLoader(result, self._leave_loader)
+            elif isinstance(given, Optimizer):
+                self._outer = result
+                result.averaged, result.finish, result.stats = self.averaged, self.finish, self._stats
+                surround(result, "step", self._step)
+        return tuple(results) if len(objects) > 1 else results[0]
+
+    def averaged(self, *copies: nn.Module) -> Any:
+        return nullcontext() if self.driver is None else self.driver.averaged(*copies)
+
+    def finish(self, *copies: nn.Module) -> None:
+        self.start().finish(*copies)
+
+    def start(self) -> Driver:
+        """Wrap the optimizer, once the script has prepared all that belongs to it."""
+        if self.driver is not None:
+            return self.driver
+        accelerator, outer = self.accelerator, self._outer
+        require(outer, "optimizer", ..., "was not prepared before the first batch", "pass it to prepare()")
+        require(self.loader, "the training data", ..., "cannot be shared out among the machines", NO_LOADER)
+        assert outer is not None and self.loader is not None  # noqa: PT018
+        models = [accelerator.unwrap_model(each) for each in accelerator._models]
+        if (model := trained_by(outer.optimizer, models)) is None:
+            raise ConfigError("model", ..., "was not prepared", "pass the model that the optimizer trains to prepare()")
+        schedulers = _schedulers_of(outer)
+        total = self._fit_schedules(schedulers)
+        if total is None and self.team.method == "auto":
+            log.warning('distsgd: "auto" assumes %d steps. To tell it better, %s', USUAL_STEPS, TOTAL)
+        require(total or self.loader.length, "the training data", ..., "has no length, so it would never end", TOTAL)
+        put_inside(outer, optimizer := self.team.wrap(outer.optimizer, model, total or USUAL_STEPS))
+        shared = [*schedulers, self.position, *filter(None, [accelerator.scaler]), *accelerator._custom_objects]
+        compared = {"gradient_accumulation_steps": accelerator.gradient_accumulation_steps, "number of steps": total}
+        self.driver = Driver(optimizer, self.loader, total, shared, compared)
+        atexit.register(self._exit)
+        return self.driver
+
+    def resume(self) -> None:
+        """Note that the script has loaded a checkpoint, and begins its loop in that epoch."""
+        driver = self.start()
+        accumulation, length = self.accelerator.gradient_accumulation_steps, driver.loader.length
+        self._epoch, steps = divmod(driver.worker.step, math.ceil(length / accumulation) if length else sys.maxsize)
+        self.position.batches = self._epoch * (length or 0) + steps * accumulation
+
+    def _fit_schedules(self, schedulers: Sequence[Any]) -> int | None:
+        """Return the number of steps, if the user or a schedule tells it.
+
+        Accelerate steps a schedule once for each process, because scripts measure it on the whole loader.
+        If this one has done so, its schedule must also be stepped for each machine.
+        """
+        accelerator, total = self.accelerator, self.team.total_steps
+        for wrapper in accelerator._schedulers:
+            if not (length := _length_of_schedule(wrapper.scheduler)):
+                continue
+            is_repeated = wrapper.step_with_optimizer and not wrapper.split_batches
+            steps, accumulation = (
+                length // (accelerator.num_processes if is_repeated else 1),
+                accelerator.gradient_accumulation_steps,
+            )
+            whole_epoch = math.ceil(self._whole_length / accumulation)
+            counts_epochs = is_repeated and whole_epoch and length % whole_epoch == 0 and not self.team.has_own_data
+            if total and is_repeated:
+                _repeat(wrapper, max(1, round(steps / total)))
+            elif counts_epochs and self.loader and self.loader.length:
+                total = length // whole_epoch * math.ceil(self.loader.length / accumulation)
+                _repeat(wrapper, self.team.machines)
+                text = "distsgd: takes the schedule of %d steps for %d epochs, which are %d steps now. If not, %s"
+                log.warning(text, length, length // whole_epoch, total, TOTAL)
+            total = total or steps
+        return total or next(filter(None, map(_length_of_schedule, schedulers)), None)
+
+    def _batches(self) -> Iterator[Any]:
+        """Yield the rest of the script's epoch."""
+        driver, position = self.start(), self.position
+        length = driver.loader.length or sys.maxsize
+        end = (self._epoch + 1) * length
+        try:
+            while position.batches < end and self._may_go_on(driver) and position.batches < end:
+                if self._joined_with is not None:  # the script may have stepped its scheduler in the skipped epochs
+                    handover.load_states(driver.stepper, driver.shared, self._joined_with)
+                    self._joined_with = None
+                for batch in driver.loader.take(length - position.batches % length):
+                    position.batches = expected = position.batches + 1
+                    yield batch
+                    if expected % length and not (self._may_go_on(driver) and position.batches == expected):
+                        break
+            self._epoch += 1
+            if self._epoch * length > position.batches + MOST_EMPTY_EPOCHS * length:
+                raise LoopError("the training is over, but the script has missed some steps, and waits for them")
+        except GeneratorExit:
+            self._leave_loader()
+            raise
+        self._leave_loader()
+
+    def _may_go_on(self, driver: Driver) -> bool:
+        """The others end at the total, so a script that has missed steps must be ended there."""
+        if driver.total and driver.worker.step == driver.total and driver.loop.has_begun:
+            if self._has_skipped or driver.loader.length is None:
+                return False
+            driver.hide_average()
+            return not driver.is_over
+        before = self.position.batches
+        driver.begin_step()
+        if self.position.batches != before:
+            self._joined_with, self._has_skipped = handover.states_of(driver.stepper, driver.shared), True
+            self._has_stepped = False
+            return self._may_go_on(driver)
+        return not driver.is_over
+
+    def _leave_loader(self) -> None:
+        if self.driver is not None and self._has_stepped and sys.exc_info()[0] in (None, GeneratorExit):
+            self.driver.show_average()
+
+    def _step(self, step: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        if self.accelerator.sync_gradients:
+            has_batch = self.driver is not None and self.driver.stepper.shares.taken > 0
+            require(has_batch, "the training data", ..., "is not shared out among the machines", NO_LOADER)
+            assert self.driver is not None
+            if self.driver.is_shown:
+                raise LoopError("the script has evaluated between backward() and step(); evaluate after the step")
+            self._has_stepped = True
+        return step(*arguments, **options)
+
+    def _note_loss(self, backward: Callable[..., None], loss: Any, **options: Any) -> None:
+        if self.driver is not None:
+            self.driver.note_loss(loss / self.accelerator.gradient_accumulation_steps)
+        backward(loss, **options)
+
+    def _not_skipping(self, skip: Callable[..., Any], loader: Any, *arguments: Any, **options: Any) -> Any:
+        """The training loader knows its place."""
+        return loader if isinstance(loader, TrainingLoader) else skip(loader, *arguments, **options)
+
+    def _at_the_end(self, wait: Callable[[], None]) -> None:
+        if self.driver is not None and self.driver.worker.step == self.driver.total:
+            self._leave_loader()
+        wait()
+
+    def _finishing(self, end_training: Callable[[], None]) -> None:
+        self._leave_loader()
+        self._end()
+        end_training()
+
+    def _stats(self) -> dict[str, float]:
+        return self.start().optimizer.stats()
+
+    def _exit(self) -> None:
+        has_group = self.accelerator.num_processes == 1 or dist.is_initialized()
+        if has_group and not hasattr(sys, "last_value"):
+            self._end()
+
+    def _end(self) -> None:
+        """Finish with the average that the script has seen, and may have saved."""
+        if (driver := self.driver) is None or (driver.stepper.is_closed and not driver.worker.is_over):
+            return
+        if driver.is_shown:
+            with plain_arithmetic(driver.stepper.flat.device):
+                seen = Weights.of(driver.stepper.flat)
+                driver.hide_average()
+                seen.put_into(driver.stepper.flat)
+            driver.stepper.keep_weights()
+        elif not driver.is_over and (self._has_stepped or not self._has_skipped):
+            return
+        driver.finish()
+
+
+class TrainingLoader:
+    def __init__(self, loader: SharedLoader, batches: Callable[[], Iterator[Any]]) -> None:
+        self._loader, self._batches = loader, batches
+
+    def __len__(self) -> int:
+        return len(self._loader)
+
+    def __iter__(self) -> Iterator[Any]:
+        return self._batches()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(vars(self).get("_loader"), name)
+
+    def set_epoch(self, epoch: int) -> None:
+        """The shares decide on the order."""
+
+
+class OtherLoader:
+    """Each machine reads all of it, and evaluates the average."""
+
+    def __init__(self, loader: Any, show_average: Callable[[], None]) -> None:
+        self._loader, self._show_average = loader, show_average
+
+    def __len__(self) -> int:
+        return len(self._loader)
+
+    def __iter__(self) -> Iterator[Any]:
+        self._show_average()
+        return iter(self._loader)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(vars(self).get("_loader"), name)
+
+
+def _training_loader(objects: Sequence[Any], is_certain: bool) -> Any:
+    """Return the first loader that shuffles. Beside the optimizer, the first of all will do too."""
+    loaders = [each for each in objects if isinstance(each, DataLoader)]
+    samplers = [getattr(each.batch_sampler, "sampler", each.sampler) for each in loaders]
+    shuffled = itertools.compress(loaders, (not isinstance(each, SequentialSampler) for each in samplers))
+    return next(itertools.chain(shuffled, loaders if is_certain else ()), None)
+
+
+def _schedulers_of(outer: Any) -> list[Any]:
+    """A script need not prepare its scheduler. One that is part of another is saved by that."""
+    found = [each for each in gc.get_objects() if issubclass(type(each), LRScheduler)]
+    found = [each for each in found if any(getattr(each, "optimizer", None) is own for own in (outer, outer.optimizer))]
+    parts = {id(part) for each in found for part in getattr(each, "_schedulers", ())}
+    return sorted((each for each in found if id(each) not in parts), key=lambda each: type(each).__name__)
+
+
+def _length_of_schedule(scheduler: Any) -> int | None:
+    """Know the schedules of transformers, and OneCycleLR. Others may be stepped once per epoch."""
+    for function in getattr(scheduler, "lr_lambdas", ()):
+        if length := getattr(function, "keywords", {}).get("num_training_steps"):
+            return int(length)
+    return getattr(scheduler, "total_steps", None)
+
+
+def _repeat(wrapper: Any, times: int) -> None:
+    def step(once: Callable[..., None], *arguments: Any, **options: Any) -> None:
+        for _ in range(times if wrapper.gradient_state.sync_gradients else 1):
+            once(*arguments, **options)
+
+    surround(wrapper, "step", step)

@@ -1,0 +1,98 @@
+"""Takes the place of a framework's training loader, and yields this machine's share of it."""
+
+import zlib
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import numpy as np
+import torch
+
+from distsgd.integrations.elastic.sources import Indexed, Streamed, length_of, seeded
+from distsgd.integrations.elastic.team import Team
+from distsgd.own_loop.shares import Shares
+
+COMPARED_SAMPLES = 64
+HIDDEN = "sampler", "batch_sampler", "set_epoch", "state_dict", "load_state_dict"  # the shares decide all that
+
+
+class SharedLoader:
+    """Its length is that of an epoch on this machine. A loader without a length has one epoch that never ends."""
+
+    def __init__(self, loader: Any, team: Team, seed: int) -> None:
+        self.loader, self.has_own_data = loader, team.has_own_data
+        self.shares = Shares(0, 1)  # the `Driver` sets those of the training
+        self.is_over = False
+        self.is_endless = False  # the framework counts the batches of an epoch
+        batches, drops_last = length_of(loader), _drops_last(loader)
+        self.length = team.epoch_length(batches, drops_last) if batches else batches
+        self._source: Indexed | Streamed = Streamed(loader)
+        if batches and self.length and Indexed.fits(loader):
+            self._source = Indexed(loader, seed, batches if self.has_own_data else self.length * team.machines)
+
+    def __len__(self) -> int:
+        if self.length is None:
+            raise TypeError("the training data has no length")
+        return self.length
+
+    def __bool__(self) -> bool:
+        return True
+
+    def __getattr__(self, name: str) -> Any:
+        if name in (*HIDDEN, "loader") or name.startswith("__"):
+            raise AttributeError(f"a loader that distsgd shares out among the machines has no {name}")
+        return getattr(self.loader, name)
+
+    def __iter__(self) -> Iterator[Any]:
+        return self.take(None if self.is_endless else self.length)
+
+    def take(self, count: int | None) -> Iterator[Any]:
+        """Yield the next batches. Each counts as used once a step has ended."""
+        self.shares.put_back()
+        for batch in () if self.is_over else self._source.take(self.shares, count):
+            self.shares.taken += 1
+            yield batch
+
+    def described(self) -> dict[str, str]:
+        """Return what must be the same on all machines."""
+        epoch = {"epoch": "no end" if self.length is None else f"{self.length:,} batches"}
+        if self.has_own_data:
+            return {"data": "data of its own"} | epoch
+        if not isinstance(self._source, Indexed):
+            return {"data": "a stream"} | epoch
+        dataset, order = self.loader.dataset, zlib.crc32(repr(self._source.indices(0)).encode())
+        return {"data": _described(dataset), "order of the data": f"an order with the checksum {order:08x}"} | epoch
+
+
+def _drops_last(loader: Any) -> bool:
+    return bool(getattr(loader, "drop_last", False) or getattr(loader, "_drop_last", False))
+
+
+def _described(dataset: Any) -> str:
+    """Samples that are random in spite of a seed, or are not numbered, cannot be compared."""
+    if (count := length_of(dataset)) is None:
+        return "a dataset without a length"
+    places = sorted({(count - 1) * each // (COMPARED_SAMPLES - 1) for each in range(COMPARED_SAMPLES)})
+
+    def checksum() -> int:
+        with seeded(0):
+            return zlib.crc32(repr([_content(dataset[place]) for place in places]).encode())
+
+    try:
+        first = checksum()
+    except (KeyError, TypeError, IndexError):
+        return f"{count:,} samples"
+    return f"{count:,} samples" + f" with the checksum {first:08x}" * (first == checksum())
+
+
+def _content(value: Any) -> Any:
+    """Machines may decode images differently, so only whole numbers count. Texts may be paths, which also differ."""
+    if isinstance(value, Mapping):
+        return {str(key): _content(each) for key, each in value.items()}
+    if isinstance(value, list | tuple):
+        return [*map(_content, value)]
+    if isinstance(value, torch.Tensor | np.ndarray):
+        is_exact = str(value.dtype).removeprefix("torch.").startswith(("int", "uint16", "uint32", "bool"))
+        return value.tolist() if is_exact else tuple(value.shape)
+    if isinstance(value, str):
+        return value if " " in value or "/" not in value else None
+    return int(value) if isinstance(value, int | np.integer) else None

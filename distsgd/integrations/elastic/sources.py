@@ -1,0 +1,162 @@
+"""Reads the numbered batches that `Shares` hands out, from a loader that a framework has prepared for one machine.
+
+The framework has already split that loader among the machine's processes. So all of them read the same numbers.
+"""
+
+import copy
+import itertools
+import random
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator, Sized
+from contextlib import contextmanager, suppress
+from typing import Any
+
+import numpy as np
+import torch
+from torch.utils._pytree import tree_leaves
+from torch.utils.data import DataLoader, IterableDataset
+
+from distsgd.errors import require
+from distsgd.own_loop.shares import Shares
+
+KEPT_BYTES = 256 << 20  # of a stream's batches, to which the machines may go back
+
+
+def length_of(loader: Any) -> int | None:
+    with suppress(TypeError, NotImplementedError):
+        return len(loader)
+    return None
+
+
+@contextmanager
+def seeded(seed: int) -> Iterator[None]:
+    """Give the host's global generators a seed, and restore them afterwards."""
+    python, numpy = random.getstate(), np.random.get_state()
+    with torch.random.fork_rng(devices=[]):
+        torch.default_generator.manual_seed(seed)
+        random.seed(seed)
+        np.random.seed(seed % 2**32)
+        try:
+            yield
+        finally:
+            random.setstate(python)
+            np.random.set_state(numpy)
+
+
+def _parts_of(sampler: Any) -> Iterator[Any]:
+    """Yield a sampler, and those that it wraps."""
+    yield sampler
+    for name in ("batch_sampler", "sampler", "dataset", "_sampler"):
+        if (inner := getattr(sampler, name, None)) is not None and (name != "dataset" or hasattr(inner, "_sampler")):
+            yield from _parts_of(inner)
+
+
+class Indexed:
+    """A `DataLoader` whose sampler names the samples of each batch. It reads only those of this machine.
+
+    An epoch has `per_epoch` batches. If the loader has fewer, the epoch's first ones come again, as with DDP.
+    """
+
+    def __init__(self, loader: Any, seed: int, per_epoch: int) -> None:
+        self.seed, self.per_epoch = seed, per_epoch
+        inner = getattr(loader, "base_dataloader", loader)  # Accelerate's wraps one
+        self._sampler, self._batches = inner.batch_sampler, _Batches(inner.batch_sampler)
+        self._orders: dict[int, list[Any]] = {}
+        self.loader = own = _shallow_copy(inner)
+        vars(own).update(batch_sampler=self._batches, _iterator=None)
+        if inner is not loader:
+            self.loader = _shallow_copy(loader)
+            self.loader.base_dataloader = own
+
+    @staticmethod
+    def fits(loader: Any) -> bool:
+        inner = getattr(loader, "base_dataloader", loader)
+        has_indices = isinstance(inner, DataLoader) and not isinstance(inner.dataset, IterableDataset)
+        is_dispatched = type(loader).__name__ == "DataLoaderDispatcher"  # only its first process would draw
+        return has_indices and not is_dispatched and length_of(inner.batch_sampler) is not None
+
+    def take(self, shares: Shares, count: int | None) -> Iterator[Any]:
+        draws = itertools.count() if count is None else range(count)
+        self._batches.due = (self.indices(shares.draw()) for _ in draws)
+        return iter(self.loader)
+
+    def indices(self, number: int) -> Any:
+        epoch, place = divmod(number, self.per_epoch)
+        if epoch not in self._orders:
+            self._orders = {each: order for each, order in self._orders.items() if each == epoch - 1}
+            self._orders[epoch] = self._order(epoch)
+        return self._orders[epoch][place % len(self._orders[epoch])]
+
+    def _order(self, epoch: int) -> list[Any]:
+        """All machines must shuffle alike, whatever random numbers they have drawn so far."""
+        for part in _parts_of(self._sampler):
+            if hasattr(part, "set_epoch"):
+                part.set_epoch(epoch)
+            if isinstance(getattr(part, "generator", None), torch.Generator):
+                part.generator = torch.Generator(part.generator.device).manual_seed(self.seed + epoch)
+        with seeded(self.seed + epoch):
+            return [copy.copy(batch) for batch in self._sampler]
+
+
+def _shallow_copy(loader: Any) -> Any:
+    twin = object.__new__(type(loader))
+    vars(twin).update(vars(loader))
+    return twin
+
+
+class _Batches:
+    """Takes the place of a batch sampler. Frameworks read its length and its sizes."""
+
+    def __init__(self, original: Sized) -> None:
+        self.due: Iterable[Any] = ()
+        self._length = len(original)
+        for name in ("batch_size", "drop_last", "num_processes", "split_batches"):
+            if hasattr(original, name):
+                setattr(self, name, getattr(original, name))
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self.due)
+
+    def __len__(self) -> int:
+        return self._length
+
+
+class Streamed:
+    """Any other loader. Each machine reads all its batches, and passes over those of the others.
+
+    It begins again at its end. To go back further than `KEPT_BYTES`, it reads everything again from the start.
+    """
+
+    def __init__(self, loader: Any) -> None:
+        self.loader = loader
+        self._stream: Iterator[Any] | None = None
+        self._next = self._nbytes = 0
+        self._kept: OrderedDict[int, tuple[Any, int]] = OrderedDict()
+
+    def take(self, shares: Shares, count: int | None) -> Iterator[Any]:
+        for _ in itertools.count() if count is None else range(count):
+            yield self._batch(shares.draw(), shares.floor)
+
+    def _batch(self, number: int, floor: int) -> Any:
+        if number not in self._kept and (self._stream is None or number < self._next):
+            self._stream, self._next, self._nbytes, self._kept = self._epochs(), 0, 0, OrderedDict()
+        while number not in self._kept:
+            assert self._stream is not None
+            batch = next(self._stream)
+            while self._kept and (next(iter(self._kept)) < floor or self._nbytes > KEPT_BYTES):
+                self._nbytes -= self._kept.popitem(last=False)[1][1]
+            leaves = tree_leaves(dict(batch) if hasattr(batch, "keys") else batch)
+            nbytes = sum(getattr(each, "nbytes", 64) for each in leaves)
+            self._kept[self._next], self._next, self._nbytes = (batch, nbytes), self._next + 1, self._nbytes + nbytes
+        return copy.copy(self._kept[number][0])  # a trainer may take its labels out
+
+    def _epochs(self) -> Iterator[Any]:
+        for epoch in itertools.count():
+            if hasattr(self.loader, "set_epoch"):
+                self.loader.set_epoch(epoch)
+            is_empty = True
+            for batch in self.loader:
+                is_empty = False
+                yield batch
+            problem = "has no batches" if epoch == 0 else "has ended, and cannot be read again"
+            require(not is_empty, "the training data", ..., problem, "pass a loader that starts anew in each epoch")

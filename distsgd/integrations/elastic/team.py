@@ -1,0 +1,115 @@
+"""Who trains together under a framework: the arguments of `DistributedOptimizer`, and how the data is shared out."""
+
+import os
+import statistics
+from collections.abc import Mapping
+from typing import Any
+
+import torch.distributed as dist
+from torch import nn
+from torch.optim import Optimizer
+
+from distsgd.algorithms.worker import Algorithm
+from distsgd.core.environment import env
+from distsgd.core.joined import Joined, joined
+from distsgd.core.meeting.client import Client
+from distsgd.core.meeting.places import store_at
+from distsgd.core.meeting.store import Store, as_json, get_json, patiently
+from distsgd.errors import require
+from distsgd.integrations.parts import with_length
+from distsgd.own_loop.elastic.membership import FINISHED
+from distsgd.own_loop.optimizer import DistributedOptimizer
+from distsgd.own_loop.watch import log
+
+TIMEOUT_S = 1800.0
+ONE_MACHINE = "start the script by itself on each machine, as with torchrun --standalone"
+
+
+def is_elastic(settings: Mapping[str, Any]) -> bool:
+    return bool(joined() or settings.get("elastic"))
+
+
+class Team:
+    """`settings` are those of `DistributedOptimizer`, and `own_data`."""
+
+    def __init__(self, method: str | Algorithm, settings: Mapping[str, Any]) -> None:
+        self.method, self.settings, self.joined = method, dict(settings), joined()
+        own_data = self.settings.pop("own_data", False)
+        require(isinstance(own_data, bool), "own_data", own_data, "must be True or False")
+        self.has_own_data = own_data or bool(self.joined and self.joined.own_data)
+        self._all = self.settings | (self.joined.settings if self.joined else {})
+        problem = "needs a loop that can skip steps, which a framework does not have"
+        require(not self._all.get("by_speed"), "by_speed", True, problem, "leave it out, or write your own loop")
+        worker = self.settings.pop("worker", "node")
+        require(worker == "node", "worker", worker, "with elastic, each machine is one worker", "leave it out")
+        spans = int(os.environ.get("GROUP_WORLD_SIZE", 1))  # torchrun's number of machines
+        require(
+            spans == 1, "elastic", ..., f"the process group spans {spans} machines, and cannot lose one", ONE_MACHINE
+        )
+        self.machines = self.joined.shares if self.joined else self._given_machines()
+
+    @property
+    def total_steps(self) -> int | None:
+        """The length of the training, if the user has given it."""
+        return self._all.get("total_steps")
+
+    def epoch_length(self, batches: int, drops_last: bool) -> int:
+        """Return the batches that this machine takes in an epoch, if its loader has so many."""
+        if not self.has_own_data:
+            return max(1, batches // self.machines if drops_last else -(-batches // self.machines))
+        return batches if self.joined is None else _mean_length(self.joined, batches, self._all.get("timeout_s"))
+
+    def wrap(self, optimizer: Optimizer, model: nn.Module, steps: int | None) -> DistributedOptimizer:
+        settings = with_length(self.method, self.settings, steps)
+        if self.method != "auto":
+            settings.pop("total_steps", None)
+        worker = dist.group.WORLD if dist.is_initialized() and dist.get_world_size() > 1 else "gpu"
+        wrapped = DistributedOptimizer(optimizer, model, self.method, worker=worker, **settings)
+        assert wrapped._membership is not None
+        if self.has_own_data:
+            wrapped._membership.use_own_data()
+        return wrapped
+
+    def _given_machines(self) -> int:
+        """RANK and WORLD_SIZE do not count, because they describe the framework's own processes."""
+        array = os.environ.get("SLURM_ARRAY_TASK_COUNT") if "workers" not in self.settings else None
+        if array and "rank" not in self.settings:
+            task, first = (int(os.environ[f"SLURM_ARRAY_TASK_{name}"]) for name in ("ID", "MIN"))
+            rank = (task - first) // int(os.environ.get("SLURM_ARRAY_TASK_STEP", 1))
+            self.settings |= {"rank": rank, "workers": int(array)}
+        is_given = all(isinstance(self.settings.get(key), int) for key in ("rank", "workers"))
+        remedy = "pass rank= and workers=, which count machines, or start the script with distsgd join"
+        require(is_given, "elastic", self.settings["elastic"], "this machine does not know which one it is", remedy)
+        require(self.settings["workers"] > 0, "workers", self.settings["workers"], "must be the number of machines")
+        return int(self.settings["workers"])
+
+
+def _mean_length(launcher: Joined, own: int, timeout_s: float | None) -> int:
+    """Machines with their own data must end their epochs together. The first ones agree on their mean length."""
+    store, folder = store_at(launcher.place, "PLACE"), f"lengths-{FINISHED[launcher.folder]}"
+    if isinstance(store, Client):
+        store.is_here = launcher.serves
+    try:
+        mean = patiently(store, lambda: _agreed_length(store, folder, launcher, own), timeout_s or TIMEOUT_S)
+    finally:
+        store.close()
+    if mean != own:
+        log.warning("distsgd: this machine has %d batches, but an epoch has %d: the mean of all machines", own, mean)
+    return mean
+
+
+def _agreed_length(store: Store, folder: str, launcher: Joined, own: int) -> int:
+    store.put(f"{folder}/{launcher.rank}", as_json({"batches": own}))
+    say_at_s = env.now() + 5
+    while not (agreed := get_json(store, f"{folder}/mean")):
+        lengths = [get_json(store, f"{folder}/{name}")["batches"] for name in store.names(folder) if name.isdigit()]
+        if len(lengths) >= launcher.machines:
+            store.create(f"{folder}/mean", as_json({"batches": round(statistics.fmean(lengths))}))
+            continue
+        if env.now() > say_at_s:
+            say_at_s += 300
+            log.warning(
+                "distsgd: waits for %d more machines, to learn their data's size", launcher.machines - len(lengths)
+            )
+        env.sleep(max(0.2, store.poll_s))
+    return int(agreed["batches"])

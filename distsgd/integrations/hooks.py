@@ -1,0 +1,110 @@
+"""Adapts a framework in a process of `distsgd join`, right after the script has imported it.
+
+Importing more here would slow down launchers such as torchrun, and could meet a module that is half imported.
+"""
+
+import functools
+import sys
+from collections.abc import Callable
+from importlib import import_module
+from types import ModuleType
+from typing import Any
+
+from distsgd.core.joined import TAKES_PART, joined, note_refusal, noting_refusals
+from distsgd.errors import ConfigError
+
+ALONE = (
+    "takes optimizer steps that distsgd join cannot share, so this machine would train alone",
+    "train with Trainer, Accelerate or Lightning, or wrap your optimizer in distsgd.DistributedOptimizer",
+)
+
+
+def adapt(module: ModuleType) -> None:
+    ADAPTERS[module.__name__](module)
+
+
+def _method() -> str:
+    launcher = joined()
+    return (launcher and launcher.method) or "auto"
+
+
+def _ours(name: str) -> Any:
+    return import_module(f"distsgd.integrations.{name}")
+
+
+def _around(owner: Any, name: str, around: Callable[..., Any]) -> None:
+    original = getattr(owner, name)
+
+    @functools.wraps(original)
+    def call(*arguments: Any, **options: Any) -> Any:
+        with noting_refusals():
+            return around(original, *arguments, **options)
+
+    setattr(owner, name, call)
+
+
+def _torch(_: Any) -> None:
+    """The first step of any optimizer shows whether the script trains with the others."""
+    show_error = sys.excepthook
+
+    def check(*_: object) -> None:
+        if not TAKES_PART:
+            with noting_refusals():
+                raise ConfigError("COMMAND", ..., *ALONE)
+
+    def end_with(kind: type[BaseException], error: BaseException, traceback: Any) -> None:
+        note_refusal(error)
+        show_error(kind, error, traceback)
+
+    sys.excepthook = end_with
+    import_module("torch.optim.optimizer").register_optimizer_step_pre_hook(check)
+
+
+def _transformers(module: Any) -> None:
+    def create_accelerator(create: Callable[..., None], trainer: Any) -> None:
+        _ours("checks").check_backend("deepspeed", trainer.args.deepspeed, "DEEPSPEED" * bool(trainer.args.deepspeed))
+        create(trainer)
+        trainer.accelerator.belongs_to_trainer = True
+
+    def train(original: Callable[..., Any], trainer: Any, *arguments: Any, **options: Any) -> Any:
+        if not _ours("transformers").is_distributed(trainer):
+            _ours("transformers").distribute(trainer, _method())
+        return original(trainer, *arguments, **options)
+
+    _around(module.Trainer, "create_accelerator_and_postprocess", create_accelerator)
+    _around(module.Trainer, "train", train)
+
+
+def _accelerate(module: Any) -> None:
+    def prepare(original: Callable[..., Any], accelerator: Any, *objects: Any, **options: Any) -> Any:
+        if getattr(accelerator, "belongs_to_trainer", False) or hasattr(accelerator, "distsgd"):
+            return original(accelerator, *objects, **options)
+        return _ours("accelerate").make_elastic(accelerator, _method(), {}).prepare(*objects, **options)
+
+    _around(module.Accelerator, "prepare", prepare)
+
+
+def _lightning(module: Any) -> None:
+    def run(original: Callable[..., Any], trainer: Any, *arguments: Any, **options: Any) -> Any:
+        if trainer.state.fn == "fit" and not hasattr(trainer.strategy, "team"):  # `DistributedStrategy` has its own
+            _ours("elastic.fit").attach(trainer, _ours("elastic.team").Team(_method(), {}))
+        return original(trainer, *arguments, **options)
+
+    _around(module.Trainer, "_run", run)
+
+
+def _deepspeed(module: Any) -> None:
+    def refuse(*_: object, **__: object) -> None:
+        _ours("checks").check_backend("deepspeed.initialize", ..., "DEEPSPEED")
+
+    _around(module, "initialize", refuse)
+
+
+ADAPTERS: dict[str, Callable[[Any], None]] = {
+    "torch.optim": _torch,
+    "transformers.trainer": _transformers,
+    "accelerate.accelerator": _accelerate,
+    "lightning.pytorch.trainer.trainer": _lightning,
+    "pytorch_lightning.trainer.trainer": _lightning,
+    "deepspeed": _deepspeed,
+}

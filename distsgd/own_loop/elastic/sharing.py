@@ -1,0 +1,22 @@
+"""Keeps a worker's `Shares` up to date with the members. All its processes call each function between two steps."""
+
+from distsgd.core.elastic.membership import Membership
+from distsgd.own_loop.shares import Shares
+
+NOTE = "data"
+
+
+def compare(shares: Shares, membership: Membership, has_met: bool, is_own: bool) -> None:
+    """Tell the others how far this worker is, and raise the floor. Data that `is_own` concerns nobody else."""
+    if has_met:
+        shares.end_round()
+    membership.note(NOTE, shares.progress)
+    others = [] if is_own else [name for name in membership.view.members.values() if name != membership.name]
+    shares.hear([membership.notes_of(name).get(NOTE) for name in others])
+
+
+def follow(shares: Shares, membership: Membership) -> None:
+    """Share out the data again if the members have changed. The first process may learn of that before the others."""
+    local, members = membership.local, [*membership.current().members]
+    if not local.all(local.rank > 0 or members == shares.members):
+        shares.go_back(*local.of_first((members, shares.floor)))

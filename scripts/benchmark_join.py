@@ -1,0 +1,240 @@
+"""Measures `distsgd join` around an unchanged TRL script, on hosts with 100 Mbit/s and a round trip of 60 ms.
+
+    python scripts/benchmark_join.py race --write     # two machines against one, and against DDP; 25 minutes
+    python scripts/benchmark_join.py growth --write   # a third machine joins a running pair; 4 minutes
+
+It needs root, iproute2, Debian's dict-gcide, TRL, and distilgpt2 from Hugging Face. docs/join-measurements.md has the
+method and the results.
+"""
+
+import argparse
+import gzip
+import json
+import os
+import re
+import secrets
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from networks.delay_line import far_apart
+from networks.internet import Machine, forked
+
+from distsgd.runner.emulation.cabling import CABLE, address
+
+ROOT, SCRIPT = Path(__file__).parents[1], Path(__file__).parent / "trainings/paced_sft.py"
+MODEL, TEXT = "distilbert/distilgpt2", Path("/usr/share/dictd/gcide.dict.dz")
+BYTES_PER_S, ROUND_TRIP_S = 100e6 / 8, 0.06
+LENGTH, TOKENS, HELD_OUT = 64, 128, 48  # tokens of a sample and of a step; samples
+GPU_FLOPS = 0.7e12  # a GTX 1050 Ti in float32, at a third of its peak
+STEP_S = 4 * 82e6 * TOKENS / GPU_FLOPS  # LoRA needs 4 operations for each weight and token
+PLACE, PATIENCE_S = f"tcp://{address(0)}:29500/run", 3600
+
+
+class Curve(NamedTuple):
+    machines: int
+    ends_s: dict[int, float]  # of each step, from the start of the first
+    computed_s: float  # what the CPU has needed for a step
+    saved: dict[int, Path]  # adapters, by step
+    output: str
+
+
+def prepare(folder: Path, is_tiny: bool) -> None:
+    """Write the model, and the dictionary's text as samples. The last ones are held out."""
+    from transformers import AutoConfig, AutoModelForCausalLM, AutoTokenizer
+
+    (tokenizer := AutoTokenizer.from_pretrained(MODEL)).save_pretrained(folder / "model")
+    tiny = AutoConfig.from_pretrained(MODEL, n_layer=1, n_embd=12, vocab_size=512, bos_token_id=0, eos_token_id=0)
+    model = AutoModelForCausalLM.from_config(tiny) if is_tiny else AutoModelForCausalLM.from_pretrained(MODEL)
+    model.save_pretrained(folder / "model")
+    with gzip.open(TEXT, "rt", encoding="latin-1") as file:
+        text = re.sub(r"\s+", " ", file.read(3_000_000)[100_000:])
+    ids = [each % model.config.vocab_size for each in tokenizer(text, verbose=False)["input_ids"]]
+    samples = [ids[start : start + LENGTH] for start in range(0, len(ids) - LENGTH, LENGTH)]
+    held_out, training = samples[-1000:], samples[:-1000]
+    (folder / "train.json").write_text(json.dumps(training))
+    (folder / "held_out.json").write_text(json.dumps(held_out[:: len(held_out) // HELD_OUT][:HELD_OUT]))
+
+
+def evaluate(folder: Path, adapters: Sequence[Path]) -> None:
+    """Write each adapter's held-out loss beside it."""
+    import torch
+    from peft import PeftModel
+    from transformers import AutoModelForCausalLM
+
+    torch.set_num_threads(os.cpu_count() or 1)
+    batches = torch.tensor(json.loads((folder / "held_out.json").read_text())).split(8)
+    for adapter in adapters:
+        model = PeftModel.from_pretrained(AutoModelForCausalLM.from_pretrained(folder / "model"), adapter).eval()
+        with torch.no_grad():
+            loss = statistics.fmean(float(model(each, labels=each).loss) for each in batches)
+        (adapter / "loss").write_text(str(loss))
+
+
+def apart(function: Callable[[], None]) -> None:
+    """This process must stay without threads, because the machines are its forks."""
+    (process := forked(function)).join()
+    if process.exitcode:
+        sys.exit("a step of the benchmark has failed")
+
+
+@contextmanager
+def hosts(folder: Path, count: int, slowed: float) -> Iterator[list[Machine]]:
+    with far_apart(count, BYTES_PER_S / slowed, ROUND_TRIP_S * slowed) as networks, ExitStack() as stack:
+        machines = [Machine(folder / f"host-{host}", each, address(host)) for host, each in enumerate(networks)]
+        for each in machines:
+            stack.callback(each.kill)
+        yield machines
+
+
+def start(machine: Machine, *words: object) -> None:
+    variables = {"OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1", "GLOO_SOCKET_IFNAME": CABLE, "PYTHONUNBUFFERED": "1"}
+    machine.start(partial(os.execve, sys.executable, [sys.executable, *map(str, words)], os.environ | variables))
+
+
+def steps_of(machine: Machine) -> list[tuple[int, float, float]]:
+    lines = (machine.disk / "times").read_text().split("\n")[:-1] if (machine.disk / "times").exists() else []
+    return [(int(step), float(end_s), float(computed_s)) for step, end_s, computed_s in map(str.split, lines)]
+
+
+def until(holds: Callable[[], object], machines: Sequence[Machine]) -> None:
+    deadline_s = time.monotonic() + PATIENCE_S
+    while not holds():
+        if time.monotonic() > deadline_s or any(each.exit_code for each in machines):
+            sys.exit("".join(f"\n--- {each.disk.name}\n{each.output[-3000:]}" for each in machines))
+        time.sleep(0.5)
+
+
+def joining(*training: object) -> list[object]:
+    return ["-m", "distsgd.cli", "join", PLACE, "--machines", 2, "--restarts", 0, "--", sys.executable, *training]
+
+
+def run(folder: Path, name: str, slowed: float, steps: int, save_steps: int, most_s: float) -> Curve:
+    """Train until the last step, or for `most_s` from the first."""
+    training = SCRIPT, folder, STEP_S * slowed, steps, save_steps
+    with hosts(folder / name, 1 if name == "one" else 2, slowed) as machines:
+        for rank, each in enumerate(machines):
+            nodes = "--nnodes=2", f"--node-rank={rank}", f"--master-addr={address(0)}", "--master-port=29500"
+            ways = {
+                "one": training,
+                "join": joining(*training),
+                "ddp": ("-m", "torch.distributed.run", *nodes, *training),
+            }
+            start(each, *ways[name])
+        until(partial(steps_of, first := machines[0]), machines)
+        end_s = time.time() + most_s
+        until(lambda: all(each.exit_code == 0 for each in machines) or time.time() > end_s, machines)
+    done = steps_of(first)
+    ends_s = {step: end_s - done[0][1] + STEP_S * slowed for step, end_s, _ in done}
+    saved = {
+        int(each.parent.name.partition("-")[2]): each.parent for each in first.disk.glob("out/*/trainer_state.json")
+    }
+    saved |= {steps: first.disk / "final"} if (first.disk / "final").exists() else {}
+    computed_s = statistics.median(each for *_, each in done)
+    return Curve(len(machines), {step: each / slowed for step, each in ends_s.items()}, computed_s, saved, first.output)
+
+
+def race(folder: Path, options: argparse.Namespace) -> list[str]:
+    slowed, steps = options.slowed, options.steps
+    apart(partial(prepare, folder, is_tiny=False))
+    curves = {name: run(folder, name, slowed, steps, steps // 8, PATIENCE_S) for name in ("one", "join")}
+    curves["ddp"] = run(folder, "ddp", slowed, steps, steps // 64, curves["one"].ends_s[steps] * slowed)
+    curves["ddp"] = curves["ddp"]._replace(saved=dict(sorted(curves["ddp"].saved.items())[-2:]))
+    apart(partial(evaluate, folder, [path for each in curves.values() for path in each.saved.values()]))
+    losses = {
+        name: {step: float((path / "loss").read_text()) for step, path in sorted(curve.saved.items())}
+        for name, curve in curves.items()
+    }
+    lines = [
+        f"A step takes {1000 * STEP_S:.0f} ms. Steps and link were slowed {slowed:g} times; times are scaled back.",
+        f"The CPU needed {max(each.computed_s for each in curves.values()) / slowed / STEP_S:.0%} of that pace.",
+        "",
+        "| | tokens per second | times one machine | seconds to its last loss | steps | seconds | last loss |",
+        "|---|--:|--:|--:|--:|--:|--:|",
+    ]
+    rates = {
+        name: each.machines * TOKENS * max(each.ends_s) / max(each.ends_s.values()) for name, each in curves.items()
+    }
+    titles = {"one": "one machine", "join": "`distsgd join`", "ddp": "`torchrun` with DDP"}
+    for name, curve in curves.items():
+        reached_s, last = time_to(losses["one"][steps], losses[name], curve.ends_s), max(losses[name])
+        cells = [titles[name], f"{rates[name]:,.0f}", f"{rates[name] / rates['one']:.2f}"]
+        cells += ["not reached" if reached_s is None else f"{reached_s:.1f}", str(last), f"{curve.ends_s[last]:.1f}"]
+        lines.append(f"| {' | '.join(cells)} | {losses[name][last]:.3f} |")
+    lines += ["", *(f"- {titles[name]}, loss by step: {_listed(each)}" for name, each in losses.items())]
+    return [*lines, *(f"- {line}" for line in re.findall(r'"auto" (?:measured|finds).*', curves["join"].output))]
+
+
+def _listed(losses: dict[int, float]) -> str:
+    return ", ".join(f"{step}: {loss:.3f}" for step, loss in losses.items())
+
+
+def time_to(goal: float, losses: dict[int, float], ends_s: dict[int, float]) -> float | None:
+    """Interpolate between the two checkpoints around the goal."""
+    before = None
+    for step, loss in losses.items():
+        if loss <= goal:
+            if before is None:
+                return ends_s[step]
+            share = (losses[before] - goal) / (losses[before] - loss)
+            return ends_s[before] + share * (ends_s[step] - ends_s[before])
+        before = step
+    return None
+
+
+def growth(folder: Path, options: argparse.Namespace) -> list[str]:
+    """Three machines need more cores than there are, so the model is tiny. Only its pace is that of a real one."""
+    step_s, window = 0.2, 128
+    apart(partial(prepare, folder, is_tiny=True))
+    with hosts(folder / "hosts", 3, 1) as machines:
+        first, _, third = machines
+
+        def steps_per_s() -> float:
+            begun = len(steps_of(first)) + 16
+            until(lambda: len(steps_of(first)) > begun + window, machines)
+            return window / (steps_of(first)[begun + window][1] - steps_of(first)[begun][1])
+
+        for each in machines[:2]:
+            start(each, *joining(SCRIPT, folder, step_s, 3000, 10_000))
+        pair = 2 * steps_per_s()
+        start(third, *joining(SCRIPT, folder, step_s, 3000, 10_000))
+        until(partial(steps_of, third), machines)
+        begun = len(steps_of(third)), len(steps_of(first))
+        three = 3 * steps_per_s()
+        own, others = len(steps_of(third)) - begun[0], len(steps_of(first)) - begun[1]
+    choice = re.findall(r"It chose (.*?)\. Expect", first.output)[0]
+    return [
+        f'A step takes {1000 * step_s:.0f} ms, and "auto" has chosen {choice}. Each speed is from {window} steps.',
+        f"Meanwhile the third machine has taken {own} steps, and the first {others}.",
+        "",
+        "| | tokens per second | times the pair |",
+        "|---|--:|--:|",
+        f"| a pair | {pair * TOKENS:,.0f} | 1.00 |",
+        f"| after a third machine has joined | {three * TOKENS:,.0f} | {three / pair:.2f} |",
+    ]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("part", choices=["race", "growth"])
+    parser.add_argument("--slowed", type=float, default=12, help="how many times slower than the GPU the race runs")
+    parser.add_argument("--steps", type=int, default=512, help="of the race; a multiple of 64")
+    parser.add_argument("--write", action="store_true", help="keep the result in results/checks")
+    options = parser.parse_args()
+    os.environ["DISTSGD_SECRET"] = secrets.token_hex(16)
+    machine = f"{os.cpu_count()} cores, load average at the start {os.getloadavg()[0]:.1f}."
+    with tempfile.TemporaryDirectory() as folder:
+        text = "\n".join([machine, *{"race": race, "growth": growth}[options.part](Path(folder), options), ""])
+    print(text)
+    if options.write:
+        (ROOT / f"results/checks/join_{options.part}.md").write_text(text)
+
+
+if __name__ == "__main__":
+    main()

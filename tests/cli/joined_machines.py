@@ -1,0 +1,142 @@
+"""Machines for the tests of `distsgd join`: real commands on loopback, each in a folder of its own."""
+
+import contextlib
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import psutil
+import torch
+from networks.reserved_port import reserved_port
+
+SCRIPTS = Path(__file__).parent / "unchanged"
+DISTSGD = sys.executable, "-m", "distsgd.cli"
+TORCHRUN = sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=2"
+PATIENCE_S = 240
+VARIABLES = {"DISTSGD_SECRET": "0123456789abcdef" * 2, "OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1"}
+VARIABLES |= {"CUDA_VISIBLE_DEVICES": "", "PYTHONUNBUFFERED": "1"}
+
+
+def script(name, *arguments, launcher=(sys.executable,)):
+    return [*launcher, str(SCRIPTS / f"{name}.py"), *map(str, arguments)]
+
+
+class Machine:
+    """The scripts note each batch in `batches`, and take their steps slowly while the file `../slow` exists."""
+
+    def __init__(self, folder):
+        self.folder, self.process = folder, None
+        folder.mkdir()
+        (folder / "output").touch()
+
+    def start(self, *words, **variables):
+        with (self.folder / "output").open("a") as output:
+            options = {"cwd": self.folder, "env": os.environ | VARIABLES | variables, "stdin": subprocess.DEVNULL}
+            self.process = subprocess.Popen(words, stdout=output, stderr=output, **options)
+
+    @property
+    def output(self):
+        return (self.folder / "output").read_text()
+
+    @property
+    def batches(self):
+        file = self.folder / "batches"
+        return [json.loads(line) for line in file.read_text().split("\n")[:-1]] if file.exists() else []
+
+    @property
+    def samples(self):
+        return [sample for batch in self.batches for sample in batch]
+
+    @property
+    def result(self):
+        return torch.load(self.folder / "result.pt")
+
+    def _family(self):
+        with contextlib.suppress(psutil.Error):
+            return psutil.Process(self.process.pid).children(recursive=True)
+        return []
+
+    def signal_command(self, number=signal.SIGKILL):
+        """The launcher lives on."""
+        for each in self._family():
+            with contextlib.suppress(psutil.Error):
+                each.send_signal(number)
+
+    def power_off(self):
+        if self.process is not None and self.process.poll() is None:
+            family = self._family()
+            self.process.kill()
+            for each in family:
+                with contextlib.suppress(psutil.Error):
+                    each.kill()
+            self.process.wait()
+
+
+class Machines(contextlib.ExitStack):
+    def __init__(self, folder):
+        super().__init__()
+        self.folder, self.all = folder, []
+        self.place = f"tcp://127.0.0.1:{reserved_port()}/run-1"
+
+    def add(self):
+        self.all.append(machine := Machine(self.folder / f"machine-{len(self.all)}"))
+        self.callback(machine.power_off)
+        return machine
+
+    def join(self, command, *flags, on=None, **variables):
+        """Return once the machine has its rank, so that the first one is rank 0 and runs the server."""
+        machine = on or self.add()
+        before = machine.output.count("this is machine")
+        machine.start(*DISTSGD, "join", self.place, *flags, "--", *command, **variables)
+        self.until(lambda: machine.output.count("this is machine") > before or machine.process.poll() is not None)
+        return machine
+
+    def pair(self, command, *flags, **variables):
+        return [self.join(command, "--machines", "2", *flags, **variables) for _ in range(2)]
+
+    def type_in(self, name, *words, **variables):
+        options = {"env": os.environ | VARIABLES | variables, "cwd": self.folder, "timeout": PATIENCE_S}
+        return subprocess.run([*DISTSGD, name, self.place, *words], capture_output=True, text=True, **options)
+
+    def status(self):
+        return json.loads(self.type_in("status", "--format", "json").stdout)["machines"]
+
+    @contextlib.contextmanager
+    def slowly(self):
+        (self.folder / "slow").touch()
+        yield
+        (self.folder / "slow").unlink()
+
+    def until(self, holds):
+        deadline_s = time.monotonic() + PATIENCE_S
+        while not holds():
+            is_hopeless = all(each.process and each.process.poll() is not None for each in self.all) and not holds()
+            assert not is_hopeless and time.monotonic() < deadline_s, self.outputs  # noqa: PT018
+            time.sleep(0.05)
+
+    def until_batches(self, machine, more):
+        goal = len(machine.batches) + more
+        self.until(lambda: len(machine.batches) >= goal)
+
+    def until_said(self, machine, text, times=1):
+        self.until(lambda: machine.output.count(text) >= times)
+
+    def ends(self, *machines):
+        """Return their exit codes."""
+        self.until(lambda: all(each.process.poll() is not None for each in machines))
+        return [each.process.returncode for each in machines]
+
+    def one_result(self, *machines):
+        assert self.ends(*machines) == [0] * len(machines), self.outputs
+        first, *others = (each.result for each in machines)
+        for other in others:
+            torch.testing.assert_close(other, first, rtol=0, atol=0, msg=lambda text: text + self.outputs)
+        return first
+
+    @property
+    def outputs(self):
+        return "".join(f"\n--- {each.folder.name}\n{each.output[-5000:]}" for each in self.all)

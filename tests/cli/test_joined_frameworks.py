@@ -1,0 +1,182 @@
+"""Scripts that know nothing of distsgd train together under `distsgd join`, and survive failures."""
+
+import json
+import signal
+import sys
+from collections import Counter
+
+import pytest
+import torch
+from joined_machines import TORCHRUN, script
+from networks.reserved_port import reserved_port
+from safetensors.torch import load_file
+
+pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
+FRAMEWORKS = ["with_trainer", "with_accelerate", "with_lightning"]
+SAMPLES, EPOCHS = 96, 20
+SPARSE = "--method", "sparseloco", "--set", "period=5"
+
+
+def command(name, launcher=(sys.executable,), **options):
+    return script(name, json.dumps(options), launcher=launcher)
+
+
+@pytest.mark.parametrize("name", FRAMEWORKS)
+def test_auto_chooses_and_each_sample_is_used_once_per_epoch(machines, name):
+    a, b = machines.pair(command(name))
+    machines.one_result(a, b)
+    assert '"auto" measured' in a.output
+    for epoch in range(EPOCHS):
+        used = [sample for each in (a, b) for batch in each.batches[12 * epoch :][:12] for sample in batch]
+        assert sorted(used) == [*range(SAMPLES)]
+    assert len(a.batches) == len(b.batches) == 12 * EPOCHS
+    assert name != "with_accelerate" or "the last learning rate is 0.0\n" in a.output
+
+
+@pytest.mark.parametrize("name", [pytest.param(FRAMEWORKS[0], marks=pytest.mark.gate), *FRAMEWORKS[1:]])
+def test_each_machine_is_killed_once_and_both_end_with_one_model(machines, name):
+    options = {"epochs": 40, "arguments": {"max_epochs" if name == "with_lightning" else "num_train_epochs": 40}}
+    with machines.slowly():
+        a, b = machines.pair(command(name, **options), *SPARSE)
+        for each in (b, a):
+            machines.until_batches(each, 14)
+            each.signal_command()
+            machines.until_said(each, "has joined")
+        machines.until_batches(a, 6)
+    assert machines.one_result(a, b).get("step", 480) == 480
+    assert max(len(a.batches), len(b.batches)) < 480
+    assert name != "with_accelerate" or all("the last learning rate is 0.0\n" in each.output for each in (a, b))
+
+
+@pytest.mark.parametrize("name", FRAMEWORKS)
+def test_a_frozen_machine_jumps_ahead_in_its_process_and_stop_continues(machines, name):
+    flags = *SPARSE, "--set", "detection_s=3"
+    with machines.slowly():
+        a, b = machines.pair(command(name), *flags)
+        machines.until_batches(b, 6)
+        b.signal_command(signal.SIGSTOP)
+        machines.until_batches(a, 20)
+        b.signal_command(signal.SIGCONT)
+        machines.until_said(b, "has joined")
+        machines.until_batches(b, 6)
+        assert machines.type_in("stop").returncode == 0
+    assert (machines.ends(a, b), (a.folder / "result.pt").exists()) == ([0, 0], False), machines.outputs
+    for each in (a, b):
+        machines.join(command(name), *flags, on=each)
+    machines.one_result(a, b)
+    assert len(a.batches) == 12 * EPOCHS
+    assert "starts again" not in b.output
+
+
+def test_allreduce_under_trainer_equals_ddp_up_to_rounding(machines):
+    arguments = {"num_train_epochs": 3, "gradient_accumulation_steps": 2, "warmup_steps": 2}
+    (ddp := machines.add()).start(*command("with_trainer", (*TORCHRUN, "--standalone"), arguments=arguments))
+    expected = machines.one_result(ddp)
+    a, b = machines.pair(command("with_trainer", arguments=arguments), "--method", "allreduce")
+    torch.testing.assert_close(machines.one_result(a, b), expected, rtol=0, atol=1e-6)
+
+
+def test_trainers_stop_early_together_and_a_late_machine_gets_the_best_checkpoint(machines):
+    """Only the first evaluation counts as an improvement for the patience, and the loss only rises in its eyes."""
+    best = {"load_best_model_at_end": True, "metric_for_best_model": "loss", "greater_is_better": True}
+    options = {"arguments": best | {"num_train_epochs": 40}, "early_stopping": [25]}
+    with machines.slowly():
+        a = machines.join(command("with_trainer", **options), "--machines", "1", *SPARSE)
+        machines.until_batches(a, 30)
+        b = machines.join(command("with_trainer", **options, held_out=2000), *SPARSE)
+        machines.until_batches(b, 4)
+    result = machines.one_result(a, b)
+    assert result["step"] == 26 * 24
+    assert "copies the best checkpoint from worker 0" in b.output
+    torch.testing.assert_close(dict(result["weights"]), load_file(a.folder / "out/checkpoint-24/model.safetensors"))
+
+
+def test_lightning_stops_early_together_and_a_late_machine_gets_the_best_checkpoint(machines):
+    options = {"worse_each_epoch": 1, "patience": 25, "package": "pytorch_lightning", "arguments": {"max_epochs": 40}}
+    with machines.slowly():
+        a = machines.join(command("with_lightning", **options), "--machines", "1", *SPARSE)
+        machines.until_batches(a, 30)
+        b = machines.join(command("with_lightning", **options, held_out=2000), *SPARSE)
+        machines.until_batches(b, 4)
+    assert machines.one_result(a, b)["step"] == 26 * 24
+    assert "copies the best checkpoint from worker 0" in b.output
+
+
+def test_a_script_of_accelerate_that_counts_its_steps_ends_with_the_others_after_a_crash(machines):
+    with machines.slowly():
+        a, b = machines.pair(command("with_accelerate", steps=175, epochs=100), *SPARSE)
+        machines.until_batches(b, 14)
+        b.signal_command()
+        machines.until_said(b, "has joined")
+    machines.one_result(a, b)
+    assert len(a.batches) == 2 * 175
+
+
+def test_a_stream_is_shared_out_and_loses_nothing_to_a_crash(machines):
+    arguments = {"max_steps": 300, "eval_strategy": "no", "save_strategy": "no"}
+    with machines.slowly():
+        a, b = machines.pair(command("with_trainer", streams=True, samples=4000, arguments=arguments), *SPARSE)
+        machines.until_batches(b, 8)
+        b.signal_command()
+        machines.until_said(b, "has joined")
+    machines.one_result(a, b)
+    seen = Counter(a.samples + b.samples)
+    assert {*range(max(seen) - 200)} <= {*seen}
+    assert len(seen) > 0.9 * seen.total()
+
+
+def test_other_data_is_refused_unless_each_machine_has_its_own(machines):
+    a = machines.join(command("with_trainer"), "--machines", "2")
+    odd = machines.join(command("with_trainer", first=7))
+    assert machines.ends(odd) == [2]
+    assert "96 samples with the checksum" in odd.output
+    assert "--own-data" in odd.output
+    a.power_off()
+    machines.place += "-own"
+    for each, options in ((a, {}), (odd, {"first": 100, "samples": 48})):
+        machines.join(command("with_trainer", **options), "--machines", "2", "--own-data", on=each)
+    assert machines.one_result(a, odd)["step"] == EPOCHS * 18
+    assert ({*a.samples}, {*odd.samples}) == ({*range(96)}, {*range(100, 148)})
+
+
+@pytest.mark.parametrize("name", FRAMEWORKS)
+def test_two_processes_on_each_machine_use_ddp_inside_it_and_survive(machines, name):
+    is_lightning = name == "with_lightning"
+    arguments = {"devices": 2, "max_epochs": 60} if is_lightning else {"num_train_epochs": 60}
+    words = command(name, (sys.executable,) if is_lightning else TORCHRUN, arguments=arguments, epochs=60)
+    with machines.slowly():
+        a, b = machines.pair(words, *SPARSE)
+        machines.until_batches(b, 30)
+        b.signal_command()
+        machines.until_said(b, "has joined")
+    machines.one_result(a, b)
+    assert sorted(sample for each in (a, b) for batch in each.batches[:12] for sample in batch) == [*range(SAMPLES)]
+
+
+def test_trainer_shards_inside_each_machine_with_fsdp2_and_survives_a_crash_and_a_stop(machines):
+    words = command("with_trainer", TORCHRUN, shards=True, arguments={"num_train_epochs": 40})
+    with machines.slowly():
+        a, b = machines.pair(words, *SPARSE)
+        machines.until_batches(b, 30)
+        b.signal_command()
+        machines.until_said(b, "has joined")
+        assert machines.type_in("fetch").returncode == machines.type_in("stop").returncode == 0
+    assert machines.ends(a, b) == [0, 0]
+    for each in (a, b):
+        machines.join(words, *SPARSE, on=each)
+    weights = machines.one_result(a, b)["weights"]
+    assert torch.load(machines.folder / "model.pt")["layers.0.weight"].shape == weights["layers.0.weight"].shape
+    assert (a.folder / "out/checkpoint-240/distsgd_rank1.pt").exists()
+
+
+def test_distribute_takes_elastic_without_the_launcher(machines):
+    settings = {"method": "diloco", "period": 6, "elastic": f"tcp://127.0.0.1:{reserved_port()}", "workers": 2}
+    a, b = machines.add(), machines.add()
+    with machines.slowly():
+        for rank, each in enumerate((a, b)):
+            each.start(*command("with_trainer", distribute=settings | {"rank": rank}))
+        machines.until_batches(b, 8)
+        b.power_off()
+        b.start(*command("with_trainer", distribute=settings | {"rank": 1}))
+        machines.until_said(b, "has joined")
+    machines.one_result(a, b)

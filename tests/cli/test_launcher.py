@@ -1,0 +1,157 @@
+"""The launcher and the other commands, around commands that do not train."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import threading
+
+import pytest
+from joined_machines import DISTSGD, VARIABLES
+
+from distsgd.cli import seat as seating
+from distsgd.cli import status
+from distsgd.cli.main import main
+from distsgd.cli.seat import Seat
+from distsgd.core.elastic.rendezvous import Rendezvous
+from distsgd.core.meeting.folder import Folder
+
+PLAIN_TRAINING = "import torch; x = torch.ones(1, requires_grad=True); x.sum().backward(); torch.optim.SGD([x]).step()"
+PLACE = "tcp://127.0.0.1:1/run"
+
+
+def python(code, *flags):
+    return [sys.executable, *flags, "-c", code]
+
+
+@pytest.mark.multiproc
+def test_a_crash_is_followed_by_longer_and_longer_pauses_up_to_the_limit(machines):
+    only = machines.join(python("print('a start'); exit(3)"), "--machines", "1", "--restarts", "2")
+    assert machines.ends(only) == [3]
+    assert only.output.count("a start\n") == 3
+    assert [line.split("again in ")[1][:3] for line in only.output.splitlines() if "again in" in line] == ["1 s", "2 s"]
+
+
+@pytest.mark.multiproc
+@pytest.mark.parametrize(
+    ("command", "text"),
+    [
+        (python("pass"), "WITHOUT JOINING"),
+        pytest.param(
+            python(PLAIN_TRAINING + "; print('a step', 'alone')"), "would train alone", marks=pytest.mark.slow
+        ),
+        pytest.param(python(PLAIN_TRAINING, "-I"), "WITHOUT JOINING", marks=pytest.mark.slow),
+    ],
+    ids=["no training", "a plain optimizer", "without our hooks"],
+)
+def test_a_command_that_cannot_be_distributed_says_so_and_is_not_started_again(machines, command, text):
+    only = machines.join(command, "--machines", "2")
+    assert machines.ends(only) == [2]
+    assert (text in only.output, "starts again" in only.output, "a step alone" in only.output) == (True, False, False)
+
+
+@pytest.mark.multiproc
+def test_the_command_is_a_world_of_its_own_and_keeps_the_users_sitecustomize(machines, tmp_path):
+    (tmp_path / "sitecustomize.py").write_text("import os; os.environ['CUSTOM'] = 'yes'")
+    code = "import os; print([*map(os.getenv, ('RANK', 'WORLD_SIZE', 'CUSTOM'))], os.getenv('MASTER_PORT'))"
+    command = python(code)
+    only = machines.join(
+        ["env", "-u", "CUSTOM", *command], "--machines", "1", RANK="3", WORLD_SIZE="4", PYTHONPATH=str(tmp_path)
+    )
+    machines.ends(only)
+    assert "[None, None, 'yes']" in only.output
+    assert "] 29500" not in only.output
+
+
+@pytest.mark.multiproc
+def test_ctrl_c_ends_a_command_that_has_not_joined_and_another_secret_is_refused(machines):
+    only = machines.join(python("import time; time.sleep(200)"), "--machines", "2")
+    assert [row["state"] for row in machines.status()] == ["starting"]
+    stranger = machines.type_in("status", DISTSGD_SECRET="another secret of enough length")
+    assert (stranger.returncode, "DISTSGD_SECRET differs" in stranger.stderr) == (1, True)
+    only.process.send_signal(signal.SIGINT)
+    assert machines.ends(only) == [130]
+
+
+@pytest.mark.parametrize(
+    ("words", "text"),
+    [
+        (f"join {PLACE} --machines 2", "COMMAND: is missing"),
+        (f"join {PLACE} --machines 2 python train.py", "Write -- before your command"),
+        (f"join {PLACE} --machines 65 -- python", "--machines 65: must be from 1 to 64"),
+        (f"join {PLACE} --method dilocco -- python", "diloco"),
+        (f"join {PLACE} --set period -- python", "must be KEY=VALUE"),
+        (f"join {PLACE} --set rank=1 -- python", "is decided by distsgd join"),
+        (f"join {PLACE} -- no-such-program", "no such program"),
+        ("join localhost:29500 -- python", "write tcp://localhost:29500"),
+        ("join place -- sh", "--machines: is needed"),
+        ("status place", "no machine has joined there"),
+        ("stop place", "has started no machine there"),
+    ],
+)
+def test_wrong_words_are_refused_before_anything_starts(words, text, capsys, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DISTSGD_SECRET", VARIABLES["DISTSGD_SECRET"])
+    with pytest.raises(SystemExit, match="2"):
+        main(words.split())
+    assert text in capsys.readouterr().err
+
+
+def test_the_commands_load_neither_torch_nor_hydra_nor_pandas(tmp_path):
+    code = "import sys; from distsgd.cli import main, launcher, status, stopping, fetching\n"
+    code += "assert not {'torch', 'hydra', 'pandas', 'typer', 'rich'} & {*sys.modules}"
+    subprocess.run(python(code), check=True, timeout=100)
+    assert "join" in subprocess.check_output([*DISTSGD, "--help"], text=True, env=os.environ, timeout=100)
+
+
+def test_machines_that_come_at_once_get_different_ranks(tmp_path):
+    store, done = Folder(tmp_path / "place"), threading.Event()
+    seats = [Seat(store, tmp_path / f"{number}.json") for number in range(8)]
+    taken = threading.Barrier(len(seats) + 1, timeout=100)
+
+    def live(seat):
+        seat.take()
+        waiting = threading.Thread(target=taken.wait)
+        waiting.start()
+        while not done.wait(0.1):
+            seat.announce({})
+        waiting.join()
+
+    threads = [threading.Thread(target=live, args=[each]) for each in seats]
+    for each in threads:
+        each.start()
+    try:
+        taken.wait()
+    finally:
+        done.set()
+        for each in threads:
+            each.join()
+    assert sorted(each.rank for each in seats) == [*range(8)]
+    assert all(each.is_kept() for each in seats)
+
+
+def test_a_machine_gets_its_rank_back_unless_another_has_taken_it_meanwhile(tmp_path, monkeypatch):
+    monkeypatch.setattr(seating, "SILENT_S", 0.3)
+    store = Folder(tmp_path / "place")
+    (first := Seat(store, tmp_path / "first.json")).take()
+    (again := Seat(store, tmp_path / "first.json")).take()
+    assert (first.rank, again.rank, first.is_kept()) == (0, 0, True)
+    (other := Seat(store, tmp_path / "other.json")).take()
+    assert (other.rank, other.is_kept(), again.is_kept()) == (0, True, False)
+
+
+def test_what_a_worker_sends_stays_text(tmp_path, capsys):
+    store, evil = Folder(tmp_path), "\x1b[2J\n\x07\u202e"
+    (seat := Seat(store, tmp_path / "seat.json")).take()
+    seat.announce({"machine": evil, "state": "training", "restarts": evil})
+    report = {"method": evil, "loss": evil, "total": 1e400, "links": {evil: evil}, "stage": [evil], "latency_s": {}}
+    Rendezvous("training-0", store).announce(0, step=7, report=report)
+    status.show(store, False, "table")
+    header, row = capsys.readouterr().out.splitlines()
+    assert row.isprintable()
+    assert row.count(r"\x1b[2J\n") == 3
+    assert row[header.index("step") :].startswith("7 ")
+    status.show(store, False, "json")
+    assert (text := capsys.readouterr().out.strip()).isprintable()
+    assert json.loads(text)["machines"][0]["machine"] == evil

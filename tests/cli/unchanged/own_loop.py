@@ -1,0 +1,24 @@
+import os
+
+import torch
+from task import BATCH, OPTIONS, Data, Net, save_result
+from torch.utils.data import DataLoader
+
+import distsgd
+
+if "RANK" in os.environ:
+    torch.distributed.init_process_group("gloo")
+model, data = Net(), Data()
+optimizer = torch.optim.AdamW(model.layers.parameters(), OPTIONS.get("lr", 0.01))
+optimizer = distsgd.DistributedOptimizer(optimizer, model, OPTIONS.get("method", "sparseloco"))
+scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: 0.99**step)
+loader = DataLoader(data, batch_sampler=optimizer.sampler(data, BATCH), num_workers=OPTIONS.get("loaders", 0))
+
+for _, batch in zip(optimizer.steps(OPTIONS.get("steps", 240), scheduler), loader, strict=False):
+    (loss := model(**batch)["loss"]).backward()
+    optimizer.step(loss=loss)
+    optimizer.zero_grad()
+    scheduler.step()
+
+optimizer.finish()
+save_result(model)

@@ -1,0 +1,51 @@
+"""The data and the model of the scripts in this folder. The frameworks' scripts need not know of distsgd."""
+
+import json
+import os
+import sys
+import time
+from pathlib import Path
+
+import torch
+from torch import nn
+
+OPTIONS = json.loads(sys.argv[1]) if len(sys.argv) > 1 else {}
+SAMPLES, BATCH = OPTIONS.get("samples", 96), 4
+
+
+class Data(torch.utils.data.Dataset):
+    def __init__(self, count=SAMPLES, first=OPTIONS.get("first", 0)):  # noqa: B008
+        self.numbers = range(first, first + count)
+
+    def __len__(self):
+        return len(self.numbers)
+
+    def __getitem__(self, place):
+        x = torch.randn(8, generator=torch.Generator().manual_seed(number := self.numbers[place]))
+        return {"number": number, "x": x, "labels": x.sin()}
+
+
+class Stream(torch.utils.data.IterableDataset):
+    def __iter__(self):
+        return (Data()[place] for place in range(SAMPLES))
+
+
+class Net(nn.Module):
+    def __init__(self):
+        super().__init__()
+        torch.manual_seed(0)
+        self.frozen = nn.Linear(8, 8).requires_grad_(False)
+        self.layers = nn.Sequential(nn.Linear(8, 32), nn.Tanh(), nn.Linear(32, 8))
+
+    def forward(self, number, x, labels):
+        if self.training:
+            with Path("batches").open("a") as file:
+                file.write(json.dumps(number.tolist()) + "\n")
+            time.sleep(0.25 * Path("../slow").exists())
+        return {"loss": (self.layers(x + self.frozen(x)) - labels).square().mean()}
+
+
+def save_result(model, **more):
+    weights = {key: getattr(each, "full_tensor", each.clone)() for key, each in model.state_dict().items()}
+    if os.environ.get("RANK", "0") == "0":
+        torch.save({"weights": weights, **more}, "result.pt")

@@ -1,0 +1,35 @@
+from importlib import import_module
+
+import torch
+from task import BATCH, OPTIONS, Data, Net, save_result
+from torch.utils.data import DataLoader
+
+lightning = import_module(OPTIONS.get("package", "lightning.pytorch"))
+
+
+class Module(lightning.LightningModule):
+    def __init__(self):
+        super().__init__()
+        self.net = Net()
+
+    def training_step(self, batch):
+        return self.net(**batch)["loss"]
+
+    def validation_step(self, batch):
+        worse = OPTIONS.get("worse_each_epoch", 0) * self.current_epoch
+        self.log("held_out", self.net(**batch)["loss"] + worse, batch_size=8)
+
+    def configure_optimizers(self):
+        optimizer = torch.optim.AdamW(self.net.layers.parameters(), 0.01)
+        return [optimizer], [torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.9)]
+
+
+best = lightning.callbacks.ModelCheckpoint(monitor="held_out")
+patience = lightning.callbacks.EarlyStopping("held_out", patience=OPTIONS.get("patience", 100))
+settings = {"max_epochs": 20, "accelerator": "cpu", "enable_progress_bar": False, "enable_model_summary": False}
+trainer = lightning.Trainer(callbacks=[best, patience], logger=False, **settings | OPTIONS.get("arguments", {}))
+held_out = DataLoader(Data(8, first=OPTIONS.get("held_out", 1000)), 8)
+trainer.fit(module := Module(), DataLoader(Data(), BATCH, shuffle=True), held_out)
+best_weights = torch.load(best.best_model_path, weights_only=False)["state_dict"] if trainer.is_global_zero else {}
+if trainer.is_global_zero:
+    save_result(module, step=trainer.global_step, best=best_weights, lr=trainer.optimizers[0].param_groups[0]["lr"])
