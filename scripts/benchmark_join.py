@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from networks.delay_line import far_apart
 from networks.internet import Machine, forked
@@ -51,7 +51,8 @@ def prepare(folder: Path, is_tiny: bool) -> None:
 
     (tokenizer := AutoTokenizer.from_pretrained(MODEL)).save_pretrained(folder / "model")
     tiny = AutoConfig.from_pretrained(MODEL, n_layer=1, n_embd=12, vocab_size=512, bos_token_id=0, eos_token_id=0)
-    model = AutoModelForCausalLM.from_config(tiny) if is_tiny else AutoModelForCausalLM.from_pretrained(MODEL)
+    models: Any = AutoModelForCausalLM
+    model = models.from_config(tiny) if is_tiny else models.from_pretrained(MODEL)
     model.save_pretrained(folder / "model")
     with gzip.open(TEXT, "rt", encoding="latin-1") as file:
         text = re.sub(r"\s+", " ", file.read(3_000_000)[100_000:])

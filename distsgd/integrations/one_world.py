@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, TypeVar
-from unittest import mock
 
 import torch
 import torch.distributed as dist
@@ -14,6 +13,7 @@ from torch import Tensor, nn
 from torch.utils._pytree import tree_map_only
 
 from distsgd.errors import require
+from distsgd.integrations.parts import patched
 from distsgd.own_loop.fingerprints import fingerprint
 from distsgd.own_loop.wrappers import ignored_by_ddp
 
@@ -48,7 +48,8 @@ def copy_what_differs(model: nn.Module) -> None:
 @contextmanager
 def sending_only_differences() -> Iterator[None]:
     """Enclose a framework's call that may wrap a model in DDP. Frameworks pass on only some of DDP's arguments."""
-    construct = nn.parallel.DistributedDataParallel.__init__
+    wrappers: Any = nn.parallel.DistributedDataParallel
+    construct = wrappers.__init__
 
     def without_broadcast(wrapper: Any, module: nn.Module, *arguments: Any, **options: Any) -> None:
         if options.get("process_group") is None and options.get("init_sync", True):
@@ -56,8 +57,11 @@ def sending_only_differences() -> Iterator[None]:
             options["init_sync"] = False
         construct(wrapper, module, *arguments, **options)
 
-    with mock.patch.object(nn.parallel.DistributedDataParallel, "__init__", without_broadcast):
+    wrappers.__init__ = without_broadcast
+    try:
         yield
+    finally:
+        wrappers.__init__ = construct
 
 
 def is_shared(folder: Path) -> bool:
@@ -95,5 +99,5 @@ def with_local_metrics(accelerator: Any) -> Iterator[None]:
     def gather_unless_for_trl(values: Any) -> Any:
         return (repeated if sys._getframe(1).f_globals.get("__name__", "").startswith("trl.") else gather)(values)
 
-    with mock.patch.multiple(accelerator, gather=gather_unless_for_trl, gather_for_metrics=repeated):
+    with patched(accelerator, {"gather": gather_unless_for_trl, "gather_for_metrics": repeated}):
         yield

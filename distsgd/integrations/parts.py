@@ -1,7 +1,7 @@
 """What the integrations share. Some scripts have several optimizers, each for a part of the model, such as a GAN."""
 
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import ExitStack
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from functools import partial, wraps
 from typing import Any
 
@@ -16,6 +16,25 @@ def surround(owner: Any, name: str, around: Callable[..., Any]) -> None:
     """Replace a method of one object. `around` gets the original as its first argument."""
     original = getattr(owner, name)
     vars(owner)[name] = wraps(original)(partial(around, original))
+
+
+def surround_all(owner: Any, arounds: Mapping[str, Callable[..., Any]]) -> None:
+    for name, around in arounds.items():
+        surround(owner, name, around)
+
+
+@contextmanager
+def patched(owner: Any, values: Mapping[str, Any]) -> Iterator[None]:
+    """Set attributes of a framework's object, and restore them afterwards."""
+    own = vars(owner)
+    before = {name: own[name] for name in values if name in own}
+    own.update(values)
+    try:
+        yield
+    finally:
+        for name in values:
+            own.pop(name, None)
+        own.update(before)
 
 
 def with_length(method: object, settings: Mapping[str, Any], steps: float | None) -> dict[str, Any]:

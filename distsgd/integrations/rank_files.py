@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from copy import deepcopy
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
+from distsgd.integrations.parts import patched
 from distsgd.own_loop import checkpoints
 from distsgd.own_loop.checkpoints import write
 from distsgd.own_loop.elastic.handover import plain_numbers
@@ -43,7 +43,7 @@ def without_the_method(outer: Any, is_sharded: bool) -> Iterator[None]:
     if not (is_sharded and isinstance(ours, DistributedOptimizer)):
         yield
         return
-    with mock.patch.object(outer, "optimizer", ours.optimizers[0]):
+    with patched(outer, {"optimizer": ours.optimizers[0]}):
         yield
 
 

@@ -7,7 +7,6 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import torch
 from transformers import Trainer, TrainerCallback
@@ -18,7 +17,7 @@ from distsgd.errors import require
 from distsgd.integrations import checks, one_world, rank_files
 from distsgd.integrations.elastic.team import Team, is_elastic
 from distsgd.integrations.elastic.trainer import ElasticTrainer
-from distsgd.integrations.parts import surround, with_length
+from distsgd.integrations.parts import patched, surround, surround_all, with_length
 from distsgd.integrations.preemption import LastStep
 from distsgd.own_loop.optimizer import DistributedOptimizer
 from distsgd.own_loop.short_runs import warn_if_too_short
@@ -74,7 +73,7 @@ class Distribution(TrainerCallback):
             self._span_the_machines()
         # The other callbacks must find the final model in on_train_end.
         trainer.callback_handler.callbacks[:0] = [self, *filter(None, [self._elastic])]
-        for name, around in {
+        arounds: dict[str, Callable[..., Any]] = {
             "evaluate": self._on_the_average,
             "predict": self._on_the_average,
             "save_model": self._saving,
@@ -82,8 +81,8 @@ class Distribution(TrainerCallback):
             "_save_optimizer_and_scheduler": self._save,
             "_load_optimizer_and_scheduler": self._load,
             "_load_best_model": self._load_best_model,
-        }.items():
-            surround(trainer, name, around)
+        }
+        surround_all(trainer, arounds)
         handler = trainer.callback_handler  # some callbacks save the model by themselves
         handler.on_save = partial(self._saving, handler.on_save)
 
@@ -103,7 +102,7 @@ class Distribution(TrainerCallback):
     def _without_waiting(self, train: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         arguments = self.trainer.args
         arguments.save_on_each_node |= not one_world.is_shared(Path(arguments.output_dir))
-        with mock.patch.object(arguments, "average_tokens_across_devices", arguments.average_tokens_across_devices):
+        with patched(arguments, {"average_tokens_across_devices": arguments.average_tokens_across_devices}):
             return train(*args, **kwargs)
 
     @property

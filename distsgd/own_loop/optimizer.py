@@ -34,7 +34,7 @@ from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.finishing import finish_together
 from distsgd.own_loop.flat_model import NEW_OPTIMIZER, FlatModel, is_sharded, reshard
 from distsgd.own_loop.inner import Inner
-from distsgd.own_loop.joined import arguments as launched
+from distsgd.own_loop.joined.arguments import with_flags
 from distsgd.own_loop.joined.loop import Calls, JoinedLoop
 from distsgd.own_loop.layout import Layout, Processes, Solo
 from distsgd.own_loop.method import AUTO, Option, make_method
@@ -107,9 +107,12 @@ class DistributedOptimizer(Optimizer):
         checks.check_arguments(self.optimizers, model, steps_per_epoch, seed, timeout_s)
         auto = None
         if launcher := joined():
-            times, settings = launched.arguments(launcher, method, settings, detection_s, timeout_s)
-            (detection_s, timeout_s), worker = times, "node" if worker is None else worker
-            compression = settings.pop("compression", compression)
+            flags: dict[str, Any] = {"topology": topology, "compression": compression, "offload": offload}
+            flags |= {"detection_s": detection_s, "timeout_s": timeout_s}
+            settings, topology, compression, offload, detection_s, timeout_s = with_flags(
+                launcher, method, settings, **flags
+            )
+            worker = "node" if worker is None else worker
         if isinstance(method, str) and method == AUTO:
             auto = Auto.checked(settings, topology=topology, compression=compression, offload=offload)
             method, settings = "allreduce", {}

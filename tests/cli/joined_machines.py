@@ -91,7 +91,7 @@ class Machines(contextlib.ExitStack):
         """Return once the machine has its rank, so that the first one is rank 0 and runs the server."""
         machine = on or self.add()
         before = machine.output.count("this is machine")
-        machine.start(*DISTSGD, "join", self.place, *flags, "--", *command, **variables)
+        machine.start(*DISTSGD, "join", self.place, "--restarts", "1", *flags, "--", *command, **variables)
         self.until(lambda: machine.output.count("this is machine") > before or machine.process.poll() is not None)
         return machine
 

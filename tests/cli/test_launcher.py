@@ -52,6 +52,17 @@ def test_a_command_that_cannot_be_distributed_says_so_and_is_not_started_again(m
 
 
 @pytest.mark.multiproc
+@pytest.mark.slow
+def test_deepspeed_is_refused_with_the_setting_to_use_instead(machines, tmp_path):
+    (tmp_path / "deepspeed.py").write_text("def initialize(): print('it', 'trains')")
+    only = machines.join(
+        python("import deepspeed; deepspeed.initialize()"), "--machines", "2", PYTHONPATH=str(tmp_path)
+    )
+    assert machines.ends(only) == [2]
+    assert ("fsdp_version: 2" in only.output, "it trains" in only.output) == (True, False)
+
+
+@pytest.mark.multiproc
 def test_the_command_is_a_world_of_its_own_and_keeps_the_users_sitecustomize(machines, tmp_path):
     (tmp_path / "sitecustomize.py").write_text("import os; os.environ['CUSTOM'] = 'yes'")
     code = "import os; print([*map(os.getenv, ('RANK', 'WORLD_SIZE', 'CUSTOM'))], os.getenv('MASTER_PORT'))"

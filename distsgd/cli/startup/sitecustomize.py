@@ -3,10 +3,12 @@
 It waits for the script to import torch or a framework, and then lets `distsgd.integrations.hooks` adapt that module.
 """
 
+import functools
 import importlib.machinery
 import importlib.util
 import os
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -30,12 +32,12 @@ class Finder:
         others = (each.find_spec(name, path, target) for each in sys.meta_path if each is not self)
         spec: Any = next(filter(None, others), None)
         if spec is not None and isinstance(spec.loader, importlib.machinery.SourceFileLoader):
-            execute = spec.loader.exec_module
-            spec.loader.exec_module = lambda module: (execute(module), adapt(module))
+            vars(spec.loader)["exec_module"] = functools.partial(execute_and_adapt, spec.loader.exec_module)
         return spec
 
 
-def adapt(module: ModuleType) -> None:
+def execute_and_adapt(execute: Callable[[ModuleType], None], module: ModuleType) -> None:
+    execute(module)
     if importlib.util.find_spec("distsgd") is None:
         sys.exit(f"distsgd: {sys.executable} cannot import distsgd, and would train alone; install it there too")
     importlib.import_module("distsgd.integrations.hooks").adapt(module)

@@ -75,7 +75,7 @@ class ElasticAccelerator:
         results = [*prepared] if len(objects) > 1 else [prepared]
         for place, (given, result) in enumerate(zip(objects, results, strict=True)):
             if given is training and training is not None:
-                seed = self.accelerator.dataloader_config.data_seed or 0
+                seed = getattr(self.accelerator.dataloader_config, "data_seed", None) or 0
                 self.loader, self._whole_length = SharedLoader(result, self.team, seed), length_of(given) or 0
                 results[place] = TrainingLoader(self.loader, self._batches)
             elif isinstance(given, DataLoader):

@@ -11,7 +11,6 @@ from contextlib import nullcontext
 from importlib import import_module
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import torch
 from torch.utils._pytree import tree_map_only
@@ -22,7 +21,7 @@ from distsgd.integrations.elastic.best_files import share_files
 from distsgd.integrations.elastic.driver import Driver
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.team import Team
-from distsgd.integrations.parts import copies_in, surround
+from distsgd.integrations.parts import copies_in, patched, surround
 
 COMPARED = (
     *("max_epochs", "max_steps", "accumulate_grad_batches", "gradient_clip_val", "limit_train_batches"),
@@ -202,7 +201,7 @@ class ElasticFit:
         if driver is None:
             save(*arguments, **options)
             return
-        inner = mock.patch.object(strategy, "_optimizers", driver.optimizer.optimizers)
+        inner = patched(strategy, {"_optimizers": driver.optimizer.optimizers})
         with (
             driver.averaged(*copies_in(self.trainer.callbacks)),
             inner if driver.loop.local.is_sharded else nullcontext(),

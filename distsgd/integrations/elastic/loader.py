@@ -48,8 +48,8 @@ class SharedLoader:
     def take(self, count: int | None) -> Iterator[Any]:
         """Yield the next batches. Each counts as used once a step has ended."""
         self.shares.put_back()
-        for batch in () if self.is_over else self._source.take(self.shares, count):
-            self.shares.taken += 1
+        for place, batch in enumerate(() if self.is_over else self._source.take(self.shares, count)):
+            self.shares.taken += place % self._source.repeats == 0
             yield batch
 
     def described(self) -> dict[str, str]:

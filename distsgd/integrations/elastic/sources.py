@@ -55,11 +55,13 @@ class Indexed:
     """A `DataLoader` whose sampler names the samples of each batch. It reads only those of this machine.
 
     An epoch has `per_epoch` batches. If the loader has fewer, the epoch's first ones come again, as with DDP.
+    TRL's samplers for reinforcement learning yield each batch several times in a row. Those count as one.
     """
 
     def __init__(self, loader: Any, seed: int, per_epoch: int) -> None:
-        self.seed, self.per_epoch = seed, per_epoch
         inner = getattr(loader, "base_dataloader", loader)  # Accelerate's wraps one
+        self.repeats: int = max(getattr(part, "repeat_count", 1) for part in _parts_of(inner.batch_sampler))
+        self.seed, self.per_epoch = seed, -(-per_epoch // self.repeats)
         self._sampler, self._batches = inner.batch_sampler, _Batches(inner.batch_sampler)
         self._orders: dict[int, list[Any]] = {}
         self.loader = own = _shallow_copy(inner)
@@ -76,8 +78,8 @@ class Indexed:
         return has_indices and not is_dispatched and length_of(inner.batch_sampler) is not None
 
     def take(self, shares: Shares, count: int | None) -> Iterator[Any]:
-        draws = itertools.count() if count is None else range(count)
-        self._batches.due = (self.indices(shares.draw()) for _ in draws)
+        batches = (each for _ in itertools.count() for each in [self.indices(shares.draw())] * self.repeats)
+        self._batches.due = itertools.islice(batches, count)
         return iter(self.loader)
 
     def indices(self, number: int) -> Any:
@@ -95,7 +97,7 @@ class Indexed:
             if isinstance(getattr(part, "generator", None), torch.Generator):
                 part.generator = torch.Generator(part.generator.device).manual_seed(self.seed + epoch)
         with seeded(self.seed + epoch):
-            return [copy.copy(batch) for batch in self._sampler]
+            return [copy.copy(batch) for batch in self._sampler][:: self.repeats]
 
 
 def _shallow_copy(loader: Any) -> Any:
@@ -126,6 +128,8 @@ class Streamed:
 
     It begins again at its end. To go back further than `KEPT_BYTES`, it reads everything again from the start.
     """
+
+    repeats = 1
 
     def __init__(self, loader: Any) -> None:
         self.loader = loader

@@ -63,7 +63,7 @@ class Team:
         settings = with_length(self.method, self.settings, steps)
         if self.method != "auto":
             settings.pop("total_steps", None)
-        worker = dist.group.WORLD if dist.is_initialized() and dist.get_world_size() > 1 else "gpu"
+        worker: Any = dist.group.WORLD if dist.is_initialized() and dist.get_world_size() > 1 else "gpu"
         wrapped = DistributedOptimizer(optimizer, model, self.method, worker=worker, **settings)
         assert wrapped._membership is not None
         if self.has_own_data:

@@ -10,10 +10,9 @@ import os
 import re
 import tempfile
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import transformers.trainer
 from transformers import TrainerCallback, TrainingArguments
@@ -25,7 +24,7 @@ from distsgd.integrations.elastic.best_files import share_files
 from distsgd.integrations.elastic.driver import Driver
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.team import Team
-from distsgd.integrations.parts import put_inside, surround
+from distsgd.integrations.parts import patched, put_inside, surround_all
 from distsgd.own_loop.optimizer import DistributedOptimizer
 
 COUNTERS = (
@@ -91,17 +90,17 @@ class ElasticTrainer(TrainerCallback):
         self.driver: Driver | None = None
         self._loader: SharedLoader | None = None
         self._is_training = self._has_jumped = self._has_agreed = False
-        for name, around in {
+        arounds: dict[str, Callable[..., Any]] = {
             "_inner_training_loop": self._train,
             "get_train_dataloader": self._share_data,
             "training_step": self._note_loss,
             "evaluation_loop": self._agree_on_metrics,
             "_maybe_log_save_evaluate": self._agree_on_end,
             "_load_from_checkpoint": self._unless_jumped,
-        }.items():
-            surround(trainer, name, around)
+        }
+        surround_all(trainer, arounds)
 
-    def averaged(self) -> Any:
+    def averaged(self) -> AbstractContextManager[None]:
         return nullcontext() if self.driver is None else self.driver.averaged()
 
     def wrap(self) -> DistributedOptimizer:
@@ -148,11 +147,11 @@ class ElasticTrainer(TrainerCallback):
 
     def _train(self, train: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         trainer = self.trainer
-        if self.optimizer is not None and getattr(trainer.optimizer, "optimizer", None) is self.optimizer:
-            trainer.optimizer = self.optimizer.optimizers[0]  # a second train() finds Accelerate's wrapper
+        if isinstance(last := getattr(trainer.optimizer, "optimizer", None), DistributedOptimizer):
+            trainer.optimizer = last.optimizers[0]  # a second train() finds Accelerate's wrapper
         self.driver, self._loader, self._is_training = None, None, True
         # The shares know the place in the data. Trainer would skip batches again.
-        not_skipping = mock.patch.object(transformers.trainer, "skip_first_batches", lambda loader, *_, **__: loader)
+        not_skipping = patched(transformers.trainer, {"skip_first_batches": lambda loader, *_, **__: loader})
         try:
             with not_skipping, tempfile.TemporaryDirectory() as folder:
                 try:
@@ -172,8 +171,8 @@ class ElasticTrainer(TrainerCallback):
     def _resume(self, train: Callable[..., Any], folder: str, *arguments: Any, **options: Any) -> Any:
         trainer, args = self.trainer, self.trainer.args
         trainer.state.save_to_json(os.fspath(Path(folder, TRAINER_STATE_NAME)))
-        as_it_is = {"eval_on_start": False, "restore_callback_states_from_checkpoint": False, "ignore_data_skip": False}
-        with mock.patch.multiple(args, **as_it_is), mock.patch.object(trainer, "_created_lr_scheduler", False):
+        off = dict.fromkeys(("eval_on_start", "restore_callback_states_from_checkpoint", "ignore_data_skip"), False)
+        with patched(args, off), patched(trainer, {"_created_lr_scheduler": False}):
             return train(*arguments, **options | {"resume_from_checkpoint": folder})
 
     def _unless_jumped(self, load: Callable[..., None], *arguments: Any, **options: Any) -> None:

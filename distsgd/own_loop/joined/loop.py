@@ -132,7 +132,9 @@ class JoinedLoop:
             except OSError as error:
                 loop.peer.say(f"cannot send its model, because TMPDIR has no room for a copy ({reason(error)})")
                 return
-        for label in labels if shelved else ():
+        if shelved is None:
+            return
+        for label in labels:
             upload = partial(self._upload, label, shelved, step=self.worker.step, frozen=len(frozen))
             loop.uploads.add(f"{loop.place.store}/{seats.FETCHED}/{label}", self.worker.step, upload)
 

@@ -45,7 +45,11 @@ class Net(nn.Module):
         return {"loss": (self.layers(x + self.frozen(x)) - labels).square().mean()}
 
 
+def whole_weights(model):
+    return {key: getattr(each, "full_tensor", each.clone)() for key, each in model.state_dict().items()}
+
+
 def save_result(model, **more):
-    weights = {key: getattr(each, "full_tensor", each.clone)() for key, each in model.state_dict().items()}
+    weights = whole_weights(model)
     if os.environ.get("RANK", "0") == "0":
         torch.save({"weights": weights, **more}, "result.pt")

@@ -1,5 +1,5 @@
 from accelerate import DistributedType, FullyShardedDataParallelPlugin
-from task import BATCH, OPTIONS, Data, Net, Stream, save_result
+from task import BATCH, OPTIONS, Data, Net, Stream, save_result, whole_weights
 from transformers import EarlyStoppingCallback, Trainer, TrainingArguments
 
 settings = {"num_train_epochs": 20, "learning_rate": 0.01, "per_device_train_batch_size": BATCH}
@@ -17,6 +17,7 @@ if OPTIONS.get("shards"):  # Accelerate offers FSDP2 only on GPUs, although it w
     state, trainer.is_fsdp_enabled = trainer.accelerator.state, True
     state.distributed_type = DistributedType.FSDP
     state.fsdp_plugin = FullyShardedDataParallelPlugin(fsdp_version=2, state_dict_type="FULL_STATE_DICT")
+    trainer.accelerator.get_state_dict = whole_weights
 if "distribute" in OPTIONS:
     from distsgd.integrations.transformers import distribute
 
