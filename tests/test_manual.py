@@ -149,9 +149,10 @@ def test_the_comparison_of_model_sizes_is_up_to_date():
 
 
 def test_the_example_model_trains(tmp_path: Path) -> None:
-    [code] = [block for block in blocks("python", README) if "def classifier" in block]
+    page = (ROOT / "docs/data.md").read_text()
+    [code] = [block for block in blocks("python", page) if "def classifier" in block]
     (tmp_path / "net.py").write_text(code)
-    [typed] = re.findall("run-experiment model=net:.*", README)
+    [typed] = re.findall("run-experiment model=net:.*", page)
     result = summary(f"{typed} launcher=simulated gpus_per_node=1", tmp_path)
     assert result["model"] == "net.classifier"
     assert result["top1_mean_model"] > 0.5
