@@ -86,16 +86,17 @@ def apart(function: Callable[[], None]) -> None:
 
 
 @contextmanager
-def hosts(folder: Path, count: int, slowed: float) -> Iterator[list[Machine]]:
-    with far_apart(count, BYTES_PER_S / slowed, ROUND_TRIP_S * slowed) as networks, ExitStack() as stack:
+def hosts(folder: Path, count: int, slowed: float, once: Path | None = None) -> Iterator[list[Machine]]:
+    with far_apart(count, BYTES_PER_S / slowed, ROUND_TRIP_S * slowed, once) as networks, ExitStack() as stack:
         machines = [Machine(folder / f"host-{host}", each, address(host)) for host, each in enumerate(networks)]
         for each in machines:
             stack.callback(each.kill)
         yield machines
 
 
-def start(machine: Machine, *words: object) -> None:
-    variables = {"OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1", "GLOO_SOCKET_IFNAME": CABLE, "PYTHONUNBUFFERED": "1"}
+def start(machine: Machine, *words: object, threads: int = 1) -> None:
+    variables = {"HF_HUB_OFFLINE": "1", "GLOO_SOCKET_IFNAME": CABLE, "PYTHONUNBUFFERED": "1"}
+    variables["OMP_NUM_THREADS"] = str(threads)
     machine.start(partial(os.execve, sys.executable, [sys.executable, *map(str, words)], os.environ | variables))
 
 
@@ -117,9 +118,10 @@ def joining(*training: object) -> list[object]:
 
 
 def run(folder: Path, name: str, slowed: float, steps: int, save_steps: int, most_s: float) -> Curve:
-    """Train until the last step, or for `most_s` from the first."""
-    training = SCRIPT, folder, STEP_S * slowed, steps, save_steps
-    with hosts(folder / name, 1 if name == "one" else 2, slowed) as machines:
+    """Train until the last step, or for `most_s` from the first. One machine is not timed: it keeps the pace."""
+    training = SCRIPT, folder, 0 if name == "one" else STEP_S * slowed, steps, save_steps
+    once = folder / "ddp/host-0/times" if name == "ddp" else None  # it first sends the frozen model, which is not timed
+    with hosts(folder / name, 1 if name == "one" else 2, slowed, once) as machines:
         for rank, each in enumerate(machines):
             nodes = "--nnodes=2", f"--node-rank={rank}", f"--master-addr={address(0)}", "--master-port=29500"
             ways = {
@@ -127,12 +129,17 @@ def run(folder: Path, name: str, slowed: float, steps: int, save_steps: int, mos
                 "join": joining(*training),
                 "ddp": ("-m", "torch.distributed.run", *nodes, *training),
             }
-            start(each, *ways[name])
+            start(each, *ways[name], threads=(os.cpu_count() or 1) if name == "one" else 1)
         until(partial(steps_of, first := machines[0]), machines)
-        end_s = time.time() + most_s
-        until(lambda: all(each.exit_code == 0 for each in machines) or time.time() > end_s, machines)
+
+        def has_ended() -> bool:
+            done = steps_of(first)
+            return all(each.exit_code == 0 for each in machines) or done[-1][1] - done[0][1] > most_s
+
+        until(has_ended, machines)
     done = steps_of(first)
     ends_s = {step: end_s - done[0][1] + STEP_S * slowed for step, end_s, _ in done}
+    ends_s = {step: step * STEP_S * slowed for step in ends_s} if name == "one" else ends_s
     saved = {
         int(each.parent.name.partition("-")[2]): each.parent for each in first.disk.glob("out/*/trainer_state.json")
     }
@@ -145,16 +152,13 @@ def race(folder: Path, options: argparse.Namespace) -> list[str]:
     slowed, steps = options.slowed, options.steps
     apart(partial(prepare, folder, is_tiny=False))
     curves = {name: run(folder, name, slowed, steps, steps // 8, PATIENCE_S) for name in ("one", "join")}
-    curves["ddp"] = run(folder, "ddp", slowed, steps, steps // 64, curves["one"].ends_s[steps] * slowed)
-    curves["ddp"] = curves["ddp"]._replace(saved=dict(sorted(curves["ddp"].saved.items())[-2:]))
-    apart(partial(evaluate, folder, [path for each in curves.values() for path in each.saved.values()]))
-    losses = {
-        name: {step: float((path / "loss").read_text()) for step, path in sorted(curve.saved.items())}
-        for name, curve in curves.items()
-    }
+    losses = {name: losses_of(folder, curve.saved) for name, curve in curves.items()}
+    to_beat_s = time_to(losses["one"][steps], losses["join"], curves["join"].ends_s) or curves["one"].ends_s[steps]
+    curves["ddp"] = run(folder, "ddp", slowed, steps, 1, to_beat_s * slowed)
+    losses["ddp"] = losses_of(folder, dict(sorted(curves["ddp"].saved.items())[-2:]))
     lines = [
         f"A step takes {1000 * STEP_S:.0f} ms. Steps and link were slowed {slowed:g} times; times are scaled back.",
-        f"The CPU needed {max(each.computed_s for each in curves.values()) / slowed / STEP_S:.0%} of that pace.",
+        f"The CPU needed {curves['join'].computed_s / slowed / STEP_S:.0%} of that pace.",
         "",
         "| | tokens per second | times one machine | seconds to its last loss | steps | seconds | last loss |",
         "|---|--:|--:|--:|--:|--:|--:|",
@@ -170,6 +174,11 @@ def race(folder: Path, options: argparse.Namespace) -> list[str]:
         lines.append(f"| {' | '.join(cells)} | {losses[name][last]:.3f} |")
     lines += ["", *(f"- {titles[name]}, loss by step: {_listed(each)}" for name, each in losses.items())]
     return [*lines, *(f"- {line}" for line in re.findall(r'"auto" (?:measured|finds).*', curves["join"].output))]
+
+
+def losses_of(folder: Path, saved: dict[int, Path]) -> dict[int, float]:
+    apart(partial(evaluate, folder, [*saved.values()]))
+    return {step: float((path / "loss").read_text()) for step, path in sorted(saved.items())}
 
 
 def _listed(losses: dict[int, float]) -> str:
@@ -224,8 +233,8 @@ def growth(folder: Path, options: argparse.Namespace) -> list[str]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("part", choices=["race", "growth"])
-    parser.add_argument("--slowed", type=float, default=12, help="how many times slower than the GPU the race runs")
-    parser.add_argument("--steps", type=int, default=512, help="of the race; a multiple of 64")
+    parser.add_argument("--slowed", type=float, default=30, help="how many times slower than the GPU the race runs")
+    parser.add_argument("--steps", type=int, default=320, help="of the race; a multiple of 8")
     parser.add_argument("--write", action="store_true", help="keep the result in results/checks")
     options = parser.parse_args()
     os.environ["DISTSGD_SECRET"] = secrets.token_hex(16)

@@ -16,6 +16,7 @@ from distsgd.integrations.elastic.accelerator import ElasticAccelerator
 from distsgd.integrations.elastic.team import Team, is_elastic
 from distsgd.integrations.parts import all_averaged, trained_by
 from distsgd.own_loop.optimizer import DistributedOptimizer
+from distsgd.own_loop.watch import log
 
 
 def prepare(accelerator: Accelerator, *objects: Any, method: str | Algorithm = "allreduce", **settings: Any) -> Any:
@@ -72,7 +73,15 @@ def _averaged(accelerator: Accelerator, call: str) -> Any:
     return elastic.averaged() if elastic else all_averaged(_optimizers(accelerator), call=call)
 
 
+def _is_behind(accelerator: Accelerator) -> bool:
+    if is_behind := hasattr(accelerator, "distsgd") and accelerator.distsgd.is_behind:
+        log.warning("distsgd: saves nothing for an epoch that the training has already left")
+    return is_behind
+
+
 def save_model(accelerator: Accelerator, *args: Any, **kwargs: Any) -> Any:
+    if _is_behind(accelerator):
+        return None
     with _averaged(accelerator, "save_model()"):
         return type(accelerator).save_model(accelerator, *args, **kwargs)
 
@@ -82,10 +91,13 @@ def save_state(accelerator: Accelerator, *args: Any, **kwargs: Any) -> Any:
         if optimizers := _optimizers(accelerator):
             accelerator.project_configuration.save_on_each_node |= not one_world.is_shared(Path(folder))
             states, scaler = [each.state_dict() for each in optimizers], accelerator.scaler
-            rank_files.save(
-                optimizers[0], Path(folder), {"optimizers": states, "scaler": scaler and scaler.state_dict()}
-            )
+            own = {"optimizers": states, "scaler": scaler and scaler.state_dict()}
+            position = accelerator.distsgd.position.state_dict() if hasattr(accelerator, "distsgd") else {}
+            rank_files.save(optimizers[0], Path(folder), own | position)
 
+    if _is_behind(accelerator):
+        accelerator.project_configuration.iteration += 1  # which numbers the folders
+        return None
     with _averaged(accelerator, "save_state()"), ExitStack() as stack:
         if accelerator.distributed_type.name == "FSDP":
             for each in accelerator._optimizers:
@@ -121,7 +133,7 @@ def load_state(accelerator: Accelerator, input_dir: Any = None, load_kwargs: Any
     if own.get("scaler") and accelerator.scaler:  # each worker has its own overflows
         accelerator.scaler.load_state_dict(own["scaler"])
     if elastic:
-        elastic.resume()
+        elastic.resume(own.get("batches"))
 
 
 def _optimizers(accelerator: Accelerator) -> list[DistributedOptimizer]:

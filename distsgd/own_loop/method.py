@@ -83,8 +83,12 @@ def make_method(
     compression: Option | Compression | None,
     workers: int,
     steps_per_epoch: int | None,
+    present: int | None = None,
 ) -> Method:
-    """Build and check a method. A topology or compression of None means the method's default."""
+    """Build and check a method. A topology or compression of None means the method's default.
+
+    If machines may be added, `workers` is the most that there can be, and so many are `present` at first.
+    """
     name, algorithm, defaults = _algorithm(method, settings)
     if hasattr(algorithm, "serve"):
         problem = "is asynchronous and needs a parameter server, which a training loop does not have"
@@ -111,7 +115,7 @@ def make_method(
         kind, node = _option("compression", compression)
         built = build(node, "compression") if node else None
     if built is not None:
-        check_compression(built, algorithm, workers, kind, name)
+        check_compression(built, algorithm, present or workers, kind, name)
 
     description = without_addresses(f"{algorithm!r}, topology={label}, compression={built!r}")
     made = Method(name, algorithm, graph, built, description)

@@ -142,7 +142,8 @@ class DistributedOptimizer(Optimizer):
         layout = place or _layout(worker, first, timeout_s)
         self.rank = layout.worker
         self.workers = max(launcher.shares, self.rank + 1) if launcher else layout.workers
-        built = make_method(method, settings, topology, compression, layout.workers, steps_per_epoch)
+        present = launcher.shares if launcher else None
+        built = make_method(method, settings, topology, compression, layout.workers, steps_per_epoch, present)
         if place:
             elastic_checks.check_fit(built)
         require(isinstance(offload, bool), "offload", offload, "must be True or False")

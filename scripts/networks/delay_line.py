@@ -7,12 +7,14 @@ up. TCP therefore opens its window sooner than on a real link, but the window ha
 import contextlib
 import fcntl
 import heapq
+import math
 import os
 import select
 import socket
 import struct
 import time
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 
 from distsgd.runner.emulation.cabling import CABLE, address
 from networks.internet import Network, forked
@@ -23,11 +25,11 @@ TICK_S = 0.001
 
 
 @contextlib.contextmanager
-def far_apart(hosts: int, rate: float, round_trip_s: float) -> Iterator[list[Network]]:
-    """Make hosts that reach only each other. `rate` is in bytes per second."""
+def far_apart(hosts: int, rate: float, round_trip_s: float, once: Path | None = None) -> Iterator[list[Network]]:
+    """Make hosts that reach only each other. `rate` is in bytes per second. The limits begin `once` a file exists."""
     networks = [Network() for _ in range(hosts)]
     devices = [_device(network, address(host)) for host, network in enumerate(networks)]
-    line = forked(lambda: _carry(devices, rate, round_trip_s / 2))
+    line = forked(lambda: _carry(devices, rate, round_trip_s / 2, once))
     try:
         yield networks
     finally:
@@ -43,13 +45,14 @@ def _device(network: Network, own: str) -> int:
     return device
 
 
-def _carry(devices: Sequence[int], rate: float, delay_s: float) -> None:
+def _carry(devices: Sequence[int], limit: float, latency_s: float, once: Path | None) -> None:
     targets = {socket.inet_aton(address(host)): device for host, device in enumerate(devices)}
     sent_s, received_s = dict.fromkeys(devices, 0.0), dict.fromkeys(devices, 0.0)  # until when each link is busy
     flying: list[tuple[float, int, bytes]] = []
     arriving: list[tuple[float, int, bytes]] = []
     while True:
         time.sleep(TICK_S)
+        rate, delay_s = (limit, latency_s) if once is None or once.exists() else (math.inf, 0.0)
         for source in select.select(devices, [], [], 0 if flying or arriving else None)[0]:
             with contextlib.suppress(BlockingIOError):
                 while packet := os.read(source, MTU):

@@ -1,7 +1,7 @@
 """Fine-tunes with TRL and LoRA, and knows nothing of distsgd: `paced_sft.py FOLDER SECONDS STEPS SAVE_STEPS`.
 
 FOLDER has `model/` and `train.json`. Each step computes for SECONDS, as a sleep fills up what the CPU has not needed.
-Waiting for the network comes on top. The file `times` gets the step and the time at the end of each step.
+Waiting for the network comes on top. The file `times` gets the time at the end of each step. Its clock stops for saves.
 """
 
 import json
@@ -20,7 +20,7 @@ BATCH, LEARNING_RATE = 2, 2e-4
 
 class Pace(TrainerCallback):
     def __init__(self, step_s: float) -> None:
-        self.step_s, self.begun_s = step_s, 0.0
+        self.step_s, self.begun_s, self.saving_s = step_s, 0.0, 0.0
 
     def on_train_begin(self, *_: Any, **__: Any) -> None:
         self.begun_s = time.thread_time()
@@ -30,9 +30,12 @@ class Pace(TrainerCallback):
         time.sleep(max(0.0, self.step_s - self.computed_s))
 
     def on_step_end(self, args: Any, state: Any, *_: Any, **__: Any) -> None:
-        self.begun_s = time.thread_time()
+        self.begun_s, self.ended_s = time.thread_time(), time.time()
         with Path("times").open("a") as file:
-            print(state.global_step, time.time(), self.computed_s, file=file)
+            print(state.global_step, self.ended_s - self.saving_s, self.computed_s, file=file)
+
+    def on_save(self, *_: Any, **__: Any) -> None:
+        self.begun_s, self.saving_s = time.thread_time(), self.saving_s + time.time() - self.ended_s
 
 
 def main() -> None:

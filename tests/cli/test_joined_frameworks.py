@@ -1,6 +1,7 @@
 """Scripts that know nothing of distsgd train together under `distsgd join`, and survive failures."""
 
 import json
+import shutil
 import signal
 import sys
 from collections import Counter
@@ -9,11 +10,11 @@ import pytest
 import torch
 from joined_machines import TORCHRUN, script
 from networks.reserved_port import reserved_port
-from safetensors.torch import load_file
+from safetensors.torch import load_file, save_file
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 FRAMEWORKS = ["with_trainer", "with_accelerate", "with_lightning"]
-SAMPLES, EPOCHS = 96, 20
+SAMPLES, EPOCHS, WEIGHTS = 96, 20, "model.safetensors"
 SPARSE = "--method", "sparseloco", "--set", "period=5"
 
 
@@ -77,18 +78,23 @@ def test_allreduce_under_trainer_equals_ddp_up_to_rounding(machines):
 
 
 def test_trainers_stop_early_together_and_a_late_machine_gets_the_best_checkpoint(machines):
-    """Only the first evaluation counts as an improvement for the patience, and the loss only rises in its eyes."""
+    """Only the first evaluation counts as an improvement. The late machine has an earlier run's folder of that name."""
     best = {"load_best_model_at_end": True, "metric_for_best_model": "loss", "greater_is_better": True}
     options = {"arguments": best | {"num_train_epochs": 40}, "early_stopping": [25]}
     with machines.slowly():
         a = machines.join(command("with_trainer", **options), "--machines", "1", *SPARSE)
         machines.until_batches(a, 30)
-        b = machines.join(command("with_trainer", **options, held_out=2000), *SPARSE)
+        b = machines.add()
+        shutil.copytree(a.folder / "out/checkpoint-24", earlier := b.folder / "out/checkpoint-24")
+        save_file({key: 0 * x for key, x in load_file(earlier / WEIGHTS).items()}, earlier / WEIGHTS)
+        state = json.loads((earlier / "trainer_state.json").read_text())
+        (earlier / "trainer_state.json").write_text(json.dumps(state | {"best_metric": 9.0}))
+        machines.join(command("with_trainer", **options, held_out=2000), *SPARSE, on=b)
         machines.until_batches(b, 4)
     result = machines.one_result(a, b)
     assert result["step"] == 26 * 24
     assert "copies the best checkpoint from worker 0" in b.output
-    torch.testing.assert_close(dict(result["weights"]), load_file(a.folder / "out/checkpoint-24/model.safetensors"))
+    torch.testing.assert_close(dict(result["weights"]), load_file(a.folder / "out/checkpoint-24" / WEIGHTS))
 
 
 def test_lightning_stops_early_together_and_a_late_machine_gets_the_best_checkpoint(machines):
@@ -96,9 +102,13 @@ def test_lightning_stops_early_together_and_a_late_machine_gets_the_best_checkpo
     with machines.slowly():
         a = machines.join(command("with_lightning", **options), "--machines", "1", *SPARSE)
         machines.until_batches(a, 30)
-        b = machines.join(command("with_lightning", **options, held_out=2000), *SPARSE)
+        (earlier := (b := machines.add()).folder / "checkpoints/epoch=0-step=24.ckpt").parent.mkdir()
+        torch.save({"state_dict": {"of": "an earlier run"}}, earlier)
+        machines.join(command("with_lightning", **options, held_out=2000), *SPARSE, on=b)
         machines.until_batches(b, 4)
     assert machines.one_result(a, b)["step"] == 26 * 24
+    assert (a.folder / "checkpoints" / earlier.name).exists()
+    assert torch.load(earlier) == {"state_dict": {"of": "an earlier run"}}
     assert "copies the best checkpoint from worker 0" in b.output
 
 
@@ -110,6 +120,12 @@ def test_a_script_of_accelerate_that_counts_its_steps_ends_with_the_others_after
         machines.until_said(b, "has joined")
     machines.one_result(a, b)
     assert len(a.batches) == 2 * 175
+
+
+def test_lightnings_tuner_is_refused_by_name(machines):
+    a = machines.join(command("with_lightning", tunes=True), "--machines", "1")
+    assert machines.ends(a) == [2]
+    assert "run the Tuner once without distsgd" in a.output
 
 
 def test_a_stream_is_shared_out_and_loses_nothing_to_a_crash(machines):

@@ -6,8 +6,9 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
-from scenarios import Scenario, simulate
+from scenarios import PERIOD, Scenario, simulate
 
+from distsgd.core.choosing import SPARSE, Choice
 from distsgd.core.elastic.seats import FOLDER, STOP, key_of
 from distsgd.core.joined import Joined
 
@@ -58,6 +59,44 @@ def test_faults_and_added_machines_leave_one_model_and_skip_no_batch(seed):
     assert all(used.values())
     assert max(floors) > 30
     assert {*range(max(floors))} <= {batch for each in used.values() for batch in each}
+
+
+CHOICES = [
+    Choice("streaming_diloco", "int4", period=PERIOD, overlap=1, outer_lr=0.7, outer_momentum=0.5),
+    Choice("streaming_diloco", period=PERIOD, overlap=1, outer_lr=0.7, outer_momentum=0.5),
+    Choice("diloco", "int4", period=PERIOD, outer_lr=0.7, outer_momentum=0.5),
+    Choice("local_sgd", "int4", period=PERIOD),
+    Choice("sparseloco", SPARSE, period=PERIOD, one_in=32),
+    Choice(compression="int8"),
+    Choice(compression="power_sgd", rank=2),
+    Choice(),
+]
+
+
+@pytest.mark.slow_after_first
+@pytest.mark.parametrize("choice", CHOICES, ids=lambda each: f"{each.method}-{each.compression}")
+def test_room_for_more_machines_changes_neither_the_result_nor_the_traffic_of_a_choice_of_auto(choice):
+    def trained(is_joined):
+        sent = {}
+
+        def script(training, rank):
+            (folder := Path(training.folder, str(rank))).mkdir()
+            training.network.values[key_of(rank)] = b"{}"
+            launcher = Joined("run", rank, MACHINES, str(folder), MACHINES, os.getpid())
+            with mock.patch.dict(os.environ, launcher.variables if is_joined else {}):
+                optimizer, weights = (created := training.optimizer(rank, start=0)).__enter__()
+            for step in training.steps(optimizer):
+                training.step(optimizer, weights, step)
+            sent[rank] = optimizer.stats()["bytes_sent"]
+            training.finish(optimizer, weights)
+            created.__exit__(None, None, None)
+
+        scenario = Scenario(1, MACHINES, choice.method, steps=32, values=20_000, settings=choice.arguments)
+        training = simulate(scenario, script)
+        assert (training.world.errors, len({*training.models.values()})) == ([], 1)
+        return training.models, sent
+
+    assert trained(is_joined=True) == trained(is_joined=False)
 
 
 @pytest.mark.slow_after_first

@@ -1,6 +1,6 @@
 """Lets a loop that uses Accelerate survive failures, through its training loader.
 
-The script's own counters cannot be set. So a returning machine passes through the completed epochs without a batch.
+The script's own counters cannot be set. So a returning machine passes through the completed epochs, untrained.
 Nothing marks the end of such a script either. So the model shows the average whenever the script leaves its loader.
 """
 
@@ -20,6 +20,7 @@ from torch.optim.lr_scheduler import LRScheduler
 from torch.utils.data import DataLoader, SequentialSampler
 
 from distsgd.core.choosing import USUAL_STEPS
+from distsgd.core.joined import Outcome, noting_refusals
 from distsgd.errors import ConfigError, LoopError, require
 from distsgd.integrations.elastic.driver import Driver
 from distsgd.integrations.elastic.loader import SharedLoader
@@ -31,8 +32,9 @@ from distsgd.own_loop.elastic import handover
 from distsgd.own_loop.steps import plain_arithmetic
 from distsgd.own_loop.watch import log
 
-MOST_EMPTY_EPOCHS = 100_000
+MOST_PASSED_EPOCHS, MOST_EMPTY_EPOCHS = 1000, 100_000  # after the end of the training
 TOTAL = "give the number of steps as total_steps=N, or to distsgd join as --set total_steps=N"
+ONLY_ONE = "with elastic, only one can train", "join them into one, or write your own loop"
 NO_LOADER = "pass the training DataLoader to prepare() together with the optimizer, and take each batch from it"
 
 
@@ -59,8 +61,9 @@ class ElasticAccelerator:
         self.position, self._outer = Position(), None
         self._epoch = self._whole_length = 0  # of the script; of the loader before it was shared out
         self._joined_with: list[Any] | None = None  # the shared states, while the script skips epochs
-        self._has_skipped = self._has_stepped = False
+        self._has_skipped = self._has_stepped = self._is_passing = self._has_failed = False
         surround(accelerator, "backward", self._note_loss)
+        surround(accelerator, "unscale_gradients", self._unless_passing)
         surround(accelerator, "skip_first_batches", self._not_skipping)
         surround(accelerator, "wait_for_everyone", self._at_the_end)
         surround(accelerator, "end_training", self._finishing)
@@ -68,8 +71,7 @@ class ElasticAccelerator:
 
     def prepare(self, *objects: Any, **options: Any) -> Any:
         optimizers = [each for each in objects if isinstance(each, Optimizer)]
-        problem, remedy = "with elastic, only one can train", "join them into one, or write your own loop"
-        require(len(optimizers) + (self._outer is not None) < 2, "optimizers", ..., problem, remedy)
+        require(len(optimizers) + (self._outer is not None) < 2, "optimizers", ..., *ONLY_ONE)
         training = None if self.loader else _training_loader(objects, is_certain=bool(optimizers))
         prepared = self._prepare(*objects, **options)
         results = [*prepared] if len(objects) > 1 else [prepared]
@@ -85,6 +87,12 @@ class ElasticAccelerator:
                 result.averaged, result.finish, result.stats = self.averaged, self.finish, self._stats
                 surround(result, "step", self._step)
         return tuple(results) if len(objects) > 1 else results[0]
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the script is in an epoch that the training has left. Its checkpoint must not be overwritten."""
+        driver = self.driver
+        return bool(driver and self._joined_with and not driver.is_over and driver.worker.step != driver.total)
 
     def averaged(self, *copies: nn.Module) -> Any:
         return nullcontext() if self.driver is None else self.driver.averaged(*copies)
@@ -103,6 +111,7 @@ class ElasticAccelerator:
         models = [accelerator.unwrap_model(each) for each in accelerator._models]
         if (model := trained_by(outer.optimizer, models)) is None:
             raise ConfigError("model", ..., "was not prepared", "pass the model that the optimizer trains to prepare()")
+        _refuse_other_optimizers(outer.optimizer)
         schedulers = _schedulers_of(outer)
         total = self._fit_schedules(schedulers)
         if total is None and self.team.method == "auto":
@@ -113,14 +122,19 @@ class ElasticAccelerator:
         compared = {"gradient_accumulation_steps": accelerator.gradient_accumulation_steps, "number of steps": total}
         self.driver = Driver(optimizer, self.loader, total, shared, compared)
         atexit.register(self._exit)
+        surround(sys, "exit", self._note_exit)
         return self.driver
 
-    def resume(self) -> None:
-        """Note that the script has loaded a checkpoint, and begins its loop in that epoch."""
+    def resume(self, batches: int | None) -> None:
+        """Note that the script has loaded a checkpoint, and begins its loop in that epoch.
+
+        A checkpoint that distsgd has not written lacks the number of `batches`.
+        """
         driver = self.start()
-        accumulation, length = self.accelerator.gradient_accumulation_steps, driver.loader.length
-        self._epoch, steps = divmod(driver.worker.step, math.ceil(length / accumulation) if length else sys.maxsize)
-        self.position.batches = self._epoch * (length or 0) + steps * accumulation
+        accumulation, length = self.accelerator.gradient_accumulation_steps, driver.loader.length or sys.maxsize
+        epochs, steps = divmod(driver.worker.step, -(-length // accumulation))
+        self.position.batches = epochs * length + steps * accumulation if batches is None else batches
+        self._epoch = self.position.batches // length
 
     def _fit_schedules(self, schedulers: Sequence[Any]) -> int | None:
         """Return the number of steps, if the user or a schedule tells it.
@@ -129,18 +143,21 @@ class ElasticAccelerator:
         If this one has done so, its schedule must also be stepped for each machine.
         """
         accelerator, total = self.accelerator, self.team.total_steps
+        accumulation = accelerator.gradient_accumulation_steps
+        whole_epoch = math.ceil(self._whole_length / accumulation)
         for wrapper in accelerator._schedulers:
-            if not (length := _length_of_schedule(wrapper.scheduler)):
+            known = _length_of_schedule(wrapper.scheduler)
+            if not (length := known or getattr(wrapper.scheduler, "T_max", None)):  # T_max may count epochs
                 continue
             is_repeated = wrapper.step_with_optimizer and not wrapper.split_batches
-            steps, accumulation = (
-                length // (accelerator.num_processes if is_repeated else 1),
-                accelerator.gradient_accumulation_steps,
-            )
-            whole_epoch = math.ceil(self._whole_length / accumulation)
+            steps = length // (accelerator.num_processes if is_repeated else 1)
             counts_epochs = is_repeated and whole_epoch and length % whole_epoch == 0 and not self.team.has_own_data
             if total and is_repeated:
                 _repeat(wrapper, max(1, round(steps / total)))
+            elif not known:
+                if counts_epochs:
+                    log.warning("distsgd: epochs are shorter now. If T_max=%d counts steps, %s", length, TOTAL)
+                continue
             elif counts_epochs and self.loader and self.loader.length:
                 total = length // whole_epoch * math.ceil(self.loader.length / accumulation)
                 _repeat(wrapper, self.team.machines)
@@ -153,7 +170,7 @@ class ElasticAccelerator:
         """Yield the rest of the script's epoch."""
         driver, position = self.start(), self.position
         length = driver.loader.length or sys.maxsize
-        end = (self._epoch + 1) * length
+        end, is_empty = (self._epoch + 1) * length, True
         try:
             while position.batches < end and self._may_go_on(driver) and position.batches < end:
                 if self._joined_with is not None:  # the script may have stepped its scheduler in the skipped epochs
@@ -161,9 +178,13 @@ class ElasticAccelerator:
                     self._joined_with = None
                 for batch in driver.loader.take(length - position.batches % length):
                     position.batches = expected = position.batches + 1
+                    driver.loader.loader.end_of_dataloader = expected % length == 0  # a stream ends elsewhere
+                    is_empty = False
                     yield batch
                     if expected % length and not (self._may_go_on(driver) and position.batches == expected):
                         break
+            if is_empty and driver.loader.length and self._epoch < position.batches // length + MOST_PASSED_EPOCHS:
+                yield from self._pass_through(driver)
             self._epoch += 1
             if self._epoch * length > position.batches + MOST_EMPTY_EPOCHS * length:
                 raise LoopError("the training is over, but the script has missed some steps, and waits for them")
@@ -171,6 +192,22 @@ class ElasticAccelerator:
             self._leave_loader()
             raise
         self._leave_loader()
+
+    def _pass_through(self, driver: Driver) -> Iterator[Any]:
+        """Yield one batch that trains nothing. Most scripts fail on an epoch without any, when they print its loss."""
+        statistics = driver.stepper.flat.statistics()
+        before, self._is_passing = [each.clone() for each in statistics], True
+        try:
+            for batch in driver.loader.first_batch():
+                driver.loader.loader.end_of_dataloader = True
+                yield batch
+        finally:
+            self._is_passing = False
+            for each, value in zip(statistics, before, strict=True):
+                each.copy_(value)
+
+    def _unless_passing(self, call: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        return None if self._is_passing else call(*arguments, **options)
 
     def _may_go_on(self, driver: Driver) -> bool:
         """The others end at the total, so a script that has missed steps must be ended there."""
@@ -192,19 +229,19 @@ class ElasticAccelerator:
             self.driver.show_average()
 
     def _step(self, step: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
-        if self.accelerator.sync_gradients:
+        if self.accelerator.sync_gradients and not self._is_passing:
             has_batch = self.driver is not None and self.driver.stepper.shares.taken > 0
             require(has_batch, "the training data", ..., "is not shared out among the machines", NO_LOADER)
             assert self.driver is not None
             if self.driver.is_shown:
                 raise LoopError("the script has evaluated between backward() and step(); evaluate after the step")
             self._has_stepped = True
-        return step(*arguments, **options)
+        return self._unless_passing(step, *arguments, **options)
 
     def _note_loss(self, backward: Callable[..., None], loss: Any, **options: Any) -> None:
-        if self.driver is not None:
+        if self.driver is not None and not self._is_passing:
             self.driver.note_loss(loss / self.accelerator.gradient_accumulation_steps)
-        backward(loss, **options)
+        self._unless_passing(backward, loss, **options)
 
     def _not_skipping(self, skip: Callable[..., Any], loader: Any, *arguments: Any, **options: Any) -> Any:
         """The training loader knows its place."""
@@ -216,6 +253,8 @@ class ElasticAccelerator:
         wait()
 
     def _finishing(self, end_training: Callable[[], None]) -> None:
+        if (driver := self.driver) and self._has_stepped and not (driver.is_shown or driver.is_over):
+            log.warning("distsgd: the model BECOMES THE MEAN ONLY NOW. If the script has saved it before, %s", TOTAL)
         self._leave_loader()
         self._end()
         end_training()
@@ -223,10 +262,20 @@ class ElasticAccelerator:
     def _stats(self) -> dict[str, float]:
         return self.start().optimizer.stats()
 
+    def _note_exit(self, leave: Callable[[Any], None], code: Any = None) -> None:
+        """A script may catch its error and exit, as Hydra does."""
+        self._has_failed = bool(code)
+        leave(code)
+
     def _exit(self) -> None:
-        has_group = self.accelerator.num_processes == 1 or dist.is_initialized()
-        if has_group and not hasattr(sys, "last_value"):
+        """Before the known end, only the exit code tells whether the script was done. So the launcher decides."""
+        driver, has_group = self.driver, self.accelerator.num_processes == 1 or dist.is_initialized()
+        if driver is None or not has_group or self._has_failed or hasattr(sys, "last_value"):
+            return
+        if driver.is_over or driver.worker.step >= (driver.total or 0):
             self._end()
+        elif driver.is_shown and driver.optimizer._joined:
+            driver.optimizer._joined.report(Outcome.FINISHED)
 
     def _end(self) -> None:
         """Finish with the average that the script has seen, and may have saved."""
@@ -285,9 +334,28 @@ def _training_loader(objects: Sequence[Any], is_certain: bool) -> Any:
     return next(itertools.chain(shuffled, loaders if is_certain else ()), None)
 
 
+def _refuse_other_optimizers(ours: Optimizer) -> None:
+    """One that the script has not prepared would train its parameters alone."""
+
+    def parameters_of(optimizer: Optimizer) -> set[Any]:
+        return {each for group in vars(optimizer).get("param_groups", ()) for each in group["params"]}
+
+    def refuse(other: Optimizer, *_: object) -> None:
+        with noting_refusals():
+            raise ConfigError("optimizers", type(other).__name__, *ONLY_ONE)
+
+    for each in _all_of(Optimizer):
+        if not parameters_of(each) <= parameters_of(ours):
+            each.register_step_pre_hook(refuse)
+
+
+def _all_of(kind: type) -> list[Any]:
+    return [each for each in gc.get_objects() if issubclass(type(each), kind)]
+
+
 def _schedulers_of(outer: Any) -> list[Any]:
     """A script need not prepare its scheduler. One that is part of another is saved by that."""
-    found = [each for each in gc.get_objects() if issubclass(type(each), LRScheduler)]
+    found = _all_of(LRScheduler)
     found = [each for each in found if any(getattr(each, "optimizer", None) is own for own in (outer, outer.optimizer))]
     parts = {id(part) for each in found for part in getattr(each, "_schedulers", ())}
     return sorted((each for each in found if id(each) not in parts), key=lambda each: type(each).__name__)

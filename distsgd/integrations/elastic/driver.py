@@ -16,9 +16,14 @@ from distsgd.core.elastic.last_step import is_last
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.own_loop.elastic.handover import Stateful
+from distsgd.own_loop.fingerprints import fingerprint
+from distsgd.own_loop.flat_model import local, reshard
 from distsgd.own_loop.optimizer import DistributedOptimizer
 
 END = "end"
+EDITED = (
+    "keeps what the script has changed in the mean model. Some methods discard most of it: see docs/compatibility.md"
+)
 
 
 class Driver:
@@ -44,6 +49,8 @@ class Driver:
         self._point, self._wants_to_end = -1, False
         self._loss: Tensor | float = 0.0
         self.is_shown = False
+        self._as_shown: list[int] = []  # the fingerprints of the parameters
+        self._edited_at: int | None = None  # the step
 
     def use(self, loader: SharedLoader) -> None:
         self.loader, loader.shares, self.stepper.shares.is_used = loader, self.stepper.shares, True
@@ -75,11 +82,24 @@ class Driver:
         """Put the machines' average into the model until the next batch. It stays this machine's if they train on."""
         if not (self.is_shown or self.is_over):
             self._shown.enter_context(self.optimizer._averaged(*copies, only_reads=True))
-            self.is_shown = True
+            self.is_shown, self._as_shown = True, [*map(fingerprint, self._parameters())]
 
     def hide_average(self) -> None:
-        self.is_shown = False
+        """Put this machine's model back, unless the script has changed the average, as by pruning it."""
+        was_shown, self.is_shown = self.is_shown, False
+        is_edited = was_shown and [*map(fingerprint, self._parameters())] != self._as_shown
+        edited = [each.clone() for each in self._parameters()] if is_edited else []
         self._shown.close()
+        if is_edited:
+            for parameter, value in zip(self._parameters(), edited, strict=True):
+                parameter.copy_(value)
+            if self._edited_at is None:
+                self.loop.peer.say(EDITED)
+            self._edited_at = self.worker.step
+
+    def _parameters(self) -> list[Tensor]:
+        reshard(self.stepper.flat.model)
+        return [local(each).detach() for each in self.stepper.flat.parameters]
 
     @contextmanager
     def averaged(self, *copies: nn.Module) -> Iterator[None]:
@@ -130,12 +150,15 @@ class Driver:
 
     def finish(self, *copies: nn.Module) -> None:
         self.hide_average()
+        if not self.is_over and self.loop.local.largest(self._edited_at == self.worker.step)[0]:
+            self.stepper.keep_weights()
         self._steps.close()
         self.optimizer.finish(*copies)
 
     def close(self) -> None:
         """Leave without finishing, so that the others need not wait for this process to exit."""
-        self.hide_average()
+        self.is_shown = False
+        self._shown.close()
         self._steps.close()
         self.stepper.close(drain=False)
 

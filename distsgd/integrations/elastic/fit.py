@@ -6,6 +6,7 @@ The packages `lightning` and `pytorch_lightning` have classes of their own, so t
 
 import math
 import os
+import zipfile
 from collections.abc import Callable
 from contextlib import nullcontext
 from importlib import import_module
@@ -15,7 +16,7 @@ from typing import Any
 import torch
 from torch.utils._pytree import tree_map_only
 
-from distsgd.errors import require
+from distsgd.errors import ConfigError, require
 from distsgd.integrations import checks
 from distsgd.integrations.elastic.best_files import share_files
 from distsgd.integrations.elastic.driver import Driver
@@ -28,6 +29,7 @@ COMPARED = (
     *("val_check_interval", "check_val_every_n_epoch"),
 )
 STRATEGIES = {"DeepSpeedStrategy": "DEEPSPEED", "FSDPStrategy": "FSDP1", "XLAStrategy": "XLA"}
+TUNERS = "LearningRateFinder", "BatchSizeFinder"
 FOLDER = "<folder>"  # stands for a callback's `dirpath`, which differs between machines
 
 
@@ -41,6 +43,9 @@ def attach(trainer: Any, team: Team) -> None:
         checks.check_backend("strategy", type(trainer.strategy).__name__, STRATEGIES.get(kind.__name__, ""))
     problem = "makes a process group that spans the machines, and cannot lose one"
     require(trainer.num_nodes == 1, "num_nodes", trainer.num_nodes, problem, "leave it out")
+    for name in {kind.__name__ for each in trainer.callbacks for kind in type(each).__mro__} & {*TUNERS}:
+        remedy = "run the Tuner once without distsgd, and put its result into the script"
+        raise ConfigError("callbacks", name, "would find another value on each machine", remedy)
     if not any(isinstance(each, ElasticFit) for each in trainer.callbacks):
         base = import_module(type(trainer.fit_loop).__module__.partition(".loops.")[0]).Callback
         trainer.callbacks.insert(0, type("ElasticFit", (ElasticFit, base), {})(trainer, team))
@@ -102,8 +107,10 @@ class ElasticFit:
         self._agreed: dict[str, torch.Tensor] = {}  # metrics, until the next batch
         self._optimizer: Any = None
         self._is_ending = False
+        self._resumed_best: list[str] = []  # what the script's own checkpoint names
         surround(trainer.strategy, "process_dataloader", self._share_data)
         surround(trainer, "save_checkpoint", self._save_the_average)
+        surround(trainer._checkpoint_connector, "dump_checkpoint", self._with_name)
         surround(trainer.fit_loop, "advance", self._until_over)
         surround(trainer.fit_loop, "on_advance_end", self._agree_on_end)
         surround(trainer.fit_loop.epoch_loop, "on_advance_end", self._agree_on_end)
@@ -127,6 +134,7 @@ class ElasticFit:
         schedulers = [each.scheduler for each in trainer.lr_scheduler_configs]
         shared = [*schedulers, Counters(trainer), *filter(None, [getattr(trainer.precision_plugin, "scaler", None)])]
         compared = {name: getattr(trainer, name) for name in COMPARED}
+        self._resumed_best = [getattr(each, "best_model_path", "") for each in trainer.checkpoint_callbacks]
         self.driver = Driver(self._optimizer, self._loader, self._total(is_loaded=True), shared, compared)
 
     def on_train_batch_start(self, *_: Any) -> None:
@@ -162,8 +170,8 @@ class ElasticFit:
         assert driver is not None
         driver.hide_average()
         for callback in trainer.checkpoint_callbacks if not driver.is_over else ():
-            if (best := Path(getattr(callback, "best_model_path", "") or ".")).name:
-                share_files(driver, best.parent, [best] if best.is_file() else [])
+            if getattr(callback, "best_model_path", ""):
+                self._share_best(driver, callback)
         came_late = driver.is_over
         driver.finish(*copies_in(trainer.callbacks))
         for callback in trainer.checkpoint_callbacks if came_late else ():
@@ -172,6 +180,18 @@ class ElasticFit:
     def on_exception(self, *_: Any) -> None:
         if self.driver is not None:
             self.driver.close()
+
+    def _with_name(self, dump: Callable[..., dict[str, Any]], *arguments: Any, **options: Any) -> dict[str, Any]:
+        return dump(*arguments, **options) | ({"distsgd": _name_of(self.driver)} if self.driver else {})
+
+    def _share_best(self, driver: Driver, callback: Any) -> None:
+        """A machine that has missed the save may have an earlier run's file of that name. That file stays."""
+        best = Path(callback.best_model_path)
+        is_doubtful = best.is_file() and callback.best_model_path not in self._resumed_best
+        if driver.loop.local.of_first(is_doubtful and _is_of_another_training(best, driver)):
+            best = best.parent / _name_of(driver) / best.name
+            callback.best_model_path = os.fspath(best)
+        share_files(driver, best.parent, [best] if best.is_file() else [])
 
     def _save_the_final_model(self, callback: Any) -> None:
         """Many scripts rely on the callback to save their result."""
@@ -225,6 +245,19 @@ class ElasticFit:
         end(*arguments)
         if self.driver is not None and not self._is_ending and trainer.fit_loop._can_stop_early:
             self._is_ending = trainer.should_stop = self.driver.must_end(trainer.should_stop)
+
+
+def _name_of(driver: Driver) -> str:
+    return f"training-{driver.worker.origin:x}"
+
+
+def _is_of_another_training(checkpoint: Path, driver: Driver) -> bool:
+    """Loading it could run any code, so this only looks for the name. Another format is trusted."""
+    if not zipfile.is_zipfile(checkpoint):
+        return False
+    with zipfile.ZipFile(checkpoint) as archive:
+        pickles = [archive.read(name) for name in archive.namelist() if name.endswith("/data.pkl")]
+    return not any(_name_of(driver).encode() in each for each in pickles)
 
 
 def _overlay_metrics(connector: Any, agreed: dict[str, torch.Tensor]) -> None:

@@ -52,6 +52,10 @@ class SharedLoader:
             self.shares.taken += place % self._source.repeats == 0
             yield batch
 
+    def first_batch(self) -> Iterator[Any]:
+        """Yield it without counting it as used."""
+        return self._source.take(Shares(0, 1), 1)
+
     def described(self) -> dict[str, str]:
         """Return what must be the same on all machines."""
         epoch = {"epoch": "no end" if self.length is None else f"{self.length:,} batches"}

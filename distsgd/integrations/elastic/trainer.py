@@ -9,7 +9,7 @@ import json
 import os
 import re
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any
@@ -19,6 +19,7 @@ from transformers import TrainerCallback, TrainingArguments
 from transformers.trainer import TRAINER_STATE_NAME
 from transformers.trainer_callback import ExportableState
 
+from distsgd.core.files import read_json
 from distsgd.errors import require
 from distsgd.integrations.elastic.best_files import share_files
 from distsgd.integrations.elastic.driver import Driver
@@ -65,8 +66,7 @@ class Counters:
     def load_state_dict(self, saved: dict[str, str]) -> None:
         state, (counters, callbacks) = self.trainer.state, json.loads(saved["json"])
         vars(state).update(counters)
-        best = best_folder(self.trainer)
-        state.best_model_checkpoint = str(best) if best and best.is_dir() else None
+        state.best_model_checkpoint = str(best_folder(self.trainer)) if has_best(self.trainer) else None
         for callback, attributes in zip(self._callbacks(), callbacks, strict=False):
             vars(callback).update(attributes)
 
@@ -79,6 +79,19 @@ def best_folder(trainer: Any) -> Path | None:
     return Path(trainer.args.output_dir, f"checkpoint-{step}") if step else None
 
 
+def has_best(trainer: Any) -> bool:
+    """The folder may be that of an earlier run, or unfinished. Trainer writes its state last."""
+    folder, step = best_folder(trainer), trainer.state.best_global_step
+
+    def evaluation(state: Mapping[str, Any]) -> str:
+        logged = (each.items() for each in state.get("log_history", ()) if each.get("step") == step)
+        losses = {key: value for each in logged for key, value in each if re.fullmatch("eval.*_loss", key)}
+        return json.dumps([state.get("best_metric"), losses], default=float, sort_keys=True)
+
+    saved = folder and read_json(folder / TRAINER_STATE_NAME)
+    return bool(saved and evaluation(saved) == evaluation(vars(trainer.state)))
+
+
 class ElasticTrainer(TrainerCallback):
     """`optimizer` is that of the last `train()`. It is made once the framework has wrapped or sharded the model."""
 
@@ -89,7 +102,7 @@ class ElasticTrainer(TrainerCallback):
         self.optimizer: DistributedOptimizer | None = None
         self.driver: Driver | None = None
         self._loader: SharedLoader | None = None
-        self._is_training = self._has_jumped = self._has_agreed = False
+        self._is_training = self._has_jumped = self._has_agreed = self._has_copy = False
         arounds: dict[str, Callable[..., Any]] = {
             "_inner_training_loop": self._train,
             "get_train_dataloader": self._share_data,
@@ -97,6 +110,7 @@ class ElasticTrainer(TrainerCallback):
             "evaluation_loop": self._agree_on_metrics,
             "_maybe_log_save_evaluate": self._agree_on_end,
             "_load_from_checkpoint": self._unless_jumped,
+            "_load_best_model": self._if_it_is_here,
         }
         surround_all(trainer, arounds)
 
@@ -126,9 +140,10 @@ class ElasticTrainer(TrainerCallback):
         trainer, driver = self.trainer, self.driver
         assert driver is not None
         if trainer.args.load_best_model_at_end and not driver.is_over and (folder := best_folder(trainer)):
-            own = [each for each in folder.glob("*") if each.is_file() and not NOT_WEIGHTS.fullmatch(each.name)]
+            files = folder.glob("*") if has_best(trainer) else ()
+            own = [each for each in files if each.is_file() and not NOT_WEIGHTS.fullmatch(each.name)]
             if share_files(driver, folder, own):
-                trainer.state.best_model_checkpoint = str(folder)
+                trainer.state.best_model_checkpoint, self._has_copy = str(folder), True
                 trainer._load_best_model()
             if trainer.state.best_model_checkpoint:
                 driver.stepper.keep_weights()
@@ -149,7 +164,7 @@ class ElasticTrainer(TrainerCallback):
         trainer = self.trainer
         if isinstance(last := getattr(trainer.optimizer, "optimizer", None), DistributedOptimizer):
             trainer.optimizer = last.optimizers[0]  # a second train() finds Accelerate's wrapper
-        self.driver, self._loader, self._is_training = None, None, True
+        self.driver, self._loader, self._is_training, self._has_copy = None, None, True, False
         # The shares know the place in the data. Trainer would skip batches again.
         not_skipping = patched(transformers.trainer, {"skip_first_batches": lambda loader, *_, **__: loader})
         try:
@@ -178,6 +193,13 @@ class ElasticTrainer(TrainerCallback):
     def _unless_jumped(self, load: Callable[..., None], *arguments: Any, **options: Any) -> None:
         if not self._has_jumped:
             load(*arguments, **options)
+
+    def _if_it_is_here(self, load: Callable[[], None]) -> None:
+        assert self.driver is not None
+        if self._has_copy or self.driver.loop.local.of_first(has_best(self.trainer)):
+            load()
+        else:
+            self.trainer.state.best_model_checkpoint = None
 
     def _share_data(self, make_loader: Callable[[], Any]) -> Any:
         args = self.trainer.args

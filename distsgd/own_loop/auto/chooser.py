@@ -259,7 +259,9 @@ class Chooser:
 
     def _method(self, choice: Choice) -> Method:
         settings = choice.settings | {"by_speed": choice.by_speed}
-        return make_method(choice.method, settings, None, choice.arguments.get("compression"), self.worker.size, None)
+        compression, worker = choice.arguments.get("compression"), self.worker
+        present = 2 if worker.mesh.may_grow else None  # the choice already suits those that were there
+        return make_method(choice.method, settings, None, compression, worker.size, None, present)
 
     def _use(self, choice: Choice) -> None:
         if choice != self.progress.running:

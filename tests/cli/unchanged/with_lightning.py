@@ -29,7 +29,11 @@ patience = lightning.callbacks.EarlyStopping("held_out", patience=OPTIONS.get("p
 settings = {"max_epochs": 20, "accelerator": "cpu", "enable_progress_bar": False, "enable_model_summary": False}
 trainer = lightning.Trainer(callbacks=[best, patience], logger=False, **settings | OPTIONS.get("arguments", {}))
 held_out = DataLoader(Data(8, first=OPTIONS.get("held_out", 1000)), 8)
-trainer.fit(module := Module(), DataLoader(Data(), BATCH, shuffle=True), held_out)
+module = Module()
+if OPTIONS.get("tunes"):
+    module.lr = 0.01
+    import_module(f"{lightning.__name__}.tuner").Tuner(trainer).lr_find(module, DataLoader(Data(), BATCH), held_out)
+trainer.fit(module, DataLoader(Data(), BATCH, shuffle=True), held_out)
 best_weights = torch.load(best.best_model_path, weights_only=False)["state_dict"] if trainer.is_global_zero else {}
 if trainer.is_global_zero:
     save_result(module, step=trainer.global_step, best=best_weights, lr=trainer.optimizers[0].param_groups[0]["lr"])
