@@ -1,6 +1,6 @@
 """Measures `distsgd join` around an unchanged TRL script, on hosts with 100 Mbit/s and a round trip of 60 ms.
 
-    python scripts/benchmark_join.py race --write     # two machines against one, and against DDP; 25 minutes
+    python scripts/benchmark_join.py race --write     # two machines against one, and against DDP; 40 minutes
     python scripts/benchmark_join.py growth --write   # a third machine joins a running pair; 4 minutes
 
 It needs root, iproute2, Debian's dict-gcide, TRL, and distilgpt2 from Hugging Face. docs/join-measurements.md has the
@@ -26,6 +26,7 @@ from typing import Any, NamedTuple
 from networks.delay_line import far_apart
 from networks.internet import Machine, forked
 
+from distsgd.core.elastic.timing import DETECTION_S
 from distsgd.runner.emulation.cabling import CABLE, address
 
 ROOT, SCRIPT = Path(__file__).parents[1], Path(__file__).parent / "trainings/paced_sft.py"
@@ -34,6 +35,7 @@ BYTES_PER_S, ROUND_TRIP_S = 100e6 / 8, 0.06
 LENGTH, TOKENS, HELD_OUT = 64, 128, 48  # tokens of a sample and of a step; samples
 GPU_FLOPS = 0.7e12  # a GTX 1050 Ti in float32, at a third of its peak
 STEP_S = 4 * 82e6 * TOKENS / GPU_FLOPS  # LoRA needs 4 operations for each weight and token
+GROWING_STEP_S, WINDOW = 0.2, 128
 PLACE, PATIENCE_S = f"tcp://{address(0)}:29500/run", 3600
 
 
@@ -113,8 +115,14 @@ def until(holds: Callable[[], object], machines: Sequence[Machine]) -> None:
         time.sleep(0.5)
 
 
-def joining(*training: object) -> list[object]:
-    return ["-m", "distsgd.cli", "join", PLACE, "--machines", 2, "--restarts", 0, "--", sys.executable, *training]
+def check_nobody_failed(machines: Sequence[Machine]) -> None:
+    if any("was left out" in each.output for each in machines):
+        sys.exit("a machine was left out, so the tokens of this run cannot be counted")
+
+
+def joining(*training: object, slowed: float = 1, method: str = "auto") -> list[object]:
+    flags = "--machines", 2, "--restarts", 0, "--method", method, "--set", f"detection_s={DETECTION_S * slowed}"
+    return ["-m", "distsgd.cli", "join", PLACE, *flags, "--", sys.executable, *training]
 
 
 def run(folder: Path, name: str, slowed: float, steps: int, save_steps: int, most_s: float) -> Curve:
@@ -126,7 +134,7 @@ def run(folder: Path, name: str, slowed: float, steps: int, save_steps: int, mos
             nodes = "--nnodes=2", f"--node-rank={rank}", f"--master-addr={address(0)}", "--master-port=29500"
             ways = {
                 "one": training,
-                "join": joining(*training),
+                "join": joining(*training, slowed=slowed),
                 "ddp": ("-m", "torch.distributed.run", *nodes, *training),
             }
             start(each, *ways[name], threads=(os.cpu_count() or 1) if name == "one" else 1)
@@ -137,6 +145,7 @@ def run(folder: Path, name: str, slowed: float, steps: int, save_steps: int, mos
             return all(each.exit_code == 0 for each in machines) or done[-1][1] - done[0][1] > most_s
 
         until(has_ended, machines)
+    check_nobody_failed(machines)
     done = steps_of(first)
     ends_s = {step: end_s - done[0][1] + STEP_S * slowed for step, end_s, _ in done}
     ends_s = {step: step * STEP_S * slowed for step in ends_s} if name == "one" else ends_s
@@ -198,42 +207,43 @@ def time_to(goal: float, losses: dict[int, float], ends_s: dict[int, float]) -> 
     return None
 
 
-def growth(folder: Path, options: argparse.Namespace) -> list[str]:
+def growth(folder: Path, _: argparse.Namespace) -> list[str]:
     """Three machines need more cores than there are, so the model is tiny. Only its pace is that of a real one."""
-    step_s, window = 0.2, 128
     apart(partial(prepare, folder, is_tiny=True))
-    with hosts(folder / "hosts", 3, 1) as machines:
-        first, _, third = machines
-
-        def steps_per_s() -> float:
-            begun = len(steps_of(first)) + 16
-            until(lambda: len(steps_of(first)) > begun + window, machines)
-            return window / (steps_of(first)[begun + window][1] - steps_of(first)[begun][1])
-
-        for each in machines[:2]:
-            start(each, *joining(SCRIPT, folder, step_s, 3000, 10_000))
-        pair = 2 * steps_per_s()
-        start(third, *joining(SCRIPT, folder, step_s, 3000, 10_000))
-        until(partial(steps_of, third), machines)
-        begun = len(steps_of(third)), len(steps_of(first))
-        three = 3 * steps_per_s()
-        own, others = len(steps_of(third)) - begun[0], len(steps_of(first)) - begun[1]
-    choice = re.findall(r"It chose (.*?)\. Expect", first.output)[0]
     return [
-        f'A step takes {1000 * step_s:.0f} ms, and "auto" has chosen {choice}. Each speed is from {window} steps.',
-        f"Meanwhile the third machine has taken {own} steps, and the first {others}.",
+        f"A step takes {1000 * GROWING_STEP_S:.0f} ms. Each speed is from {WINDOW} steps, in tokens per second.",
         "",
-        "| | tokens per second | times the pair |",
-        "|---|--:|--:|",
-        f"| a pair | {pair * TOKENS:,.0f} | 1.00 |",
-        f"| after a third machine has joined | {three * TOKENS:,.0f} | {three / pair:.2f} |",
+        "| method | a pair | after a third machine has joined | times the pair |",
+        "|---|--:|--:|--:|",
+        *(grown(folder, method) for method in ("auto", "sparseloco")),
     ]
+
+
+def grown(folder: Path, method: str) -> str:
+    """Return a row of the table."""
+    command = joining(SCRIPT, folder, GROWING_STEP_S, 3000, 10_000, method=method)
+
+    def tokens_per_s(machine: Machine) -> float:
+        begun = len(steps_of(machine)) + 16
+        until(lambda: len(steps_of(machine)) > begun + WINDOW, machines)
+        return TOKENS * WINDOW / (steps_of(machine)[begun + WINDOW][1] - steps_of(machine)[begun][1])
+
+    with hosts(folder / method, 3, 1) as machines:
+        first, second, third = machines
+        for each in (first, second):
+            start(each, *command)
+        pair = 2 * tokens_per_s(first)
+        start(third, *command)
+        three = 3 * tokens_per_s(third)
+    check_nobody_failed(machines)
+    chosen = "".join(f", which chose {each}" for each in re.findall(r"It chose (.*?)\. Expect", first.output))
+    return f"| `{method}`{chosen} | {pair:,.0f} | {three:,.0f} | {three / pair:.2f} |"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("part", choices=["race", "growth"])
-    parser.add_argument("--slowed", type=float, default=30, help="how many times slower than the GPU the race runs")
+    parser.add_argument("--slowed", type=float, default=38, help="how many times slower than the GPU the race runs")
     parser.add_argument("--steps", type=int, default=320, help="of the race; a multiple of 8")
     parser.add_argument("--write", action="store_true", help="keep the result in results/checks")
     options = parser.parse_args()
