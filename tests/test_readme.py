@@ -1,0 +1,53 @@
+"""The README's commands run as they are typed, and in their order. Only the slow ones are shortened.
+
+Its new method runs in test_manual.py, `distsgd` in cli/test_joined_loops.py, and `make` in .ci/run.
+"""
+
+import re
+import shlex
+
+import pytest
+import torch
+from commandline import type_in
+from test_manual import README, ROOT, blocks
+
+pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
+COMMANDS = "run-experiment", "experiments"
+SHORTER = {
+    r"experiment=sgp/scaling": "seed=0",
+    r"algorithm=sgp nodes=32 launcher=simulated": "epochs=1",
+    r"algorithm=sgp nodes=32$": "epochs=1 launcher=simulated",  # the group `slurm` submits jobs
+    r"recommend": "--minutes 0.5",
+}
+BEFORE_THE_LOOP = """
+import torch
+model = torch.nn.Linear(4, 1)
+optimizer = torch.optim.AdamW(model.parameters(), 0.01)
+"""
+STEP = (
+    "optimizer.zero_grad(); x = torch.randn(8, 4); (model(x) - x[:, :1]).square().mean().backward(); optimizer.step()"
+)
+
+
+def commands_in(block):
+    lines = [shlex.split(line, comments=True) for line in block.replace("\\\n", " ").splitlines()]
+    return [words for words in lines if words and words[0] in COMMANDS and "periodic_averaging" not in block]
+
+
+@pytest.mark.parametrize("lines", filter(None, map(commands_in, blocks(r"\w*", README))), ids=lambda each: each[0][1])
+def test_a_block_of_commands_runs(lines, tmp_path):
+    (tmp_path / "mine.txt").write_text("".join(page.read_text() for page in sorted(ROOT.glob("docs/*.md"))))
+    for command, *words in lines:
+        more = " ".join(added for pattern, added in SHORTER.items() if re.search(pattern, " ".join(words)))
+        done = type_in(*words, *more.split(), cwd=tmp_path, command=command)
+        assert (done.status, bool(done.stdout)) == (0, True), done.stdout + done.stderr
+
+
+def test_the_own_loop_learns_and_saves(tmp_path):
+    [code] = [block for block in blocks("python", README) if "DistributedOptimizer" in block]
+    (tmp_path / "train.py").write_text(BEFORE_THE_LOOP + code.replace("...  #", f"{STEP}  #").replace("10_000", "2000"))
+    options = "--standalone", "--local-addr=127.0.0.1", "--nproc-per-node=2"
+    done = type_in(*options, "train.py", cwd=tmp_path, command="torchrun")
+    assert done.status == 0, done.stderr
+    weight = torch.load(tmp_path / "out/model.pt")["weight"]
+    torch.testing.assert_close(weight, torch.eye(1, 4), rtol=0, atol=0.1)
