@@ -34,7 +34,10 @@ def commands_in(block):
     return [words for words in lines if words and words[0] in COMMANDS and "periodic_averaging" not in block]
 
 
-@pytest.mark.parametrize("lines", filter(None, map(commands_in, blocks(r"\w*", README))), ids=lambda each: each[0][1])
+BLOCKS = [lines for block in blocks(r"\w*", README) if (lines := commands_in(block))]
+
+
+@pytest.mark.parametrize("lines", BLOCKS, ids=lambda lines: lines[0][1])
 def test_a_block_of_commands_runs(lines, tmp_path):
     (tmp_path / "mine.txt").write_text("".join(page.read_text() for page in sorted(ROOT.glob("docs/*.md"))))
     for command, *words in lines:

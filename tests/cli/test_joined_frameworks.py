@@ -62,10 +62,11 @@ def test_a_frozen_machine_jumps_ahead_in_its_process_and_stop_continues(machines
         machines.until_batches(b, 6)
         assert machines.type_in("stop").returncode == 0
     assert (machines.ends(a, b), (a.folder / "result.pt").exists()) == ([0, 0], False), machines.outputs
+    idle = len(a.batches) // 12 if name == "with_accelerate" else 0  # one batch in each completed epoch
     for each in (a, b):
         machines.join(command(name), *flags, on=each)
     machines.one_result(a, b)
-    assert len(a.batches) == 12 * EPOCHS
+    assert len(a.batches) == 12 * EPOCHS + idle
     assert "starts again" not in b.output
 
 

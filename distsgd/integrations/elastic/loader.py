@@ -7,8 +7,9 @@ from typing import Any
 import numpy as np
 import torch
 
-from distsgd.integrations.elastic.sources import Indexed, Streamed, length_of, seeded
+from distsgd.integrations.elastic.sources import Indexed, Streamed, length_of
 from distsgd.integrations.elastic.team import Team
+from distsgd.integrations.seeding import seeded
 from distsgd.own_loop.shares import Shares
 
 COMPARED_SAMPLES = 64

@@ -5,18 +5,17 @@ The framework has already split that loader among the machine's processes. So al
 
 import copy
 import itertools
-import random
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Sized
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from typing import Any
 
-import numpy as np
 import torch
 from torch.utils._pytree import tree_leaves
 from torch.utils.data import DataLoader, IterableDataset
 
 from distsgd.errors import require
+from distsgd.integrations.seeding import seeded
 from distsgd.own_loop.shares import Shares
 
 KEPT_BYTES = 256 << 20  # of a stream's batches, to which the machines may go back
@@ -26,21 +25,6 @@ def length_of(loader: Any) -> int | None:
     with suppress(TypeError, NotImplementedError):
         return len(loader)
     return None
-
-
-@contextmanager
-def seeded(seed: int) -> Iterator[None]:
-    """Give the host's global generators a seed, and restore them afterwards."""
-    python, numpy = random.getstate(), np.random.get_state()
-    with torch.random.fork_rng(devices=[]):
-        torch.default_generator.manual_seed(seed)
-        random.seed(seed)
-        np.random.seed(seed % 2**32)
-        try:
-            yield
-        finally:
-            random.setstate(python)
-            np.random.set_state(numpy)
 
 
 def _parts_of(sampler: Any) -> Iterator[Any]:
