@@ -21,6 +21,7 @@ SHORTER = {
 }
 BEFORE_THE_LOOP = """
 import torch
+torch.distributed.init_process_group("gloo")
 model = torch.nn.Linear(4, 1)
 optimizer = torch.optim.AdamW(model.parameters(), 0.01)
 """
