@@ -16,6 +16,7 @@ from distsgd.cli.hosting import find_server
 from distsgd.cli.seat import BEAT_S, Seat, living
 from distsgd.cli.terminal import say
 from distsgd.core.elastic import seats
+from distsgd.core.elastic.timing import TIMEOUT_S
 from distsgd.core.environment import env
 from distsgd.core.files import read_json, write_json
 from distsgd.core.joined import Joined, Outcome
@@ -25,7 +26,6 @@ from distsgd.core.meeting.server import Server
 from distsgd.core.meeting.store import Store, as_json, get_json, patiently
 from distsgd.errors import ConfigError, DistsgdError, require
 
-TIMEOUT_S = 1800.0
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 60.0  # before a restart
 HEALTHY_S = 300.0  # a command that has trained for so long counts its crashes from zero again
 QUIET_S = 120.0  # a command that has not joined by then is reported

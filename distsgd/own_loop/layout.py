@@ -79,9 +79,14 @@ class Layout(Mesh):
         return self
 
     @property
+    def first_workers(self) -> int:
+        """The number of workers with which the training has begun."""
+        return self.workers
+
+    @property
     def sharers(self) -> int:
         """The number of workers among which an epoch is shared out."""
-        return self.workers
+        return self.first_workers
 
     def allow_asynchronous_messages(self) -> None:
         self.quiet = self._take_group(range(self.ranks), gloo=True, timeout=NO_TIMEOUT)

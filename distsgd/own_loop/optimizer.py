@@ -140,9 +140,8 @@ class DistributedOptimizer(Optimizer):
         for key, value in only_elastic.items():
             require(place or value is None, key, value, "only works with elastic=True")
         layout = place or _layout(worker, first, timeout_s)
-        self.rank = layout.worker
-        self.workers = max(launcher.shares, self.rank + 1) if launcher else layout.workers
-        present = launcher.shares if launcher else None
+        self.rank, present = layout.worker, layout.first_workers
+        self.workers = max(present, self.rank + 1)
         built = make_method(method, settings, topology, compression, layout.workers, steps_per_epoch, present)
         if place:
             elastic_checks.check_fit(built)

@@ -8,12 +8,11 @@ from distsgd.own_loop.watch import log
 def warn_if_too_short(stepper: Stepper, steps: int) -> None:
     """This only logs, because a script may count its steps one epoch at a time."""
     method, worker = stepper.method, stepper.worker
-    workers = max(2, worker.mesh.sharers) if worker.mesh.may_grow else worker.size
     if worker.size == 1 or worker.mesh.rank or worker.step or stepper.chooser or steps < 1:
         return
     problems = [*backlog_problems(method.algorithm, method.compression, steps)]
     if method.graph is None:  # with gossip the defaults work
-        problems += outer_step_problems(method.algorithm, steps, workers)
+        problems += outer_step_problems(method.algorithm, steps, max(2, worker.mesh.first_workers))
     if problems:
         reasons = "; ".join(each.reason.replace("algorithm.", "") for each in problems)
         text = "distsgd: if the training ends after %d steps, %s may learn less than one machine alone: %s. Pass %s"

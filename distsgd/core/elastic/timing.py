@@ -5,6 +5,7 @@ The limits of single connections are beside their code, in `core/network` and `c
 
 # -- who is alive
 DETECTION_S = 10.0  # the default: a worker that is silent for so long is left out
+TIMEOUT_S = 1800.0  # the default: the longest wait for a living worker, or for the meeting place
 LONGEST_BEAT_S = 0.5  # between two heartbeats
 MAJORITY_FIRST = 0.6  # those who hear most members act after this share of detection_s, so the cut-off side loses
 MOST_EXCUSES = 3  # a slow place has one outage after the other, which would hide a dead worker forever

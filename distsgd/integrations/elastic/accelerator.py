@@ -7,10 +7,10 @@ Nothing marks the end of such a script either. So the model shows the average wh
 import atexit
 import gc
 import itertools
-import math
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext
+from functools import partial
 from typing import Any
 
 import torch.distributed as dist
@@ -24,8 +24,9 @@ from distsgd.core.joined import Outcome, noting_refusals
 from distsgd.errors import ConfigError, LoopError, require
 from distsgd.integrations.elastic.driver import Driver
 from distsgd.integrations.elastic.loader import SharedLoader
+from distsgd.integrations.elastic.schedules import TOTAL, fit_schedules, schedulers_of
 from distsgd.integrations.elastic.sources import length_of
-from distsgd.integrations.elastic.team import Team
+from distsgd.integrations.elastic.team import ONLY_ONE, Team
 from distsgd.integrations.parts import put_inside, surround, trained_by
 from distsgd.own_loop.averaging import Weights
 from distsgd.own_loop.elastic import handover
@@ -33,8 +34,6 @@ from distsgd.own_loop.steps import plain_arithmetic
 from distsgd.own_loop.watch import log
 
 MOST_PASSED_EPOCHS, MOST_EMPTY_EPOCHS = 1000, 100_000  # after the end of the training
-TOTAL = "give the number of steps as total_steps=N, or to distsgd join as --set total_steps=N"
-ONLY_ONE = "with elastic, only one can train", "join them into one, or write your own loop"
 NO_LOADER = "pass the training DataLoader to prepare() together with the optimizer, and take each batch from it"
 
 
@@ -81,7 +80,7 @@ class ElasticAccelerator:
                 self.loader, self._whole_length = SharedLoader(result, self.team, seed), length_of(given) or 0
                 results[place] = TrainingLoader(self.loader, self._batches)
             elif isinstance(given, DataLoader):
-                results[place] = OtherLoader(result, self._leave_loader)
+                results[place] = ScriptLoader(result, partial(self._other_batches, result))
             elif isinstance(given, Optimizer):
                 self._outer = result
                 result.averaged, result.finish, result.stats = self.averaged, self.finish, self._stats
@@ -111,9 +110,10 @@ class ElasticAccelerator:
         models = [accelerator.unwrap_model(each) for each in accelerator._models]
         if (model := trained_by(outer.optimizer, models)) is None:
             raise ConfigError("model", ..., "was not prepared", "pass the model that the optimizer trains to prepare()")
-        _refuse_other_optimizers(outer.optimizer)
-        schedulers = _schedulers_of(outer)
-        total = self._fit_schedules(schedulers)
+        found = [each for each in gc.get_objects() if issubclass(type(each), Optimizer | LRScheduler)]
+        _refuse_other_optimizers(outer.optimizer, found)
+        schedulers = schedulers_of(outer, found)
+        total = fit_schedules(accelerator, self.team, schedulers, self._whole_length, self.loader.length)
         if total is None and self.team.method == "auto":
             log.warning('distsgd: "auto" assumes %d steps. To tell it better, %s', USUAL_STEPS, TOTAL)
         require(total or self.loader.length, "the training data", ..., "has no length, so it would never end", TOTAL)
@@ -135,36 +135,6 @@ class ElasticAccelerator:
         epochs, steps = divmod(driver.worker.step, -(-length // accumulation))
         self.position.batches = epochs * length + steps * accumulation if batches is None else batches
         self._epoch = self.position.batches // length
-
-    def _fit_schedules(self, schedulers: Sequence[Any]) -> int | None:
-        """Return the number of steps, if the user or a schedule tells it.
-
-        Accelerate steps a schedule once for each process, because scripts measure it on the whole loader.
-        If this one has done so, its schedule must also be stepped for each machine.
-        """
-        accelerator, total = self.accelerator, self.team.total_steps
-        accumulation = accelerator.gradient_accumulation_steps
-        whole_epoch = math.ceil(self._whole_length / accumulation)
-        for wrapper in accelerator._schedulers:
-            known = _length_of_schedule(wrapper.scheduler)
-            if not (length := known or getattr(wrapper.scheduler, "T_max", None)):  # T_max may count epochs
-                continue
-            is_repeated = wrapper.step_with_optimizer and not wrapper.split_batches
-            steps = length // (accelerator.num_processes if is_repeated else 1)
-            counts_epochs = is_repeated and whole_epoch and length % whole_epoch == 0 and not self.team.has_own_data
-            if total and is_repeated:
-                _repeat(wrapper, max(1, round(steps / total)))
-            elif not known:
-                if counts_epochs:
-                    log.warning("distsgd: epochs are shorter now. If T_max=%d counts steps, %s", length, TOTAL)
-                continue
-            elif counts_epochs and self.loader and self.loader.length:
-                total = length // whole_epoch * math.ceil(self.loader.length / accumulation)
-                _repeat(wrapper, self.team.machines)
-                text = "distsgd: takes the schedule of %d steps for %d epochs, which are %d steps now. If not, %s"
-                log.warning(text, length, length // whole_epoch, total, TOTAL)
-            total = total or steps
-        return total or next(filter(None, map(_length_of_schedule, schedulers)), None)
 
     def _batches(self) -> Iterator[Any]:
         """Yield the rest of the script's epoch."""
@@ -192,6 +162,11 @@ class ElasticAccelerator:
             self._leave_loader()
             raise
         self._leave_loader()
+
+    def _other_batches(self, loader: Any) -> Iterator[Any]:
+        """Each machine reads all of such a loader, and evaluates the average."""
+        self._leave_loader()
+        return iter(loader)
 
     def _pass_through(self, driver: Driver) -> Iterator[Any]:
         """Yield one batch that trains nothing. Most scripts fail on an epoch without any, when they print its loss."""
@@ -292,8 +267,10 @@ class ElasticAccelerator:
         driver.finish()
 
 
-class TrainingLoader:
-    def __init__(self, loader: SharedLoader, batches: Callable[[], Iterator[Any]]) -> None:
+class ScriptLoader:
+    """The script gets this in place of a loader. All but its `batches` is that loader's."""
+
+    def __init__(self, loader: Any, batches: Callable[[], Iterator[Any]]) -> None:
         self._loader, self._batches = loader, batches
 
     def __len__(self) -> int:
@@ -305,25 +282,10 @@ class TrainingLoader:
     def __getattr__(self, name: str) -> Any:
         return getattr(vars(self).get("_loader"), name)
 
+
+class TrainingLoader(ScriptLoader):
     def set_epoch(self, epoch: int) -> None:
         """The shares decide on the order."""
-
-
-class OtherLoader:
-    """Each machine reads all of it, and evaluates the average."""
-
-    def __init__(self, loader: Any, show_average: Callable[[], None]) -> None:
-        self._loader, self._show_average = loader, show_average
-
-    def __len__(self) -> int:
-        return len(self._loader)
-
-    def __iter__(self) -> Iterator[Any]:
-        self._show_average()
-        return iter(self._loader)
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(vars(self).get("_loader"), name)
 
 
 def _training_loader(objects: Sequence[Any], is_certain: bool) -> Any:
@@ -334,7 +296,7 @@ def _training_loader(objects: Sequence[Any], is_certain: bool) -> Any:
     return next(itertools.chain(shuffled, loaders if is_certain else ()), None)
 
 
-def _refuse_other_optimizers(ours: Optimizer) -> None:
+def _refuse_other_optimizers(ours: Optimizer, objects: Sequence[Any]) -> None:
     """One that the script has not prepared would train its parameters alone."""
 
     def parameters_of(optimizer: Optimizer) -> set[Any]:
@@ -344,34 +306,6 @@ def _refuse_other_optimizers(ours: Optimizer) -> None:
         with noting_refusals():
             raise ConfigError("optimizers", type(other).__name__, *ONLY_ONE)
 
-    for each in _all_of(Optimizer):
-        if not parameters_of(each) <= parameters_of(ours):
+    for each in objects:
+        if isinstance(each, Optimizer) and not parameters_of(each) <= parameters_of(ours):
             each.register_step_pre_hook(refuse)
-
-
-def _all_of(kind: type) -> list[Any]:
-    return [each for each in gc.get_objects() if issubclass(type(each), kind)]
-
-
-def _schedulers_of(outer: Any) -> list[Any]:
-    """A script need not prepare its scheduler. One that is part of another is saved by that."""
-    found = _all_of(LRScheduler)
-    found = [each for each in found if any(getattr(each, "optimizer", None) is own for own in (outer, outer.optimizer))]
-    parts = {id(part) for each in found for part in getattr(each, "_schedulers", ())}
-    return sorted((each for each in found if id(each) not in parts), key=lambda each: type(each).__name__)
-
-
-def _length_of_schedule(scheduler: Any) -> int | None:
-    """Know the schedules of transformers, and OneCycleLR. Others may be stepped once per epoch."""
-    for function in getattr(scheduler, "lr_lambdas", ()):
-        if length := getattr(function, "keywords", {}).get("num_training_steps"):
-            return int(length)
-    return getattr(scheduler, "total_steps", None)
-
-
-def _repeat(wrapper: Any, times: int) -> None:
-    def step(once: Callable[..., None], *arguments: Any, **options: Any) -> None:
-        for _ in range(times if wrapper.gradient_state.sync_gradients else 1):
-            once(*arguments, **options)
-
-    surround(wrapper, "step", step)

@@ -21,7 +21,7 @@ from distsgd.integrations import checks
 from distsgd.integrations.elastic.best_files import share_files
 from distsgd.integrations.elastic.driver import Driver
 from distsgd.integrations.elastic.loader import SharedLoader
-from distsgd.integrations.elastic.team import Team
+from distsgd.integrations.elastic.team import ONLY_ONE, Team
 from distsgd.integrations.parts import copies_in, patched, surround
 
 COMPARED = (
@@ -118,8 +118,7 @@ class ElasticFit:
 
     def on_fit_start(self, trainer: Any, module: Any) -> None:
         """The optimizer is wrapped before Lightning loads a checkpoint into it."""
-        problem, remedy = "with elastic, only one can train", "join them into one, or write your own loop"
-        require(len(trainer.optimizers) == 1, "optimizers", len(trainer.optimizers), problem, remedy)
+        require(len(trainer.optimizers) == 1, "optimizers", len(trainer.optimizers), *ONLY_ONE)
         self.driver, self._is_ending = None, False
         self._optimizer = self.team.wrap(trainer.optimizers[0], module, self._total(is_loaded=False))
         trainer.strategy.optimizers = [self._optimizer]

@@ -10,6 +10,7 @@ from torch import nn
 from torch.optim import Optimizer
 
 from distsgd.algorithms.worker import Algorithm
+from distsgd.core.elastic.timing import TIMEOUT_S
 from distsgd.core.environment import env
 from distsgd.core.joined import Joined, joined
 from distsgd.core.meeting.client import Client
@@ -21,7 +22,7 @@ from distsgd.own_loop.elastic.membership import FINISHED
 from distsgd.own_loop.optimizer import DistributedOptimizer
 from distsgd.own_loop.watch import log
 
-TIMEOUT_S = 1800.0
+ONLY_ONE = "with elastic, only one can train", "join them into one, or write your own loop"
 ONE_MACHINE = "start the script by itself on each machine, as with torchrun --standalone"
 
 

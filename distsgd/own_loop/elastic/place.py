@@ -95,10 +95,12 @@ class Place(Layout):
         return place
 
     @property
+    def first_workers(self) -> int:
+        return self.joined.shares if self.joined else self.workers
+
+    @property
     def sharers(self) -> int:
-        if self.joined is None:
-            return self.workers
-        return 1 if self.joined.own_data else self.joined.shares
+        return 1 if self.joined and self.joined.own_data else self.first_workers
 
     def seat(self, training: Path | str) -> PeerSettings:
         times = self.detection_s, self.timeout.total_seconds()
