@@ -36,6 +36,7 @@ LENGTH, TOKENS, HELD_OUT = 64, 128, 48  # tokens of a sample and of a step; samp
 GPU_FLOPS = 0.7e12  # a GTX 1050 Ti in float32, at a third of its peak
 STEP_S = 4 * 82e6 * TOKENS / GPU_FLOPS  # LoRA needs 4 operations for each weight and token
 GROWING_STEP_S, WINDOW = 0.2, 128
+SETTLING_STEPS = 32  # "auto" has chosen by then
 PLACE, PATIENCE_S = f"tcp://{address(0)}:29500/run", 3600
 
 
@@ -224,7 +225,7 @@ def grown(folder: Path, method: str) -> str:
     command = joining(SCRIPT, folder, GROWING_STEP_S, 3000, 10_000, method=method)
 
     def tokens_per_s(machine: Machine) -> float:
-        begun = len(steps_of(machine)) + 16
+        begun = len(steps_of(machine)) + SETTLING_STEPS
         until(lambda: len(steps_of(machine)) > begun + WINDOW, machines)
         return TOKENS * WINDOW / (steps_of(machine)[begun + WINDOW][1] - steps_of(machine)[begun][1])
 
@@ -236,8 +237,8 @@ def grown(folder: Path, method: str) -> str:
         start(third, *command)
         three = 3 * tokens_per_s(third)
     check_nobody_failed(machines)
-    chosen = "".join(f", which chose {each}" for each in re.findall(r"It chose (.*?)\. Expect", first.output))
-    return f"| `{method}`{chosen} | {pair:,.0f} | {three:,.0f} | {three / pair:.2f} |"
+    chosen = ", and then ".join(re.findall(r"It chose (.*?)\. Expect", first.output))
+    return f"| `{method}`{chosen and ', which chose '}{chosen} | {pair:,.0f} | {three:,.0f} | {three / pair:.2f} |"
 
 
 def main() -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 import torch
-from joined_machines import DISTSGD, TORCHRUN, script
+from joined_machines import DISTSGD, SCRIPTS, TORCHRUN, script
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 SAMPLES, STEPS = 96, 240
@@ -53,6 +53,42 @@ def test_a_third_machine_is_added_one_is_retired_and_one_crashes_without_stoppin
     seen, order = {*a.samples, *b.samples, *c.samples}, a.samples
     assert len(seen) > 0.85 * len(a.samples + b.samples + c.samples), "they repeat too much"
     assert len({*order}) > 0.85 * len(order)
+
+
+GROWING = """
+import runpy, sys
+from distsgd.core import choosing
+
+def ranked(facts):  # timings must not decide a test
+    local = choosing.Choice("local_sgd", period=4)
+    print("chooses for", facts.total_steps, "steps")
+    return [choosing.estimate(choosing.Choice() if facts.workers == 2 else local, facts)]
+
+choosing.ranked = ranked
+sys.path.insert(0, sys.argv[1])
+sys.argv = sys.argv[2:]
+runpy.run_path(sys.argv[0])
+"""
+
+
+@pytest.mark.parametrize("name", ["own_loop", "with_trainer"])
+def test_auto_chooses_again_for_the_remaining_steps_when_a_machine_is_added_to_allreduce(machines, name):
+    options = json.dumps({"method": "auto", "steps": 600, "samples": 4800, "arguments": {"num_train_epochs": 1}})
+    flags = "--set", "total_steps=600"
+    command = script(name, options, launcher=(sys.executable, "-c", GROWING, str(SCRIPTS)))
+    with machines.slowly():
+        a, b = machines.pair(command, *flags)
+        machines.until_said(a, "It chose allreduce")
+        machines.until_batches(a, 20)
+        assert "measures again" not in a.output
+        c = machines.join(command, *flags)
+        machines.until_said(c, "It chose local_sgd")
+        b.signal_command()
+        machines.until_said(b, "keeps the earlier choice")
+    machines.one_result(a, b, c)
+    assert a.output.count("chose for 2 machines. Now there are 3, so it measures again") == 1
+    first, *_, last = map(int, re.findall(r"chooses for (\d+) steps", a.output))
+    assert first == 600 > last + 16
 
 
 def test_the_readmes_commands_train_the_manuals_loop(machines):

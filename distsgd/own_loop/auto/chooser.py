@@ -30,6 +30,7 @@ TRIAL_STEPS, FEWEST_TRIAL_STEPS = 8, measuring.WARM_UP + 1
 TRIAL_S, TRIAL_S_PER_STEP = 10.0, 0.001  # the trial's time on the links: at most, and for each step of the training
 TRIAL_PART = 12  # a training is at least so many times as long as its trial, if it can be
 TOP_K_PART = 50  # the same for a trial with top_k, whose steps learn almost nothing
+COUNTED_EVERY = 16  # steps between two counts of the machines, if more may be added
 UNSEEN_MEMORY = 3  # model sizes that the first step will take: the gradient, and AdamW's two vectors
 
 
@@ -93,6 +94,12 @@ class Chooser:
     def _workers(self) -> int:
         return measuring.workers_on(self.progress.link, self.worker)
 
+    @property
+    def _steps_left(self) -> int:
+        """The steps to choose for. A machine may be added late in the training."""
+        late = max(0, self.worker.step - TRIAL_STEPS) if self.worker.mesh.may_grow else 0
+        return max(1, self.settings.total_steps - late)
+
     def stats(self) -> dict[str, float]:
         progress, expected = self.progress, self._expected()
         if progress.expected_s is None:
@@ -106,6 +113,8 @@ class Chooser:
         worker, progress = self.worker, self.progress
         if self._agreement and worker.step == self._agreement.rounds[-1]:
             self._report_worth(self._agreement)
+        if worker.mesh.may_grow and self.choice == Choice() and worker.step % COUNTED_EVERY == 0:
+            self._reopen_if_grown()
         if self.choice or worker.size == 1:
             return
         with self.stepper.watch:
@@ -142,8 +151,20 @@ class Chooser:
             with plain_arithmetic(self.stepper.flat.device):
                 self._switch(Choice())
 
+    def _count_present(self) -> int:
+        return len(measuring.of_all(self.worker, [0])) // len(self.worker.mesh.row)
+
+    def _reopen_if_grown(self) -> None:
+        """Plain AllReduce waits for an added machine's link in every step. It also has no state that would be lost."""
+        with self.stepper.watch:
+            present = self._count_present()
+        if present > self._workers:
+            self._say(f"chose for {self._workers} machines. Now there are {present}, so it measures again")
+            progress, self._laps = self.progress, []
+            progress.link = progress.expected_s = progress.forecast = None
+
     def _begin_trial(self) -> None:
-        worker, progress, total = self.worker, self.progress, self.settings.total_steps
+        worker, progress, total = self.worker, self.progress, self._steps_left
         start_s, budget_s = worker.clock.now(), min(TRIAL_S, TRIAL_S_PER_STEP * total)
         if (link := measure_link(worker, measuring.model_bytes(worker), budget_s / 10)) is None:
             return
@@ -176,11 +197,11 @@ class Chooser:
 
     def _decide(self, link: Link) -> None:
         worker, progress, start_s = self.worker, self.progress, self.worker.clock.now()
-        present = len(measuring.of_all(worker, [0])) // len(worker.mesh.row)
+        present = self._count_present()
         if not 2 <= present <= link.workers:  # the link of a worker that comes later may be slower
             progress.link = None
             return
-        known = measuring.before_any_step(worker, link, self.settings.total_steps)
+        known = measuring.before_any_step(worker, link, self._steps_left)
         if (facts := measuring.with_steps(known, worker, self._laps, progress.running, present)) is None:
             progress.decides_at = worker.step + FEWEST_TRIAL_STEPS
             return
