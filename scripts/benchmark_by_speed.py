@@ -26,6 +26,7 @@ ROOT = Path(__file__).parents[1]
 RESULT = ROOT / "results/speed/by_speed.md"
 SPEEDS, STEP_S, PERIOD, CONTEXT, BATCH = (1, 1, 0.5), 0.016, 24, 6, 128
 METHODS: dict[str, dict[str, Any]] = {
+    "sparseloco": {"period": 6},  # the shortest of which equal workers can take five sixths
     "local_sgd": {},
     "diloco": {"outer_momentum": 0.5},
     "streaming_diloco": {"outer_momentum": 0.5, "overlap": 3, "compression": "int4"},
@@ -86,7 +87,7 @@ def row(text: Tensor, method: str, seeds: int, steps: int, one_machine: float) -
     step_s = STEP_S + (1 / SPEEDS[dist.get_rank()] - 1) / one_machine  # the rest of a step is slower too
     waiting = train(text, method, 0, 2 * PERIOD, step_s)
     paced = [train(text, method, seed, steps, step_s, by_speed=True) for seed in range(seeds)]
-    period = round(PERIOD * mean(SPEEDS))
+    period = round(METHODS[method].get("period", PERIOD) * mean(SPEEDS))
     equal = [train(text, method, seed, run.batches // len(SPEEDS), 0, period=period) for seed, run in enumerate(paced)]
     losses = " | ".join(spread([run.loss for run in runs], 3) for runs in (paced, equal))
     gains = spread([run.throughput / one_machine for run in paced], 2)
@@ -106,6 +107,7 @@ def work(rank: int, folder: str, options: argparse.Namespace, where: str) -> Non
         f"Throughput is relative to one fast machine ({one_machine:.1f} steps per second), so 2.5 is the limit. "
         "It includes the first round and `finish()`.",
         "The three equal workers get as many tokens, in all and per round. `streaming_diloco` uses int4.",
+        f"`sparseloco` has rounds of {METHODS['sparseloco']['period']}.",
         f"Losses are on held-out text. A cell holds the mean and the range of {options.seeds} seeds.\n",
         "| method | throughput without `by_speed` | with `by_speed` | its loss | loss of equal workers |",
         "|---|--:|--:|--:|--:|",

@@ -14,10 +14,11 @@ from __future__ import annotations
 import argparse
 import csv
 import json
+import shlex
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import astuple, dataclass
 from pathlib import Path
 
@@ -37,6 +38,7 @@ PATTERNS = {
     "gossip_pga": "algorithm=gossip_pga algorithm.period=4",
     "local_sgd, period=4": "algorithm=local_sgd algorithm.period=4",
     "diloco, period=4": "algorithm=diloco algorithm.period=4",
+    "sparseloco": "algorithm=sparseloco",
     "streaming_diloco": "algorithm=streaming_diloco algorithm.period=4 algorithm.overlap=1",
     "streaming_diloco over sgp": (
         "algorithm=streaming_diloco algorithm.period=4 algorithm.overlap=2 topology=one_peer_exponential "
@@ -110,8 +112,8 @@ def both(method: str, hosts: int, mbits: float) -> Case:
     return Case(method, hosts, mbits, predicted_s, measured_s)
 
 
-def patterns() -> Iterator[Case]:
-    for method in PATTERNS:
+def patterns(methods: Iterable[str] = PATTERNS) -> Iterator[Case]:
+    for method in methods:
         yield both(method, 4, 200)
 
 
@@ -173,20 +175,24 @@ def kept(path: Path) -> list[Case]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--part", nargs="+", choices=[*PARTS], default=[*PARTS])
+    parser.add_argument("--pattern", choices=[*PATTERNS], metavar="NAME", help="measure only this row of `patterns`")
     parser.add_argument("--output", type=Path, help="update OUTPUT.md and OUTPUT.png; other parts keep their rows")
     arguments = parser.parse_args()
+    parts, typed = [PARTS[name]() for name in arguments.part], f"--part {' '.join(arguments.part)}"
+    if arguments.pattern:
+        parts, typed = [patterns([arguments.pattern])], f"--pattern {shlex.quote(arguments.pattern)}"
     lines = [
         "# Simulated and measured time per iteration\n",
         "The docstring of `scripts/benchmark_fidelity.py` has the method. "
-        f"The latest run measured `--part {' '.join(arguments.part)}`, with {machine()}.\n",
+        f"The latest run measured `{typed}`, with {machine()}.\n",
         HEAD,
     ]
     print("\n".join(lines), flush=True)
     table = arguments.output and arguments.output.with_suffix(".md")
-    earlier = kept(table) if table and table.exists() and {*arguments.part} != {*PARTS} else []
+    earlier = kept(table) if table and table.exists() and (arguments.pattern or {*arguments.part} != {*PARTS}) else []
     cases = [*earlier]
-    for part in arguments.part:
-        for case in PARTS[part]():
+    for part in parts:
+        for case in part:
             same = (at for at, old in enumerate(cases) if old in earlier and astuple(old)[:3] == astuple(case)[:3])
             at = next(same, len(cases))
             cases[at : at + 1] = [case]

@@ -1,6 +1,7 @@
 """Measures `distsgd join` around an unchanged TRL script, on hosts with 100 Mbit/s and a round trip of 60 ms.
 
     python scripts/benchmark_join.py race --write     # two machines against one, and against DDP; 40 minutes
+    python scripts/benchmark_join.py named --write    # after it: two methods that we name instead; 15 minutes
     python scripts/benchmark_join.py growth --write   # a third machine joins a running pair; 4 minutes
 
 It needs root, iproute2, Debian's dict-gcide, TRL, and distilgpt2 from Hugging Face. docs/join-measurements.md has the
@@ -37,6 +38,11 @@ GPU_FLOPS = 0.7e12  # a GTX 1050 Ti in float32, at a third of its peak
 STEP_S = 4 * 82e6 * TOKENS / GPU_FLOPS  # LoRA needs 4 operations for each weight and token
 GROWING_STEP_S, WINDOW = 0.2, 128
 SETTLING_STEPS = 32  # "auto" has chosen by then
+NAMED_STEPS = 192
+NAMED = {  # we chose these after "auto" had lost the race
+    "sparseloco": ("period=16", "compression={name: sparse_2bit, one_in: 16}"),
+    "streaming_diloco": ("period=8", "overlap=4", "compression=int4", "outer_momentum=0.8"),
+}
 PLACE, PATIENCE_S = f"tcp://{address(0)}:29500/run", 3600
 
 
@@ -121,8 +127,9 @@ def check_nobody_failed(machines: Sequence[Machine]) -> None:
         sys.exit("a machine was left out, so the tokens of this run cannot be counted")
 
 
-def joining(*training: object, slowed: float = 1, method: str = "auto") -> list[object]:
-    flags = "--machines", 2, "--restarts", 0, "--method", method, "--set", f"detection_s={DETECTION_S * slowed}"
+def joining(*training: object, slowed: float = 1, method: str = "auto", settings: Sequence[str] = ()) -> list[object]:
+    flags = ["--machines", 2, "--restarts", 0, "--method", method]
+    flags += [f"--set={each}" for each in (f"detection_s={DETECTION_S * slowed}", *settings)]
     return ["-m", "distsgd.cli", "join", PLACE, *flags, "--", sys.executable, *training]
 
 
@@ -136,6 +143,7 @@ def run(folder: Path, name: str, slowed: float, steps: int, save_steps: int, mos
             ways = {
                 "one": training,
                 "join": joining(*training, slowed=slowed),
+                **{key: joining(*training, slowed=slowed, method=key, settings=NAMED[key]) for key in NAMED},
                 "ddp": ("-m", "torch.distributed.run", *nodes, *training),
             }
             start(each, *ways[name], threads=(os.cpu_count() or 1) if name == "one" else 1)
@@ -184,6 +192,27 @@ def race(folder: Path, options: argparse.Namespace) -> list[str]:
         lines.append(f"| {' | '.join(cells)} | {losses[name][last]:.3f} |")
     lines += ["", *(f"- {titles[name]}, loss by step: {_listed(each)}" for name, each in losses.items())]
     return [*lines, *(f"- {line}" for line in re.findall(r'"auto" (?:measured|finds).*', curves["join"].output))]
+
+
+def named(folder: Path, options: argparse.Namespace) -> list[str]:
+    """Compare each run's last loss with one machine's losses in the kept race."""
+    [kept] = re.findall(r"one machine, loss by step: (.*)", (ROOT / "results/checks/join_race.md").read_text())
+    alone = {int(step): float(loss) for step, loss in re.findall(r"(\d+): ([\d.]+)", kept)}
+    apart(partial(prepare, folder, is_tiny=False))
+    lines = [
+        f"Each run has {NAMED_STEPS} steps. Steps and link were slowed {options.slowed:g} times; times are scaled back.",
+        "",
+        "| method | settings | tokens per second, times one machine | seconds | last loss | one machine needs |",
+        "|---|---|--:|--:|--:|--:|",
+    ]
+    for name, settings in NAMED.items():
+        curve = run(folder, name, options.slowed, NAMED_STEPS, 2 * NAMED_STEPS, PATIENCE_S)
+        seconds, loss = curve.ends_s[NAMED_STEPS], losses_of(folder, curve.saved)[NAMED_STEPS]
+        alone_s = time_to(loss, alone, {step: step * STEP_S for step in alone})
+        needed = f"over {max(alone) * STEP_S:.1f}" if alone_s is None else f"{alone_s:.1f}"
+        cells = f"{2 * NAMED_STEPS * STEP_S / seconds:.2f} | {seconds:.1f} | {loss:.3f} | {needed}"
+        lines.append(f"| `{name}` | `{' '.join(settings)}` | {cells} |")
+    return lines
 
 
 def losses_of(folder: Path, saved: dict[int, Path]) -> dict[int, float]:
@@ -243,7 +272,8 @@ def grown(folder: Path, method: str) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("part", choices=["race", "growth"])
+    parts = {"race": race, "named": named, "growth": growth}
+    parser.add_argument("part", choices=parts)
     parser.add_argument("--slowed", type=float, default=38, help="how many times slower than the GPU the race runs")
     parser.add_argument("--steps", type=int, default=320, help="of the race; a multiple of 8")
     parser.add_argument("--write", action="store_true", help="keep the result in results/checks")
@@ -251,7 +281,7 @@ def main() -> None:
     os.environ["DISTSGD_SECRET"] = secrets.token_hex(16)
     machine = f"{os.cpu_count()} cores, load average at the start {os.getloadavg()[0]:.1f}."
     with tempfile.TemporaryDirectory() as folder:
-        text = "\n".join([machine, *{"race": race, "growth": growth}[options.part](Path(folder), options), ""])
+        text = "\n".join([machine, *parts[options.part](Path(folder), options), ""])
     print(text)
     if options.write:
         (ROOT / f"results/checks/join_{options.part}.md").write_text(text)

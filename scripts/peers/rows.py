@@ -103,5 +103,6 @@ ROWS = [
     *ours("diloco", "int8", "int4", period=PERIOD),
     Row("torchft Streaming DiLoCo", STREAMING_PERIOD, partial(with_torchft.diloco, fragments=FRAGMENTS)),
     *ours("streaming_diloco", "int4", period=STREAMING_PERIOD, fragments=FRAGMENTS, overlap=1),
+    *ours("sparseloco", period=PERIOD),
     *ours("sgp"),
 ]
