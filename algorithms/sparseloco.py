@@ -7,7 +7,18 @@
 The compression C keeps the unsent changes e, which act as a momentum. That is the paper's rule, if lookahead = 0.
 With a lookahead, a worker repeats less of what it has yet to send. The default rule also shrinks a worker's e by what
 the others' messages have already done of it (see `sparse_merging.clear`). Otherwise each would send the same change
-again later, and the model would overshoot. The steadier the weights drift, the less it shrinks and decays e.
+again later, and the model would overshoot. The steadier the weights drift, the less it shrinks and decays e: half
+as much after three rounds of drift (six with period 1), and hardly at all after twice as many. Otherwise low learning
+rates would train slowly.
+
+The mean over those who have sent a weight follows the authors' code. These differ from the paper too:
+
+                        the paper                                 here
+period, values sent     15, 1 in 32                               4, 1 in 64
+the end of a short run  unsent changes are lost                   extra rounds send them (`flush`)
+which values            the largest in each 64 x 64 tile          the largest of each group of adjacent values,
+                        of a tensor                               which needs no sorting
+their two bits          four levels per tensor                    a sign, and two sizes per 128 values
 """
 
 from __future__ import annotations

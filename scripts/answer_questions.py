@@ -2,6 +2,15 @@
 
 Each row compares the final held-out loss of two methods, seed by seed. The verdict is "undecided" if the 95 % t
 interval of the differences includes 0. Runs that are not in results/runs are taken from results/showcase.
+
+"All peers" uses NoLoCo's update, but averages over all workers. The limits of these studies:
+
+- The runs see 204,800 tokens, and end near a bigram model's loss, after 38 outer steps.
+- The intervals ignore the error of tuning. One seed chose the outer settings, at twice the final inner rate. That rate,
+  and the outer momentum of `one_peer`, are the lowest that we tried with an outer step.
+- The outer step also raises the effective learning rate after step 96.
+- Top-k is applied to each worker's outer gradient, and again to their mean.
+- Not tried: other periods, top-k fractions or data, Muon, more workers, and comparisons at equal time or bytes.
 """
 
 import argparse

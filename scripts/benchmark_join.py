@@ -1,6 +1,6 @@
 """Measures `distsgd join` around an unchanged TRL script, on hosts with 100 Mbit/s and a round trip of 60 ms.
 
-    python scripts/benchmark_join.py race --write     # two machines against one, and against DDP; 40 minutes
+    python scripts/benchmark_join.py race --write     # two machines against one, and against DDP; 45 minutes
     python scripts/benchmark_join.py named --write    # after it: two methods that we name instead; 15 minutes
     python scripts/benchmark_join.py growth --write   # a third machine joins a running pair; 4 minutes
 
@@ -200,7 +200,8 @@ def named(folder: Path, options: argparse.Namespace) -> list[str]:
     alone = {int(step): float(loss) for step, loss in re.findall(r"(\d+): ([\d.]+)", kept)}
     apart(partial(prepare, folder, is_tiny=False))
     lines = [
-        f"Each run has {NAMED_STEPS} steps. Steps and link were slowed {options.slowed:g} times; times are scaled back.",
+        f"Each run has {NAMED_STEPS} steps. "
+        f"Steps and link were slowed {options.slowed:g} times; times are scaled back.",
         "",
         "| method | settings | tokens per second, times one machine | seconds | last loss | one machine needs |",
         "|---|---|--:|--:|--:|--:|",

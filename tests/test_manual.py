@@ -134,7 +134,7 @@ def test_the_first_screen_and_the_benchmark_of_learning_quote_the_kept_runs():
 def test_the_study_of_a_tiny_model_quotes_the_kept_runs() -> None:
     seconds = runpy.run_path(str(ROOT / "scripts/readme_figure.py"))["seconds_by_method"]()
     for method in ("AllReduce (DDP)", "Streaming DiLoCo, 4 bits", "one machine alone"):
-        assert f"| {mean(seconds[method]):.0f} |" in (ROOT / "docs/comparisons.md").read_text()
+        assert f"| {mean(seconds[method]):.0f} |" in (ROOT / "results/methods/tiny_model.md").read_text()
 
 
 def test_the_comparison_with_real_clusters_is_up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:

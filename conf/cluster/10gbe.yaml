@@ -16,7 +16,11 @@ regions: null              # the AWS region of each node, to use the measured li
 core_bandwidth: null       # bytes per second through a switch that all nodes share; null: no limit
 protocol: eager            # eager: send at once | rendezvous: send when the receiver asks, like gloo and NCCL
 reduction: ring            # the all-reduce: nccl | gloo (one ring through all GPUs, as these libraries run it) |
-                           # ring | tree | recursive_doubling (textbook algorithms: in each node, then across nodes)
+                           # ring | tree | recursive_doubling (textbook algorithms: in each node, then across nodes).
+                           # Each of n nodes sends almost 2 models with nccl and gloo; 2 (n - 1) / n in 2 (n - 1) rounds
+                           # with ring; as many on average in 2 ceil(log2 n) rounds with tree. recursive_doubling, as in
+                           # PyTorch's tcp backend of 2018, sends log2 n models in log2 n rounds, or in
+                           # floor(log2 n) + 2 if n is not a power of two
 add_bandwidth: null        # bytes per second that a node adds up in a textbook all-reduce; null: no time
 reduction_link: null       # replaces inter for all-reduces, whose software overhead may differ; null: use inter
 compute:

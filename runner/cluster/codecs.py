@@ -1,4 +1,15 @@
-"""How long compression takes. CPU times are measured, and GPU times are estimated from the memory bandwidth."""
+"""How long compression takes. CPU times are measured, and GPU times are estimated from the memory bandwidth.
+
+In an all-reduce of n workers, each encodes 1 + 1/n vectors and decodes two. Error feedback adds a decode and 6 passes
+to each encode. The simulator charges these times as follows:
+
+- An all-reduce with int8, int4 or bfloat16 goes in up to 32 pieces, so compressing and sending overlap. It takes the
+  longer time, plus the shorter one divided by the number of pieces.
+- Any other all-reduce, also with a user's compression, takes the sum of both.
+- For an average in the background, a worker encodes before it sends, and decodes every worker's message when it awaits
+  the result. Only the sending overlaps with training.
+- In gossip of differences, a worker encodes before it sends, and decodes its own message and each neighbour's.
+"""
 
 from dataclasses import dataclass, replace
 from functools import cache

@@ -1,4 +1,17 @@
-"""Read a packed file: all images of a folder in one file that is mapped into memory. docs/data.md has the format."""
+r"""Read a packed file: all images of a folder in one file that is mapped into memory.
+
+This is format 1. Numbers are little-endian. Training images come first, then validation images, if the folder has val/.
+
+header      b"distsgd images\r\n"; uint32 version, --size, and 1 with --decoded or else 0
+each image  uint64 length; uint32 height, width, CRC-32 of (height, width, content), and CRC-32 of the original;
+            an 8-byte hash of the original's path, size and modification time;
+            the content: an image file, or RGB bytes row by row
+index       JSON: `source` (the folder, relative to the file), `classes`, `name_bytes`, the `counts` and `folders` for
+            training and validation, and optionally `findings` about transparent and dark images. Then arrays:
+            the int64 offset of each image and of the index; int32 labels; int32 positions in `folders`;
+            file names, padded with zeros to `name_bytes`
+footer      uint64 offset of the index, and length of its JSON; SHA-256 of everything before it except the images
+"""
 
 import hashlib
 import json

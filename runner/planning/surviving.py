@@ -1,7 +1,16 @@
 """The throughput under random failures, if a run restarts from a checkpoint and if it survives them.
 
-Each machine fails independently at a constant rate, and is ready again after a fixed time. docs/failure-costs.md lists
-what this leaves out.
+Each machine fails independently at a constant rate, and is ready again after a fixed time. The times of steps, averages
+and handovers come from the simulator. The time for averaging is spread evenly over the steps.
+
+restart  All wait until every machine is up, read the checkpoint, and redo the lost steps. Writing one pauses them too.
+survive  The failed machine's steps are lost from its last average until the first after its return. The others take up
+         to 10 s to notice, repeat an interrupted all-reduce, and later wait for the handover. That includes pending
+         all-reduces, but no error feedback. The run also pays for checkpoints if all machines are expected to be down
+         at once within ten years.
+
+Each returning worker gets its own handover, so surviving is underestimated where handovers take most of the time. When
+simulated workers drop out at random, the lost throughput agrees within 15 %. docs/failure-costs.md has more limits.
 """
 
 import math

@@ -1,5 +1,13 @@
 """The rounds of a race: tune one machine, drop the slower candidates twice, and time the rest with new seeds.
 
+Baseline  If its held-out loss stops falling, the target comes from a shorter run. All methods use its optimizer, so
+          none wins by having a better one. Only a method from --methods that needs its own optimizer keeps it.
+Round 1   The candidates train for a quarter of the baseline's steps. Each accumulated gradient counts as a step.
+          The bandwidth sets their periods and compression.
+Round 2   The best six train twice as long. The best three also try other rates, periods, outer momenta and densities.
+Round 3   A method that misses the target with a higher rate than the baseline's runs again with half of it. The time
+          to the target is interpolated between a run that misses it and one twice as long that reaches it.
+
 This is successive halving. A library would not shorten it, because a longer run here is a new run with its own
 schedule, and the run folders already remember everything.
 

@@ -1,7 +1,7 @@
 """The benchmark's tables and its figure."""
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from statistics import geometric_mean
 
 from matplotlib.figure import Figure
@@ -10,9 +10,9 @@ from distsgd.core.choosing import steps_saved
 from suite.halves import HALVES, HELD_OUT, TUNED, Half
 from suite.kept import LENGTHS, Kept
 from suite.parts import Training
-from suite.ways import ALL_REDUCE, BESIDE, OURS, STUDIED, Way, way_of
+from suite.ways import ALL_REDUCE, EARLIER, OTHERS, OURS, STUDIED, Way, way_of
 
-WAYS = (ALL_REDUCE, *OURS, *BESIDE[1:])
+WAYS = (ALL_REDUCE, *OURS, *OTHERS[1:])
 AUTOMATIC = [way for way in OURS if way.link]
 LOOKS = {
     "AllReduce": ("black", "|"),
@@ -20,7 +20,6 @@ LOOKS = {
     "auto, 14": ("#56B4E9", "D"),
     "DiLoCo": ("#E69F00", "s"),
     "PowerSGD": ("#009E73", "^"),
-    "earlier rule": ("#999999", "x"),
 }
 Rows = Iterator[list[str]]
 
@@ -45,16 +44,16 @@ def in_time(kept: Kept, half: Half, training: Training, way: Way) -> float:
     return speedup(kept, half, training, way) / geometric_mean(1 + way.link * end.traffic for end in ends)
 
 
-def step_rows(kept: Kept, half: Half) -> Rows:
-    yield [f"{half.name} training", "what it is", "workers", "steps", *(way.name for way in WAYS)]
+def step_rows(kept: Kept, half: Half, ways: Sequence[Way] = WAYS) -> Rows:
+    yield [f"{half.name} training", "what it is", "workers", "steps", *(way.name for way in ways)]
     for training in half.trainings:
         cells = []
-        for way in WAYS:
+        for way in ways:
             found = speedups(kept, half, training, way)
             cells.append("≤ " * (min(found) <= LENGTHS[0]) + f"{geometric_mean(found):.2f}")
             cells[-1] += f" ({min(found):.2f}–{max(found):.2f})" * (way == OURS[0] and len(found) > 1)
         yield [training.name, training.about, str(training.workers), f"{training.steps:,}", *cells]
-    yield ["**share of AllReduce's**", "", "", "", *(f"**{share(kept, half, way):.2f}**" for way in WAYS)]
+    yield ["**share of AllReduce's**", "", "", "", *(f"**{share(kept, half, way):.2f}**" for way in ways)]
 
 
 def share_rows(kept: Kept) -> Rows:
@@ -100,7 +99,8 @@ def table(rows: Iterable[list[str]]) -> str:
 
 def all_tables(kept: Kept) -> str:
     """Return the speed-ups on every training, and the ranges that "auto" gave for the held-out ones."""
-    return "\n\n".join(map(table, (*(step_rows(kept, half) for half in HALVES.values()), promise_rows(kept))))
+    steps = (step_rows(kept, half, (*WAYS, EARLIER)) for half in HALVES.values())
+    return "\n\n".join(map(table, (*steps, promise_rows(kept))))
 
 
 def with_tables(page: str, kept: Kept) -> str:

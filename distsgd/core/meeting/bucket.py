@@ -1,4 +1,20 @@
-"""A bucket of S3, Google Cloud Storage or Azure as a meeting place. docs/buckets.md lists what this assumes of them."""
+"""A bucket of S3, Google Cloud Storage or Azure as a meeting place.
+
+This needs                          S3                Google Cloud Storage            Azure
+only one writer can create a key    If-None-Match: *  x-goog-if-generation-match: 0   If-None-Match: *
+reads and listings see a write      at once           at once, unless public, cached  at once
+16 MB per upload                    5 GB              5 TB                            5,000 MiB
+one write per second to one key     no stated limit   1                               at least 500 requests
+3 writes and 7 reads per second,    3,500 and 5,500   at first 1,000 and 5,000        20,000 requests per account
+  per worker and relayed peer         per prefix
+
+We checked Google's header only against obstore's requests, and quotations of Google's manual. The sources:
+https://docs.aws.amazon.com/AmazonS3/latest/userguide/: Welcome.html, conditional-writes.html, upload-objects.html and
+    optimizing-performance.html
+https://cloud.google.com/storage/: docs/consistency and quotas
+https://learn.microsoft.com/azure/storage/: blobs/concurrency-manage, blobs/scalability-targets and
+    common/scalability-targets-standard-account
+"""
 
 import contextlib
 import errno
