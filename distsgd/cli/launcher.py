@@ -27,6 +27,7 @@ from distsgd.core.meeting.store import Store, as_json, get_json, patiently
 from distsgd.errors import ConfigError, DistsgdError, require
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 60.0  # before a restart
+SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2  # SLURM warns with the last two
 HEALTHY_S = 300.0  # a command that has trained for so long counts its crashes from zero again
 QUIET_S = 120.0  # a command that has not joined by then is reported
 LEAVING_S = 600.0  # for the last step and the checkpoint
@@ -71,7 +72,7 @@ class Launcher:
             places.reach(self.store, "PLACE", self.timeout_s, may_host=False)
             self.seat = Seat(self.store, self.folder / "seat.json")
             self._take_seat(serves=server is not None)
-            for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            for number in SIGNALS:
                 if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # nohup ignores it
                     stack.callback(signal.signal, number, signal.signal(number, self._receive))
             beating = env.spawn(self._keep_seat, name="seat")

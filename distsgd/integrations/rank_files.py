@@ -24,10 +24,10 @@ State = dict[str, Any]
 
 def save(optimizer: DistributedOptimizer, folder: Path, state: State) -> None:
     """Write this rank's file, and wait until all ranks have written theirs."""
-    rank = _rank_of(optimizer)
+    name, writer = NAME.format(_rank_of(optimizer)), optimizer._stepper.worker.mesh.rank  # machines may share a disk
     with together(optimizer._stepper, f"save into {folder}"):
         folder.mkdir(parents=True, exist_ok=True)
-        write(plain_numbers(state), folder / NAME.format(rank), rank)
+        write(plain_numbers(state), folder / name, writer)
 
 
 def load(optimizer: DistributedOptimizer, folder: Path) -> State:

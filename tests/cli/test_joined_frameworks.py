@@ -34,6 +34,27 @@ def test_auto_chooses_and_each_sample_is_used_once_per_epoch(machines, name):
     assert name != "with_accelerate" or "the last learning rate is 0.0\n" in a.output
 
 
+def test_a_script_that_counts_on_after_its_shortened_schedule_trains_no_more_and_is_told(machines):
+    a, b = machines.pair(command("with_accelerate", steps=48), *SPARSE)  # looks like 4 epochs on one machine
+    machines.one_result(a, b)
+    assert [each.output.count("ENDS THE TRAINING at step 24") for each in (a, b)] == [1, 1]
+    losses = [line.partition(": ")[2] for line in a.output.splitlines() if line.startswith("epoch ")]
+    assert (len(losses), len({*losses})) == (EPOCHS, 4)
+    assert len(a.batches) == 4 * 12 + EPOCHS - 4  # each later epoch has one idle batch
+
+
+def test_trainers_that_share_their_output_folder_keep_their_checkpoints_apart(machines):
+    out = machines.folder / "out"
+    arguments = {"output_dir": str(out), "num_train_epochs": 4, "load_best_model_at_end": True}
+    a, b = machines.pair(command("with_trainer", arguments=arguments), *SPARSE)
+    machines.one_result(a, b)
+    [other] = out.glob("machine-*")
+    assert [each.output.count(f"uses {other}") for each in (a, b)] == [other.name == f"machine-{n}" for n in (0, 1)]
+    first, second = (torch.load(each / "checkpoint-48/distsgd_rank0.pt") for each in (out, other))
+    assert not first["optimizers"][0]["state"][0]["exp_avg"].equal(second["optimizers"][0]["state"][0]["exp_avg"])
+    assert "starts again" not in a.output + b.output
+
+
 @pytest.mark.parametrize("name", [pytest.param(FRAMEWORKS[0], marks=pytest.mark.gate), *FRAMEWORKS[1:]])
 def test_each_machine_is_killed_once_and_both_end_with_one_model(machines, name):
     options = {"epochs": 40, "arguments": {"max_epochs" if name == "with_lightning" else "num_train_epochs": 40}}

@@ -167,6 +167,16 @@ def test_a_machine_that_comes_after_the_end_gets_the_final_model_and_so_does_fet
     torch.testing.assert_close(fetched, {key: result[key] for key in result if "frozen" not in key}, rtol=0, atol=0)
 
 
+def test_the_warning_of_a_time_limit_lets_a_machine_save_and_leave(machines):
+    with machines.slowly():
+        a = machines.join(loop(), "--machines", "1")
+        machines.until_batches(a, 5)
+        a.process.send_signal(signal.SIGUSR1)
+        assert machines.ends(a) == [128 + signal.SIGUSR1]
+    machines.one_result(machines.join(loop(), on=a))
+    assert "has its checkpoint of step" in a.output
+
+
 def test_torchrun_on_each_machine_makes_it_one_worker_that_a_signal_lets_leave(machines):
     with machines.slowly():
         a, b = machines.pair(command := script("own_loop", json.dumps({"steps": 400}), launcher=TORCHRUN))

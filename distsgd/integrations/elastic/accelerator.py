@@ -34,6 +34,10 @@ from distsgd.own_loop.steps import plain_arithmetic
 from distsgd.own_loop.watch import log
 
 MOST_PASSED_EPOCHS, MOST_EMPTY_EPOCHS = 1000, 100_000  # after the end of the training
+OVERRUN = (
+    "distsgd: ENDS THE TRAINING at step %d, where its schedule has ended and the machines together have used all its "
+    "batches. The script counts on, but trains no more. For a longer training, %s"
+)
 NO_LOADER = "pass the training DataLoader to prepare() together with the optimizer, and take each batch from it"
 
 
@@ -60,6 +64,7 @@ class ElasticAccelerator:
         self.position, self._outer = Position(), None
         self._epoch = self._whole_length = 0  # of the script; of the loader before it was shared out
         self._joined_with: list[Any] | None = None  # the shared states, while the script skips epochs
+        self._has_guessed = False  # the number of steps
         self._has_skipped = self._has_stepped = self._is_passing = self._has_failed = False
         surround(accelerator, "backward", self._note_loss)
         surround(accelerator, "unscale_gradients", self._unless_passing)
@@ -113,7 +118,8 @@ class ElasticAccelerator:
         found = [each for each in gc.get_objects() if issubclass(type(each), Optimizer | LRScheduler)]
         _refuse_other_optimizers(outer.optimizer, found)
         schedulers = schedulers_of(outer, found)
-        total = fit_schedules(accelerator, self.team, schedulers, self._whole_length, self.loader.length)
+        lengths = self._whole_length, self.loader.length
+        total, self._has_guessed = fit_schedules(accelerator, self.team, schedulers, *lengths)
         if total is None and self.team.method == "auto":
             log.warning('distsgd: "auto" assumes %d steps. To tell it better, %s', USUAL_STEPS, TOTAL)
         require(total or self.loader.length, "the training data", ..., "has no length, so it would never end", TOTAL)
@@ -185,9 +191,13 @@ class ElasticAccelerator:
         return None if self._is_passing else call(*arguments, **options)
 
     def _may_go_on(self, driver: Driver) -> bool:
-        """The others end at the total, so a script that has missed steps must be ended there."""
+        """End a script at the total if it has missed steps, or if its schedule was shortened to end there."""
         if driver.total and driver.worker.step == driver.total and driver.loop.has_begun:
             if self._has_skipped or driver.loader.length is None:
+                return False
+            if self._has_guessed:
+                if self.position.batches == self._epoch * driver.loader.length:
+                    log.warning(OVERRUN, driver.total, TOTAL)
                 return False
             driver.hide_average()
             return not driver.is_over

@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from torch.optim.lr_scheduler import LRScheduler
 
@@ -13,6 +13,11 @@ from distsgd.own_loop.watch import log
 TOTAL = "give the number of steps as total_steps=N, or to distsgd join as --set total_steps=N"
 
 
+class Length(NamedTuple):
+    steps: int | None
+    is_guess: bool  # the schedule looks like a number of epochs, but the script may count its steps
+
+
 def schedulers_of(outer: Any, objects: Iterable[Any]) -> list[Any]:
     """A script need not prepare its scheduler. One that is part of another is saved by that."""
     found = [each for each in objects if isinstance(each, LRScheduler)]
@@ -21,14 +26,14 @@ def schedulers_of(outer: Any, objects: Iterable[Any]) -> list[Any]:
     return sorted((each for each in found if id(each) not in parts), key=lambda each: type(each).__name__)
 
 
-def fit_schedules(accelerator: Any, team: Team, schedulers: Sequence[Any], whole: int, share: int | None) -> int | None:
+def fit_schedules(accelerator: Any, team: Team, schedulers: Sequence[Any], whole: int, share: int | None) -> Length:
     """Return the number of steps, if the user or a schedule tells it. `whole` and `share` count an epoch's batches.
 
     Accelerate steps a schedule once for each process, because scripts measure it on the whole loader.
     If this one has done so, its schedule must also be stepped for each machine.
     """
     total, accumulation = team.total_steps, accelerator.gradient_accumulation_steps
-    whole_epoch = math.ceil(whole / accumulation)
+    whole_epoch, is_guess = math.ceil(whole / accumulation), False
     for wrapper in accelerator._schedulers:
         known = _length_of(wrapper.scheduler)
         if not (length := known or getattr(wrapper.scheduler, "T_max", None)):  # T_max may count epochs
@@ -43,12 +48,12 @@ def fit_schedules(accelerator: Any, team: Team, schedulers: Sequence[Any], whole
                 log.warning("distsgd: epochs are shorter now. If T_max=%d counts steps, %s", length, TOTAL)
             continue
         elif counts_epochs and share:
-            total = length // whole_epoch * math.ceil(share / accumulation)
+            total, is_guess = length // whole_epoch * math.ceil(share / accumulation), True
             _repeat(wrapper, team.machines)
             text = "distsgd: takes the schedule of %d steps for %d epochs, which are %d steps now. If not, %s"
             log.warning(text, length, length // whole_epoch, total, TOTAL)
         total = total or steps
-    return total or next(filter(None, map(_length_of, schedulers)), None)
+    return Length(total or next(filter(None, map(_length_of, schedulers)), None), is_guess)
 
 
 def _length_of(scheduler: Any) -> int | None:

@@ -3,6 +3,7 @@
 import os
 import statistics
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 import torch.distributed as dist
@@ -17,6 +18,7 @@ from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.places import store_at
 from distsgd.core.meeting.store import Store, as_json, get_json, patiently
 from distsgd.errors import require
+from distsgd.integrations.elastic.output_folder import own_folder
 from distsgd.integrations.parts import with_length
 from distsgd.own_loop.elastic.membership import FINISHED
 from distsgd.own_loop.optimizer import DistributedOptimizer
@@ -53,6 +55,12 @@ class Team:
     def total_steps(self) -> int | None:
         """The length of the training, if the user has given it."""
         return self._all.get("total_steps")
+
+    def own_folder(self, folder: Path, claims: bool) -> Path:
+        """Return where this machine may keep the checkpoints that are meant for this folder."""
+        if self.joined:  # machines may spell the place differently, but give its folder the same name
+            return own_folder(folder, Path(self.joined.folder).parent.name, self.joined.rank, claims)
+        return own_folder(folder, str(self.settings["elastic"]), self.settings["rank"], claims)
 
     def epoch_length(self, batches: int, drops_last: bool) -> int:
         """Return the batches that this machine takes in an epoch, if its loader has so many."""

@@ -27,6 +27,7 @@ from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.parts import patched, put_inside, surround_all
 from distsgd.own_loop.optimizer import DistributedOptimizer
+from distsgd.own_loop.watch import log
 
 COUNTERS = (
     "global_step",
@@ -109,6 +110,7 @@ class ElasticTrainer(TrainerCallback):
             "training_step": self._note_loss,
             "evaluation_loop": self._agree_on_metrics,
             "_maybe_log_save_evaluate": self._agree_on_end,
+            "_save_checkpoint": self._in_own_folder,
             "_load_from_checkpoint": self._unless_jumped,
             "_load_best_model": self._if_it_is_here,
         }
@@ -165,6 +167,7 @@ class ElasticTrainer(TrainerCallback):
         if isinstance(last := getattr(trainer.optimizer, "optimizer", None), DistributedOptimizer):
             trainer.optimizer = last.optimizers[0]  # a second train() finds Accelerate's wrapper
         self.driver, self._loader, self._is_training, self._has_copy = None, None, True, False
+        self._choose_folder(claims=False)
         # The shares know the place in the data. Trainer would skip batches again.
         not_skipping = patched(transformers.trainer, {"skip_first_batches": lambda loader, *_, **__: loader})
         try:
@@ -189,6 +192,17 @@ class ElasticTrainer(TrainerCallback):
         off = dict.fromkeys(("eval_on_start", "restore_callback_states_from_checkpoint", "ignore_data_skip"), False)
         with patched(args, off), patched(trainer, {"_created_lr_scheduler": False}):
             return train(*arguments, **options | {"resume_from_checkpoint": folder})
+
+    def _in_own_folder(self, save: Callable[..., None], *arguments: Any, **options: Any) -> None:
+        self._choose_folder(claims=True)
+        save(*arguments, **options)
+
+    def _choose_folder(self, claims: bool) -> None:
+        args = self.trainer.args
+        if (folder := self.team.own_folder(Path(args.output_dir), claims)) != Path(args.output_dir):
+            if args.should_save:
+                log.warning("distsgd: another machine saves into %s, so this one uses %s", args.output_dir, folder)
+            args.output_dir = os.fspath(folder)
 
     def _unless_jumped(self, load: Callable[..., None], *arguments: Any, **options: Any) -> None:
         if not self._has_jumped:

@@ -2,13 +2,13 @@ from accelerate import DistributedType, FullyShardedDataParallelPlugin
 from task import BATCH, OPTIONS, Data, Net, Stream, save_result, whole_weights
 from transformers import EarlyStoppingCallback, Trainer, TrainingArguments
 
-settings = {"num_train_epochs": 20, "learning_rate": 0.01, "per_device_train_batch_size": BATCH}
+settings = {"output_dir": "out", "num_train_epochs": 20, "learning_rate": 0.01, "per_device_train_batch_size": BATCH}
 settings |= {"eval_strategy": "epoch", "save_strategy": "epoch", "save_total_limit": 2, "logging_strategy": "no"}
 settings |= {"use_cpu": True, "report_to": "none", "disable_tqdm": True} | OPTIONS.get("arguments", {})
 callbacks = [EarlyStoppingCallback(*OPTIONS["early_stopping"])] if "early_stopping" in OPTIONS else []
 trainer = Trainer(
     Net(),
-    TrainingArguments("out", **settings),
+    TrainingArguments(**settings),
     train_dataset=Stream() if OPTIONS.get("streams") else Data(),
     eval_dataset=Data(8, first=OPTIONS.get("held_out", 1000)),
     callbacks=callbacks,
