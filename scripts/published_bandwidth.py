@@ -3,7 +3,8 @@
     python scripts/published_bandwidth.py        # writes results/simulator/published_bandwidth.md
 
 The papers round up to a logarithmic grid of 50 bandwidths from 0.1 to 1,000 Gbit/s. They do not say how many bits per
-parameter cross a link, so the script takes the best-fitting number for each model.
+parameter cross a link, so the script takes the best-fitting number for each model. Near 100 %, the papers need less
+for DiLoCo, as if it overlapped the backward pass, and more for AllReduce.
 """
 
 from __future__ import annotations

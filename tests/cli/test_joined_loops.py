@@ -91,6 +91,14 @@ def test_auto_chooses_again_for_the_remaining_steps_when_a_machine_is_added_to_a
     assert first == 600 > last + 16
 
 
+def test_a_machine_that_saves_alone_does_not_wait_for_others_that_measure_or_count(machines):
+    options = json.dumps({"method": "auto", "steps": 48, "saves_alone": True})
+    command = script("own_loop", options, launcher=(sys.executable, "-c", GROWING, str(SCRIPTS)))
+    a, b = machines.pair(command, "--set", "total_steps=600")
+    machines.one_result(a, b)
+    assert all(f"saves its own state of step {step}," in a.output for step in (8, 16, 32))
+
+
 def test_the_readmes_commands_train_the_manuals_loop(machines):
     root = Path(__file__).parents[2]
     typed = re.findall(r"^distsgd (\w+) tcp://HOST:29500/run-1(.*)", (root / "README.md").read_text(), re.MULTILINE)

@@ -120,7 +120,7 @@ def test_the_function_in_the_manual_trains_and_its_model_opens_as_shown(tmp_path
     (tmp_path / "net_of_the_manual.py").write_text(function)
     monkeypatch.syspath_prepend(tmp_path)
     _, folder = finished(tmp_path, f"{SHORT} model=net_of_the_manual{typed} dataset.length=8")
-    exec(opening.replace("results/runs/diloco/<identity>", str(folder)), opened := {})
+    exec(opening.replace("results/runs/allreduce/<identity>", str(folder)), opened := {})
     assert_has_score(folder, opened["model"])
     assert opened["tokenizer"].encode("the quick") == [1, 2]
 

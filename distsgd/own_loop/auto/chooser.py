@@ -96,9 +96,20 @@ class Chooser:
 
     @property
     def _steps_left(self) -> int:
-        """The steps to choose for. A machine may be added late in the training."""
-        late = max(0, self.worker.step - TRIAL_STEPS) if self.worker.mesh.may_grow else 0
-        return max(1, self.settings.total_steps - late)
+        """The steps to choose for. A machine may be added late, or after an estimate that was too low."""
+        total, late = self.settings.total_steps, max(0, self.worker.step - TRIAL_STEPS)
+        return total - late if self.worker.mesh.may_grow and late < total else total
+
+    @property
+    def _must_count(self) -> bool:
+        is_due = self.worker.step % COUNTED_EVERY == 0 and self._steps_left >= TRIAL_PART * TRIAL_STEPS
+        return is_due and self.worker.mesh.may_grow and self.choice == Choice()
+
+    @property
+    def may_communicate(self) -> bool:
+        """Whether the next `advance` may wait for the other workers."""
+        reports_worth = self._agreement is not None and self.worker.step == self._agreement.rounds[-1]
+        return self.choice is None or self._must_count or reports_worth
 
     def stats(self) -> dict[str, float]:
         progress, expected = self.progress, self._expected()
@@ -113,7 +124,7 @@ class Chooser:
         worker, progress = self.worker, self.progress
         if self._agreement and worker.step == self._agreement.rounds[-1]:
             self._report_worth(self._agreement)
-        if worker.mesh.may_grow and self.choice == Choice() and worker.step % COUNTED_EVERY == 0:
+        if self._must_count:
             self._reopen_if_grown()
         if self.choice or worker.size == 1:
             return

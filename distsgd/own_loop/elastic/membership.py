@@ -212,6 +212,8 @@ class ElasticLoop:
         if is_shared and not self.has_own_data:
             sharing.follow(stepper.shares, transport.membership)
         if stepper.chooser:
+            if stepper.chooser.may_communicate and len(transport.membership.view.members) > 1:
+                meetings.announce(transport.membership, worker.step)  # releases a worker that waits in a lone save
             stepper.chooser.advance()
 
     def announce_end(self) -> None:

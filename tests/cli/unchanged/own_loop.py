@@ -14,11 +14,13 @@ optimizer = distsgd.DistributedOptimizer(optimizer, model, OPTIONS.get("method",
 scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: 0.99**step)
 loader = DataLoader(data, batch_sampler=optimizer.sampler(data, BATCH), num_workers=OPTIONS.get("loaders", 0))
 
-for _, batch in zip(optimizer.steps(OPTIONS.get("steps", 240), scheduler), loader, strict=False):
+for step, batch in zip(optimizer.steps(OPTIONS.get("steps", 240), scheduler), loader, strict=False):
     (loss := model(**batch)["loss"]).backward()
     optimizer.step(loss=loss)
     optimizer.zero_grad()
     scheduler.step()
+    if OPTIONS.get("saves_alone") and optimizer.rank == 0 and (step < 10 or (step + 1) % 16 == 0):
+        optimizer.save("out")
 
 optimizer.finish()
 save_result(model)
