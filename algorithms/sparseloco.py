@@ -13,12 +13,11 @@ rates would train slowly.
 
 The mean over those who have sent a weight follows the authors' code. These differ from the paper too:
 
-                        the paper                                 here
-period, values sent     15, 1 in 32                               4, 1 in 64
-the end of a short run  unsent changes are lost                   extra rounds send them (`flush`)
-which values            the largest in each 64 x 64 tile          the largest of each group of adjacent values,
-                        of a tensor                               which needs no sorting
-their two bits          four levels per tensor                    a sign, and two sizes per 128 values
+- The period is 4 instead of 15, and 1 value in 64 is sent instead of 1 in 32.
+- At the end of a short run, extra rounds send the unsent changes. In the paper they are lost.
+- The values are the largest of each group of adjacent ones, which needs no sorting. The paper takes the largest in each
+  64 x 64 tile of a tensor.
+- Their two bits hold a sign, and one of two sizes per 128 values. The paper has four levels per tensor.
 """
 
 from __future__ import annotations
