@@ -59,10 +59,11 @@ QUANTITIES = {
         "consensus_distance_max", "Largest consensus distance", "largest distance to the mean model"
     ),
     "time_per_iteration": Quantity("iteration_time_s", "Time per iteration", "time per iteration (ms)", 1000),
+    "epoch_time": Quantity("epoch_time_s", "Epoch time", "epoch time (s)"),
     "speedup": Quantity("speedup", "Speed-up", "speed-up over the fewest nodes"),
     "time_split": Quantity("epoch_time_s", "Epoch time", "epoch time (s)"),
 }
-_TIMINGS = ("time_per_iteration", "speedup", "time_split")  # one value per run, not a curve
+_TIMINGS = ("time_per_iteration", "epoch_time", "speedup", "time_split")  # one value per run, not a curve
 X_AXES = (*SO_FAR, "nodes", "staleness")
 SPLIT = {"compute_share": "computing", "wait_share": "waiting for communication", "data_share": "waiting for data"}
 _SPLIT_LOOKS = (("#0072B2", ""), ("#E69F00", "///"), ("#999999", "..."))  # hatched for printing without colour
