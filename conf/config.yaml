@@ -52,7 +52,8 @@ results_dir: results       # relative to the current directory
 rerun: false               # run again even if this run has finished
 dry_run: false             # print what would be run, and write nothing
 save_model: null           # keep the evaluated model in the run's folder; null: yes, but not in simulations and studies
-checkpoint_every: null     # iterations between checkpoints; null: only when a scheduler sends a signal
+checkpoint_every: null     # iterations between checkpoints; null: only by time, and when a scheduler sends a signal
+checkpoint_every_s: 600    # seconds of wall time between checkpoints, which do not change the result; null: none by time
 record_every: null         # iterations between rows of rank-*.jsonl; null: 1, 10 on GPUs, or more in simulations
 warmup_iterations: null    # iterations left out of mean times; null: 10, or 0 in simulations
 tensorboard: false         # like recording.tracker=tensorboard, and works next to another tracker

@@ -103,6 +103,9 @@ def checked(config: Composed, overrides: Sequence[str] = ()) -> Composed:
     for key in ("optimizer.lr", "optimizer.reference_lr"):
         if (value := select(config, key)) is not None:
             _check_positive(key, value, "must be a positive number")
+    if (every_s := config.checkpoint_every_s) is not None:
+        remedy = "write null for no checkpoints by time"
+        require(every_s > 0, "checkpoint_every_s", every_s, "must be a positive number of seconds", remedy)
     every = config.evaluation.every
     _check_positive("evaluation.every", every, "must be a positive number of epochs, such as 2 or 0.25")
     if applied := corrections.concerning(config):

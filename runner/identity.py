@@ -31,7 +31,7 @@ OUTSIDE = {
     "choices", "typed", "colon_targets", "servers", "asynchronous", "evaluated_model",
     "judged_by", "tokens_per_sample", "bytes_per_token", "speedups", "flops_per_sample", "gossips",
     "launcher", "results_dir", "rerun", "dry_run", "checkpoint_every", "data", "offload", "save_model",
-    "record_every", "warmup_iterations", "tensorboard", "recording",
+    "record_every", "warmup_iterations", "tensorboard", "recording", "checkpoint_every_s",
     "cluster.compute.trace",  # its content is hashed as trace_sha256
     "cost.frozen_bytes",  # only plans use it
     "dataset.root", "dataset.download", "dataset.loader_processes", "dataset.tokenizer",

@@ -17,6 +17,7 @@ from distsgd.positional import also_by_position
 
 Count = int | float | str | None
 """A whole number that may be written as 10k."""
+CHECKPOINT_EVERY_S = 600.0
 
 
 @dataclass
@@ -78,6 +79,7 @@ class Schema:
     dry_run: bool = False
     save_model: bool | None = field(default=None, kw_only=True)
     checkpoint_every: Count = None
+    checkpoint_every_s: float | None = field(default=CHECKPOINT_EVERY_S, kw_only=True)
     record_every: Count = None
     warmup_iterations: Count = None
     tensorboard: bool = False
@@ -204,6 +206,7 @@ class Settings(_Attributes, dict[str, Any]):
     dry_run: bool
     save_model: bool | None = None  # None until it is resolved, and in older runs
     checkpoint_every: int | None
+    checkpoint_every_s: float | None = CHECKPOINT_EVERY_S
     record_every: int | None
     tensorboard: bool
     choices: dict[str, str | None]  # group -> option

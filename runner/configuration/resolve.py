@@ -223,6 +223,8 @@ class _Simulated(_Rules):
                 raise ConfigError("problem.batched", True, f"cannot be combined with problem.{key}", "leave one out")
         problem = "virtual runs have no checkpoints, and running one again gives the same result"
         require(config.checkpoint_every is None, "checkpoint_every", config.checkpoint_every, problem, "leave it out")
+        if "checkpoint_every_s" in config.typed and config.checkpoint_every_s is not None:
+            raise ConfigError("checkpoint_every_s", config.checkpoint_every_s, problem, "leave it out")
 
     def resolve_device(self, config: Config) -> None:
         _use_this_machine(config, processes=1)

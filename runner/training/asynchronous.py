@@ -70,7 +70,7 @@ class AsynchronousTraining:
             if worker.is_server:
                 continue
             worker.is_over = stop_diverged and not worker.loss.isfinite()
-            if worker.rank == 0 and not post.has_left and not cut.asked and self.checkpointer.is_due():
+            if worker.rank == 0 and not post.has_left and not cut.asked and self._is_due():
                 post.call_hold()
             if cut.asked:
                 post.turn.lock.release()
@@ -80,6 +80,10 @@ class AsynchronousTraining:
                     post.turn.lock.acquire()
         worker.leave().wait()
         worker.release_followers()
+
+    def _is_due(self) -> bool:
+        worker = self.parts.worker
+        return self.checkpointer.is_due() or (self.checkpointer.timer.is_due and worker.step < worker.draws)
 
     def _follow(self) -> None:
         """Compute gradients for the first process of this worker, and take part in checkpoints."""
@@ -113,8 +117,10 @@ class AsynchronousTraining:
 
     def _save(self) -> HaltedError | None:
         """Save a checkpoint. If worker 0 has received a signal, return the error that stops the run."""
-        step = self.checkpointer.save(self.x, {"kept": self.snapshots, "next_end": self.next_step})
         number = int(gather([SIGNALS.number or 0])[0])
+        by_time = not (number or self.config.checkpoint_every)
+        snapshots = {"kept": self.snapshots, "next_end": self.next_step}
+        step = self.checkpointer.save(self.x, snapshots, keeps_reducer=by_time, by_time=by_time)
         return HaltedError(step, number) if number else None
 
     def _evaluate(self, evaluator: Evaluator, step: int) -> Row:

@@ -1,9 +1,12 @@
 """Checkpoints of real processes: when to save one, what it holds, and how to resume from it."""
 
+import contextlib
 import hashlib
+import logging
 import os
 import platform
-from collections.abc import Collection
+import shutil
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -14,16 +17,20 @@ from torch.utils._pytree import tree_map_only
 
 from distsgd.core.suspension import SUSPENSIONS
 from distsgd.runner.emulation.timetable import announce
+from distsgd.runner.errors import UnwritableError
 from distsgd.runner.machine.halting import default_store
-from distsgd.runner.runs import checkpoints
+from distsgd.runner.runs import checkpoints, saved_model
 from distsgd.runner.runs.files import read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import apart
 from distsgd.runner.schema import Config
+from distsgd.runner.training.by_time import Timer
 from distsgd.runner.training.components import Parts
 from distsgd.runner.training.evaluation import gather
 from distsgd.runner.training.recording import Journal, Recorder
 from distsgd.runner.training.summary import gpu_of
+
+log = logging.getLogger("distsgd")
 
 
 class Checkpointer:
@@ -38,6 +45,7 @@ class Checkpointer:
             if parts.batch_queue is not None:
                 parts.batch_queue.before = saved["claimed"]
         self.every, self.last_due = config.checkpoint_every, parts.worker.step
+        self.timer = Timer(config.checkpoint_every_s)
         self.recorder: Recorder | None = None  # servers record nothing
         if not parts.mesh.is_server:
             journal = Journal(folder, parts.mesh.rank, saved=saved.get("journal"))
@@ -67,6 +75,7 @@ class Checkpointer:
         SUSPENSIONS.share(default_store().clone())
         dist.barrier()
         self.parts.clock.restart(self.saved.get("clock_s", 0.0))
+        self.timer.restart()
         if self.config.launcher.emulated and self.parts.mesh.rank == 0:
             announce(self.config, self.parts.clock, default_store().clone())
 
@@ -78,29 +87,72 @@ class Checkpointer:
         self.last_due = step
         return step < self.parts.worker.draws
 
-    def save(self, x: Tensor, snapshots: dict[str, Any] | None = None) -> int:
-        """Save a checkpoint and return its step. All processes must call this together."""
+    def save(
+        self, x: Tensor, snapshots: dict[str, Any] | None = None, *, keeps_reducer: bool = False, by_time: bool = False
+    ) -> int:
+        """Save a checkpoint and return its step. All processes must call this together.
+
+        Nobody has asked for a checkpoint `by_time`, so the run goes on if it cannot be written.
+        """
         parts, recorder = self.parts, self.recorder
         step = int(gather([parts.worker.step]).max())  # asynchronous workers and servers are at different steps
         is_first = parts.mesh.rank == 0 or (apart(self.folder) and parts.mesh.rank % self.config.gpus_per_node == 0)
         if is_first:  # in its folder
             checkpoints.begin(self.folder, step)  # the same step can recur once the fastest worker is done
         dist.barrier()
-        content = {
-            "worker": parts.worker.save(),
-            "x": x,
-            "recorder": recorder and recorder.state(),
-            "journal": recorder and recorder.journal.state(parts.worker.step),
-            "epochs": snapshots,
-            "clock_s": parts.clock.stopped_s,
-            "claimed": None if parts.batch_queue is None else parts.batch_queue.taken,
-        }
-        checkpoints.save(self.folder, step, parts.mesh.rank, content)
-        dist.barrier()
+        is_saved = False
+        with failure_logged(by_time):
+            if by_time and parts.mesh.rank == 0:
+                check_resumable(parts)
+            content = {
+                "worker": parts.worker.save(keeps_reducer),
+                "x": x,
+                "recorder": recorder and recorder.state(),
+                "journal": recorder and recorder.journal.state(parts.worker.step),
+                "epochs": snapshots,
+                "clock_s": parts.clock.stopped_s,
+                "claimed": None if parts.batch_queue is None else parts.batch_queue.taken,
+            }
+            checkpoints.save(self.folder, step, parts.mesh.rank, content)
+            is_saved = True
+        is_whole = bool(gather([is_saved]).all())
         if is_first:
-            checkpoints.complete(self.folder, step, restarts=self.restarts)
+            conclude(self.folder, step, self.restarts, is_whole=is_whole, by_time=by_time)
         dist.barrier()
+        self.timer.restart()
         return step
+
+
+@contextlib.contextmanager
+def failure_logged(by_time: bool) -> Iterator[None]:
+    """Let a run outlive a checkpoint by time if the disk is full, or if the method's state cannot be saved."""
+    try:
+        yield
+    except (UnwritableError, TypeError) as error:
+        if not by_time:
+            raise
+        log.warning("distsgd: training goes on without this checkpoint (checkpoint_every_s): %s", error)
+
+
+def check_resumable(parts: Parts) -> None:
+    if parts.worker.state is None:
+        raise TypeError("the method could not resume, because it passes no state to worker.restore")
+
+
+def conclude(folder: Path, step: int, restarts: int, *, is_whole: bool, by_time: bool) -> None:
+    """Mark a checkpoint as complete, or free its space if a process could not write its part."""
+    if not is_whole:
+        shutil.rmtree(checkpoints.file_of(folder, step, 0).parent, ignore_errors=True)
+        return
+    with failure_logged(by_time):
+        checkpoints.complete(folder, step, restarts=restarts, **({"by_time": True} if by_time else {}))
+
+
+def remove_unneeded(config: Config, folder: Path) -> None:
+    """Free the space of a finished run's checkpoints by time, unless its model or another machine may need them."""
+    is_needed = config.checkpoint_every or config.launcher.rendezvous or saved_model.report(folder).problem
+    if not is_needed and (checkpoints.newest(folder) or {}).get("by_time"):
+        shutil.rmtree(folder / "checkpoints", ignore_errors=True)
 
 
 def count_attempt(folder: Path, gpu: str | None = None, names: Collection[str] = ()) -> int:

@@ -24,7 +24,14 @@ from distsgd.runner.runs.files import Row, RowWriter, read_json, write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import NEEDS_ALL, apart
 from distsgd.runner.schema import Config
-from distsgd.runner.training.checkpointing import count_attempt
+from distsgd.runner.training.by_time import Forecast, Timer, anyone_saves
+from distsgd.runner.training.checkpointing import (
+    check_resumable,
+    conclude,
+    count_attempt,
+    failure_logged,
+    remove_unneeded,
+)
 from distsgd.runner.training.components import assemble
 from distsgd.runner.training.evaluation import Evaluator
 from distsgd.runner.training.history import History, is_written, write_patiently
@@ -90,15 +97,20 @@ class Incarnation:
         self._log(f"begins at step {worker.step}{whence}")
         if not isinstance(start, int):
             start.clear()  # the caller would keep its vectors until the run ends
+        self.timer = Timer(self.config.checkpoint_every_s)
+        self.forecast = Forecast(self.timer, worker.step, self._of_first)
         for _ in take_steps(self.config, self.parts, self.recorder, self._evaluate, self._record):
             self._check_all()
-            is_excluded, signal = self.local.largest(not self.membership.is_member, SIGNALS.number or 0)
+            wants_to_save = self.timer.is_due and not self.needs_all and not self._before()
+            is_excluded, signal, is_time, must_check = self.local.largest(
+                not team.is_member, SIGNALS.number or 0, wants_to_save, anyone_saves(team, wants_to_save)
+            )
             if is_excluded:
                 self._keep_after_split()
                 raise ExcludedError
             self.membership.step = worker.step
             if worker.step < worker.draws:
-                self._between_steps(signal)
+                self._between_steps(signal, bool(is_time), bool(must_check))
         self.membership.step = worker.step
         self._finish()
 
@@ -111,11 +123,11 @@ class Incarnation:
             if self.local.rank == 0 and worker.step > max(checkpoints.steps(folder), default=0):
                 is_written(lambda: self._write_checkpoint(state))
 
-    def _write_checkpoint(self, state: State) -> None:
+    def _write_checkpoint(self, state: State, by_time: bool = False) -> None:
         folder, step = self.run.path, self.worker.step
         checkpoints.begin(folder, step)
         checkpoints.save(folder, step, 0, state)
-        checkpoints.complete(folder, step, restarts=self._restarts)
+        checkpoints.complete(folder, step, restarts=self._restarts, **({"by_time": True} if by_time else {}))
 
     def _evaluate(self, last: bool = False) -> Row:
         return self.evaluator.evaluate(self.parts.x, self.parts.centre, last, self.worker.breakdown.bytes_sent)
@@ -140,7 +152,7 @@ class Incarnation:
         if self.leads and self.local.rank == 0:
             is_written(self.history.store)
 
-    def _between_steps(self, signal: int) -> None:
+    def _between_steps(self, signal: int, is_time: bool, must_check: bool) -> None:
         """After a mean over all workers, this worker's state stands for all. So it can be saved or handed over."""
         worker, every = self.worker, self.config.checkpoint_every
         if signal:
@@ -150,15 +162,19 @@ class Incarnation:
         if self.needs_all:
             if every is not None and worker.step // every > self.saved_at // every:
                 self._save_each()
+            elif self.forecast.is_due(worker.step):
+                self._save_each(by_time=True)
             return
         saves = every is not None and (not self.saved_at or worker.step // every > self.saved_at // every)
-        if not self.lifecycle.between_steps(saves=saves or self._unsaved_s is not None):
+        if not self.lifecycle.between_steps(saves=saves or must_check or self._unsaved_s is not None):
             self.is_donor &= not self.lifecycle.has_met
             return
         if saves:
             self.saved_at = worker.step  # the first checkpoint comes early, because the run fails without one
             if self.leads:
                 self._save()
+        elif is_time:
+            self._save(by_time=True)
         elif self._unsaved_s and self.local.all(time.monotonic() - self._unsaved_s > SAVE_AGAIN_S) and self.leads:
             self._save()
         self.is_donor = (handover_s := self.lifecycle.admit()) is not None
@@ -172,30 +188,42 @@ class Incarnation:
             return False
         return bool((checkpoints.newest(self.run.path) or {"step": 0})["step"] < self.worker.step)
 
-    def _save(self, *, is_last: bool = False) -> None:
+    def _save(self, *, is_last: bool = False, by_time: bool = False) -> None:
         if self.membership.has_nan:  # the last checkpoint stays
+            self.timer.restart()
             return
-        write, is_saved = partial(self._write_checkpoint, self._state()), True
+        write, is_saved = partial(self._write_checkpoint, self._state(), by_time), True
         if self.local.all(self.membership.is_member) and self.local.rank == 0:  # or a pending mean has ended alone
             if is_last:
                 write_patiently(write, self.config.launcher.timeout_s)
             else:
                 is_saved = is_written(write)
         self._unsaved_s = None if self.local.all(is_saved) else time.monotonic()
+        self.timer.restart()
 
-    def _save_each(self) -> None:
+    def _save_each(self, *, by_time: bool = False) -> None:
         """Save what `Checkpointer` does, so that the run resumes with the same bits."""
         parts, folder, step = self.parts, self.run.path, self.worker.step
         self.recorder.catch_up()
         with parts.paused():
-            own = {"worker": self.worker.save(), "x": parts.x, "clock_s": parts.clock.stopped_s}
-            own |= {"recorder": self.recorder.state(), "journal": self.journal.state(step)}
-            checkpoints.save(folder, step, parts.mesh.rank, own | {"evaluations": self.history.text})
-            self.peers.processes()  # all have saved
+            is_saved = False
+            with failure_logged(by_time):
+                if by_time:
+                    check_resumable(parts)
+                own = {"worker": self.worker.save(by_time), "x": parts.x, "clock_s": parts.clock.stopped_s}
+                own |= {"recorder": self.recorder.state(), "journal": self.journal.state(step)}
+                checkpoints.save(folder, step, parts.mesh.rank, own | {"evaluations": self.history.text})
+                is_saved = True
+            is_whole = all(self.peers.table([is_saved]).values())
             self._check_all()
             if self.leads and self.local.rank == 0:
-                checkpoints.complete(folder, step, restarts=self._restarts)
+                conclude(folder, step, self._restarts, is_whole=is_whole, by_time=by_time)
         self.saved_at = step
+        self.timer.restart()
+
+    def _of_first(self, number: int) -> int:
+        table = self.peers.table([number])
+        return int(table[min(table)])
 
     @property
     def _restarts(self) -> int:
@@ -230,7 +258,7 @@ class Incarnation:
         elif self.membership.entry[0].number > 0 and self.membership.entry[0].start is not None:
             raise RunFailedError(
                 "all workers that had the current state are gone, and those that are here have no checkpoint. "
-                "Type the command again on all machines. Without checkpoint_every, it starts from step 0"
+                "Type the command again on all machines. If none has a checkpoint, it starts from step 0"
             )
         else:
             self.parts.clock.restart()
@@ -332,6 +360,7 @@ class Incarnation:
         if not self.needs_all:
             write_json(self.run.path / "absences.json", {"absences": self.worker.missed.absences})
         write_json(self.run.summary_file, summary)
+        remove_unneeded(self.config, self.run.path)
 
     def close(self) -> None:
         self.worker.close()

@@ -18,7 +18,8 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.tracking import tracked
 from distsgd.runner.schema import Config
 from distsgd.runner.training.asynchronous import AsynchronousTraining
-from distsgd.runner.training.checkpointing import Checkpointer
+from distsgd.runner.training.by_time import Appointments
+from distsgd.runner.training.checkpointing import Checkpointer, remove_unneeded
 from distsgd.runner.training.components import Parts, assemble
 from distsgd.runner.training.evaluation import Evaluator, everyones, gather
 from distsgd.runner.training.recording import Recorder
@@ -58,6 +59,7 @@ def train(config: Config, folder: Path, device: torch.device) -> None:
                 config, totals, final, parts.iterations_per_epoch, staleness, checkpointer.restarts, late_s
             )
             write_json(RunFolder(folder).summary_file, summary)
+            remove_unneeded(config, folder)
 
 
 def take_steps(
@@ -96,15 +98,21 @@ def _train_synchronously(checkpointer: Checkpointer, evaluator: Evaluator) -> Ro
         parts.resume_at(checkpointer.saved.pop("x"))
     checkpointer.start_clock()
     halt = Halt(default_store(), dist.get_rank(), dist.get_world_size(), lambda: worker.step)
+    appointments = Appointments(checkpointer.timer, default_store(), lambda: worker.step)
     for _ in take_steps(checkpointer.config, parts, recorder, evaluate, record):
         is_due, halts = checkpointer.is_due(), halt.is_at(worker.step)
-        if is_due or halts:
+        is_time = worker.step < worker.draws and appointments.is_due()
+        if is_due or halts or is_time:
             recorder.catch_up()
             with parts.paused():
-                step = checkpointer.save(parts.x)
+                step = checkpointer.save(parts.x, keeps_reducer=not is_due, by_time=not (is_due or halts))
+                if is_time:
+                    appointments.make_next()
             if halts:
+                appointments.close()
                 raise HaltedError(step, halt.number)
     recorder.catch_up()
+    appointments.close()
     halt.close()
     worker.close()
     return recorder.evaluation(evaluate(last=True))

@@ -73,19 +73,31 @@ class ProcessWorker(RealWorker):
         self._reducer: tuple[Group | None, Reducer] | None = None
         self._backward_done: Any = None  # the clock's mark at the end of the backward pass
         self._has_hook = False
+        self._saved_reducer: list[int] | None = None  # until the first gradient after resuming; see `save`
         self.in_place: InPlaceSteps | None = None
         self.steps_in_pieces = False
 
-    def save(self) -> Saved:
-        # DDP sums its first gradient in a different order. A resumed run has a new DDP, so this run needs one too.
-        self._reducer = None
-        for parameter in self.problem.parameters:
-            parameter.grad = None  # or the old buckets would live beside the new ones
+    def save(self, keeps_reducer: bool = False) -> Saved:
+        """DDP sums its first gradient in a different order, and a resumed run has a new DDP.
+
+        So this run gets a new one too, which the results of `checkpoint_every` depend on. If it `keeps_reducer`, the
+        checkpoint changes no bit, and a resumed run discards the first gradient of its DDP instead.
+        """
+        if not keeps_reducer:
+            self._reducer = None
+            for parameter in self.problem.parameters:
+                parameter.grad = None  # or the old buckets would live beside the new ones
         waited_s = self.breakdown.wait_s
         saved = super().save()  # waits for pending handles, which must not count as waiting time
         self.clock.now()
         saved["split"]["wait_s"] = self.breakdown.wait_s = waited_s
+        if keeps_reducer and self._reducer is not None:
+            saved["reducer"] = _ranks_of(self._reducer[0])
         return saved
+
+    def load(self, saved: Saved) -> None:
+        super().load(saved)
+        self._saved_reducer = saved.get("reducer")
 
     def buffers(self) -> list[dict[str, Tensor]]:
         return [{name: buffer.clone() for name, buffer in self.problem.buffers().items()}]
@@ -100,6 +112,7 @@ class ProcessWorker(RealWorker):
     def come_back(self) -> None:
         super().come_back()
         self._reducer = None  # the others have made a new one meanwhile
+        self._saved_reducer = None
         if self.in_place is not None:
             self.in_place.look_again()
 
@@ -119,6 +132,10 @@ class ProcessWorker(RealWorker):
         batch = self.batches(number)
         self.clock.count_data(self.breakdown, start)
         reducer = self._reducer_for(mean_over)
+        if self._saved_reducer is not None:
+            if self._saved_reducer == _ranks_of(mean_over):
+                self._discard_gradient(x, batch, reducer)
+            self._saved_reducer = None
         over = mean_over if isinstance(reducer, DistributedDataParallel) else None  # the transport counts its own
         draw, slot = (number, self.rank) if self.batch_queue is None else divmod(number, self.size)
         if self.modelled is not None:
@@ -137,6 +154,14 @@ class ProcessWorker(RealWorker):
             sent = [x, *(self.wire.padding([x]) if over is not None else ())]
             self.breakdown.count_sent(sum(all_reduce_bytes(part.nbytes, ranks) for part in sent))
         return g
+
+    def _discard_gradient(self, x: Vector, batch: tuple[Tensor, Tensor], reducer: Reducer) -> None:
+        """Let a new DDP find the order of its buckets."""
+        buffers = self.buffers()
+        sent = self.breakdown.bytes_sent
+        self.problem.backward(x, batch, (), reducer, self._note_reduced)
+        self.set_buffers(buffers)
+        self.breakdown.bytes_sent = sent
 
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:
         if self.in_place is not None and g is IN_THE_MODEL:
@@ -222,3 +247,7 @@ class ProcessWorker(RealWorker):
     def close(self) -> None:
         super().close()
         self._reducer = None
+
+
+def _ranks_of(group: Group | None) -> list[int]:
+    return [] if group is None else [*group.ranks]
