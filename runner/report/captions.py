@@ -83,6 +83,20 @@ def shared_settings(frame: Frame, keys: Sequence[str]) -> str:
     return f"{text[:1].upper()}{text[1:]}."
 
 
+def unnamed_settings(frame: Frame, keys: Sequence[str]) -> list[str]:
+    """Name the settings that all runs of one method share, if neither the legend nor `shared_settings` has them."""
+    if keys[0] not in ("method", "algorithm"):
+        return []
+    hidden = [] if {"method", "variant"} & {*keys} else ["variant"]
+    hidden += [] if "settings" in keys else ["settings"]
+    sentences = []
+    for (method,), runs in grouped(records(frame), keys[:1]).items():
+        first, *others = ([each for key in hidden for each in (run.get(key) or "").split(", ")] for run in runs)
+        if shared := [each for each in first if each and all(each in other for other in others)]:
+            sentences.append(f"{method} has {', '.join(shared)}.")
+    return [" ".join(sentences)] if sentences else []
+
+
 def caption_of(
     frame: Frame, keys: Sequence[str], told: Sequence[str], x: str | None = None, cautions: Sequence[str] = ()
 ) -> str:

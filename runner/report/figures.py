@@ -3,7 +3,7 @@
 import io
 import textwrap
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -12,6 +12,7 @@ from distsgd.runner.report import captions, frames, staleness
 from distsgd.runner.report.curves import Curve, folded_curves
 from distsgd.runner.report.derived import Frame, records
 from distsgd.runner.report.looks import STYLE, Labels, add_legend, let_all_show, panels_of, show_spent
+from distsgd.runner.report.marks import Mark, draw_marks, explain_marks, signs_of
 from distsgd.runner.report.trade import SO_FAR, draw_ends
 from distsgd.runner.runs.metrics import EVALUATED
 from distsgd.runner.runs.order import Key, grouped
@@ -30,22 +31,6 @@ class Quantity:
     title: str
     label: str
     scale: float = 1  # from the stored unit to the label's
-
-
-@dataclass(frozen=True)
-class Mark:
-    """A published value, drawn as a hollow marker."""
-
-    method: str
-    nodes: int
-    value: float  # in the unit of summaries
-    source: str
-    cost: str | None = field(default=None, kw_only=True)  # it appears only in a panel of this cost, or of real runs
-    note: str = field(default="", kw_only=True)  # for the caption, if the figure has simulated runs of that cost
-
-    @property
-    def label(self) -> str:
-        return f"{self.method}, published ({self.source})"
 
 
 QUANTITIES = {
@@ -236,13 +221,22 @@ def _scaling(
     labels = Labels(keys, list(points), list(grouped(records(all_runs), keys)), captions.COST_KEYS if titles else ())
     caption = captions.caption_of_means(frame, [*keys, "nodes"], list(means["runs"]), "bars")
     title = f"{quantity.title} against nodes: {captions.timed_of(frame) if is_timing else captions.task_of(frame)}"
-    marks = [mark for mark in marks if mark.nodes in ticks]
+    costs = {line: {run.get("cost") for run in runs} for line, runs in grouped(records(frame), keys).items()}
+    is_real = {*frame["clock"]} == {"wall"}  # a real cluster may be smaller than any in the paper
+    marks = [mark for mark in marks if (is_real or mark.nodes in ticks) and mark.line_among([*points])]
     are_apart = bool(marks) and not is_timing and {*frame["dataset"]} != {"imagenet"}  # scores on another task
+
+    def belongs(mark: Mark, lines: Sequence[Key]) -> bool:
+        alike = [line for line in lines if are_apart or mark.cost is None or {mark.cost, None} & costs[line]]
+        return mark.line_among(alike) is not None
+
+    marks = [mark for mark in marks if belongs(mark, [*points])]
+    ticks = sorted({*ticks, *(mark.nodes for mark in marks)})
     labels.texts += dict.fromkeys(mark.label for mark in marks)  # the legend needs room for them
-    caption = "\n".join([caption, *{mark.note for mark in marks if mark.note and mark.cost in {*frame["cost"]}}])
+    notes = {mark.note for mark in marks if mark.note and mark.cost in {*frame["cost"]}}
+    caption = "\n".join([caption, *captions.unnamed_settings(frame, keys), *explain_marks(marks), *notes])
     sharey = (bool(titles) or not is_timing) and not are_apart
     figure, axes = panels_of(len(panels) + are_apart, labels, title, caption, sharey=sharey)
-    costs = {line: {run.get("cost") for run in runs} for line, runs in grouped(records(frame), keys).items()}
     for axis, (suffix, lines) in zip(axes, panels.items(), strict=False):
         axis.set_title(titles.get(lines[0], ""), fontsize=9)
         for line in lines:
@@ -250,8 +244,10 @@ def _scaling(
             mean, low, high = ([scale * at[f"{value}_{x}"] for at in points[line]] for x in ("mean", "low", "high"))
             axis.plot(nodes, mean, label=labels.text(line), **look)
             axis.vlines(nodes, low, high, color=look["color"], linewidth=1, alpha=0.6)
-        own = [mark for mark in marks if mark.cost is None or any({mark.cost, None} & costs[line] for line in lines)]
-        _draw_marks(axes[-1] if are_apart else axis, marks if are_apart else own, lines, labels, scale, are_apart)
+        own = [mark for mark in marks if belongs(mark, lines)]
+        panel = axes[-1] if are_apart else axis
+        draw_marks(panel, own, lines, labels, signs=signs_of(marks), scale=scale, joined=are_apart or is_real)
+        panel.margins(y=_HEADROOM)
         ends = [end for each in (axes if titles else [axis]) if each.lines for end in each.dataLim.intervaly]
         lowest, highest = min(ends), max(ends)
         if value == "speedup":
@@ -264,6 +260,7 @@ def _scaling(
             axis.autoscale(axis="y")  # an earlier panel may have fixed the shared limits
             axis.yaxis.set_major_locator(LogLocator(subs=(1, 2, 5) if highest < 100 * lowest else (1,)))
             axis.yaxis.set_major_formatter("{x:,g}")
+            axis.yaxis.set_minor_formatter("")
         elif is_timing:
             axis.set_ylim(0, (1 + _HEADROOM) * highest if highest > 0 else None)
         axis.set_xlabel(
@@ -271,7 +268,7 @@ def _scaling(
         )
     if are_apart:
         axes[0].set_title("ours", fontsize=9)
-        axes[-1].set_title("published, for ResNet-50 on ImageNet", fontsize=9)
+        axes[-1].set_title("published (ImageNet)", fontsize=9)
         axes[-1].set_xlabel("nodes")
     for axis in axes:
         axis.set_xscale("log", base=2)
@@ -279,21 +276,6 @@ def _scaling(
         axis.set_xticks([], minor=True)
         axis.set_xlim(ticks[0] / 1.25, ticks[-1] * 1.25)
     return _complete(figure, quantity.label, caption)
-
-
-def _draw_marks(
-    axis: "Axes", marks: Sequence[Mark], lines: Sequence[Key], labels: Labels, scale: float, joined: bool
-) -> None:
-    """Draw published values in the look of our line for the same method, or else for a variant of it."""
-    for method, source in dict.fromkeys((mark.method, mark.source) for mark in marks):
-        if ours := [line for line in lines if line[0] == method] or [
-            line for line in lines if str(line[0]).startswith(f"{method} (")
-        ]:
-            own = [mark for mark in marks if (mark.method, mark.source) == (method, source)]
-            look = labels.look(ours[0]) | {"markerfacecolor": "none", "markersize": 8}
-            look["linestyle"] = ":" if joined else "none"
-            values = [mark.value * scale for mark in own]
-            axis.plot([mark.nodes for mark in own], values, label=own[0].label, **look)
 
 
 def _time_split(frame: Frame, quantity: Quantity, by: Sequence[str] | None) -> "Figure":

@@ -1,15 +1,21 @@
 """Adjust a figure for a paper: its size, title, axis limits and legend."""
 
+import copy
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 import matplotlib as mpl
 from matplotlib.figure import Figure
 
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.report.looks import STYLE, add_legend, fill_title, lacking_height
+from distsgd.runner.report.fitting import fit_labels, fit_width
+from distsgd.runner.report.looks import STYLE, Wording, add_legend, fill_title, lacking_height, wording_of
+from distsgd.runner.report.short_names import shortened
 from distsgd.runner.runs.order import unknown_name
+
+_LEAST_WIDTH_INCHES = 2.0  # for a y axis, a panel and a legend
+_TITLE_LINE_INCHES = 0.2
 
 
 @dataclass(frozen=True)
@@ -28,9 +34,12 @@ class Finish:
 def finish(figure: Figure, wanted: Finish) -> str:
     """Apply the changes to the figure, and return its caption."""
     [legend] = figure.legends
-    caption, names = " ".join(legend.get_title().get_text().split()), _legend_names(figure, wanted.lines)
+    wording = _wording(figure)
+    caption = " ".join(wording.caption.split())
+    names = _legend_names(wording.names, wanted.lines)
     if wanted.size:
         figure.set_size_inches(*wanted.size)
+        fit_width(figure)
     if wanted.size or wanted.title is not None:
         title = figure.get_suptitle().replace("\n", " ") if wanted.title is None else wanted.title
         figure.suptitle(fill_title(figure, title), fontsize=11, fontweight="bold", x=0.01, ha="left")
@@ -50,16 +59,70 @@ def finish(figure: Figure, wanted: Finish) -> str:
         enough = math.ceil(10 * (height + lacking)) / 10
         remedy = f"use --size {width:g}x{enough:g}, fewer lines with --where, or shorter names with --line"
         raise ConfigError("--size", f"{width:g}x{height:g}", f"is too small for a legend of {len(names)} lines", remedy)
+    if wanted.size:
+        fit_labels(figure)
     return caption
 
 
-def _legend_names(figure: Figure, asked: Sequence[str]) -> dict[str, str]:
-    """Map each line's label to its new name, in the new order."""
-    labels = dict.fromkeys(label for axis in figure.axes for label in axis.get_legend_handles_labels()[1])
-    names = {}
+@mpl.rc_context(STYLE)
+def shorten_legend(figure: Figure) -> None:
+    """Give the lines the names that papers use, and move their other settings to the caption."""
+    wording = _wording(figure)
+    names, left_out = shortened(wording.names)
+    _replace_legend(figure, f"{wording.caption}\n{left_out}".strip(), names)
+
+
+def whole_caption(figure: Figure) -> str:
+    """Return the title and the caption as one paragraph."""
+    title = figure.get_suptitle().removesuffix(".")
+    return " ".join(f"{title and f'{title}.'} {_wording(figure).caption}".split())
+
+
+@mpl.rc_context(STYLE)
+def for_a_paper(figure: Figure, size: tuple[float, float] | None) -> Figure:
+    """Return a copy without title and caption. It is larger than `size` only if it would be unreadable otherwise.
+
+    A map of a claim is returned as it is, because its cells are full of text.
+    """
+    if (wording := wording_of(figure)) is None:
+        return figure
+    bare = copy.deepcopy(figure)
+    bare.set_figheight(figure.get_figheight() - _TITLE_LINE_INCHES * len(figure.get_suptitle().splitlines()))
+    bare.suptitle("").set_in_layout(False)
+    if size:
+        bare.set_figwidth(max(size[0], _LEAST_WIDTH_INCHES))
+        fit_width(bare)
+    _replace_legend(bare, "", wording.names)
+    if size:
+        bare.set_figheight(size[1])
+    while lacking := lacking_height(bare):
+        bare.set_figheight(math.ceil(10 * (bare.get_figheight() + max(lacking, 0.05))) / 10)
+    fit_labels(bare)
+    return bare
+
+
+def _replace_legend(figure: Figure, caption: str, names: Mapping[str, str]) -> None:
+    """The panels keep their height."""
+    old = figure.legends[0].get_window_extent().height
+    figure.legends.clear()
+    add_legend(figure, figure.axes, caption, names)
+    figure.set_figheight(figure.get_figheight() + (figure.legends[0].get_window_extent().height - old) / figure.dpi)
+
+
+def _wording(figure: Figure) -> Wording:
+    labels = {label: label for axis in figure.axes for label in axis.get_legend_handles_labels()[1]}
+    written = wording_of(figure) or Wording(" ".join(each.get_title().get_text() for each in figure.legends), {})
+    kept = {label: name for label, name in written.names.items() if label in labels}  # a script may change the lines
+    return Wording(written.caption, kept | {label: label for label in labels if label not in kept})
+
+
+def _legend_names(now: Mapping[str, str], asked: Sequence[str]) -> dict[str, str]:
+    """Map each line's label to its new name, in the new order. A line is found by its label or its present name."""
+    labels = dict.fromkeys([*now.values(), *now])
+    names: dict[str, str] = {}
     for entry in asked:
         label = max((label for label in labels if f"{entry}=".startswith(f"{label}=")), key=len, default=None)
         if label is None:
             raise unknown_name("--line", entry, labels)
-        names[label] = entry[len(label) + 1 :] or label
-    return names | {label: label for label in labels if label not in names}
+        names |= {each: entry[len(label) + 1 :] or name for each, name in now.items() if label in (each, name)}
+    return names | {label: name for label, name in now.items() if label not in names}

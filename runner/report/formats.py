@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from distsgd.runner.errors import require
+from distsgd.runner.report import tex
 from distsgd.runner.runs.metrics import Kind, written
 from distsgd.runner.runs.order import natural_order
 
@@ -22,16 +23,6 @@ _FORMULA = re.compile(r"(?![+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?\Z)\s*[=+@-]")  
 _MARKUP = r"[\\|<>*`~$]|(?<![^\W_])_|_(?![^\W_])|(?<=\])\(|&(?=#?\w+;)"  # an _ inside a word has no effect
 _CODE = r"(?<!`)`[^`|]+`(?!`)"
 COLOURS = {"failed": "31", "finished": "32", "interrupted": "33", "running": "36"}
-_LATEX = {character: "\\" + character for character in "&%$#_{}"} | {
-    "\\": r"\textbackslash{}",
-    "~": r"\textasciitilde{}",
-    "^": r"\textasciicircum{}",
-    "<": r"\textless{}",
-    ">": r"\textgreater{}",
-    "±": r"$\pm$",
-    "×": r"$\times$",
-    "–": "--",
-}
 
 
 @dataclass(frozen=True)
@@ -82,6 +73,12 @@ class Table:
         rows = sorted(self.rows, key=lambda row: [rank(row[i].value, self.columns[i]) for i in indices])
         return replace(self, rows=rows)
 
+    def without_empty_columns(self) -> "Table":
+        """Leave out the columns in which no row has a value. A table without any value stays as it is."""
+        kept = [i for i in range(len(self.columns)) if any(row[i].value not in (None, "", "–") for row in self.rows)]
+        rows = [[row[i] for i in kept] for row in self.rows]
+        return replace(self, columns=[self.columns[i] for i in kept], rows=rows) if kept else self
+
     def headers(self) -> list[str]:
         return [column.header for column in self.columns]
 
@@ -116,25 +113,12 @@ def markdown(table: Table) -> str:
 
 
 def latex(table: Table) -> str:
-    """Write a `table` environment for the package booktabs, with the title as its caption."""
-    escapes = str.maketrans(_LATEX)
-    rows = [[text.translate(escapes) for text in row] for row in (table.headers(), *table.texts())]
-    head, *body = (rf"    {' & '.join(row)} \\" for row in rows)
-    lines = [
-        r"\begin{table}",
-        r"  \centering",
-        rf"  \caption{{{table.title.translate(escapes)}}}",
-        rf"  \begin{{tabular}}{{{''.join('l' if column.kind == 'text' else 'r' for column in table.columns)}}}",
-        r"    \toprule",
-        head,
-        r"    \midrule",
-        *body,
-        r"    \bottomrule",
-        r"  \end{tabular}",
-        *([rf"  \par\footnotesize {' '.join(table.notes).translate(escapes)}"] if table.notes else []),
-        r"\end{table}",
-    ]
-    return "\n".join(lines) + "\n"
+    """Write a `table` environment for the package booktabs, with the title as its caption and no empty column."""
+    table = table.without_empty_columns()
+    rows = [[_printable(text, wrap=False) for text in row] for row in (table.headers(), *table.texts())]
+    alignments = ["p" if column.wraps else "l" if column.kind == "text" else "r" for column in table.columns]
+    title, notes = (_printable(text, wrap=False) for text in (table.title, " ".join(table.notes)))
+    return tex.floats(title, rows, alignments, notes)
 
 
 def csv_text(table: Table) -> str:

@@ -1,14 +1,17 @@
 """Choose the colours, markers, line styles, labels, panels and legends of figures."""
 
+import copy
+import math
 import re
 import textwrap
 import warnings
 import zlib
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.report import frames
+from distsgd.runner.report.short_names import PUBLISHED
 from distsgd.runner.runs.metrics import EVALUATED, header_of
 
 if TYPE_CHECKING:
@@ -46,6 +49,7 @@ _OF_METHODS = {method: colour for colour, methods in _PALETTE.items() for method
 _FOR_NEW_METHODS = ["#332288", "#882255", "#999933", "#115522", "#9933CC", "#774411", "#EE3377"]  # chosen by name
 _COLOURS = [*_PALETTE, *_FOR_NEW_METHODS]
 _MARKERS = "osD^vPX*"
+_MORE_MARKERS = "<>pdh1234"  # for a colour that has used up the others
 _PAPER_STYLES = {8: "--", 16: "-"}  # the SGP paper's line styles, by nodes
 _STYLES: list[Any] = ["-", "--", ":", "-.", (0, (6, 1, 1, 1, 1, 1)), (0, (1, 4))]
 DISTINCT = len(_PALETTE) * len(_STYLES)  # the most lines that a reader can tell apart
@@ -82,6 +86,7 @@ class Labels:
         self.texts = [*dict.fromkeys(map(self.text, lines))]
         self.by_style = next((key for key in ("nodes", "cluster") if key in keys), None)
         self.styled = sorted({self._style_value(line) for line in lines} - {None})
+        self.style_values = sorted({*map(self._style_value, among or lines)}, key=lambda value: (value is None, value))
         preferred = {series: self._preferred_colour(series) for series in map(self._series, among or lines)}
         free = (colour for colour in _PALETTE if colour not in preferred.values())
         self.colours: dict[Line, str] = {}
@@ -120,16 +125,23 @@ class Labels:
         return ", ".join(filter(None, (_words(self.keys[i], line[i]) for i in self.named)))
 
     def look(self, line: Line, points: int = 1) -> dict[str, Any]:
-        """Return the colour, line style and marker. A repeated colour gets another marker."""
+        """Return the colour, line style and marker. Lines of one colour get different markers."""
         series, value = self._series(line), self._style_value(line)
         colour, style = self.colours[series], _STYLES[self.variants[series]]
         repeats = [*self.colours.values()][: [*self.colours].index(series)].count(colour)
-        marker = _MARKERS[(_COLOURS.index(colour) + repeats) % len(_MARKERS)] if points <= _MOST_MARKERS else None
+        first = _COLOURS.index(colour) % len(_MARKERS)
+        markers = _MARKERS[first:] + _MARKERS[:first] + _MORE_MARKERS
+        values = self.style_values if value in self.style_values else [value]
+        marker = markers[(repeats * len(values) + values.index(value)) % len(markers)]
         if len(self.styled) > 1 and value is not None:
             others = [each for each in self.styled if each not in _PAPER_STYLES]
             free = [each for each in _STYLES if each not in map(_PAPER_STYLES.get, self.styled)]
             style = _PAPER_STYLES.get(value) or free[others.index(value) % len(free)]
-        return {"color": colour, "linestyle": style, "marker": marker}
+        look = {"color": colour, "linestyle": style, "marker": marker}
+        if points <= _MOST_MARKERS:
+            return look
+        needs_marker = (repeats and len(self.styled) > 1) or len(self.styled) > len(_STYLES)  # its style repeats too
+        return look | ({"markevery": 2 * points // _MOST_MARKERS} if needs_marker else {"marker": None})
 
 
 _SPEAKS_FOR_ITSELF = ("method", "algorithm", "variant", "group", "experiment", "dataset", "model", "settings")
@@ -214,21 +226,58 @@ def fill_title(figure: "Figure", title: str) -> str:
     return min(choices, key=lambda text: text.count("\n"))
 
 
+class Wording(NamedTuple):
+    """The texts below a figure's panels, before they are wrapped."""
+
+    caption: str
+    names: Mapping[str, str]  # of the legend's entries, by the labels of their lines
+
+
+def wording_of(figure: "Figure") -> Wording | None:
+    """Return what `add_legend` has written, or None if the figure has its own kind of legend."""
+    return vars(figure).get("wording")
+
+
+def font_points(width: float) -> int:
+    """Return the font size for a figure of this width in inches."""
+    return 9 if width >= _NARROW_FIGURE_INCHES else 7
+
+
+def text_inches(text: str, points: float) -> float:
+    """Measure the longest line of a text."""
+    from matplotlib.font_manager import FontProperties
+    from matplotlib.textpath import text_to_path
+
+    font = FontProperties(size=points)
+    return max(text_to_path.get_text_width_height_descent(line, font, False)[0] for line in text.split("\n")) / 72
+
+
 def add_legend(figure: "Figure", axes: "Sequence[Axes]", caption: str, names: Mapping[str, str] | None = None) -> None:
-    """Add one legend and the caption below all panels. `names` renames and orders the entries, by label."""
+    """Add one legend and the caption below all panels. `names` renames and orders the entries, by label.
+
+    Published values with the same name share an entry, which shows all their markers.
+    """
+    from matplotlib.legend_handler import HandlerTuple
+
     width = float(figure.get_figwidth())
-    points = 9 if width >= _NARROW_FIGURE_INCHES else 7
+    points = font_points(width)
     handles: dict[str, Any] = {}
     for axis in axes:
         for handle, text in zip(*axis.get_legend_handles_labels(), strict=True):
             handles.setdefault(text, handle)
     names = names or {text: text for text in handles}
-    entries = [_entry(name, width, points) for name in names.values()]
+    vars(figure)["wording"] = Wording(caption, names)
+    samples: dict[tuple[str, str], list[Any]] = {}
+    for label, name in names.items():
+        samples.setdefault((name, "" if PUBLISHED in label else label), []).append(handles[label])
+    entries = [_entry(name, width, points) for name, _ in samples]
     legend = figure.legend(
-        [handles[text] for text in names],
+        [_sample_of(lines, points) for lines in samples.values()],
         entries,
+        handler_map={tuple: HandlerTuple(ndivide=None, pad=0.7)},
         loc="outside lower left",
-        ncols=_columns(width, entries, points),
+        ncols=_fitting_columns(width, entries, points),
+        columnspacing=1.2,
         fontsize=points,
         title=_fill(caption, width, 8),
         title_fontsize=8,
@@ -238,6 +287,25 @@ def add_legend(figure: "Figure", axes: "Sequence[Axes]", caption: str, names: Ma
     legend.get_title().set_color("0.35")
 
 
+def _sample_of(lines: Sequence[Any], points: int) -> Any:
+    """Return what a legend's entry shows: its line, or the markers of several side by side."""
+    if len(lines) == 1:
+        return lines[0]
+    markers = tuple(map(copy.copy, lines))
+    for marker in markers:
+        marker.set(linestyle="none", markersize=0.85 * points)
+    return markers
+
+
+def _fitting_columns(width: float, entries: Sequence[str], points: int) -> int:
+    """Return the fewest columns that give a legend its least height. A sample and its gaps are 5 font sizes wide."""
+    import numpy as np
+
+    widths = [1.04 * text_inches(entry, points) + 5 * points / 72 for entry in entries]  # hinting widens a text
+    counts = (math.ceil(len(entries) / rows) for rows in range(1, len(entries)))
+    return next((count for count in counts if sum(map(max, np.array_split(widths, count))) <= width - 0.05), 1)
+
+
 def _entry(text: str, width: float, points: int = 9) -> str:
     """Wrap a legend entry. The sample of the line is about 8 characters wide."""
     return textwrap.fill(text, _characters(width, points) - 8)
@@ -245,7 +313,9 @@ def _entry(text: str, width: float, points: int = 9) -> str:
 
 def _fill(text: str, width: float, points: int) -> str:
     """Wrap each line of the text to a width in inches."""
-    return "\n".join(textwrap.fill(line, _characters(width, points)) for line in text.split("\n"))
+    return "\n".join(
+        textwrap.fill(line, _characters(width, points), break_on_hyphens=False) for line in text.split("\n")
+    )
 
 
 def _characters(width: float, points: int) -> int:

@@ -4,13 +4,12 @@ import csv
 import io
 import re
 from collections.abc import Iterator
-from dataclasses import replace
 from pathlib import Path
 
 import distsgd
 from distsgd.core.text import read_text
 from distsgd.runner.errors import ConfigError
-from distsgd.runner.report.figures import Mark
+from distsgd.runner.report.marks import Mark
 
 FOLDER = Path(distsgd.__file__).parent / "published"
 SHOWN = {"text": "", "code": " (authors' code)", "second": " †"}  # the suffix of a value, by its column `mark`
@@ -92,17 +91,31 @@ def times_by_nodes(name: str) -> list[Mark]:
         if row["dataset"] == "ImageNet" and row["ms_per_iteration"]:
             method = "sgp (overlap=1)" if row["algorithm"] == "osgp" else row["algorithm"]
             source = row["source"].partition(" (")[0] + SHOWN[row["mark"]]
-            marks.append(Mark(method, int(row["nodes"]), float(row["ms_per_iteration"]) / 1000, source, cost=SLOWMO))
+            seconds = float(row["ms_per_iteration"]) / 1000
+            origin = _origin(row, row["source"].partition(" (")[2].removesuffix(")"))
+            marks.append(Mark(method, int(row["nodes"]), seconds, source, cost=SLOWMO, origin=origin))
     return marks
 
 
 def by_nodes(name: str, y: str | None) -> list[Mark]:
     """Return the values of the paper `sgp` or `slowmo` for a figure of `y` against nodes."""
+    y = y or "time_per_iteration"
     if name == "slowmo":
-        return times_by_nodes(name) if y in (None, "time_per_iteration") else []
-    metric, unit = {"time_per_iteration": ("iteration_time", 1000), "top1": ("top1", 100)}.get(y or "", ("", 1))
+        return times_by_nodes(name) if y == "time_per_iteration" else []
+    metric, unit = {"time_per_iteration": ("iteration_time", 1000), "top1": ("top1", 100)}.get(y, ("", 1))
     found = [row for row in rows(name) if row["metric"] == metric and "Figure 1" in row["source"]]
-    marks = [
-        Mark(row["algorithm"], int(row["nodes"]), float(row["value"]) / unit, "Assran et al. 2018") for row in found
-    ]
-    return [replace(mark, cost=SGP, note=CALIBRATED) for mark in marks]
+    note = CALIBRATED if metric == "iteration_time" else ""
+    marks = []
+    for row in found:
+        source = "Assran et al. 2018" + SHOWN[row["mark"]]
+        value = float(row["value"]) / unit
+        origin = _origin(row, row["source"])
+        marks.append(Mark(row["algorithm"], int(row["nodes"]), value, source, cost=SGP, note=note, origin=origin))
+    return marks
+
+
+def _origin(row: dict[str, str], place: str) -> str:
+    """Say what setting a value is for, and where it is. The text continues a sentence that names the paper."""
+    phrases = {"gpus_per_node": " with {} GPUs per node", "network": " over {}"}
+    system = "".join(phrase.format(row[key]) for key, phrase in phrases.items() if row.get(key))
+    return f" for {row.get('model') or 'ResNet-50'} on ImageNet{system}" + (f"; see the {place}" if place else "")

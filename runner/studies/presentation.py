@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def table_of(study: Study, runs: Sequence[Run]) -> Table:
-    """Return the study's table, without values that no run has. Raise LookupError if no run has finished."""
+    """Return the study's table, without columns that no run has. Raise LookupError if no run has finished."""
     check(study)
     frame = frames.summaries(runs, [name for key in ("by", "rows", "columns") for name in _names_in(study.table, key)])
     asked = dict(study.table)
@@ -38,7 +38,7 @@ def table_of(study: Study, runs: Sequence[Run]) -> Table:
     except ValueError as error:
         raise file_error(study.name, f"table: {error}") from error
     table.notes.extend(notes)
-    return table
+    return table.without_empty_columns()
 
 
 def check(study: Study) -> None:
@@ -85,6 +85,8 @@ def figures_of(study: Study, scale: str, runs: Sequence[Run]) -> tuple[list[tupl
 
     A figure is left out if another one shows the same for more runs.
     """
+    from distsgd.runner.report.finishing import shorten_legend
+
     check(study)
     drawn, problems, wanted = [], [], []
     for asked in study.figures:
@@ -109,6 +111,7 @@ def figures_of(study: Study, scale: str, runs: Sequence[Run]) -> tuple[list[tupl
         except (LookupError, ValueError) as error:
             problems.append(f"{study.name}: {error}")
             continue
+        shorten_legend(figure)
         drawn.append(("-".join([study.stem, *asked.get("where", []), name]), figure))
         problems += unread
     return drawn, problems
