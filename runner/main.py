@@ -22,6 +22,7 @@ from distsgd.runner.machine import terminal, variables
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.schema import Cell, ComposedCell, Config, Settings
 from distsgd.runner.studies import catalogue
+from distsgd.runner.studies.flags import StudyFlags, split_flags
 
 
 @dataclass
@@ -33,6 +34,7 @@ class Command:
     studies: list[tuple[catalogue.Study, str]]  # each with its scale
     composed: list[list[ComposedCell]]
     resolved: list[list[Config]] = field(default_factory=list)
+    flags: StudyFlags = field(default_factory=StudyFlags, kw_only=True)
 
 
 def main() -> None:
@@ -64,8 +66,8 @@ def _main(arguments: list[str]) -> int:
         cells = plan(command)
     finally:
         signal.signal(signal.SIGINT, on_interrupt)
-    status = run(cells)
-    has_results = all(_runs_here(config) and not config.launcher.node_rank for config, _ in cells)
+    status = run(cells, is_brief=bool(command.studies))
+    has_results = not any(config.dry_run or config.launcher.node_rank for config, _ in cells)
     if status < 128 and has_results:  # from 128 on, a signal stopped the runs
         report(command)
     return status
@@ -73,7 +75,13 @@ def _main(arguments: list[str]) -> int:
 
 def parse(arguments: list[str]) -> Command:
     """Compose the configurations that the command line asks for."""
-    return parse_settings(settings([word for word in arguments if word != "--baseline"]), "--baseline" in arguments)
+    words, flags = split_flags([word for word in arguments if word != "--baseline"])
+    command = parse_settings(settings(words), "--baseline" in arguments)
+    if not command.studies:
+        flags.refuse()
+    command.composed = [flags.select(cells) for cells in command.composed]
+    command.flags = flags
+    return command
 
 
 def parse_settings(words: list[str], baseline: bool = False) -> Command:
@@ -126,22 +134,34 @@ def plan(command: Command) -> list[Cell]:
     return list(runs.values())
 
 
-def run(cells: list[Cell]) -> int:
-    """Train, submit or only print the runs. Return the exit status."""
+def run(cells: list[Cell], is_brief: bool = False) -> int:
+    """Train, submit or only print the runs. Return the exit status. With `is_brief`, a terminal gets one bar."""
     from rich.console import Console
 
     from distsgd.runner.launchers.launch import dry_run, run_all
 
-    launch = dry_run if any(config.dry_run for config, _ in cells) else run_all
-    return launch(cells, Console(highlight=False))
+    console = Console(highlight=False)
+    if any(config.dry_run for config, _ in cells):
+        return dry_run(cells, console)
+    return run_all(cells, console, is_brief and console.is_terminal)
 
 
 def report(command: Command) -> None:
-    """Print the table of each study and save its figures."""
-    for (study, scale), configs in zip(command.studies, command.resolved, strict=False):
-        from distsgd.runner.studies.study_runs import show
+    """Print the table of each study, save its figures, and name the runs that they lack."""
+    for (study, scale), configs, cells in zip(command.studies, command.resolved, command.composed, strict=False):
+        from distsgd.runner.studies import missing
+        from distsgd.runner.studies.study_runs import show, unfinished
 
-        print(show(study, scale, configs, Path(configs[0].results_dir), catalogue.narrowing(command.words)), flush=True)
+        part = catalogue.narrowing([*command.words, *(f"only.{each}" for each in command.flags.where)])
+        shown = show(study, scale, configs, Path(configs[0].results_dir).expanduser(), part, command.flags.size)
+        lacking = unfinished([(config, words) for config, (_, words) in zip(configs, cells, strict=True)])
+        lines = [
+            shown,
+            shown and missing.sentence(study.name, lacking, len({*map(run_folder, configs)}) - len(lacking)),
+        ]
+        if lacking and configs[0].launcher.on_slurm:
+            lines.append("When jobs have finished, repeat this command for the table and the figures.")
+        print(*filter(None, lines), sep="\n", flush=True)
 
 
 def _check_same_tracker(one: Config, other: Config) -> None:

@@ -14,9 +14,8 @@ from test_manual import README, ROOT, blocks
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 COMMANDS = "run-experiment", "experiments"
 SHORTER = {
-    r"experiment=sgp/scaling": "seed=0",
     r"algorithm=sgp nodes=32 launcher=simulated": "epochs=1",
-    r"algorithm=sgp nodes=32$": "epochs=1 launcher=simulated",  # the group `slurm` submits jobs
+    r"scale=timing": "launcher=slurm dry_run=true dataset=synthetic",  # the group `slurm` submits its jobs
     r"recommend": "--minutes 0.5",
 }
 BEFORE_THE_LOOP = """
@@ -43,6 +42,7 @@ def test_a_block_of_commands_runs(lines, tmp_path):
     (tmp_path / "mine.txt").write_text("".join(page.read_text() for page in sorted(ROOT.glob("docs/*.md"))))
     for command, *words in lines:
         more = " ".join(added for pattern, added in SHORTER.items() if re.search(pattern, " ".join(words)))
+        words = [word for word in words if word != "dataset.root=/data/imagenet"]
         done = type_in(*words, *more.split(), cwd=tmp_path, command=command)
         assert (done.status, bool(done.stdout)) == (0, True), done.stdout + done.stderr
 

@@ -9,7 +9,7 @@ from typing import Any, Literal, ParamSpec
 
 from distsgd.positional import also_by_position
 from distsgd.runner.claims.assumptions import COSTS
-from distsgd.runner.claims.evidence import Evidence, Values
+from distsgd.runner.claims.evidence import SEEDS, Evidence, Values
 from distsgd.runner.claims.systems import LABELS
 
 Verdict = Literal["holds", "does not hold", "undecided", "not run"]
@@ -71,8 +71,10 @@ def positive(margins: Iterable[float]) -> Verdict:
 
 
 def interval(values: Iterable[float]) -> tuple[float, float]:
-    """Return the ends of Student's t interval for the mean."""
+    """Return the ends of Student's t interval for the mean, or the range of the values if they are too few."""
     found = [*values]
+    if len(found) < SEEDS:
+        return min(found), max(found)
     mean, spread = statistics.fmean(found), statistics.stdev(found)
     half = half_width(spread, len(found)) if spread > 1e-12 * abs(mean) else 0.0
     return mean - half, mean + half

@@ -7,6 +7,7 @@ from distsgd.positional import also_by_position
 from distsgd.runner.claims import diloco, ethernet, gossip, hier_avg, sasgd, sgp, systems
 from distsgd.runner.claims.answers import Answer, Combine, either, every
 from distsgd.runner.claims.evidence import Evidence
+from distsgd.runner.claims.on_cluster import RealRuns
 from distsgd.runner.claims.systems import Systems
 
 
@@ -135,4 +136,45 @@ CHECKS = {
     "diloco-sync": Check("diloco/confirmation diloco/time_per_iteration", diloco.synchronous),
     "diloco-data": Check("diloco/confirmation", diloco.data),
     "diloco-elastic": Check("diloco/confirmation diloco/workers_over_time", diloco.elastic),
+}
+
+
+def _timed(studies: str, words: str = "") -> RealRuns:
+    lines = [f"experiment={study} scale={scale} {words}" for study in studies.split() for scale in ("timing", "paper")]
+    return RealRuns(lines)
+
+
+def _trained(study: str, words: str = "", function: Callable[[Evidence], Iterable[Answer]] | None = None) -> RealRuns:
+    return RealRuns([f"experiment={study} scale=paper {words}"], function)
+
+
+_PLAIN_SGP = "algorithm=allreduce,sgp --where algorithm.overlap=0,null"
+_RESNET = "--where model=resnet18_cifar --where nodes=8"
+_SEEDS = "seed=0,1,2"
+_TWICE = "it compares {}, which a run's settings do not tell apart. Run `run-experiment experiment={} scale=timing` on "
+_TWICE += "both, each with its own results_dir, and compare the two tables"
+REAL_RUNS = {
+    "sgp-speed": _timed("sgp/scaling sgp/slow_nodes", "algorithm=allreduce,sgp --where nodes=32"),
+    "sgp-scaling": _timed("sgp/scaling", "algorithm=sgp --where nodes=4,32"),
+    "sgp-latency": RealRuns(why_none=_TWICE.format("two networks", "sgp/slow_nodes")),
+    "sgp-accuracy": _trained("sgp/accuracy", f"{_PLAIN_SGP} --where nodes=32"),
+    "sgp-small": _trained("sgp/accuracy", f"{_PLAIN_SGP} --where nodes=4,8"),
+    "jin-small": _trained("gossip/error_against_time", "--where nodes=8,16,32"),
+    "jin-large": _trained("gossip/error_against_time", "--where nodes=128"),
+    "jin-failures": RealRuns(why_none=_TWICE.format("healthy nodes with a set that has a slow one", "gossip/failures")),
+    "jin-server": _timed("gossip/contention", "--where nodes=8,128"),
+    "hier-k2": _trained("hier_avg/K2", f"{_RESNET} --where algorithm.K2=8,32"),
+    "hier-k1-s": _trained("hier_avg/K1_and_S", _RESNET),
+    "hier-kavg": _trained("hier_avg/against_kavg", _RESNET),
+    "hier-general": _trained("hier_avg/special_cases", "epochs=2"),
+    "sasgd-amortise": _timed("sasgd/epoch_time", "algorithm=sasgd --where nodes=16"),
+    "sasgd-better": _trained("sasgd/accuracy", "--where nodes=16"),
+    "sasgd-downpour": _trained("sasgd/accuracy", "algorithm=allreduce,downpour --where nodes=1,16"),
+    "diloco-sync": _trained(
+        "diloco/communication",
+        f"{_SEEDS} --where nodes=8 --where algorithm.then.period=500,null",
+        diloco.synchronous_at_full_size,
+    ),
+    "diloco-data": _trained("diloco/data", f"{_SEEDS} --where nodes=8", diloco.data_at_full_size),
+    "diloco-elastic": _trained("diloco/dropped,diloco/workers_over_time", _SEEDS, diloco.elastic_at_full_size),
 }

@@ -1,4 +1,4 @@
-"""The claims of Douillard et al. 2023 (arXiv 2311.08105) at the virtual scale."""
+"""The claims of Douillard et al. 2023 (arXiv 2311.08105)."""
 
 from collections.abc import Iterator
 from functools import partial
@@ -68,7 +68,35 @@ def elastic(evidence: Evidence) -> Iterator[Answer]:
     yield no_worse(losses, TOLERANCE, "dropped outer gradients")
     leave = {"node": [4, 5, 6, 7], "dies_at_s": 279}
     away, back = (loss(evidence, failures__plan=[event]) for event in (leave, leave | {"returns_at_s": 304}))
+    yield _joining(away, back)
+
+
+def _joining(away: Values, back: Values) -> Answer:
     gains = (away - back).of.values()
     numbers = f"{away.text('.3f')} nats per byte if they stay away, {back.text('.3f')} if they return"
     effect = Effect.of("the loss is {} % lower", (away - back) / away, 100)
-    yield Answer(positive(gains), numbers, len(gains), "workers that join", effects=(effect,))
+    return Answer(positive(gains), numbers, len(gains), "workers that join", effects=(effect,))
+
+
+def _at_full_size(evidence: Evidence, **differs: Any) -> Values:
+    return loss(evidence, algorithm__then__period=500, **differs)
+
+
+def synchronous_at_full_size(evidence: Evidence) -> Iterator[Answer]:
+    """On 8 workers, DiLoCo's loss with one outer step in 500 steps is at most 1 % above AllReduce's."""
+    yield no_worse({"diloco": _at_full_size(evidence), "allreduce": synchronous_loss(evidence)}, TOLERANCE)
+
+
+def data_at_full_size(evidence: Evidence) -> Iterator[Answer]:
+    """DiLoCo's loss with other documents on each of 8 workers is at most 1 % above its loss with shuffled data."""
+    losses = {"own documents": _at_full_size(evidence, sampling="by_label"), "shuffled": _at_full_size(evidence)}
+    yield no_worse(losses, TOLERANCE)
+
+
+def elastic_at_full_size(evidence: Evidence) -> Iterator[Answer]:
+    """Dropping half of DiLoCo's outer gradients raises its loss by at most 1 %, and 4 workers that join 4 lower it."""
+    dropped = _at_full_size(evidence, algorithm__then__dropped=0.5)
+    losses = {"half dropped": dropped, "none dropped": _at_full_size(evidence)}
+    yield no_worse(losses, TOLERANCE, "dropped outer gradients")
+    away = _at_full_size(evidence, algorithm__then__present=[[0, 4]])
+    yield _joining(away, _at_full_size(evidence, algorithm__then__present=[[0, 4], [32000, 8]]))

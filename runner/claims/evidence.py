@@ -38,6 +38,7 @@ class Values:
 
     of: dict[int, float]
     after: dict[int, float] = field(default_factory=dict)
+    fewest: int = field(default=SEEDS, kw_only=True)  # the number of seeds that a comparison needs
 
     @property
     def finite(self) -> bool:
@@ -58,10 +59,10 @@ class Values:
         return statistics.fmean(self.of.values())
 
     def __truediv__(self, other: Values) -> Values:
-        return Values({seed: a / b for seed, (a, b) in by_seed(self, other).items()})
+        return Values({seed: a / b for seed, (a, b) in by_seed(self, other).items()}, fewest=self.fewest)
 
     def __sub__(self, other: Values) -> Values:
-        return Values({seed: a - b for seed, (a, b) in by_seed(self, other).items()})
+        return Values({seed: a - b for seed, (a, b) in by_seed(self, other).items()}, fewest=self.fewest)
 
     def text(self, form: str, scale: float = 1.0, unit: str = "") -> str:
         """Format as mean ± standard deviation: "4.6 ± 0.1 s", "3.1 to 4.6 ± 0.1 s" or "not reached in 12.0 s"."""
@@ -81,8 +82,8 @@ class Values:
 def by_seed(*sides: Values) -> dict[int, tuple[float, ...]]:
     """Pair up the values of the compared settings by seed. Seeds that one of them lacks are left out."""
     seeds = sorted(set.intersection(*({*side.of} for side in sides)))
-    if len(seeds) < SEEDS:
-        raise MissingRunsError(f"{len(seeds)} of {SEEDS} seeds in common between the compared settings")
+    if len(seeds) < (fewest := max(side.fewest for side in sides)):
+        raise MissingRunsError(f"{len(seeds)} of {fewest} seeds in common between the compared settings")
     return {seed: tuple(side.of[seed] for side in sides) for seed in seeds}
 
 

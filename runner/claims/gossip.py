@@ -1,4 +1,4 @@
-"""The claims of Jin et al. 2016 (arXiv 1611.04581) at the virtual scale."""
+"""The claims of Jin et al. 2016 (arXiv 1611.04581)."""
 
 import itertools
 from collections.abc import Iterator, Sequence

@@ -1,6 +1,7 @@
-"""The claims of Zhou & Cong 2019 (arXiv 1903.05133) at the virtual scale."""
+"""The claims of Zhou & Cong 2019 (arXiv 1903.05133)."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 
 from distsgd.runner.claims.answers import Answer, Effect, as_list, listed, positive, under_each_cost
@@ -16,6 +17,7 @@ from distsgd.runner.claims.assumptions import (
 )
 from distsgd.runner.claims.evidence import Evidence, Values
 from distsgd.runner.claims.paired import FIRST_SEED, higher
+from distsgd.runner.errors import MissingRunsError
 
 TIMED: Named = {"ideal links": {}, **LINKS, **NCCL, **STRAGGLER, **NOISE}
 TRAINED: Conditions = {"problem": "supervised", "epochs": 12, "cost": SYSTEM_OF_2019}
@@ -75,7 +77,8 @@ def k1_and_s(evidence: Evidence, cases: Named = TIMED) -> Iterator[Answer]:
     for sides in BY_K1_AND_S:
         yield from _faster(evidence, sides, cases)
     for sides in FURTHER_APART:
-        yield from (replace(answer, beside=True) for answer in _faster(evidence, sides, cases, first_seed=0))
+        with suppress(MissingRunsError):  # scale=paper does not have them
+            yield from (replace(answer, beside=True) for answer in _faster(evidence, sides, cases, first_seed=0))
 
 
 @under_each_cost

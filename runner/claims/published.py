@@ -1,6 +1,7 @@
 """The table that compares a paper's published values with measured ones."""
 
 import math
+import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -14,7 +15,10 @@ from distsgd.runner.errors import MissingRunsError
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.report.published import SHOWN, rows
 from distsgd.runner.studies import catalogue
-from distsgd.runner.studies.study_runs import runs_of
+from distsgd.runner.studies.deviations import IMAGENET
+from distsgd.runner.studies.file_format import ON_A_CLUSTER
+from distsgd.runner.studies.setups import ClusterRuns
+from distsgd.runner.studies.study_runs import deviation_notes, runs_of
 
 Row = dict[str, str]  # of a file in results/published
 Result = tuple[str, str]  # the measured value, and its difference from the published one
@@ -23,7 +27,6 @@ NONE = "–"
 COLUMNS = ("what", "published", "measured", "difference", "source")
 DATASETS = {"CIFAR-10": "cifar10", "ImageNet": "imagenet"}
 WITH_SLOWMO = {"local_sgd": "slowmo", "sgp": "slowmo_sgp", "osgp": "slowmo_osgp"}
-IMAGENET = 1_281_167  # training images
 SGP_RUNS: Named = {  # by their names in sgp.csv
     "allreduce": {"algorithm": "allreduce"},
     "sgp": {"algorithm": "sgp", "algorithm__overlap": 0, "topology": "one_peer_exponential"},
@@ -64,10 +67,15 @@ def beside_measured(paper: str, scale: str, places: Sequence[Path]) -> Table | N
     """Return the table, or None if the paper has no published values that fit this scale."""
     if paper not in ("sgp", "slowmo", "diloco") or scale == "laptop":
         return None
-    preset = f"{paper}/{scale}"
-    studies = [study for study in catalogue.of_paper(paper) if scale in study.lines and study.preset(scale) == preset]
-    evidence = Evidence.of(preset, places, partial(runs_of, studies, scale, places))
-    runs = Comparison(evidence.under(SYSTEM_OF_2019) if preset == "sgp/virtual" else evidence, paper, scale == "paper")
+    if scale in ON_A_CLUSTER:
+        evidence, deviations = _of_papers_task(ClusterRuns(paper, scale, places, only_real=True))
+    else:
+        preset = f"{paper}/{scale}"
+        studies = [each for each in catalogue.of_paper(paper) if scale in each.lines and each.preset(scale) == preset]
+        evidence = Evidence.of(preset, places, partial(runs_of, studies, scale, places))
+        evidence = evidence.under(SYSTEM_OF_2019) if paper == "sgp" else evidence
+        deviations = []
+    runs = Comparison(evidence, paper, scale in ON_A_CLUSTER)
     simulated = [] if runs.same_task else SIMULATED
     lines, notes = {
         "sgp": (runs.sgp_lines, SGP_NOTES[:1] if runs.same_task else [*SGP_NOTES]),
@@ -75,7 +83,21 @@ def beside_measured(paper: str, scale: str, places: Sequence[Path]) -> Table | N
         "diloco": (runs.diloco_lines, [RELATIVE_LOSS]),
     }[paper]
     columns = [Column(name, name, wraps=name in ("what", "source")) for name in COLUMNS]
-    return Table("", columns, [[Cell(text) for text in line] for line in lines()], notes)
+    shown = [line for line in lines() if scale != "timing" or not re.search("top-1|accuracy|loss", line[0])]
+    return Table("", columns, [[*map(Cell, line)] for line in shown], [*notes, *deviations])
+
+
+def _of_papers_task(real: ClusterRuns) -> tuple[Evidence, list[str]]:
+    """Return the runs of the closest setup that trains the paper's model on its data, and notes about them."""
+    studies = [each for each in catalogue.of_paper(real.paper) if real.scale in each.lines]
+    published = [study for study in studies if study.in_paper and "recalled" not in study.source]
+    setups = [(study, setup) for study in published for setup in real.of_study(study) if setup.runs]
+    fitting = [(study, setup) for study, setup in setups if setup.has_papers_task]
+    if not fitting:
+        return Evidence([]), ["Your runs have another model or dataset, so they are not compared."] * bool(setups)
+    study, best = min(fitting, key=lambda each: each[1].rank)
+    runs = {run.folder: run for _, setup in fitting if setup.typed_changes == best.typed_changes for run in setup.runs}
+    return Evidence([*runs.values()]), deviation_notes(best.deviations(study))
 
 
 def _line(row: Row, what: str, published: str, measure: Callable[[], Result] | None = None) -> list[str]:
@@ -188,6 +210,7 @@ class Comparison:
         conditions: dict[str, Any] = {"dataset": "imagenet"} if self.same_task else {"problem": "none"}
         if method == "sgp" or (method, self.paper) == ("osgp", "sgp"):  # SGP's studies run osgp as sgp with overlap=1
             method, conditions["algorithm__overlap"] = "sgp", int(method == "osgp")
+            conditions["topology"] = "one_peer_exponential"
         if self.paper == "sgp" and not self.same_task:
             return sgp.timing(self.evidence, method, nodes, metric, **conditions)
         return self.evidence.measured(metric, seeds=1, algorithm=method, nodes=nodes, **conditions)

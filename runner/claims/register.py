@@ -10,9 +10,11 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.positional import also_by_position
-from distsgd.runner.claims import ethernet
+from distsgd.runner.claims import ethernet, on_cluster
 from distsgd.runner.claims.answers import Answer, Verdict, by_cost
+from distsgd.runner.claims.assumptions import Named
 from distsgd.runner.claims.checks import CHECKS as CHECKS
+from distsgd.runner.claims.checks import REAL_RUNS
 from distsgd.runner.claims.checks import Check as Check
 from distsgd.runner.claims.evidence import Evidence
 from distsgd.runner.claims.outcomes import Outcome, fewest_seeds, outcome_of
@@ -23,17 +25,19 @@ from distsgd.runner.runs.archives import COME_ALONG
 from distsgd.runner.runs.metrics import whose_score
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import Run
-from distsgd.runner.studies import catalogue
+from distsgd.runner.studies import catalogue, missing
+from distsgd.runner.studies.file_format import ON_A_CLUSTER
+from distsgd.runner.studies.setups import ClusterRuns
 from distsgd.runner.studies.study_runs import runs_of
 
-SCALE = "virtual"  # the only scale at which claims are checked
+SCALE = "virtual"  # of the simulations that test the claims
 SMALL = "with a much smaller model"
 
 
 @also_by_position("about_time", "by_system", "explanation")
 @dataclass(frozen=True)
 class Judged:
-    """A claim with its verdicts. `verdict` and `reason` are those on the paper's own system."""
+    """A claim with its verdicts. `verdict` and `reason` are for the paper's own system, or the user's cluster."""
 
     id: str
     claim: str
@@ -54,15 +58,26 @@ class Judged:
     by_system: dict[str, Outcome] = field(default_factory=dict, kw_only=True)  # empty if it could not be judged
     explanation: str = field(default="", kw_only=True)
     is_small: bool = field(default=False, kw_only=True)  # it rests on training a much smaller model than the paper's
+    basis: str = field(default="", kw_only=True)  # the user's real runs behind the verdict, or why they do not suffice
+    real_command: str = field(default="", kw_only=True)  # makes the real runs that would replace the simulations
+
+    @property
+    def is_real(self) -> bool:
+        """Whether it was judged on the user's real runs."""
+        return on_cluster.LABEL in self.by_system
 
     @property
     def caveat(self) -> str:
         """The words that follow the verdict."""
+        if self.is_real:
+            return "on your real runs"
         return SMALL if self.is_small else ""
 
     @property
     def outcomes(self) -> dict[str, Outcome]:
         """The outcomes to show, by the name of their system."""
+        if self.is_real:
+            return self.by_system
         if self.about_time:
             return {LABELS[key]: outcome for key, outcome in self.by_system.items()}
         return {"any system": self.by_system[PAPER]} if self.by_system else {}
@@ -81,25 +96,83 @@ def papers() -> list[str]:
     return list(dict.fromkeys(row["paper"] for row in published()))
 
 
-def judge(results_dirs: Sequence[Path], scale: str, of: str | None = None) -> list[Judged]:
-    """Judge all claims, or those of the paper or id `of`."""
+def judge(results_dirs: Sequence[Path], scale: str | None, of: str | None = None) -> list[Judged]:
+    """Judge all claims, or those of the paper or id `of`. Without a scale, real runs count wherever they suffice."""
     read = cache(partial(Evidence.of, results_dirs=results_dirs))  # the claims of a paper share their runs
-    return [_judge(row, read, results_dirs, scale) for row in published() if of in (None, row["paper"], row["id"])]
+    read_real = cache(partial(ClusterRuns, places=results_dirs, only_real=True))
+
+    def one(row: dict[str, str]) -> Judged:
+        source = row["source"] + (" (a secondary source)" if row["mark"] == "second" else SHOWN[row["mark"]])
+        blank = Judged(row["id"], row["claim"], source, expression="", scale=scale or SCALE)
+        if row["id"] not in CHECKS:
+            return replace(blank, reason="nothing checks it yet; add it to CHECKS in runner/claims/checks.py")
+        if scale in ON_A_CLUSTER:
+            return _on_real_runs(blank, read_real, results_dirs)
+        if scale or not any(read_real(row["paper"], each).runs for each in ON_A_CLUSTER):
+            return _simulated(blank, read, results_dirs)
+        if (real := _on_real_runs(blank, read_real, results_dirs)).is_real:
+            return real
+        basis = f"simulations, because {real.reason}"
+        return replace(_simulated(blank, read, results_dirs), basis=basis, real_command=real.command)
+
+    return [one(row) for row in published() if of in (None, row["paper"], row["id"])]
 
 
-def _judge(row: dict[str, str], read: Callable[[str], Evidence], results_dirs: Sequence[Path], scale: str) -> Judged:
-    source = row["source"] + (" (a secondary source)" if row["mark"] == "second" else SHOWN[row["mark"]])
-    judged = Judged(row["id"], row["claim"], source, expression="", scale=scale)
-    if (check := CHECKS.get(row["id"])) is None:
-        return replace(judged, reason="nothing checks it yet; add it to CHECKS in runner/claims/checks.py")
+def _on_real_runs(judged: Judged, read: Callable[[str, str], ClusterRuns], results_dirs: Sequence[Path]) -> Judged:
+    """Judge a claim on the setup that is closest to the paper and suffices. Otherwise name the runs that it lacks."""
+    check = CHECKS[judged.id]
+    needed = REAL_RUNS[judged.id]
+    if not (found := on_cluster.candidates(needed, read)):
+        return replace(judged, reason=f"real runs cannot decide this claim: {needed.why_none}")
+    test = needed.function or check.function
+    cases: list[Named] = [{on_cluster.LABEL: {}}] if check.systems else []
+    problems = [problem for scale in ON_A_CLUSTER for problem in read(found[0].study.paper, scale).problems]
+    judged = replace(judged, expression=(test.__doc__ or "").partition("\n")[0], about_time=bool(check.systems))
+    lacking = []
+    for each in found:
+        evidence = on_cluster.RealEvidence(each.setup.runs, problems=problems)
+        judged = replace(judged, command=shlex.join(each.command) + _elsewhere(results_dirs), problems=problems)
+        try:
+            answers = [answer for answer in test(evidence, *cases) if not answer.beside]
+        except MissingRunsError as error:
+            names = missing.named([run for run in each.setup.missing if run.config.nodes in each.sizes])
+            lacking.append(replace(judged, reason=f"these real runs are missing: {names or error}"))
+            continue
+        except ValueError as error:
+            return replace(judged, verdict="undecided", reason=str(error))
+        outcome = outcome_of(answers, check.combine)
+        seeds = min(answer.n for answer in answers)
+        return replace(
+            judged,
+            scale=each.scale,
+            verdict=outcome.verdict,
+            reason=outcome.reason,
+            by_system={on_cluster.LABEL: outcome},
+            answers=answers,
+            n=seeds,
+            clock="wall",
+            task="; ".join(dict.fromkeys(map(_trained, evidence.used))),
+            runs=_where(evidence.used, results_dirs),
+            basis=each.basis(evidence.used, seeds),
+            explanation="Times depend on your GPUs and network, which may not be the paper's." * judged.about_time,
+        )
+    return lacking[0]
+
+
+def _elsewhere(results_dirs: Sequence[Path]) -> str:
+    return "" if results_dirs[0] == Path("results") else f" results_dir={shlex.quote(str(results_dirs[0]))}"
+
+
+def _simulated(judged: Judged, read: Callable[[str], Evidence], results_dirs: Sequence[Path]) -> Judged:
+    check = CHECKS[judged.id]
+    scale = judged.scale
     expression = " ".join((check.function.__doc__ or "").split())
     judged = replace(judged, expression=expression, about_time=bool(check.systems), explanation=check.explanation)
     studies = [catalogue.load(name) for name in check.studies.split()]
-    place = results_dirs[0]
-    elsewhere = "" if place == Path("results") else f" results_dir={shlex.quote(str(place))}"
+    elsewhere = _elsewhere(results_dirs)
     command = " && ".join(f"run-experiment experiment={study.name} scale={SCALE}{elsewhere}" for study in studies)
     if scale != SCALE:
-        return replace(judged, reason=f"the claim is checked at scale={SCALE} only", command=command)
+        return replace(judged, reason=f"scale={scale} has too few nodes to test the claim", command=command)
     evidence = evidence_of(check, read).unused(partial(runs_of, studies, scale, results_dirs))
     try:
         answers = check.on_systems(evidence)

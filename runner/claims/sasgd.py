@@ -1,4 +1,4 @@
-"""The claims of Cong, Bhardwaj, Feng 2017 (ICPP) at the virtual scale."""
+"""The claims of Cong, Bhardwaj, Feng 2017 (ICPP)."""
 
 import itertools
 from collections.abc import Iterator, Sequence
@@ -53,6 +53,8 @@ def amortise(evidence: Evidence, cases: Named = ASSUMPTIONS) -> Iterator[Answer]
 def _wait_s(run: Run) -> float:
     """Return the seconds of waiting per iteration, averaged over workers."""
     values = run.values
+    if values.get("clock") == "wall":  # the time per iteration leaves out the warm-up, and the totals do not
+        return float(values["wait_s"] / values["iterations"])
     return float(values["iteration_time_s"] - (values["compute_s"] + values["data_s"]) / values["iterations"])
 
 

@@ -1,4 +1,4 @@
-"""The claims of Assran et al. 2019 (arXiv 1811.10792) at the virtual scale."""
+"""The claims of Assran et al. 2019 (arXiv 1811.10792)."""
 
 import statistics
 from collections.abc import Iterator

@@ -1,5 +1,6 @@
 """The lines that run-experiment prints before the first run starts."""
 
+import shlex
 from collections.abc import Iterator
 
 from distsgd.runner.config import batch_of_lr, time_as_for
@@ -7,10 +8,22 @@ from distsgd.runner.data.files import notes
 from distsgd.runner.identity import WITHOUT_TRAINING, chosen
 from distsgd.runner.runs.metrics import whose_score
 from distsgd.runner.schema import Config
+from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.catalogue import Study
-from distsgd.runner.studies.deviations import deviations_of, paper_setting
+from distsgd.runner.studies.deviations import deviations_of, paper_setting, paper_sizes
+from distsgd.runner.studies.file_format import ON_A_CLUSTER
 
 IMAGE_OPTIMIZERS = ("adagrad", "inner_adamw", "sgd")  # defaults whose learning rates were tuned on images
+TOYS = {"mlp", "lenet", "strided_cnn", "digits"}
+MANY_GPUS = 8
+MAIN_STUDIES = {  # one of each paper, with the data that its user must provide
+    "sgp/accuracy": "/path/to/imagenet",
+    "gossip/error_against_time": "/path/to/imagenet",
+    "hier_avg/against_kavg": "/path/to/cifar10",
+    "sasgd/accuracy": "/path/to/cifar10",
+    "slowmo/accuracy": "/path/to/cifar10",
+    "diloco/dropped": "/path/to/c4",
+}
 
 
 def introduction(study: Study, scale: str, configs: list[Config]) -> Iterator[str]:
@@ -19,8 +32,15 @@ def introduction(study: Study, scale: str, configs: list[Config]) -> Iterator[st
     yield from study.notes_at(scale)
     if setting := paper_setting(study.paper):
         yield f"scale=paper: {setting}"
+    differs = "but this command differs from the paper" if scale == "paper" else "which differs from scale=paper"
     deviations = ", ".join(deviations_of(study, configs))
-    yield f"scale {scale}" + (f", which differs from scale=paper in {deviations}" if deviations else "")
+    yield f"scale {scale}" + (f", {differs} in {deviations}" if deviations else "")
+    if scale in ON_A_CLUSTER and (others := sorted({*paper_sizes(study)} - {config.nodes for config in configs})):
+        yield f"the whole study also has runs with nodes={','.join(map(str, others))}"
+    if scale == "timing":
+        yield "scale=timing takes only the first steps of the paper's setting, so its accuracies mean nothing"
+    elif scale == "paper" and "timing" in study.lines:
+        yield "these are whole trainings; scale=timing measures the same times in a few hundred steps"
 
 
 def announcements(cells: list[Config]) -> list[str]:
@@ -34,6 +54,8 @@ def warnings(configs: list[Config], baseline: bool) -> list[str]:
     from distsgd.runner.configuration import advice
 
     lines = [line for config in configs for line in advice.warnings(config)]
+    if configs:
+        lines += _toy_on_many_gpus(max(configs, key=lambda config: config.ranks))
     if baseline and any(config.evaluation.every >= config.epochs for config in configs):
         lines.append("--baseline: a speed-up needs evaluations during the run; set evaluation.every_steps")
     if baseline and all(config.nodes == 1 for config in configs) and (gpus := max(each.ranks for each in configs)) > 1:
@@ -42,6 +64,27 @@ def warnings(configs: list[Config], baseline: bool) -> list[str]:
             f"to compare with one process, type nodes={gpus} gpus_per_node=1"
         )
     return list(dict.fromkeys(lines))
+
+
+def _toy_on_many_gpus(config: Config) -> Iterator[str]:
+    model = chosen(config, "model")
+    dataset = chosen(config, "dataset")
+    if config.launcher.on_slurm and config.device == "cuda" and config.ranks >= MANY_GPUS and {model, dataset} & TOYS:
+        yield f"{model} on {dataset} is a toy for {config.ranks} GPUs. For the paper's model and data, type:"
+        yield f"  run-experiment {shlex.join(_in_papers_setting(config))}"
+
+
+def _in_papers_setting(config: Config) -> list[str]:
+    """Return the command line of a method in the first paper that has it, or else in SGP's setting."""
+    name = str(config.choices["algorithm"])
+    method = f"algorithm={'allreduce_then_diloco' if name == 'diloco' else name}"
+    size = f"nodes={config.nodes}"
+    for study, data in MAIN_STUDIES.items():
+        if lines := [line for line in catalogue.load(study).commands("paper") if method in line]:
+            line = max(lines, key=lambda line: size in line)
+            words = [word for word in line[1:] if "," not in word and not word.startswith(("nodes=", "seed="))]
+            return [*words, size, f"dataset.root={data}"]
+    return ["experiment=sgp/paper", method, size, "dataset.root=/path/to/imagenet"]
 
 
 def _derived(config: Config) -> Iterator[str]:

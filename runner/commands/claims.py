@@ -13,13 +13,13 @@ import typer
 
 from distsgd.runner.claims.assumptions import COSTS, COSTS_NOTE
 from distsgd.runner.claims.systems import LABELS, PAPER, TODAY
-from distsgd.runner.commands.options import Format, ResultsDir, is_folder, say, text_of, user_errors
+from distsgd.runner.commands.options import Format, ResultsDir, is_folder, option, say, text_of, user_errors
 from distsgd.runner.commands.report import TITLES
 from distsgd.runner.errors import require
 from distsgd.runner.report.formats import FORMATS, Cell, Column, Table
 from distsgd.runner.runs.archives import kept_beside
 from distsgd.runner.runs.order import unknown_name
-from distsgd.runner.studies.catalogue import SCALES
+from distsgd.runner.studies.file_format import ON_A_CLUSTER, SCALES
 
 if TYPE_CHECKING:
     from distsgd.runner.claims.outcomes import Outcome, Statement
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 
 BRIEF = ("id", "claim", "verdict", "n")
+REAL_FIRST = "your real runs where they suffice, else virtual"
 MORE = "--details prints the tests and all numbers. `experiments report PAPER` adds the sources and maps."
 
 
@@ -34,7 +35,7 @@ def claims(
     of: Annotated[
         str | None, typer.Argument(metavar="PAPER|ID", help="A paper or a claim.", show_default="all")
     ] = None,
-    scale: Annotated[str, typer.Option(help=f"The scale of the runs: {', '.join(SCALES)}.")] = "virtual",
+    scale: Annotated[str | None, option(f"The scale of the runs: {', '.join(SCALES)}.", default=REAL_FIRST)] = None,
     brief: Annotated[bool, typer.Option("--brief", help="Print only the verdicts.")] = False,
     table_format: Annotated[Format, typer.Option("--format", help="The output format.")] = Format.terminal,
     results_dir: ResultsDir = Path("results"),
@@ -42,14 +43,15 @@ def claims(
 ) -> None:
     """Print a verdict on each claim of the papers. A claim about time has two: on the paper's system and on today's.
 
-    Runs that are not in results/runs are taken from results/showcase, or from those that come with distsgd.
+    Your own runs of a study at scale=paper or scale=timing decide a claim wherever they suffice. Simulations
+    that are not in results/runs are taken from results/showcase, or from those that come with distsgd.
     """
     from distsgd.runner.claims.register import judge, papers, published
 
     with user_errors():
         is_folder(results_dir)
         require(not (brief and details), "--details", ..., "contradicts --brief", "choose one")
-        if scale not in SCALES:
+        if scale is not None and scale not in SCALES:
             raise unknown_name("--scale", scale, SCALES)
         known = [*papers(), *(row["id"] for row in published())]
         if of in TITLES and of not in known:
@@ -57,6 +59,7 @@ def claims(
         if of is not None and of not in known:
             raise unknown_name("paper or claim", of, known)
         judged = judge([results_dir, kept_beside(results_dir)], scale, of)
+        scale = scale or " and ".join(sorted({each.scale for each in judged}))
         for problem in dict.fromkeys(problem for each in judged for problem in each.problems):
             say(problem)
         if table_format == Format.json:
@@ -75,23 +78,27 @@ def claims(
 
 
 def _in_brief(judged: Judged) -> dict[str, object]:
-    return {key: getattr(judged, key) for key in (*BRIEF, "by_cost")} | {TODAY: _today(judged)}
+    keys = [*BRIEF, "by_cost", *(["basis"] if judged.basis else [])]
+    return {key: getattr(judged, key) for key in keys} | {TODAY: _today(judged)}
 
 
 def _today(judged: Judged) -> str | None:
-    return judged.by_system[TODAY].verdict if judged.about_time and judged.by_system else None
+    return judged.by_system[TODAY].verdict if judged.about_time and TODAY in judged.by_system else None
 
 
 def summary(judged: Judged, width: int) -> str:
     """Return the claim, its verdicts with their numbers, and the reason."""
-    return _wrapped(_summary_lines(judged), width, judged.command if judged.verdict == "not run" else "")
+    return _wrapped(
+        _summary_lines(judged), width, judged.command if judged.verdict == "not run" else judged.real_command
+    )
 
 
 def _summary_lines(judged: Judged) -> list[str]:
     lines = [f"{judged.id}: {judged.verdict.upper()} {judged.caveat}".rstrip(), f"{judged.claim}."]
     for system, outcome in judged.outcomes.items():
         lines += _outcome_lines(f"On {system}", outcome)
-    return [*lines, judged.explanation if judged.outcomes else reason(judged)]
+    lines.append(judged.explanation if judged.outcomes else reason(judged))
+    return [*lines, judged.basis and f"Basis: {judged.basis}."]
 
 
 def _outcome_lines(system: str, outcome: Outcome) -> list[str]:
@@ -132,23 +139,26 @@ def reason(judged: Judged) -> str:
 def verdicts(judged: list[Judged], scale: str, *, costs: bool = False) -> Table:
     """Return one row for each claim. `costs` adds the verdicts under general assumptions, which programs may read."""
     by_cost = dict.fromkeys(cost for each in judged for cost in each.by_cost if costs)
+    has_real = any(each.scale in ON_A_CLUSTER for each in judged)
     columns = [
         Column("id", "id"),
         Column("claim", "claim", wraps=True),
-        Column("verdict", LABELS[PAPER]),
+        Column("verdict", "verdict" if has_real else LABELS[PAPER]),
         *([] if costs else [Column("model", "trained model")]),
         Column("n", "n", "count", spare=1),
         *(Column(cost, f"at {COSTS[cost]}") for cost in by_cost),
         Column("holding", "statements that hold", spare=2),
         Column(TODAY, LABELS[TODAY]),
+        *([Column("basis", "basis", wraps=True)] if has_real else []),
     ]
     rows = []
     for each in judged:
-        holding = each.by_system[PAPER].holding if each.by_system else ""
+        holding = next((outcome.holding for outcome in each.outcomes.values()), "")
         values = [*(getattr(each, key) for key in BRIEF), *map(each.by_cost.get, by_cost), holding or None]
         if not costs:
             values.insert(BRIEF.index("verdict") + 1, "much smaller" if each.is_small else None)
-        rows.append([*map(Cell, [*values, _today(each)])])
+        basis = each.basis if each.is_real else "simulations of the paper's system" if each.by_system else each.reason
+        rows.append([*map(Cell, [*values, _today(each), *[basis] * has_real])])
     return Table(_title(scale), columns, rows)
 
 
@@ -168,6 +178,7 @@ def table(judged: list[Judged], scale: str) -> Table:
         words = [f"{each.claim}. {each.source}."]
         words += [f"Checked: {each.expression}"] if each.expression else []
         words += [_capital(reason(each))] if each.reason else []
+        words += [f"Basis: {each.basis}."] if each.basis else []
         answers = [("all together", each.verdict, " ".join(words), each.n)]
         for system, outcome in each.outcomes.items():
             answers.append((f"all on {system}", outcome.verdict, " ".join(_outcome_lines(system, outcome)), each.n))
@@ -183,10 +194,7 @@ def _notes(judged: list[Judged]) -> list[str]:
 
 
 def _title(scale: str) -> str:
-    from distsgd.runner.claims.register import SCALE
-
-    remark = "" if scale == SCALE else f"; they are checked at scale {SCALE} only"
-    return f"Claims of the papers, scale {scale}{remark}"
+    return f"Claims of the papers, scale {scale}" + "; it has too few nodes to test them" * (scale == "laptop")
 
 
 told = paragraph  # its name in release 2

@@ -72,5 +72,6 @@ def text(arguments: list[str]) -> str:
         heading = f"  {group}".ljust(indent)
         lines += textwrap.wrap(heading + ", ".join(options), width, subsequent_indent=" " * indent)
     known = textwrap.wrap(", ".join(catalogue.names()), width, initial_indent="  ", subsequent_indent="  ")
-    about = "Papers (experiment=study, with scale=virtual, laptop or paper): the runs behind a table or figure"
-    return "\n".join([OPENING, "Choose (group=option)", *lines, "", about, *known, "", CLOSING])
+    about = "Papers (experiment=study, with scale=virtual, laptop, timing or paper): the runs behind a table or figure"
+    flags = "  --where nodes=4,8 selects some of a study's runs; --size 3.3x2.4 gives its figures' size in inches"
+    return "\n".join([OPENING, "Choose (group=option)", *lines, "", about, *known, flags, "", CLOSING])

@@ -11,6 +11,7 @@ from distsgd.runner.commands import options
 from distsgd.runner.commands.options import option
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.report import figures, tables
+from distsgd.runner.report.sizes import parse_size
 
 Picture = StrEnum("Picture", ["png", "pdf", "svg"])
 X = StrEnum("X", figures.X_AXES)  # type: ignore[misc]
@@ -45,7 +46,7 @@ def plot(
     if output:
         require(output.suffix[1:] in list(Picture), "--output", output, "must end in one of .png, .pdf, .svg")
         require(picture in (None, output.suffix[1:]), "--output", output, f"disagrees with --format {picture}")
-    inches = None if size is None else _parse_size(size)
+    inches = None if size is None else parse_size(size)
     x_limits, y_limits = _parse_limits("--xlim", xlim), _parse_limits("--ylim", ylim)
     runs = options.read(results_dir, experiment, where)
 
@@ -58,13 +59,6 @@ def plot(
     changes = Finish(inches, title, line or (), x_limits, y_limits, size is None if caption is None else caption)
     figures.save(figure, path, caption=finish(figure, changes))
     typer.echo(path)
-
-
-def _parse_size(text: str) -> tuple[float, float]:
-    found = re.fullmatch(r"\s*(\d+\.?\d*)\s*[x×,]\s*(\d+\.?\d*)\s*", text)
-    if found is None or not all(1 <= float(each) <= 100 for each in found.groups()):
-        raise ConfigError("--size", text, "must be width x height in inches, from 1 to 100, such as 3.3x2.4")
-    return float(found[1]), float(found[2])
 
 
 def _parse_limits(flag: str, text: str | None) -> tuple[float | None, float | None] | None:

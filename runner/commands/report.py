@@ -1,6 +1,8 @@
 """`experiments report`: a paper's claims, tables and figures as one page."""
 
-from collections.abc import Callable, Sequence
+import shlex
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -8,19 +10,23 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from distsgd.runner.claims.assumptions import COSTS, COSTS_NOTE
-from distsgd.runner.commands.options import ResultsDir, is_folder, option, output_option, put, say, user_errors
+from distsgd.runner.commands.options import ResultsDir, is_folder, option, output_option, put, say, settled, user_errors
 from distsgd.runner.errors import require
-from distsgd.runner.report.figures import save
 from distsgd.runner.report.formats import FORMATS, SUFFIXES, Table
+from distsgd.runner.report.sizes import parse_size
 from distsgd.runner.runs.archives import kept_beside
 from distsgd.runner.runs.files import read_json
-from distsgd.runner.runs.finding import finished
+from distsgd.runner.runs.finding import finished, of_preset
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import unknown_name
-from distsgd.runner.studies import catalogue
+from distsgd.runner.runs.run import Run
+from distsgd.runner.studies import catalogue, missing
+from distsgd.runner.studies.figure_files import save_figure
+from distsgd.runner.studies.file_format import ON_A_CLUSTER
 
 if TYPE_CHECKING:
     from distsgd.runner.report.page import Section
+    from distsgd.runner.studies.setups import ClusterRuns
 
 Export = Callable[[str, Table, list[tuple[str, Any]]], None]  # takes a study's name, table and named figures
 TITLES = {
@@ -40,10 +46,14 @@ def report(
     output: Annotated[Path | None, output_option("results/reports/<paper>-<scale>.html")] = None,
     files: Annotated[Path | None, option("Also write each table and figure to this folder, in every format.")] = None,
     results_dir: ResultsDir = Path("results"),
+    size: Annotated[
+        str | None, option("The size of the figures in --files, in inches: 3.3x2.4.", metavar="WxH")
+    ] = None,
 ) -> None:
     """Write an HTML page that tests a paper's claims.
 
     It uses your runs in results/runs. Missing runs come from results/showcase, or from those shipped with distsgd.
+    --scale paper shows the runs on your cluster, with those of scale=timing, and how they differ from the paper.
     """
     is_folder(results_dir)
     for key, value, allowed in (("paper", paper, TITLES), ("--scale", scale, catalogue.SCALES)):
@@ -51,7 +61,14 @@ def report(
             raise unknown_name(key, value, allowed)
     path = output or results_dir / "reports" / f"{paper}-{scale}.html"
     require(path.suffix in (".html", ".htm"), "--output", path, "must end in .html", "print the page to get a PDF")
-    put(page_of(paper, scale, results_dir, files), path)
+    require(files or size is None, "--size", size, "needs a folder for the figures", "add --files figures")
+    export = partial(write, files, size=None if size is None else parse_size(size)) if files else None
+    real = [run for each in ON_A_CLUSTER for run in of_preset(f"{paper}/{each}", [results_dir])[0].values()]
+    if scale in ON_A_CLUSTER:
+        settled(real)
+    elif real:
+        say(f"This page leaves out your {len(real)} runs of the paper's own setting. Add --scale paper for those.")
+    put(page_of(paper, scale, results_dir, export), path)
 
 
 def page_of(paper: str, scale: str, results_dir: Path, files: Path | Export | None) -> str:
@@ -63,20 +80,29 @@ def page_of(paper: str, scale: str, results_dir: Path, files: Path | Export | No
     from distsgd.runner.report import maps
     from distsgd.runner.report.page import Page, picture
     from distsgd.runner.studies.deviations import paper_setting
+    from distsgd.runner.studies.setups import ClusterRuns
 
     studies = catalogue.of_paper(paper)
     scales = sorted({each for study in studies for each in study.lines})
     require(scale in scales, "--scale", scale, f"{paper} has the scales {', '.join(scales)}")
     studies = sorted((study for study in studies if scale in study.lines), key=lambda study: not study.in_paper)
-    places, sections = [results_dir, kept_beside(results_dir)], []
+    places = [results_dir, kept_beside(results_dir)]
+    sections: list[Section] = []
     export = partial(write, files) if isinstance(files, Path) else files
+    real = [ClusterRuns(paper, each, places) for each in {"paper": ON_A_CLUSTER, "timing": [scale]}.get(scale, ())]
     with Console(stderr=True).status("") as status:  # each study takes seconds
         for number, study in enumerate(studies, 1):
             status.update(f"{study.name}, {number} of {len(studies)}")
-            sections.append(section_of(study, scale, places, export))
-    say(*dict.fromkeys(problem for section in sections for problem in (section.unfinished, *section.unread)))
+            sections += _on_cluster(study, real, export) if real else [section_of(study, scale, places, export)]
+    say(*(problem for runs in real for problem in runs.problems))
+    say(*dict.fromkeys(problem for section in sections for problem in section.unread))
+    for section in (section for section in sections if section.anchor in {study.stem for study in studies}):
+        say(section.unfinished)
+        if real and section.deviations:
+            say(f"{section.anchor.replace('-', '/', 1)} differs from the paper in {', '.join(section.deviations)}.")
     claims = judge(places, scale, paper)
-    regions = [region for claim in claims if claim.by_system and (region := maps.load(places[1], claim.id))]
+    simulated = [claim for claim in claims if claim.by_system and not claim.is_real]
+    regions = [region for claim in simulated if (region := maps.load(places[1], claim.id))]
     figures = {region.claim: maps.draw(region) for region in regions}
     systems = systems_of(paper)
     if export and systems:
@@ -99,41 +125,68 @@ def page_of(paper: str, scale: str, results_dir: Path, files: Path | Export | No
 
 
 def section_of(study: catalogue.Study, scale: str, places: Sequence[Path], files: Path | Export | None) -> "Section":
-    """Return what the page shows of one study."""
-    from distsgd.runner.report.page import Section, picture
+    """Return what the page shows of one study, from the runs that have exactly its settings."""
     from distsgd.runner.studies.deviations import deviations_of
-    from distsgd.runner.studies.presentation import figures_of, table_of
     from distsgd.runner.studies.study_runs import cells_of, found
 
     cells = cells_of(study, scale)
     runs, problems = found(cells, study.preset(scale), places)
-    missing = len(cells) - len(runs)
+    export = partial(write, files) if isinstance(files, Path) else files
+    section = _section(study, scale, runs, deviations_of(study, cells), export)
+    lacking = len(cells) - len(runs)
+    unfinished = f"{study.name}: {lacking} of {len(cells)} runs have not finished." if lacking > 0 else ""
+    return replace(section, unfinished=unfinished, unread=[*problems, *section.unread])
+
+
+def _on_cluster(study: catalogue.Study, real: Sequence["ClusterRuns"], export: Export | None) -> Iterator["Section"]:
+    """Yield a section for each setup that has results, the closest to the paper first."""
+    setups = [(runs.scale, setup) for runs in real if runs.scale in study.lines for setup in runs.of_study(study)]
+    setups.sort(key=lambda each: each[1].rank)
+    for number, (scale, setup) in enumerate([each for each in setups if each[1].runs] or setups[:1], 1):
+        suffix = f"-setup{number}" if number > 1 else ""
+        section = _section(study, scale, setup.runs, setup.deviations(study), export, suffix)
+        yield replace(
+            section,
+            title=section.title + (f" (setup {number})" if suffix else ""),
+            command=f"{section.command} {shlex.join(setup.words)}".strip(),
+            unfinished=missing.sentence(study.name, setup.missing, len(setup.runs)),
+        )
+
+
+def _section(
+    study: catalogue.Study, scale: str, runs: list[Run], deviations: list[str], export: Export | None, suffix: str = ""
+) -> "Section":
+    from distsgd.runner.report.page import Section, picture
+    from distsgd.runner.studies.presentation import figures_of, table_of
+    from distsgd.runner.studies.study_runs import deviation_notes
+
     figures, not_drawn = figures_of(study, scale, runs) if runs else ([], [])
+    pictures = [picture(figure) for _, figure in figures]
     table = table_of(study, runs) if runs else None
-    if files and table:
-        export = files if callable(files) else partial(write, files)
-        export(study.stem, table, figures)
+    if export and table:
+        notes = [*table.notes, *deviation_notes(deviations if scale in ON_A_CLUSTER else [])]
+        export(study.stem + suffix, replace(table, notes=notes), [(stem + suffix, figure) for stem, figure in figures])
     return Section(
-        anchor=study.stem,
+        anchor=study.stem + suffix,
         title=study.title,
         source=study.source,
         command=f"run-experiment experiment={study.name} scale={scale}",
         notes=study.notes_at(scale),
-        deviations=deviations_of(study, cells),
+        deviations=deviations,
         table=table,
-        figures=[picture(figure) for _, figure in figures],
-        unfinished=f"{study.name}: {missing} of {len(cells)} runs have not finished." if missing > 0 else "",
-        unread=[*problems, *not_drawn],
+        figures=pictures,
+        unread=not_drawn,
     )
 
 
-def write(folder: Path, name: str, table: Table, figures: list[tuple[str, Any]]) -> None:
+def write(
+    folder: Path, name: str, table: Table, figures: list[tuple[str, Any]], size: tuple[float, float] | None = None
+) -> None:
     folder.mkdir(parents=True, exist_ok=True)
     for suffix, table_format in SUFFIXES.items():
         (folder / f"{name}{suffix}").write_text(FORMATS[table_format](table), encoding="utf-8")
     for stem, figure in figures:
-        for suffix in (".png", ".pdf", ".svg"):
-            save(figure, folder / f"{stem}{suffix}")
+        save_figure(figure, folder / stem, size, (".png", ".pdf", ".svg"))
 
 
 def environment(paper: str, scale: str, places: Sequence[Path]) -> list[str]:

@@ -35,15 +35,16 @@ from distsgd.runner.schema import Cell, Config
 Launch = Callable[[Path, Config], None]  # trains the run in a folder to its end; see `local.launch`
 
 
-def run_all(cells: list[Cell], console: Console) -> int:
+def run_all(cells: list[Cell], console: Console, is_brief: bool = False) -> int:
     """Submit or run each configuration. A run that fails does not stop the others.
 
     Return the exit status: 0, 1 if a run failed, or 128 plus the number of a signal (Ctrl-C: 130).
+    With `is_brief`, one bar stands for all runs on this machine, and only an unusual run gets a line.
     """
     jobs, here = _by_launcher(cells)
     jobs, refused_jobs = _writable(jobs, console, slurm.SUBMISSIONS)
     here, refused_here = _writable(here, console)
-    sweep = Sweep(here, console, bars(console, len(here)))
+    sweep = Sweep(here, console, bars(console, len(here)), is_brief and len(here) > 1)
     submitted = slurm.submit(jobs, console) if jobs else 0
     if here:
         local.warm_up(config for config, _ in here)
@@ -111,8 +112,9 @@ def raising_on_signals() -> Iterator[None]:
 class Sweep:
     """Runs the configurations of one command on this machine, and keeps the command's exit status."""
 
-    def __init__(self, cells: Sequence[Cell], console: Console, progress: Progress) -> None:
+    def __init__(self, cells: Sequence[Cell], console: Console, progress: Progress, is_brief: bool = False) -> None:
         self.cells, self.console, self.progress = cells, console, progress
+        self.is_brief = is_brief
         self._headings = iter(headings(cells))
         self.over = self.exit_status = 0  # `over` counts the runs that have ended
         self.reported_signal = False
@@ -162,7 +164,10 @@ class Sweep:
     def _run(self, run: PlannedRun, launch: Launch | Machines) -> None:
         """Run one configuration and print its result."""
         try:
-            run.report(self.console, self._run_or_skip(run, launch))
+            result = self._run_or_skip(run, launch)
+            has_remarks = ";" in result
+            if not self.is_brief or has_remarks or run.files.status() != "finished":
+                run.report(self.console, result)
         except InterruptedRunError as error:
             last = checkpoints.newest(run.folder)
             next_time = f"resumes from step {last['step']}" if last else "runs it again"
@@ -226,7 +231,7 @@ class Sweep:
         with _recording_failure(files):
             if note := beginning(run.folder, config, checkpoint):
                 run.report(self.console, note)
-            with _shown(run, self.progress):
+            with _shown(run, self.progress, has_bar=not self.is_brief):
                 launch(run.folder, config)
             summary, state = files.summary(), files.state()
             if summary is None and state.get("status") == "interrupted":  # the ranks stopped at a checkpoint
@@ -241,14 +246,14 @@ def _with_remarks(result: str, run: PlannedRun) -> str:
     return "; ".join([result, *tracking.problems(run.config, run.folder), *saved_model.remarks(run.folder, run.config)])
 
 
-def _shown(run: PlannedRun, progress: Progress) -> contextlib.AbstractContextManager[None]:
+def _shown(run: PlannedRun, progress: Progress, has_bar: bool = True) -> contextlib.AbstractContextManager[None]:
     config = run.config
     judged_by, in_steps = config.judged_by or "top1", bool(config.steps or config.tokens)
     view = View(config.epochs, config.evaluation.every, config.evaluated_model, judged_by, in_steps)
     view.speed = partial(speed_so_far, run.files, config)
     view.gpus_per_worker = config.gpus_per_worker
     view.own_ranks = own_ranks(config) if config.launcher.rendezvous else ()
-    return shown(run.folder, run.heading, view, progress)
+    return shown(run.folder, run.heading, view, progress, has_bar)
 
 
 @contextlib.contextmanager

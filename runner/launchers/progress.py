@@ -149,9 +149,10 @@ def count(progress: Progress, done: int) -> None:
 
 
 @contextmanager
-def shown(folder: Path, title: str, view: View, progress: Progress) -> Iterator[None]:
+def shown(folder: Path, title: str, view: View, progress: Progress, has_bar: bool = True) -> Iterator[None]:
     """Show a run's progress until the block ends. Without a terminal, print progress lines."""
-    task, done = progress.add_task(title, total=view.epochs, words="starting", left="left"), threading.Event()
+    task = progress.add_task(title, total=view.epochs, visible=has_bar, words="starting", left="left")
+    done = threading.Event()
 
     def follow() -> None:
         for line in _poll(progress, RunFolder(folder), view, task, done):

@@ -25,6 +25,7 @@ from distsgd.runner.launchers import job_record, jobs, queue, sbatch, snapshot
 from distsgd.runner.launchers.planned_runs import PlannedRun, beginning, finished_before, open_folder, say, title
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNNEEDED
 from distsgd.runner.launchers.slurm_task import SlurmTask, WorkerTask
+from distsgd.runner.launchers.spending import spending
 from distsgd.runner.machine import locks
 from distsgd.runner.machine.slurm import why_no_slurm
 from distsgd.runner.runs import saved_model
@@ -98,6 +99,8 @@ def submit(cells: list[Cell], console: Console) -> int:
     arrays = _arrays([run for run in runs if not (run.folder in lacking or _skip(run, console, alive.get(run.folder)))])
     for array in (*lacking.values(), *(_first_array(_jobs(array)) for array in arrays)):
         _check_array(array, _new_submission(array))
+    for line in spending([run for array in arrays for run in array]):
+        say(console, line)
     accepted = [_add_workers(workers[0], console) for workers in lacking.values()]
     accepted += [_submit_array(array, console) for array in arrays]
     if submitted := [run for array in (*lacking.values(), *arrays) for run in array if jobs.of(run.folder)]:
@@ -110,6 +113,7 @@ def submit(cells: list[Cell], console: Console) -> int:
 def dry_run(cells: list[Cell], console: Console) -> int:
     """Print each batch script and the answer of `sbatch --test-only`. Return 1 if SLURM would reject one, else 0."""
     exit_status = 0
+    new = [run for run in _placed(cells) if not (run.done or run.files.status() in ACTIVE)]
     for runs in _arrays(_placed(cells)):
         submission, array = _new_submission(runs), _first_array(_jobs(runs))
         script, _ = _request(array, submission)
@@ -124,6 +128,8 @@ def dry_run(cells: list[Cell], console: Console) -> int:
         except ConfigError as error:
             say(console, f"# {error}", style="red")
             exit_status = 1
+    for line in spending(new, "would submit"):
+        say(console, f"# {line}")
     return exit_status
 
 
@@ -199,6 +205,9 @@ def _resources(array: list[Placed], submission: Path) -> dict[str, Any]:
     setup, teardown = [begins, UNSET, again], TEARDOWN
     if config.is_elastic:
         setup.append('echo "distsgd: job $SLURM_JOB_ID goes on after failures" >&2')
+    elif config.launcher["requeue"]:
+        python = config.launcher["python"] or shlex.quote(sys.executable)
+        teardown = [TEARDOWN[0], f"[ $status = 0 ] || {python} -m distsgd.runner.launchers.after_kill", *TEARDOWN[1:]]
     if config.launcher.independent:
         setup.append(f'export {UNNEEDED}={shlex.quote(str(submission))}/unneeded-"$SLURM_JOB_ID"')
         teardown = [TEARDOWN[0], CANCEL_UNNEEDED, *TEARDOWN[1:]]

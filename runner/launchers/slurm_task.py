@@ -19,10 +19,13 @@ from distsgd.runner.launchers import queue, rendezvous
 from distsgd.runner.launchers.slurm_environment import AGAIN, UNTIL_KILLED_S, attempt, job_id
 from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.machine.memory import kept_until_exit
+from distsgd.runner.runs import checkpoints
+from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.schema import Config
 
 FIRST_PORT, PORTS = 20_000, 12_000  # the ids of jobs on one node differ by much less than PORTS
+ATTEMPT = ".json"  # after the path in AGAIN: the file that describes the attempt for after_kill.py
 
 
 @dataclass(frozen=True)
@@ -70,6 +73,7 @@ class SlurmTask:
         _join(run.path, config, here)
         if here.rank == 0:
             run.write_state("running", **attempt())
+            _describe_attempt(run.path)
 
         with kept_until_exit():
             from distsgd.runner.training.process import main_rank
@@ -92,6 +96,12 @@ class WorkerTask(SlurmTask):
 
         rank = int(os.environ["SLURM_PROCID"]) if self.worker is None else self.worker
         Keeper(run, rank, int(os.environ["SLURM_LOCALID"]), is_independent=self.worker is not None).serve()
+
+
+def _describe_attempt(folder: Path) -> None:
+    if AGAIN in os.environ:
+        step = max(checkpoints.steps(folder), default=0)
+        write_json(Path(os.environ[AGAIN] + ATTEMPT), {"folder": str(folder), "step": step, "time": time.time()})
 
 
 def _give_way(folder: Path, rank: int, halted: HaltedError, *, requeue: bool) -> None:

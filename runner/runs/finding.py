@@ -64,10 +64,16 @@ def in_place_of(option: str, runs: Iterable[Run], notify: Notify) -> list[Run]:
 
 def finished(preset: str, results_dirs: Iterable[Path]) -> tuple[dict[str, Run], list[str]]:
     """Return a preset's finished runs by identity, and what could not be read. The first folder with a run wins."""
+    runs, problems = of_preset(preset, results_dirs)
+    return {name: run for name, run in runs.items() if run.summary is not None}, problems
+
+
+def of_preset(preset: str, results_dirs: Iterable[Path]) -> tuple[dict[str, Run], list[str]]:
+    """Like `finished`, but also return the runs that have finished in none of the folders."""
     found = [run for place in results_dirs for run in _runs_below(place / "runs" / preset, place / "runs")]
     runs: dict[str, Run] = {}
-    for run in found:
-        if run.summary is not None and not run.problem:
+    for run in sorted(found, key=lambda run: run.summary is None):
+        if not run.problem:
             runs.setdefault(run.identity, run)
     return runs, [f"skipped {run.problem}" for run in found if run.problem]
 

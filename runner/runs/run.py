@@ -81,7 +81,7 @@ class Run:
             values |= {key: found[key] for key in _OPTIONAL_TEXTS if isinstance(found.get(key), str)}
         algorithm = str(values.get("algorithm") or "?")
         variant = "" if values.get("variant") is None else named_today(algorithm, values["variant"])
-        scale = re.search(r"/(?:trial_)?(?:tuning_)?(paper|virtual|laptop)$", values.get("experiment") or "")
+        scale = re.search(r"/(?:trial_)?(?:tuning_)?(paper|timing|virtual|laptop)$", values.get("experiment") or "")
         values |= {"identity": self.identity, "status": self.status, "group": self.group}
         values |= {"variant": variant, "method": method(algorithm, variant), "scale": scale and scale[1]}
         for part in ("compute", "wait", "data"):

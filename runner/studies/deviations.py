@@ -13,15 +13,20 @@ from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.configuration.typed import own_folders
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import GROUPS, VIRTUAL_GROUPS, flat, is_outside, method_name
+from distsgd.runner.runs.run import Run
 from distsgd.runner.schema import Settings
 from distsgd.runner.studies import catalogue
+from distsgd.runner.studies.file_format import ON_A_CLUSTER
+
+IMAGENET = 1_281_167  # training images
+LENGTH = {"steps", "epochs", "evaluation.every_steps"}  # scale=timing is short by design
 
 
 def deviations_of(study: catalogue.Study, cells: Sequence[Settings]) -> list[str]:
     """List the settings in which a study's runs (`cells`) differ from their counterparts at scale=paper.
 
-    If both scales have equally many runs of a method, they are paired in order. Otherwise the counterpart is the most
-    similar run of the method: in this study, or else in the paper's other studies, or else in the paper's preset.
+    If a smaller scale has equally many runs of a method, they are paired in order. Otherwise the counterpart is the
+    most similar run of the method: in this study, or else in the paper's other studies, or else in the paper's preset.
     """
     if not has_paper_setting(study.paper):
         return []
@@ -29,7 +34,9 @@ def deviations_of(study: catalogue.Study, cells: Sequence[Settings]) -> list[str
     affected: dict[str, list[Settings]] = {}
     compared: list[Settings] = []
     for method in dict.fromkeys(str(cell.choices["algorithm"]) for cell in cells):
-        runs = _of_one_seed([cell for cell in cells if cell.choices["algorithm"] == method])
+        runs = [cell for cell in cells if cell.choices["algorithm"] == method]
+        is_smaller = _scale(runs[0]) not in ON_A_CLUSTER
+        runs = _of_one_seed(runs) if is_smaller else runs
         compared += runs
         own = _at_scale_paper([study], method)
         candidates, keys = own or _at_scale_paper(catalogue.of_paper(study.paper), method), None
@@ -38,13 +45,44 @@ def deviations_of(study: catalogue.Study, cells: Sequence[Settings]) -> list[str
             candidates, keys = _composed((line,), *own_folders([])), paper_keys(study.paper)
         for number, run in enumerate(runs):
             same_size_first = sorted(candidates, key=lambda paper: paper.nodes != run.nodes)
-            counterparts = [own[number]] if len(own) == len(runs) else same_size_first
+            counterparts = [own[number]] if is_smaller and len(own) == len(runs) else same_size_first
             lists = (differences(run, paper | {"seed": run.seed}, keys) for paper in counterparts)
             for difference in min(lists, key=len, default=[]):
                 affected.setdefault(difference, []).append(run)
-    return [
-        text if len(runs) == len(compared) else f"{text}: {_name(runs, compared)}" for text, runs in affected.items()
-    ]
+    found = [text + f": {_name(runs, compared)}" * (len(runs) < len(compared)) for text, runs in affected.items()]
+    if cells and _scale(cells[0]) in ON_A_CLUSTER:
+        return [*_other_sizes(study, cells), *(text for text in found if not text.startswith("nodes "))]
+    return found
+
+
+def _other_sizes(study: catalogue.Study, cells: Sequence[Settings]) -> list[str]:
+    sizes = sorted({cell.nodes for cell in cells})
+    listed = paper_sizes(study)
+    if not listed or {*sizes} <= {*listed}:
+        return []
+    return [f"nodes {','.join(map(str, sizes))} (scale=paper: {','.join(map(str, listed))})"]
+
+
+def paper_sizes(study: catalogue.Study) -> list[int]:
+    """Return the study's numbers of nodes at scale=paper."""
+    lines = study.commands("paper") if "paper" in study.lines else []
+    return sorted({config.nodes for config in _composed(tuple(map(tuple, lines)), *own_folders([]))})
+
+
+def other_data(runs: Sequence[Run]) -> list[str]:
+    """Name the folders of images that are not ImageNet. They have its option, so only their size tells."""
+    sizes = []
+    for run in runs:
+        steps, epochs, batch = (run.values.get(key) for key in ("iterations", "epochs", "global_batch_size"))
+        if run.values.get("dataset") == "imagenet" and steps and epochs and batch and not run.values["diverged_at"]:
+            sizes.append(round(steps / epochs) * batch)
+    if not sizes or abs(max(sizes) / IMAGENET - 1) < 0.05:  # an epoch leaves out its last, short batch
+        return []
+    return [f"a dataset of about {max(sizes):,} images (scale=paper: ImageNet's {IMAGENET:,})"]
+
+
+def _scale(config: Settings) -> str:
+    return str(config.choices.get("experiment")).rpartition("/")[2]
 
 
 def differences(here: Settings, paper: Settings, known: set[str] | None = None) -> list[str]:
@@ -53,6 +91,10 @@ def differences(here: Settings, paper: Settings, known: set[str] | None = None) 
     ignored = {"dataset", "model", "schedule", "optimizer", "evaluation"} if here.timing_only else set()
     ours, theirs, changed = here.choices, paper.choices, identity.settings_told(here)
     found = []
+    ignored |= {*identity.PROVENANCE} | (LENGTH if _scale(here) == "timing" else set())
+    if _scale(here) in ON_A_CLUSTER and not here.launcher.has_cluster:
+        ignored.add("launcher")
+        found += ["device cpu (scale=paper: cuda)"] * (here.device == "cpu")
     if here.launcher.simulated and not paper.launcher.simulated:
         ignored |= {*VIRTUAL_GROUPS, "launcher"}
         found.append(f"simulated cluster={ours['cluster']} with cost={ours['cost']} (scale=paper: real machines)")

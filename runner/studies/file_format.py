@@ -5,8 +5,10 @@ from typing import Any
 from distsgd.core.conf.build import nearest
 from distsgd.runner.errors import ConfigError
 
-SCALES = ("paper", "virtual", "laptop")
-"""`paper` is the paper's own setting, `virtual` a small task on a simulated cluster, `laptop` a short real run."""
+SCALES = ("paper", "virtual", "laptop", "timing")
+"""`paper` is the paper's own setting, and `timing` its first few hundred steps. `virtual` is a small task on a
+simulated cluster, and `laptop` a short real run."""
+ON_A_CLUSTER = ("timing", "paper")
 TEXT_BY_SCALE = dict.fromkeys(SCALES, str)
 FORMAT = {
     "title": str,

@@ -12,8 +12,11 @@ from distsgd.runner.runs import configured
 from distsgd.runner.runs.finding import finished, read_run
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import Run
-from distsgd.runner.schema import Composed, Config, Settings
+from distsgd.runner.schema import Cell, Composed, Config, Settings
 from distsgd.runner.studies import catalogue
+from distsgd.runner.studies.deviations import deviations_of, other_data
+from distsgd.runner.studies.file_format import ON_A_CLUSTER
+from distsgd.runner.studies.missing import NOT_STARTED, MissingRun
 
 MACHINE_KEYS = {"launcher", "device", "backend", "threads_per_worker"}
 FILLED_IN = {"gpus_per_node", "batch_size", "optimizer.lr", "code", "data_fingerprint"}
@@ -56,9 +59,17 @@ def runs_of(those: Sequence[catalogue.Study], scale: str, places: Sequence[Path]
     return [run for preset, cells in by_preset.items() for run in found(cells, preset, places)[0]]
 
 
-def show(study: catalogue.Study, scale: str, cells: Sequence[Config], results_dir: Path, part: str = "") -> str:
+def show(
+    study: catalogue.Study,
+    scale: str,
+    cells: Sequence[Config],
+    results_dir: Path,
+    part: str = "",
+    size: tuple[float, float] | None = None,
+) -> str:
     """Save the figures of the finished runs, with `part` in their names. Return the table and their paths."""
-    from distsgd.runner.report import figures, formats
+    from distsgd.runner.report import formats
+    from distsgd.runner.studies.figure_files import save_figure
     from distsgd.runner.studies.presentation import figures_of, table_of
 
     runs = [read_run(Run(folder, "", "unknown")) for folder in dict.fromkeys(map(run_folder, cells))]
@@ -66,10 +77,25 @@ def show(study: catalogue.Study, scale: str, cells: Sequence[Config], results_di
         return ""
     drawn, problems = figures_of(study, scale, runs)
     problems += [f"skipped {run.problem}; rerun=true runs it again" for run in runs if run.problem]
-    paths = [Path(results_dir, "figures", f"{stem}-{scale}{part}.png") for stem, _ in drawn]
-    for path, (_, figure) in zip(paths, drawn, strict=True):
-        figures.save(figure, path)
-    return "\n".join([formats.terminal(table_of(study, runs)), *map(str, paths), *problems])
+    paths = []
+    for stem, figure in drawn:
+        paths += save_figure(figure, Path(results_dir, "figures", f"{stem}-{scale}{part}"), size)
+    table = table_of(study, runs)
+    if scale in ON_A_CLUSTER:
+        table.notes.extend(deviation_notes([*deviations_of(study, cells), *other_data(runs)]))
+    return "\n".join([formats.terminal(table), *map(str, paths), *problems])
+
+
+def deviation_notes(deviations: Sequence[str]) -> list[str]:
+    """Return the note below a table of real runs, if it needs one."""
+    return [f"These runs differ from the paper in {', '.join(deviations)}."] if deviations else []
+
+
+def unfinished(cells: Sequence[Cell]) -> list[MissingRun]:
+    """Return those of a command's runs that have not finished."""
+    by_folder = {run_folder(config): (config, words) for config, words in cells}
+    runs = [MissingRun(*cell, RunFolder(folder).status() or NOT_STARTED) for folder, cell in by_folder.items()]
+    return [run for run in runs if run.status != "finished"]
 
 
 def _portable_settings(config: Settings) -> dict[str, Any]:

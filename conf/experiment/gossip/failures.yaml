@@ -18,9 +18,10 @@ common:
   laptop: >-
     launcher=simulated cluster=10gbe cost=resnet50_v100 problem=none batch_size=32 epochs=1
     problem.train_samples=30720 nodes=4 seed=0,1,2
-paper:
+paper: &paper
   - algorithm=allreduce nodes=16 batch_size=16 seed=0
   - algorithm=gossip_pull,gossip_push algorithm.comm_interval=1 algorithm.budget=equal nodes=16 batch_size=16 seed=0
+timing: *paper
 virtual: &lines
   - batches: [sampling=global_batches]
     methods:

@@ -11,9 +11,10 @@ figures:
   - {x: nodes, y: time_split, by: [method], where: [algorithm=sasgd]}
 common:
   paper: optimizer=plain_sgd seed=0
+  timing: optimizer=plain_sgd seed=0
   virtual: problem=none epochs=1 batch_size=64 problem.train_samples=512000 seed=0,1,2
   laptop: optimizer=plain_sgd epochs=2 seed=0 evaluation.every=2
-paper:
+paper: &paper
   - algorithm=allreduce nodes=1
   - methods:
       - &sasgd1 algorithm=sasgd algorithm.T=1
@@ -23,6 +24,7 @@ paper:
       - algorithm=eamsgd algorithm.tau=1 algorithm.delta=0.99
       - algorithm=eamsgd algorithm.tau=50 algorithm.delta=0.99
     learners: &learners ["nodes=1,2,4,8,16"]
+timing: *paper
 virtual:
   - algorithm=allreduce nodes=1
   - methods:

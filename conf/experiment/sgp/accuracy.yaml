@@ -8,7 +8,7 @@ notes:
     of sgp.
   - allreduce and sgp have eight seeds at the virtual scale, because three were inconclusive on an earlier task.
   - virtual: Times are for cost=resnet50_v100. sgp/scaling has both costs, and NCCL over TCP.
-table: {by: [method, nodes], values: [top1, training_time_s]}
+table: {by: [method, nodes], values: [top1, epoch_time_s, training_time_s]}
 figures:
   - {x: nodes, y: top1, by: [method], published: sgp}
 paper:

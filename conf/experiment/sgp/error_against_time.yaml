@@ -3,7 +3,7 @@ source: Figure 1a of the workshop paper
 notes:
   - As in the authors' code, D-PSGD takes its step before it averages, and two neighbours send one after the other.
   - virtual: Times are for the paper's own system, calibrated as in sgp/scaling.
-table: {by: [method, nodes], values: [top1, training_time_s]}
+table: {by: [method, nodes], values: [top1, epoch_time_s, training_time_s]}
 figures:
   - {x: time, y: error, by: [algorithm, nodes]}
 common:

@@ -5,7 +5,7 @@ notes:
   - virtual: The first figure shows the paper's own system, cluster=sgp_2018. Two numbers are calibrated on the paper's 4
       and 8 nodes, so only 16 and 32 are predictions. These are the speed of AllReduce's additions, and 141 ms in each
       iteration of D-PSGD that the authors' code does not explain. Nothing is calibrated for SGP.
-  - virtual: The second figure adds other systems. The cluster cloud_10g models NCCL's ring over TCP; the others have
+  - virtual: The second figure adds other systems, unless you type --where cluster=sgp_2018. The cluster cloud_10g models NCCL's ring over TCP; the others have
       ideal links and a ring. Communication does not overlap with the backward pass; sgp/assumptions varies that. The
       hollow markers of another panel are from the later SlowMo paper, on whose sgp with overlap=1 cost=resnet50_v100 is calibrated.
 table: {by: [method, workers, cluster, cost], values: [iteration_time_s, samples_per_s, speedup, scaling_efficiency]}
@@ -15,10 +15,13 @@ figures:
 common:
   virtual: problem=none gpus_per_node=8 batch_size=32 epochs=1 nodes=4,8,16,32 seed=0,1,2
 paper:
-  - methods:
+  - methods: &methods
       - algorithm=allreduce
       - algorithm=sgp topology.both_ways=true
       - algorithm=dpsgd algorithm.order=adapt_then_combine algorithm.in_turns=true
+    sizes: ["nodes=4,8,16,32 seed=0"]
+timing:
+  - methods: *methods
     sizes: ["nodes=4,8,16,32 seed=0"]
 virtual:
   - algorithm=allreduce,sgp cluster=sgp_2018 cost=resnet50_v100_2018

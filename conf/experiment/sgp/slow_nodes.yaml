@@ -11,8 +11,9 @@ common:
   laptop: >-
     launcher=simulated cluster=10gbe cost=resnet50_v100 cost.overlap_backward=false problem=none batch_size=32 epochs=1
     problem.train_samples=12800 nodes=4 seed=0,1,2
-paper:
+paper: &paper
   - algorithm=allreduce,sgp nodes=32 seed=0
+timing: *paper
 virtual:
   - costs: ["cost=resnet50_v100,resnet50_v100_fp32"]
     trouble: &lines

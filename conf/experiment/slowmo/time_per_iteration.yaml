@@ -8,11 +8,13 @@ notes:
 table: {values: [iteration_time_s, wait_share]}
 common:
   paper: dataset=imagenet model=resnet50 gpus_per_node=8 batch_size=32 epochs=90 schedule.milestones=[30,60,80] seed=0
+  timing: dataset=imagenet model=resnet50 gpus_per_node=8 batch_size=32 schedule.milestones=[30,60,80] seed=0
   virtual: problem=none gpus_per_node=8 batch_size=32 epochs=1
   laptop: epochs=2 schedule.milestones=[1] seed=0,1,2 evaluation.every=2
 paper: &lines
   - algorithm=allreduce,sgp,osgp,slowmo_sgp,slowmo_osgp
   - algorithm=slowmo algorithm.worker=node
   - algorithm=local_sgd algorithm.period=12 algorithm.worker=node
+timing: *lines
 virtual: *lines
 laptop: *lines

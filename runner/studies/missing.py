@@ -1,0 +1,50 @@
+"""Name the runs of a study that have not finished."""
+
+import shlex
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from distsgd.runner.configuration.typed import key_of
+from distsgd.runner.identity import is_outside
+from distsgd.runner.schema import Settings
+
+NOT_STARTED = "not started"
+MOST_LINES = 24
+
+
+@dataclass(frozen=True)
+class MissingRun:
+    """A run that a study needs, with the words of its command line and its status."""
+
+    config: Settings
+    words: Sequence[str]
+    status: str = NOT_STARTED
+
+
+def sentence(study: str, runs: Sequence[MissingRun], finished: int) -> str:
+    """Count and name a study's missing runs. Return "" if there are none."""
+    count = f"{study}: {len(runs)} of {len(runs) + finished} runs have not finished"
+    return f"{count}: {named(runs)}." if runs else ""
+
+
+def named(runs: Sequence[MissingRun]) -> str:
+    """Describe the runs in few words, such as "algorithm=sgp nodes=16,32 seed=0,1,2 (queued)"."""
+    common = {word for word in runs[0].words if all(word in run.words for run in runs)} if runs else set()
+    seeds: dict[tuple[str, str, int], list[int]] = {}
+    for run in runs:
+        words = [word for word in run.words if word not in common or word.startswith(("algorithm", "topology"))]
+        method = shlex.join(word for word in words if _is_shown(word))
+        seeds.setdefault((method, run.status, run.config.nodes), []).append(run.config.seed)
+    sizes: dict[tuple[str, str, str], list[int]] = {}
+    for (method, status, nodes), values in seeds.items():
+        sizes.setdefault((method, status, _listed(values)), []).append(nodes)
+    lines = [f"{name} nodes={_listed(nodes)} seed={seed} ({status})" for (name, status, seed), nodes in sizes.items()]
+    return "; ".join(lines[:MOST_LINES]) + "; and others" * (len(lines) > MOST_LINES)
+
+
+def _is_shown(word: str) -> bool:
+    return key_of(word) not in ("experiment", "nodes", "seed") and not is_outside(key_of(word))
+
+
+def _listed(values: Sequence[int]) -> str:
+    return ",".join(map(str, sorted(values)))
