@@ -7,6 +7,7 @@ from dataclasses import replace
 from distsgd.algorithms.sparseloco import SparseLoCo
 from distsgd.core.survival import methods_in
 from distsgd.own_loop.method import Method, without_addresses
+from distsgd.own_loop.new_settings import described_like
 
 PERIOD, LOOKAHEAD = r"period=(\d+)", r"outer_lr=[^,]+, lookahead=([\d.e-]+)"  # in the description of a SparseLoCo
 BEFORE_RULES = re.compile(LOOKAHEAD + r"(?=[,)])(?!, rule=)")  # as commit 57859a6d wrote it
@@ -41,5 +42,7 @@ def continuing(method: Method, description: str) -> Method:
 
 def comparable(settings: dict[str, object], method: Method) -> dict[str, object]:
     """Leave the method out of a finished training's settings, if the same script had other defaults then."""
-    is_earlier = _has_sparseloco(method) and BEFORE_RULES.search(str(settings.get("method")))
+    stored = str(settings.get("method"))
+    lacks_new_settings = stored == described_like(stored, method) != method.description
+    is_earlier = lacks_new_settings or (_has_sparseloco(method) and BEFORE_RULES.search(stored))
     return {key: value for key, value in settings.items() if key != "method" or not is_earlier}

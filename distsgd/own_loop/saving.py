@@ -24,6 +24,7 @@ from distsgd.own_loop.earlier_rule import continuing, migrated
 from distsgd.own_loop.fingerprints import same_bits
 from distsgd.own_loop.flat_model import is_sharded
 from distsgd.own_loop.method import AUTO, Method
+from distsgd.own_loop.new_settings import described_like
 from distsgd.own_loop.placing import placed, with_own_switches
 from distsgd.own_loop.sharded_states import to_own_mesh
 from distsgd.own_loop.stepper import Boundary, Stepper
@@ -254,8 +255,8 @@ def _check(stepper: Stepper, method: Method, ours: Saved) -> None:
     problem = f"holds {ours['shard'] or 'a whole model'}, but this process has {shard or 'a whole model'}"
     remedy = "keep the number of shards per worker, and let each rank save and load its own file"
     require(ours["shard"] == shard, "state_dict", ..., problem, remedy)
-    if ours["settings"] != method.description:
-        before, now = differences(ours["settings"], method.description)
+    if ours["settings"] != (description := described_like(ours["settings"], method)):
+        before, now = differences(ours["settings"], description)
         _warn(stepper, f"the state was saved with {before}, and training continues with {now}")
 
 
