@@ -6,3 +6,4 @@ defaults:
 kind: emulated
 timeout_s: 1800            # longest wait for another worker's message before the run fails
 slower: null               # slow-motion factor, taken out of reported times; null: as much as this machine needs
+variables: {}              # environment variables of the workers: {NCCL_IB_DISABLE: 1}; the same as hydra.job.env_set

@@ -5,3 +5,4 @@ timeout_s: 1800            # longest wait for another worker's message before th
 rendezvous: null           # where the machines meet: HOST:PORT or tcp://HOST:PORT of the one with node_rank 0, or
                            # s3://BUCKET/NAME; null: all nodes run on this machine
 node_rank: 0               # this machine's number, from 0 to nodes - 1
+variables: {}              # environment variables of the workers: {NCCL_IB_DISABLE: 1}; the same as hydra.job.env_set

@@ -35,6 +35,7 @@ signal_delay_s: 90         # seconds between the signal and the time limit; SLUR
 
 # Starting the tasks
 setup: []                  # shell lines that run before srun: ["module load cuda/12", "source ~/venv/bin/activate"]
+variables: {}              # environment variables of the workers: {NCCL_IB_DISABLE: 1}; the same as hydra.job.env_set
 srun_args: []              # added to --cpus-per-task, --export=ALL, --kill-on-bad-exit and --wait=0
 python: null               # shell command that starts Python in a task; null: the Python of run-experiment
 snapshot: false            # run a copy of the code, so that later edits do not affect queued jobs

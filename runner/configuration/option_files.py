@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from hydra._internal.sources_registry import SourcesRegistry  # no public call can replace the reader of file://
 from hydra.core.config_search_path import ConfigSearchPath
@@ -13,10 +13,11 @@ from hydra.plugins.config_source import ConfigResult, ConfigSource
 from hydra.plugins.search_path_plugin import SearchPathPlugin
 from omegaconf import OmegaConf
 
-from distsgd.core.conf import names
+from distsgd.core.conf.options import extended
 from distsgd.core.conf.yaml_files import find_yaml, read_yaml
 from distsgd.errors import ConfigError, as_typed
-from distsgd.runner.config import conf_dir, has
+from distsgd.runner.config import conf_dir
+from distsgd.runner.configuration import hydra_keys
 from distsgd.runner.configuration.typed import built_in_options
 from distsgd.runner.data.files import notes
 from distsgd.runner.schema import Node, Schema
@@ -73,13 +74,11 @@ class OptionFiles(ConfigSource):
         content = {} if content is None else content
         if self.provider == USER and isinstance(content, dict):
             group, _, option = config_path.partition("/")
-            if has(content, "hydra.sweeper") or has(content, "hydra.mode"):
-                raise ConfigError(
-                    path, ..., "`hydra:` cannot define a sweep", f"type -m experiment={option} seed=0,1,2"
-                )
+            if path.resolve().parent != conf_dir():
+                content = hydra_keys.translated(content, package or group, path)
             _check_lists(content if group == "experiment" else {group: content}, path)
             if group != "experiment" and (built_in := conf_dir() / f"{config_path}.yaml").is_file():
-                content = _extend(read_yaml(built_in)[0] or {}, content, option)
+                content = extended(read_yaml(built_in)[0] or {}, content, group, option)
         return ConfigResult(self.provider, self.full_path(), OmegaConf.create(content), {"package": package})
 
 
@@ -90,20 +89,3 @@ def _check_lists(groups: Node, path: Path) -> None:
             if isinstance(value, dict) and any(isinstance(each.get(key), list) for *_, each in built_in_options(group)):
                 problem = f"must be a list, e.g. [{as_typed(value)}]"
                 raise ConfigError(f"{group}.{key}", value, problem, f"begin each entry with a dash in {path}")
-
-
-def _extend(built_in: Node, own: Node, name: str) -> Node:
-    """Merge a user's file into the built-in option of the same name, unless its `defaults` name only other options."""
-    bases = own.get("defaults", [name])
-    if not isinstance(bases, list) or name not in bases:
-        return own
-    defaults = [each for base in bases for each in (built_in.get("defaults", []) if base == name else [base])]
-    return {**_merge(built_in, own), "defaults": defaults}
-
-
-def _merge(built_in: Any, own: Any) -> Any:
-    if not (isinstance(built_in, dict) and isinstance(own, dict)):
-        return own
-    if "_target_" in own and names.short(str(own["_target_"])) != names.short(str(built_in.get("_target_"))):
-        return own  # another class has other settings
-    return built_in | {key: _merge(built_in.get(key), value) for key, value in own.items()}

@@ -7,6 +7,7 @@ import copy
 import json
 import pickle
 from functools import lru_cache
+from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from distsgd.core.conf import names
@@ -14,14 +15,16 @@ from distsgd.core.conf.build import renamed
 from distsgd.core.resources import cores, memory
 from distsgd.runner import data
 from distsgd.runner.cluster import make
-from distsgd.runner.config import iterations, scaled_lr, select
+from distsgd.runner.config import conf_dir, iterations, scaled_lr, select
 from distsgd.runner.configuration import (
     fine_tuning,
     inherited,
+    node_size,
     outputs,
     protection,
     provenance,
     run_length,
+    run_variables,
     slurm_settings,
     speedups,
     tokenizing,
@@ -49,6 +52,7 @@ def resolve(composed: Composed) -> Config:
     config = _promoted(composed)
     launcher = _RULES.get(config.launcher.kind, _Local)()
     protection.refuse_stored_secret(config)
+    run_variables.resolve(config)
     run_length.choose_unit(config, config.typed)
     inherited.drop_unused_settings(config)
     launcher.resolve_settings(config)
@@ -113,8 +117,18 @@ class Resolver:
 
     def __init__(self) -> None:
         self._known: dict[str, bytes] = {}
+        self._variables: dict[Path, dict[str, str]] = {}
 
     def __call__(self, config: Composed) -> Config:
+        resolved = self._resolve(config)
+        if any(key.startswith("launcher") for key in resolved.typed):
+            own = run_variables.in_settings(resolved)
+            changes = run_variables.differences(self._variables.setdefault(run_folder(resolved), own), own)
+            problem = f"cannot be swept, because all values give the same run ({changes})"
+            require(not changes, "launcher.variables", ..., problem, "type a command with its own results_dir for each")
+        return resolved
+
+    def _resolve(self, config: Composed) -> Config:
         if "colon_targets" in config:  # only some of the seeds may have a run from an earlier version
             return resolve(config)
         without_seed = json.dumps({**config, "seed": None})
@@ -192,6 +206,9 @@ class _Slurm(_Rules):
         if config.backend == "nccl" and config.device != "cuda":
             raise ConfigError("backend", "nccl", "needs device=cuda", "leave one of them out")
 
+    def check_resolved(self, config: Config) -> None:
+        slurm_settings.check_gpus(config)
+
 
 class _Emulated(_Rules):
     def resolve_settings(self, config: Config) -> None:
@@ -215,6 +232,9 @@ class _Simulated(_Rules):
     def resolve_settings(self, config: Config) -> None:
         _fill(config, gpus_per_node=config.cluster.get("gpus_per_node", 1), warmup_iterations=0)  # no caches to warm
         _require_cluster(config)
+        is_built_in = (conf_dir() / "cluster" / f"{config.choices['cluster']}.yaml").is_file()
+        if not is_built_in or "cluster.gpus_per_node" in config.typed:
+            node_size.note_overridden(config, "cluster")
         if config.timing_only and config.evaluation.every != 1:
             raise ConfigError("evaluation.every", ..., "problem=none has nothing to evaluate", "leave it out")
         enabled = {**config.problem, "accumulate": config.problem.accumulate > 1}

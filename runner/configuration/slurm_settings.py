@@ -5,12 +5,15 @@ shell code.
 """
 
 import math
+import os
 import re
+import shlex
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
 from distsgd.core.conf.build import build
+from distsgd.runner.configuration import node_size, sbatch_options
 from distsgd.runner.data import LOADERS
 from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, require
@@ -78,6 +81,7 @@ class Settings:
     srun_args: list[str] = field(default_factory=list)
     python: str | None = None
     snapshot: bool = False
+    variables: dict[str, str] | None = field(default_factory=dict, kw_only=True)
 
     def __post_init__(self) -> None:
         for key in TEXTS:
@@ -120,10 +124,18 @@ def resolve(config: Config) -> None:
     launcher = build({"_target_": f"{__name__}.Settings", **given.launcher}, "launcher")
     config["launcher"] = asdict(launcher)
     gpus = config["gpus_per_node"] = given.gpus_per_node or launcher.gpus_per_node
+    sbatch_options.check(config["launcher"])
+    if launcher.gpus_per_node != Settings.gpus_per_node or _names_own_cluster(given):
+        node_size.note_overridden(Config.of(config), "launcher")
+    if launcher.gres and given.device == "cpu":
+        note(f"launcher.gres={launcher.gres}: is left out, because device=cpu")
     if launcher.cpus_per_task is not None and launcher.cpus_per_task < given.threads_per_worker:
         problem = f"is more than launcher.cpus_per_task={launcher.cpus_per_task}"
         raise ConfigError("threads_per_worker", given.threads_per_worker, problem, "raise or remove cpus_per_task")
-    if launcher.cpus_per_task is None and given.device != "cpu" and given.dataset.get("loader_processes", 0) is None:
+    has_cores = launcher.cpus_per_task or {"cpus_per_task", "cpus_per_gpu"} & {
+        *sbatch_options.additional(config["launcher"])
+    }
+    if not has_cores and given.device != "cpu" and given.dataset.get("loader_processes", 0) is None:
         cores = given.threads_per_worker + LOADERS
         note(f"each GPU gets {cores} cores to read images; if it waits for data, raise launcher.cpus_per_task")
     problem, remedy = "needs a run that goes on without a worker", "add failures.collective=continue"
@@ -136,7 +148,8 @@ def resolve(config: Config) -> None:
         require(int(gres[1] or 1) == size, "launcher.gres", launcher.gres, problem, remedy)
     elif gres and given.device != "cpu" and int(gres[1] or 1) < gpus:
         problem = f"has {gres[1] or 1} GPUs per node for gpus_per_node={gpus} processes"
-        raise ConfigError("launcher.gres", launcher.gres, problem, f"ask for {gpus}, or set gpus_per_node")
+        remedy = f"ask for {gpus}, or {node_size.advice(Config.of(config), int(gres[1] or 1))}"
+        raise ConfigError("launcher.gres", launcher.gres, problem, remedy)
     folder = str(Path(given.results_dir).expanduser().absolute())
     if BAD_IN_PATHS.search(folder):
         problem = f"SLURM cannot write to {folder!r}, which has a %, a backslash or a control character"
@@ -144,6 +157,22 @@ def resolve(config: Config) -> None:
     if launcher.snapshot and ":" in folder:
         problem = "has a colon, so Python would not find the code that launcher.snapshot=true copies there"
         raise ConfigError("results_dir", given.results_dir, problem, "choose another folder, or leave snapshot out")
+
+
+def _names_own_cluster(config: Config) -> bool:
+    option = config.choices.get("launcher")
+    name = os.environ.get("DISTSGD_LAUNCHER") if option == "auto" else option
+    return (name or "slurm") != "slurm" or "launcher.gpus_per_node" in config.typed
+
+
+def check_gpus(config: Config) -> None:
+    """Check the user's own requests for GPUs, once the job's shape is known. Processes can share one over gloo."""
+    if config.backend == "nccl":
+        sbatch_options.check_gpus(config.launcher, *shape(config), _gpus_per_node(config))
+
+
+def _gpus_per_node(config: Config) -> int:
+    return config.gpus_per_worker if config.launcher.independent else config.gpus_per_node
 
 
 def minutes(time: Text) -> int | None:
@@ -182,20 +211,26 @@ def parameters(config: Config) -> dict[str, Any]:
     nodes, tasks = shape(config)
     launcher, loaders = config.launcher, config.dataset.get("loader_processes", 0)
     cpus = launcher["cpus_per_task"] or config.threads_per_worker + (LOADERS if loaders is None else loaders)
-    cpus *= processes_per_task(config)
-    per_node = config.gpus_per_worker if launcher.independent else config.gpus_per_node
-    gpus = {"gres": launcher["gres"]} if launcher["gres"] else {"gpus_per_node": per_node}
-    more = {key.replace("-", "_"): value for key, value in launcher["additional_parameters"].items()}
+    more = sbatch_options.additional(launcher)
+    if config.device == "cpu":  # each process stands for a GPU
+        cpus = int(more.pop("cpus_per_gpu", cpus))
+    cpus = more.pop("cpus_per_task", cpus * processes_per_task(config))
+    cores = {} if "cpus_per_gpu" in more else {"cpus_per_task": cpus}
+    gpus = {} if sbatch_options.asks_for_gpus(more) else {"gpus_per_node": _gpus_per_node(config)}
+    gpus = {"gres": launcher["gres"]} if launcher["gres"] else gpus
+    exports = [f"export {name}={shlex.quote(value)}" for name, value in (launcher.get("variables") or {}).items()]
     # srun inherits SBATCH_EXPORT=NONE, but not --cpus-per-task (since SLURM 22.05). --wait=0 lets idle tasks end early.
-    srun_args = [f"--cpus-per-task={cpus}", "--export=ALL", f"--kill-on-bad-exit={int(not config.is_elastic)}"]
+    srun_args = [f"--cpus-per-task={cpus}"] if cores else []
+    srun_args += ["--export=ALL", f"--kill-on-bad-exit={int(not config.is_elastic)}"]
     survives_nodes = config.is_elastic and not launcher.independent
     srun_args += ["--wait=0", *["--no-kill"] * survives_nodes, *launcher["srun_args"]]
     return {
-        **{key: launcher[key] for key in (*TEXTS, "time", "array_parallelism", "setup") if key != "gres"},
+        **{key: launcher[key] for key in (*TEXTS, "time", "array_parallelism") if key != "gres"},
+        "setup": [*launcher["setup"], *exports],
         **({} if config.device == "cpu" else gpus),
         "nodes": nodes,
         "ntasks_per_node": tasks,
-        "cpus_per_task": cpus,
+        **cores,
         "exclusive": launcher["exclusive"] or None,
         **({"array_parallelism": config.workers} if launcher.independent else {}),
         "srun_args": [*srun_args, *(RESTARTING if config.is_elastic else ())],
@@ -203,7 +238,7 @@ def parameters(config: Config) -> dict[str, Any]:
             "signal": f"{launcher['signal']}@{launcher['signal_delay_s']}",  # replaces submitit's own choice
             "requeue" if launcher["requeue"] else "no_requeue": True,
             **({"no_kill": True} if survives_nodes else {}),
-            **{key: value for key, value in more.items() if value is not None and value is not False},
+            **more,
         },
     }
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from distsgd.core.conf.yaml_files import IN_A_FOLDER, read_yaml
 from distsgd.runner.config import conf_dir
+from distsgd.runner.configuration import hydra_keys
 from distsgd.runner.configuration.own_code import with_targets
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.schema import Node, Schema
@@ -34,15 +35,7 @@ STRUCTURED = re.compile(rf"""[\[{{'"]|({FUNCTIONS})\(|.*(,|\$\{{|\\)|.*\s[\w.]+=
 """Matches values that must not be quoted: a list, quotes, choice(...), a sweep, an interpolation, another setting."""
 PLAIN = re.compile(r"[\w\-/+.$%*@?|: \t]*", re.ASCII)
 CURLY_QUOTES = re.compile("(^|=)(?:[“”„](.*)[“”]|[‘’‚](.*)[‘’])$", re.DOTALL)
-UNUSED_HYDRA_KEYS = {
-    r"hydra\.(run|sweep)\.(sub)?dir|hydra\.output_subdir": "write results_dir=DIR; each run gets a folder there",
-    r"hydra\.job\.env_(set|copy).*": "set variables in the shell, NAME=value run-experiment ...",
-    r"hydra\.job\.chdir": "runs always start in the current directory",
-    r"hydra/launcher": "write launcher=slurm, local or simulated",
-    r"hydra\.launcher\..*": "for SLURM, set launcher.partition, launcher.time, ...",
-    r"hydra/sweeper|hydra\.sweeper\..*": "type a sweep as -m key=1,2 seed=range(5)",
-}
-"""Hydra's keys that have no effect here, and what to use instead."""
+UNUSED_HYDRA_KEYS = hydra_keys.UNUSED  # the released name
 
 
 def key_of(word: str) -> str:
@@ -120,10 +113,10 @@ def _is_open(value: str) -> bool:
 
 def _setting(key: str, value: str | None, typed: str, places: Sequence[Path]) -> str:
     """Return key=value in a form that Hydra reads as the user meant it. `places` are the option folders."""
+    key = hydra_keys.as_ours(key)
     bare = key.lstrip("+")
-    for pattern, instead in UNUSED_HYDRA_KEYS.items():
-        if re.fullmatch(pattern, bare) and value not in (".", "null", "false"):  # these values change nothing
-            raise refusal(typed, "has no effect here", instead)
+    if (instead := hydra_keys.instead_of(bare)) and value not in hydra_keys.NEUTRAL:
+        raise refusal(typed, "has no effect here", instead)
     if value is None:
         return typed
     if bare in TOP:

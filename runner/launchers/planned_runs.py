@@ -18,11 +18,11 @@ from distsgd.core.conf.build import targets
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.runner import version
 from distsgd.runner.config import freeze
-from distsgd.runner.configuration import provenance
+from distsgd.runner.configuration import changed_defaults, provenance, run_variables
 from distsgd.runner.errors import UnwritableError
 from distsgd.runner.identity import method_name
 from distsgd.runner.runs import checkpoints, configured, meeting, saved_model
-from distsgd.runner.runs.files import Row, write_json, write_text, writing
+from distsgd.runner.runs.files import Row, read_json, write_json, write_text, writing
 from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.schema import Cell, Config
 
@@ -93,15 +93,29 @@ def finished_before(folder: Path, config: Config) -> str:
         configured.part(RunFolder(folder).config_file, "choices")
     except ValueError:
         message += "; its config.yaml cannot be read, but its identity matches these settings"
+    if changes := _changed_variables(RunFolder(folder).environment_file, Config.of(config)):
+        message += f"; warning: it ran with other variables ({changes}), and another results_dir keeps both runs"
     return message
+
+
+def _changed_variables(environment_file: Path, config: Config) -> str:
+    """Compare this command's variables with those in the environment.json of an earlier one."""
+    with contextlib.suppress(OSError, ValueError, LookupError, AttributeError, TypeError):  # the files may be damaged
+        if (before := (read_json(environment_file) or {}).get("variables")) is not None:
+            return run_variables.differences(before, run_variables.asked(config))
+        earlier = Config(configured.part(RunFolder(environment_file.parent).config_file, "launcher"))
+        return run_variables.differences(run_variables.in_settings(earlier), run_variables.in_settings(config))
+    return ""
 
 
 def beginning(folder: Path, config: Config, last: Row | None) -> str:
     """Return a note that the run resumes from its `last` checkpoint, or why the same settings run again, or ""."""
     if last is None:
-        return provenance.succeeds(folder, config)
+        return provenance.succeeds(folder, config) or changed_defaults.explanation(folder, Config.of(config))
     newer = ", or from another machine's newer state" * bool(config.launcher.rendezvous and config.is_elastic)
-    return f"resumes from step {last['step']}{newer}{NO_PROVENANCE if provenance.is_unknown(config) else ''}"
+    note = f"resumes from step {last['step']}{newer}{NO_PROVENANCE if provenance.is_unknown(config) else ''}"
+    changes = _changed_variables(folder / "environment-1.json", config)
+    return f"{note}; warning: it began with other variables ({changes})" if changes else note
 
 
 def open_folder(
@@ -163,5 +177,6 @@ def environment(config: Config) -> Row:
     for package in sorted({"torchvision", *packages} - {"torch", names.PACKAGE, *names.ROOMS}):
         with contextlib.suppress(metadata.PackageNotFoundError):
             machine[package] = metadata.version(package)
+    machine["variables"] = run_variables.asked(config)
     command = {"host": platform.node(), "command": shlex.join(sys.argv), "working_folder": str(Path.cwd())}
     return machine | command | {"distsgd": version.VERSION, "commit": commit, "dirty": dirty}

@@ -51,6 +51,8 @@ def fresh(parameters: dict[str, Any]) -> Iterator[None]:
     from submitit.helpers import clean_env
 
     defaults = [name for option, names in DEFAULTS.items() if asked(parameters, option) is None for name in names]
+    if any(asked(parameters, option) is not None for option in ("mem_per_cpu", "mem_per_gpu")):
+        defaults = [name for name in defaults if name not in DEFAULTS["mem"]]
     kept = {name: os.environ[name] for name in (*CONNECTION, *defaults) if name in os.environ}
     with clean_env([name for name in os.environ if name.startswith(("SINFO_", "TORCHELASTIC_"))]):
         os.environ.update(kept)

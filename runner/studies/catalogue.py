@@ -9,6 +9,7 @@ import hashlib
 import itertools
 import re
 import shlex
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from difflib import get_close_matches
@@ -16,9 +17,10 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.core.conf.build import nearest
-from distsgd.core.conf.yaml_files import IN_A_FOLDER, read_yaml
+from distsgd.core.conf.yaml_files import IN_A_FOLDER, find_yaml, read_yaml
 from distsgd.core.text import read_text
 from distsgd.runner.config import conf_dir
+from distsgd.runner.configuration.typed import own_folders
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.identity import is_outside
 from distsgd.runner.studies.file_format import SCALES as SCALES
@@ -127,18 +129,33 @@ def asked(arguments: list[str]) -> list[tuple[Study, str]]:
     typed, scales = _values("experiment", arguments) or [""], _values("scale", arguments)
     require(len(typed) == 1, "experiment", typed[-1], "is typed twice", "for several, write experiment=ONE,OTHER")
     wanted, scale = _chosen("experiment", typed[0], names), scales[-1] if scales else "virtual"
-    if not any(map(is_study, wanted)):
-        for name in wanted:
+    own = [name for name in wanted if _is_own_preset(name, arguments)]
+    others = [name for name in wanted if name not in own]
+    if not any(map(is_study, others)):
+        for name in others:
             _refuse_misspelt_study(name, arguments)
         if scales:
             raise ConfigError("scale", scale, "needs a study, experiment=<paper>/<study>", nearest("", names()))
         return []
+    require(not own, "experiment", ",".join(own), "is your preset, not a study", "run it with a separate command")
     studies = [load(name) for name in wanted]
     for study in studies:
         require(scale in study.lines, "scale", scale, f"{study.name} has no such scale", nearest(scale, study.lines))
         if not path_of(study.preset(scale)).is_file():
             raise file_error(study.preset(scale), "is missing", f"{study.name} needs this preset at scale={scale}")
     return [(study, scale) for study in studies]
+
+
+def _is_own_preset(name: str, arguments: list[str]) -> bool:
+    """Return whether the user has a preset of this name. It wins over a study, and is no misspelling of one."""
+    folders = [folder for folder in own_folders(arguments, check=False) if folder.resolve() != conf_dir()]
+    path = next(filter(Path.is_file, (find_yaml(folder / "experiment", name) for folder in folders)), None)
+    if path is None or not _holds_study(path):
+        return path is not None
+    if is_study(name) and read_text(path) != read_text(path_of(name)):
+        text = f"warning: {path} is not read, because studies must be in the checkout's conf/experiment"
+        print(text, file=sys.stderr)
+    return False
 
 
 def _refuse_misspelt_study(name: str, arguments: list[str]) -> None:
@@ -186,7 +203,11 @@ def narrowing(arguments: list[str]) -> str:
 
 def is_study(name: str) -> bool:
     """Return whether the file exists and has a title or a source, which presets do not have."""
-    return (path := path_of(name)).is_file() and re.search("^(title|source):", read_text(path), re.M) is not None
+    return _holds_study(path_of(name))
+
+
+def _holds_study(path: Path) -> bool:
+    return path.is_file() and re.search("^(title|source):", read_text(path), re.M) is not None
 
 
 def path_of(name: str) -> Path:

@@ -4,6 +4,7 @@ import math
 import threading
 import time
 from collections.abc import Callable
+from typing import Any
 
 import torch.distributed as dist
 
@@ -48,7 +49,7 @@ class _Alarm(Signals):
 class Appointments:
     """The steps after which a process group saves. Its threads agree on each of them as they do after a signal."""
 
-    def __init__(self, timer: Timer, store: dist.Store, step: Callable[[], int]) -> None:
+    def __init__(self, timer: Timer, store: Any, step: Callable[[], int]) -> None:
         self.store = store
         self.step = step
         self._alarm = _Alarm(timer)
@@ -58,7 +59,7 @@ class Appointments:
     def make_next(self) -> None:
         """Begin to wait for the timer again, once an appointment was due."""
         self._count += 1
-        store = dist.PrefixStore(f"checkpoint {self._count}", self.store)
+        store = dist.PrefixStore(f"checkpoint {self._count}", self.store)  # type: ignore[attr-defined]
         self._halt = Halt(store, dist.get_rank(), dist.get_world_size(), self.step, self._alarm)
 
     def is_due(self) -> bool:

@@ -1,5 +1,6 @@
 """The entry point of each process of a run. It sets up the log, signals and device, then trains or simulates."""
 
+import contextlib
 import faulthandler
 import multiprocessing
 import os
@@ -14,12 +15,13 @@ from typing import Any
 
 import torch
 
-from distsgd.runner.configuration import provenance
-from distsgd.runner.errors import DataError, HaltedError, RunFailedError
+from distsgd.runner.configuration import provenance, run_variables
+from distsgd.runner.errors import DataError, HaltedError, RunFailedError, UnwritableError
 from distsgd.runner.machine.halting import SIGNALS
 from distsgd.runner.machine.lifeline import die_with_parent
 from distsgd.runner.machine.memory import keep_freed_memory
 from distsgd.runner.randomness import seed_generators
+from distsgd.runner.runs.files import write_json
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.meeting import apart
 from distsgd.runner.runtimes.real.group import process_group
@@ -52,15 +54,18 @@ def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedEr
     faulthandler.register(signal.SIGTERM, log, chain=True)  # log a traceback if this rank is terminated
     try:
         config, own = run.config(), apart(run.path)
+        run_variables.apply(config)
         provenance.check(config)
         seed_generators(config.seed, "global generators", rank)  # each rank gets different random numbers
         device = _device(config)
         if config.launcher.simulated:
             simulate(config, run.path, device)
         elif config.is_elastic or (own and not own.uses_torch):
+            _record_variables(config, run, rank)
             train_elastically(config, run.path, device, rank)
         else:
             with process_group(config):
+                _record_variables(config, run, rank)
                 train(config, run.path, device)
     except HaltedError as halted:
         is_first = rank == 0 or (own and rank % config.gpus_per_node == 0)
@@ -77,6 +82,14 @@ def main_rank(folder: str, stops: Sequence[int] = (signal.SIGUSR2,)) -> HaltedEr
             os._exit(1)  # exit status 0 would pass for success
         raise
     return None
+
+
+def _record_variables(config: Config, run: RunFolder, rank: int) -> None:
+    """Let the first process of each node write down its variables, because nodes may differ."""
+    is_first = rank % config.gpus_per_node == 0 if config.launcher.on_slurm or config.launcher.rendezvous else rank == 0
+    if is_first:
+        with contextlib.suppress(UnwritableError):
+            write_json(run.log_folder / f"variables-{rank:05d}.json", run_variables.seen(config))
 
 
 def describe_error(error: BaseException) -> str:

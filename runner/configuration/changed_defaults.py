@@ -1,0 +1,74 @@
+"""Explains a new run whose command has made another one before, when the values that it leaves open were different.
+
+It compares with the earlier run's config.yaml, so a default that changes needs no entry here.
+"""
+
+import contextlib
+from collections.abc import Iterator
+from functools import lru_cache
+from pathlib import Path
+from typing import Any
+
+from distsgd.errors import as_typed
+from distsgd.runner.config import select
+from distsgd.runner.identity import PROVENANCE, as_before, content, flat, is_outside
+from distsgd.runner.runs import checkpoints, configured
+from distsgd.runner.runs.folder import RunFolder, group_folders
+from distsgd.runner.schema import Config
+
+MOST_NAMED = 6
+ADDED_TO_STUDIES = {"sgp": {"topology.both_ways", "algorithm.in_turns"}}
+"""The keys that a paper's studies did not type in some release. They are our choice, although they look typed."""
+
+
+def explanation(folder: Path, config: Config) -> str:
+    """Say why the new run in `folder` repeats the command of a finished or resumable run, or return ""."""
+    if config.rerun or not (found := [*_predecessors(folder, config)]):
+        return ""
+    changes, path = min(found, key=lambda each: len(each[0]))
+    more = f", and {len(changes) - MOST_NAMED} more" if len(changes) > MOST_NAMED else ""
+    named = ", ".join(changes[:MOST_NAMED]) + more
+    return f"made again, because defaults or option files have changed ({named}); the earlier run is kept in {path}"
+
+
+def _predecessors(folder: Path, config: Config) -> Iterator[tuple[list[str], Path]]:
+    for path in (path for group in group_folders(config) for path in group.glob("[!.]*")):
+        with contextlib.suppress(OSError, ValueError, LookupError, TypeError, AttributeError):  # not a readable run
+            earlier = _stored(str(path))
+            if (earlier.seed, earlier.data) == (config.seed, config.data) and _is_same_command(earlier, config):
+                has_result = RunFolder(path).status() == "finished" or checkpoints.newest(path)
+                if path != folder and has_result and (changes := _changes(earlier, config)):
+                    yield changes, path
+
+
+@lru_cache(maxsize=10_000)  # each run of a study looks at all the others
+def _stored(folder: str) -> Config:
+    run = RunFolder(Path(folder))
+    typed = [word.lstrip("+").partition("=")[0] for word in run.overrides()]
+    return configured.whole(run.config_file) | {"typed": typed}
+
+
+def _is_same_command(earlier: Config, config: Config) -> bool:
+    """Return whether two runs agree in everything that was typed for either."""
+    typed = {*config.typed}
+    if "checkpoint_every_s" not in earlier:  # it is at most as new as those changes to the studies
+        typed -= ADDED_TO_STUDIES.get(str(config.choices.get("experiment")).partition("/")[0], set())
+    keys = [key for key in (*typed, *earlier.typed) if not is_outside(key) or key == "launcher.gpus_per_node"]
+    return all(_value(earlier, key) == _value(config, key) for key in (*keys, "launcher.kind"))
+
+
+def _changes(earlier: Config, config: Config) -> list[str]:
+    before, now = (dict(flat(content(each))) for each in (earlier, config))
+    keys = [key.removesuffix(".") for key in now | before if before.get(key) != now.get(key) and key not in PROVENANCE]
+    keys = [key for key in keys if "." not in key or key.partition(".")[0] not in keys]  # an option stands for its keys
+    values = [(key, _value(earlier, key), _value(config, key)) for key in keys]
+    return [f"{key} from {as_typed(old)} to {as_typed(new)}" for key, old, new in values if old != new]
+
+
+def _value(config: Config, key: str) -> Any:
+    """Return a group's option or a key's value, also for a run that is older than the key."""
+    if key in config.choices:
+        return config.choices[key]
+    parent, _, name = key.rpartition(".")
+    node = select(config, parent) if parent else config
+    return node[name] if isinstance(node, dict) and name in node else as_before(key, config.choices).get(key)

@@ -1,0 +1,88 @@
+"""The environment variables of a run: those that it sets, and those that it records because they affect its times."""
+
+import os
+import re
+from collections.abc import Mapping
+
+from distsgd.errors import require
+from distsgd.runner.configuration.hydra_keys import ENV_SET, VARIABLES
+from distsgd.runner.data.files import note
+from distsgd.runner.schema import Config
+
+RECORDED = ("NCCL_", "TORCH_NCCL_", "RCCL_", "GLOO_", "TORCH_GLOO_", "UCX_", "FI_", "OFI_NCCL_")
+SECRET = re.compile(r"(^|_)(SECRET|TOKEN|PASSWORD|PASSWD|JWT|(API|ACCESS|AUTH|JOB|PRIVATE)_?KEY)$", re.IGNORECASE)
+OF_LAUNCHER = re.compile(r"(LOCAL_)?(RANK|WORLD_SIZE)|MASTER_ADDR")
+READ_EARLY = ("LD_", "PYTHON", "OMP_", "MKL_", "TORCH_LOGS", "CUDA_VISIBLE_DEVICES", "HF_", "DISTSGD_")
+ASSIGNMENT = re.compile(r"""\b(\w+)=["']?([^\s;"']*)""")
+
+
+def resolve(config: Config) -> None:
+    """Check `launcher.variables` and turn its values into text. A value of null leaves a variable as it is."""
+    if not (given := config.launcher.get("variables")):
+        return
+    require(isinstance(given, dict), VARIABLES, given, "must be names and values, e.g. {NCCL_IB_DISABLE: 1}")
+    given = {str(name): value for name, value in given.items() if value is not None}
+    for name, value in given.items():
+        _check(config, name, value)
+    config["launcher"]["variables"] = {name: str(value) for name, value in given.items()}
+
+
+def _check(config: Config, name: str, value: object) -> None:
+    key = f"{VARIABLES}.{name}"
+    removal = f"remove it from {VARIABLES} or {ENV_SET}"
+    require(name.isidentifier() and name.isascii(), key, ..., "must be a name of letters, digits and underscores")
+    problem = "looks like a secret, and would be written to the run's files"
+    require(not SECRET.search(name), key, ..., problem, f"{removal}, and export it in your shell")
+    is_text = isinstance(value, str | int | float) and str(value).isprintable()
+    require(is_text, key, value, "must be a number or one line of text")
+    is_ours = OF_LAUNCHER.fullmatch(name) or (name == "MASTER_PORT" and not config.launcher.on_slurm)
+    require(not is_ours, key, value, "is set by the launcher", removal)
+    if config.launcher.on_slurm:
+        return
+    if name.startswith(READ_EARLY) and os.environ.get(name) != str(value):
+        note(f"warning: {key}={value}: may be read before the workers get it; export it in your shell too")
+    if name.endswith("_SOCKET_IFNAME") and not config.launcher.rendezvous:
+        note(f"{key}={value}: has no effect on a single machine")
+
+
+def apply(config: Config) -> None:
+    """Set the run's variables in one of its processes. An emulated host keeps its own interface."""
+    for name, value in _own(config).items():
+        if not (config.launcher.emulated and name.endswith("_SOCKET_IFNAME")):
+            os.environ[name] = value
+
+
+def in_settings(config: Config) -> dict[str, str]:
+    """Return the variables that the settings name, also in the lines of `launcher.setup`."""
+    exported = dict(ASSIGNMENT.findall("\n".join(config.launcher.get("setup") or ())))
+    return _recorded(exported) | _own(config)
+
+
+def asked(config: Config) -> dict[str, str]:
+    """Return the variables that this command gives a run, from its shell and its settings."""
+    return ({} if config.launcher.simulated else _recorded(os.environ)) | in_settings(config)
+
+
+def seen(config: Config) -> dict[str, str]:
+    """Return the variables of this worker, including those that a cluster's modules have set."""
+    return _recorded(os.environ) | {name: os.environ[name] for name in _own(config) if name in os.environ}
+
+
+def differences(before: Mapping[str, str], now: Mapping[str, str]) -> str:
+    """Describe how variables have changed.
+
+    >>> differences({"NCCL_ALGO": "Ring"}, {"NCCL_ALGO": "Ring", "NCCL_IB_DISABLE": "1"})
+    'NCCL_IB_DISABLE was unset and is now 1'
+    """
+    names = sorted(name for name in {*before, *now} if before.get(name) != now.get(name))
+    return ", ".join(f"{name} was {before.get(name, 'unset')} and is now {now.get(name, 'unset')}" for name in names)
+
+
+def _own(config: Config) -> dict[str, str]:
+    return config.launcher.get("variables") or {}
+
+
+def _recorded(variables: Mapping[str, str]) -> dict[str, str]:
+    return {
+        name: variables[name] for name in sorted(variables) if name.startswith(RECORDED) and not SECRET.search(name)
+    }

@@ -1,0 +1,184 @@
+"""A user's settings and names are used or refused, and a repeated command says what has changed."""
+
+import os
+import subprocess
+from dataclasses import dataclass
+
+import pytest
+from harness import configure
+from refusals import refused
+
+from distsgd.algorithms.allreduce import AllReduce
+from distsgd.core.conf.options import read_option
+from distsgd.runner import main
+from distsgd.runner.configuration import run_variables
+from distsgd.runner.configuration.slurm_settings import parameters
+from distsgd.runner.configuration.typed import settings
+from distsgd.runner.data.files import notes
+from distsgd.runner.identity import identity
+from distsgd.runner.launchers.planned_runs import beginning, finished_before, open_folder
+from distsgd.runner.launchers.slurm_environment import fresh
+from distsgd.runner.runs.folder import RunFolder, run_folder
+
+PRESET = "# @package _global_\n"
+SLURM = ("launcher=slurm", "dry_run=true", "nodes=2")
+MORE = "launcher.additional_parameters"
+
+
+@pytest.fixture
+def write(tmp_path, monkeypatch):
+    def write(name, text):
+        path = tmp_path / f"{name}.yaml"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+
+    monkeypatch.setenv("DISTSGD_CONFIG_DIR", str(tmp_path))
+    notes.clear()
+    return write
+
+
+def finish(config, words):
+    open_folder(folder := run_folder(config), config, words)
+    RunFolder(folder).summary_file.write_text("{}")
+    return folder
+
+
+def test_variables_from_all_places_reach_the_job_and_keep_the_identity(write):
+    write("launcher/site", 'defaults: [slurm]\nhydra: {job: {env_set: {A: "it\'s $(x)", B: site}}}')
+    write("experiment/mine", PRESET + "hydra: {job: {env_set: {B: '${nodes}'}}}")
+    config = configure(*settings([*SLURM, "launcher=site", "experiment=mine", "+hydra.job.env_set.C=1"]))
+    script = "\n".join([*parameters(config)["setup"], "printenv A B C"])
+    assert subprocess.check_output(["sh", "-c", script], text=True).splitlines() == ["it's $(x)", "2", "1"]
+    assert identity(config) == identity(configure(*SLURM))
+
+
+REFUSED = {
+    "hydra: {run: {dir: out}}": "hydra.run.dir",
+    "hydra: {job: {chdir: true}}": "hydra.job.chdir",
+    "hydra: {launcher: {partition: gpu}}": "hydra.launcher.partition",
+    "hydra: {callbacks: {a: {_target_: b}}}": "hydra.callbacks.a._target_",
+    "defaults: [override /hydra/launcher: submitit_slurm]": "hydra/launcher",
+    "hydra: {job: {env_set: [A=1]}}": "hydra.job.env_set",
+    "hydra: {job: {env_set: {HF_TOKEN: a}}}": "launcher.variables.HF_TOKEN",
+    "hydra: {job: {env_set: {RANK: 1}}}": "launcher.variables.RANK",
+    "hydra: {job: {env_set: {a b: 1}}}": "launcher.variables.a b",
+}
+
+
+@pytest.mark.parametrize(("text", "key"), REFUSED.items())
+def test_what_a_preset_cannot_set_is_refused(write, text, key):
+    write("experiment/mine", PRESET + text)
+    with refused(key):
+        configure("experiment=mine")
+
+
+def test_harmless_keys_of_hydra_still_run(write):
+    write("experiment/mine", PRESET + "hydra: {run: {dir: .}, output_subdir: null, job: {name: a, chdir: false}}")
+    configure("experiment=mine")
+    assert [note.partition(":")[0] for note in notes] == ["hydra.job.name"]
+
+
+def test_a_sweep_over_a_variable_is_refused():
+    with refused("launcher.variables", mentions="results_dir"):
+        main.plan(main.parse(["-m", *SLURM, "launcher.variables.NCCL_IB_DISABLE=0,1"]))
+
+
+def test_other_variables_are_named_when_a_run_is_skipped_or_resumed(tmp_path, monkeypatch):
+    config = configure(*SLURM, results_dir=tmp_path)
+    folder = finish(config, SLURM)
+    monkeypatch.setenv("NCCL_PLUGIN_TOKEN", "hidden")
+    assert "hidden" not in run_variables.seen(config).values()
+    assert "variables" not in finished_before(folder, config)
+    assert "NCCL_NET was unset" in finished_before(folder, configure(*SLURM, "launcher.setup=['export NCCL_NET=IB']"))
+    monkeypatch.setenv("NCCL_ALGO", "Tree")
+    assert "NCCL_ALGO" in finished_before(folder, config)
+    RunFolder(folder).environment_file.rename(folder / "environment-1.json")
+    assert "NCCL_ALGO" in beginning(folder, config, {"step": 1})
+
+
+def test_the_advice_for_smaller_nodes_keeps_the_papers_batch(write):
+    write("launcher/site", "defaults: [slurm]\ngpus_per_node: 4")
+    line = (*SLURM, "launcher=site", "experiment=sgp/paper", "dataset=digits", "model=mlp")
+    paper = configure(*line)
+    assert paper.gpus_per_node == 8
+    assert any("gpus_per_node=4 batch_size=64" in note for note in notes)
+    notes.clear()
+    own = configure(*line, "gpus_per_node=4", "batch_size=64")
+    assert (own.global_batch_size, own.optimizer) == (paper.global_batch_size, paper.optimizer)
+    assert not any("overrides" in note for note in notes)
+
+
+@pytest.mark.parametrize(
+    ("own", "ours"),
+    [("cpus_per_gpu:2", "cpus_per_task"), ("gpus_per_task:1", "gpus_per_node"), ("gres:'gpu:8'", "gpus_per_node")],
+)
+def test_our_option_gives_way(own, ours):
+    assert ours not in str(parameters(configure(*SLURM, f"{MORE}={{{own}}}"))).replace("-", "_")
+
+
+@pytest.mark.parametrize("option", ["cpus_per_task", "cpus_per_gpu"])
+def test_srun_gets_the_cores_of_the_job(option):
+    asked = parameters(configure(*SLURM, "device=cpu", f"{MORE}={{{option}:3}}"))
+    assert (asked["cpus_per_task"], asked["srun_args"][0]) == (3, "--cpus-per-task=3")
+
+
+@pytest.mark.parametrize(
+    "option", ["cpus_per_gpu", "mem_per_cpu", "mem_per_gpu", "ntasks_per_gpu", "gpus", "no_requeue"]
+)
+def test_contradicting_options_are_refused(option):
+    with refused(f"{MORE}.{option}", 1):
+        configure(*SLURM, "launcher.mem=1G", "launcher.cpus_per_task=2", f"{MORE}={{{option}:1}}")
+
+
+def test_a_sites_default_memory_gives_way(monkeypatch):
+    monkeypatch.setenv("SBATCH_MEM_PER_NODE", "1G")
+    with fresh({"additional_parameters": {"mem_per_cpu": "1G"}}):
+        assert "SBATCH_MEM_PER_NODE" not in os.environ
+
+
+@pytest.mark.parametrize("name", ["trial", "sgp", "sgp_scaling", "sgp/mine", "sgp/scaling", "sgp/tuned", "demo"])
+def test_an_own_preset_wins(write, name):
+    write(f"experiment/{name}", PRESET + "epochs: 3")
+    [[(config, _)]] = main.parse([f"experiment={name}"]).composed
+    assert config.epochs == 3
+
+
+@dataclass
+class Mine(AllReduce):
+    pass
+
+
+@pytest.mark.parametrize("name", ["sparseloco", "choco"])
+def test_an_own_method_gets_nothing_from_its_namesake(write, name):
+    for each in (name, "mine"):
+        write(f"algorithm/{each}", f"_target_: {__name__}.Mine")
+    assert configure(f"algorithm={name}") | {"choices": 0, "results_dir": 0} == configure("algorithm=mine") | {
+        "choices": 0,
+        "results_dir": 0,
+    }
+
+
+def test_plans_read_a_changed_option_as_runs_do(write, tmp_path):
+    write("algorithm/diloco", "period: 7")
+    assert read_option("algorithm", "diloco", [tmp_path])[0] == configure("algorithm=diloco").algorithm
+
+
+@pytest.mark.parametrize(
+    ("line", "earlier"),
+    [
+        (("algorithm=sparseloco", *SLURM), "algorithm.period=8"),
+        (("launcher=simulated", "cluster=sgp_2018"), "cluster.add_bandwidth=1e9"),
+        (("algorithm=sgp",), "topology=ring"),
+    ],
+)
+def test_a_changed_default_is_named_and_a_typed_value_is_not(tmp_path, line, earlier):
+    def note(results_dir, *more):
+        config = configure(*line, *more, results_dir=results_dir)
+        return beginning(run_folder(config), config, None)
+
+    kept = finish(configure(*line, earlier, results_dir=tmp_path), line)
+    for fact in ("made again, because", earlier.partition("=")[0], str(kept)):
+        assert fact in note(tmp_path, "seed=0")
+    assert note(tmp_path, "epochs=3") == note(tmp_path, "seed=1") == ""
+    finish(configure(*line, earlier, results_dir=tmp_path / "typed"), [*line, earlier])
+    assert note(tmp_path / "typed") == ""
