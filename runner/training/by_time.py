@@ -43,7 +43,8 @@ class _Alarm(Signals):
         self.cancelled = threading.Event()
 
     def wait(self, timeout_s: float | None = None) -> bool:
-        return self.cancelled.wait(min(self.timer.left_s, timeout_s or math.inf)) or self.timer.is_due
+        self.cancelled.wait(min(self.timer.left_s, timeout_s or math.inf))
+        return self.timer.is_due
 
 
 class Appointments:
