@@ -14,7 +14,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from releases import FIRST, FOURTH, SECOND, THIRD
+from releases import FIFTH, FIRST, FOURTH, SECOND, THIRD
 from typed import PRESET, said
 
 STEPS, SAVED_STEP = 12, 7  # that step lies between two means
@@ -29,6 +29,7 @@ RUNS = {
     SECOND: {"diloco": (*DILOCO, "compression=top_k")},
     THIRD: {"power_sgd": (*SMALL, "algorithm=allreduce", "compression=power_sgd")},
     FOURTH: {"diloco": (*DILOCO, "compression=top_k")},
+    FIFTH: {"diloco": (*DILOCO, "compression=top_k"), "dpsgd": (*SMALL, "algorithm=dpsgd")},
 }
 
 
@@ -78,7 +79,7 @@ def loops(rank: int, commit: str, server: str | None) -> None:
     loop.train(SAVED_STEP)
     weights = {"saved": loop.weights()}
     torch.save([loop.optimizer.state_dict(), loop.scheduler.state_dict()], f"state-{rank}.pt")
-    if commit == FOURTH:
+    if commit in (FOURTH, FIFTH):
         loop.optimizer.save("saved", loop.scheduler)
         loop.optimizer.save(os.environ["BUCKET"], loop.scheduler)
         with loop.optimizer.averaged():
@@ -130,7 +131,7 @@ def main(commit: str) -> None:
         said(command.main, *line, f"results_dir={name}")
     if commit == THIRD:
         run_loops(commit)
-    if commit == FOURTH:
+    if commit in (FOURTH, FIFTH):
         from distsgd.core.meeting.server import Server
         from distsgd.core.network.sockets import Address
 

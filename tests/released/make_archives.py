@@ -21,13 +21,15 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
-from releases import ARCHIVES, FOURTH, unpack
+import torch
+from releases import ARCHIVES, FIFTH, FOURTH, unpack
+from stopped_joins import TRAININGS, record
 
 from distsgd.core.meeting.bucket import Bucket
 
 HERE = Path(__file__).absolute().parent
 LEFT_OUT = {"__pycache__", "team", "store"}  # the last two hold the workers' addresses
-NEUTRAL = {"host": "host", "working_folder": ".", "platform": "Linux"}
+NEUTRAL = {"host": "host", "machine": "host", "working_folder": ".", "platform": "Linux"}
 
 
 def run(commit: str, tree: Path, folder: Path) -> None:
@@ -52,10 +54,24 @@ def run_with_a_bucket(commit: str, tree: Path, folder: Path) -> None:
                 path.write_bytes(bucket.get(f"saved/{key}") or b"")
 
 
+def with_relative_paths(checkpoint: Path) -> bytes:
+    """Return a checkpoint of Lightning, whose callbacks store absolute paths."""
+
+    def relative(value: object) -> object:
+        if isinstance(value, dict):
+            return {relative(key): relative(each) for key, each in value.items()}
+        return value.removeprefix(f"{checkpoint.parents[1]}/") if isinstance(value, str) else value
+
+    state = torch.load(checkpoint, weights_only=False)
+    content = io.BytesIO()
+    torch.save(state | {"callbacks": relative(state["callbacks"])}, content)
+    return content.getvalue()
+
+
 def anonymous(path: Path, scratch: Path) -> bytes:
     """Return a file's content without this machine's names."""
-    content = path.read_bytes()
-    if path.name in ("environment.json", "attempts.json"):
+    content = with_relative_paths(path) if path.suffix == ".ckpt" else path.read_bytes()
+    if path.name in ("environment.json", "attempts.json") or path.match("machines/*.json"):
         record = json.loads(content)
         content = json.dumps(record | {key: NEUTRAL[key] for key in NEUTRAL if key in record}, indent=2).encode()
     for folder in (scratch, HERE.parents[1], Path(sys.prefix), Path(sys.base_prefix)):
@@ -65,12 +81,24 @@ def anonymous(path: Path, scratch: Path) -> bytes:
     return content
 
 
+def is_kept(name: Path) -> bool:
+    """A stopped training keeps its views of the team, which hold no addresses."""
+    is_view = name.parts[0] == "joined" and name.match("team/view-*.json")
+    return is_view or LEFT_OUT.isdisjoint(name.parts)
+
+
 def make(commit: str, scratch: Path) -> None:
     folder = shutil.copytree(HERE / "users", scratch / "user")
-    given = {*folder.rglob("*")}
-    (run_with_a_bucket if commit == FOURTH else run)(commit, scratch / "release", folder)
+    (run_with_a_bucket if commit in (FOURTH, FIFTH) else run)(commit, scratch / "release", folder)
+    for name in TRAININGS if commit == FIFTH else ():
+        record(name, scratch / "release", folder / "joined" / name)
+    store(commit, folder, scratch)
+
+
+def store(commit: str, folder: Path, scratch: Path) -> None:
+    given = {folder / path.relative_to(HERE / "users") for path in (HERE / "users").rglob("*")}
     written = {path.relative_to(folder): path for path in sorted({*folder.rglob("*")} - given) if path.is_file()}
-    contents = {name: anonymous(path, scratch) for name, path in written.items() if LEFT_OUT.isdisjoint(name.parts)}
+    contents = {name: anonymous(path, scratch) for name, path in written.items() if is_kept(name)}
     ARCHIVES.mkdir(exist_ok=True)
     with tarfile.open(ARCHIVES / f"{commit}.tar.xz", "w:xz") as files:
         for name, content in contents.items():

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-RELEASES = FIRST, SECOND, THIRD, FOURTH = "1f304987", "512cb8e8", "e11851f4", "57859a6d"
+RELEASES = FIRST, SECOND, THIRD, FOURTH, FIFTH = "1f304987", "512cb8e8", "e11851f4", "57859a6d", "885c5dc4"
 ARCHIVES = Path(__file__).parent / "archives"
 
 

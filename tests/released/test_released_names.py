@@ -15,14 +15,14 @@ from functools import cache
 
 import pytest
 from archived import positional_fields
-from releases import FIRST, FOURTH, RELEASES, SECOND, THIRD, archive, written_by
+from releases import FIFTH, FIRST, FOURTH, RELEASES, SECOND, THIRD, archive, written_by
 
 import distsgd
 
 INTERNAL = ("runner/", "distsgd/")
 FRAMEWORKS = ("accelerate", "lightning", "transformers")  # they are slow to import
 # The only exceptions: parts of a running worker whose design has changed.
-REPLACED = {FOURTH: {}}
+REPLACED = {FOURTH: {}, FIFTH: {}}
 REPLACED[SECOND] = {
     "runner.data.loading": "Stream.__init__",
     "runner.emulation.cabling": "End.__init__",
@@ -56,6 +56,7 @@ REORDERED = {
     SECOND: "Check Letter Pace Schema Settings",
     THIRD: "Peer Schema",
     FOURTH: "",
+    FIFTH: "Peer Schema",  # it took these in the fourth's order, through `also_by_position`, which its archive omits
 }
 
 
@@ -135,7 +136,7 @@ def imported(module):
         return None
 
 
-@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH])
+@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH, FIFTH])
 def test_no_released_name_or_argument_is_lost(commit):
     definitions = definitions_of(commit)
     assert len(definitions) > 1000
@@ -150,10 +151,11 @@ def test_no_released_name_or_argument_is_lost(commit):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("framework", FRAMEWORKS)
-def test_no_name_or_argument_of_an_integration_is_lost(framework):
+@pytest.mark.parametrize("commit", [FOURTH, FIFTH])
+def test_no_name_or_argument_of_an_integration_is_lost(commit, framework):
     pytest.importorskip(framework)
     module = f"distsgd.integrations.{framework}"
-    definitions = [definition for name, *definition in definitions_of(FOURTH) if name == module]
+    definitions = [definition for name, *definition in definitions_of(commit) if name == module]
     assert definitions
     assert [each for definition in definitions for each in losses(imported(module), *definition)] == []
 
@@ -205,11 +207,11 @@ def test_dataclasses_take_their_fields_in_the_released_order(commit):
 
 def test_new_fields_do_not_shift_those_of_a_subclass():
     """If this fails, give the new field `kw_only=True`. Where releases conflict, the third one's order wins."""
-    released = released_fields(FOURTH) | released_fields(THIRD)
+    released = released_fields(FIFTH) | released_fields(FOURTH) | released_fields(THIRD)
     assert {kind: positional_fields(kind) for kind in released} == released
 
 
-@pytest.mark.parametrize("commit", [THIRD, FOURTH])
+@pytest.mark.parametrize("commit", [THIRD, FOURTH, FIFTH])
 def test_all_that_a_release_exported_is_still_exported(commit):
     names = exported(released_files(commit))
     assert "DistributedOptimizer" in names
