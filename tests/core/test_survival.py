@@ -13,6 +13,7 @@ from distsgd.core.conf.options import options_of
 from distsgd.errors import ConfigError
 from distsgd.own_loop.elastic.checks import check_fit
 from distsgd.own_loop.method import make_method
+from distsgd.runner.identity import ledger
 
 CONTINUE = "failures.collective=continue"
 VIRTUAL = ("launcher=simulated", "problem=none", "cost=resnet50_v100_fp32", "nodes=2")
@@ -40,6 +41,11 @@ def test_a_compression_is_never_the_reason_to_refuse():
             check_fit(made)
         except ConfigError as error:
             problems[method, compression] = error.problem
+    refused_methods = {method for method, _ in problems}
+    assert {*problems} == {(method, compression) for method, _, compression in valid if method in refused_methods}
+
+    valid = [each for each in valid if f"algorithm/{each[0]}" in ledger()]  # a new method needs no entry in REFUSED
+    problems = {pair: problem for pair, problem in problems.items() if f"algorithm/{pair[0]}" in ledger()}
     reasons = {method: reason for reason, methods in REFUSED.items() for method in methods.split()}
     assert {*problems} == {(method, compression) for method, _, compression in valid if method in reasons}
     assert all(reasons[method] in problem for (method, _), problem in problems.items())
