@@ -26,7 +26,7 @@ _ESCAPES = {
 _KNOWN = re.compile(r"(?![«»ÐÞðþ])[ -~¡-ÿ—…\u2018\u2019“”ČčŁłŘřŠšŽž]")  # to LaTeX's default fonts
 _WIDE = 80  # a table with more characters in a row is scaled to the line
 _SENTENCE = 36  # characters in a line of a column that wraps
-_MOST_LINES = 40  # a float cannot break across pages, so a longer table becomes several
+_MOST_LINES = 34  # a float cannot break across pages, so a longer table becomes several
 
 
 def escaped(text: str) -> str:

@@ -24,11 +24,11 @@ from distsgd.runner.config import freeze, known_lr
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.experiments import app
-from distsgd.runner.report.figures import save
 from distsgd.runner.report.published import rows
 from distsgd.runner.schema import Config
 from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.deviations import paper_setting
+from distsgd.runner.studies.figure_files import save_figure
 from distsgd.runner.studies.presentation import figures_of, table_of
 from distsgd.runner.studies.study_runs import cells_of, found
 
@@ -61,7 +61,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
         str(RESULTS / "showcase"),
     ]
     with pytest.MonkeyPatch.context() as patch:  # the page renders every figure; one is enough to test the files
-        patch.setattr(report, "save", lambda figure, path: path.name.startswith("sgp-scaling") and save(figure, path))
+        patch.setattr(report, "save_figure", lambda *given: "sgp-scaling" in given[1].name and save_figure(*given))
         done = CliRunner().invoke(app, ["report", "sgp", *arguments])
     assert done.exit_code == 0, done.output
     assert done.stdout.strip() == str(folder / "sgp.html")
