@@ -37,6 +37,7 @@ USUAL_OPTIMIZERS = ("sgd", "adamw_matrices", "inner_adamw")
 LONGEST_GUESS = 10_000  # steps of a real run whose length the user has not given
 ONLY_SIMULATED = ("cluster", "cost", "failures")
 ONLY_REAL = (
+    "checkpoint_every_s",
     *("launcher", "backend", "gpus_per_node", "seed", "steps", "epochs", "tokens", "schedule", "evaluation"),
     *("checkpoint_every", "offload", "recording", "tensorboard", "optimizer.lr", "optimizer.reference_lr"),
     "save_model",

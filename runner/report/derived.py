@@ -113,13 +113,19 @@ def share_settings(rows: Iterable[Row]) -> list[Row]:
     ]
 
 
+def _changed_keys(row: Row) -> set[str]:
+    return {key for part in ("settings", "shared_settings") for key in settings_in(row.get(part) or "")}
+
+
 def with_scaling(frame: Frame, settings: Sequence[str]) -> Frame:
     """Add throughput, speed-up and scaling efficiency. The reference has the same `settings` and the fewest workers."""
     rows = [row | dict.fromkeys(("samples_per_s", "speedup", "scaling_efficiency")) for row in records(frame)]
     timed = [row for row in rows if row.get("iteration_time_s") and row.get("global_batch_size") and row.get("workers")]
     for row in timed:
         row["samples_per_s"] = row["global_batch_size"] / row["iteration_time_s"]
-    for series in grouped(timed, [key for key in settings if key not in _SIZE_AND_SEED]).values():
+    in_steps = all({"steps", "tokens"} & _changed_keys(row) for row in timed)  # so the epochs depend on the size
+    skipped = _SIZE_AND_SEED | {"epochs"} if in_steps else _SIZE_AND_SEED
+    for series in grouped(timed, [key for key in settings if key not in skipped]).values():
         fewest = min(row["workers"] for row in series)
         reference = [row["samples_per_s"] for row in series if row["workers"] == fewest]
         if len(reference) < len(series):  # a single size has nothing to compare with

@@ -58,7 +58,7 @@ def test_a_run_whose_job_nobody_knows_is_not_submitted_again(
     assert "may still be queued, skipped: SLURM has no record of job 1 of cluster there" in said[0]
     assert "experiments cancel --over results/runs/" in said[0]
     slurm.say("squeue", "1|CANCELLED|None||1:00", cluster="there")
-    assert "submitted as job 2" in submit(capsys)[1][0]
+    assert "submitted as job 2" in submit(capsys)[1][-2]
 
 
 def test_of_a_sweep_as_much_is_submitted_as_slurm_takes(slurm: FakeSlurm, capsys: pytest.CaptureFixture[str]) -> None:
