@@ -11,6 +11,7 @@ from matplotlib.figure import Figure
 from distsgd.runner import experiments
 from distsgd.runner.commands.report import TITLES, page_of
 from distsgd.runner.report.figures import save
+from distsgd.runner.report.finishing import for_a_paper
 from distsgd.runner.report.formats import Table, markdown
 from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.presentation import figures_of, table_of
@@ -20,6 +21,8 @@ SHOWCASE = Path("results/showcase")  # relative, because the pages print it
 # These studies belong to no paper.
 STUDIES = {"text": "text/methods", "communication": "communication/trade", "fast_gpu": "communication/fast_gpu"}
 STUDIES |= {study.name: study.name for study in catalogue.of_paper("questions")}
+IN_README = "sgp-scaling-paper"  # the README has its caption
+README_SIZE = 4.0, 2.8
 SHORTER = {  # parts of their figures' file names
     "cluster.inter.bandwidth=1.25e+8": "1gbit",
     "cluster.inter.bandwidth=1.25e+7": "100mbit",
@@ -41,7 +44,7 @@ def export(name: str, table: Table, figures: list[tuple[str, Figure]]) -> None:
         for long, short in SHORTER.items():
             stem = stem.replace(long, short)
         if (path := SHOWCASE / "figures" / f"{stem}.png").exists():
-            save(figure, path)
+            save(for_a_paper(figure, README_SIZE) if stem == IN_README else figure, path)
 
 
 def redraw(part: str) -> None:

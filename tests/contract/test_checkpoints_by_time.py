@@ -37,7 +37,7 @@ def keeping_checkpoints(how, *arguments):
 
 def weights(folder):
     [file] = folder.rglob("*.safetensors")
-    return {name: each.numpy().tobytes() for name, each in load_file(file).items() if each.is_floating_point()}
+    return {name: each.numpy().tobytes() for name, each in load_file(file).items()}
 
 
 @pytest.mark.multiproc

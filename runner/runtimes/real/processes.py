@@ -100,11 +100,17 @@ class ProcessWorker(RealWorker):
         self._saved_reducer = saved.get("reducer")
 
     def buffers(self) -> list[dict[str, Tensor]]:
-        return [{name: buffer.clone() for name, buffer in self.problem.buffers().items()}]
+        return [{name: buffer.clone() for name, buffer in self._changing_buffers().items()}]
 
     def set_buffers(self, buffers: list[dict[str, Tensor]]) -> None:
-        for name, buffer in self.problem.buffers().items():
-            buffer.copy_(buffers[0][name])
+        for name, buffer in self._changing_buffers().items():
+            if name in buffers[0] or buffer.is_floating_point():  # earlier releases did not save the counters
+                buffer.copy_(buffers[0][name])
+
+    def _changing_buffers(self) -> dict[str, Tensor]:
+        """Return the statistics, and counters such as BatchNorm's num_batches_tracked."""
+        counters = {name: buffer for name, buffer in self.problem.model.named_buffers() if buffer.dim() == 0}
+        return self.problem.buffers() | counters
 
     def form_group(self, there: Group) -> None:
         self.mesh.part(there)
