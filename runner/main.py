@@ -129,7 +129,7 @@ def plan(command: Command) -> list[Cell]:
     for (study, scale), configs in zip(command.studies, command.resolved, strict=False):
         print(*introduction(study, scale, configs), sep="\n")
     configs = [config for config, _ in runs.values()]
-    advice = [] if command.studies else warnings(configs, command.baseline)
+    advice = [] if command.studies else warnings(configs, command.baseline, command.words)
     print(*announcements(configs), *advice, sep="\n", flush=True)
     return list(runs.values())
 

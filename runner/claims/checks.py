@@ -158,7 +158,7 @@ REAL_RUNS = {
     "sgp-scaling": _timed("sgp/scaling", "algorithm=sgp --where nodes=4,32"),
     "sgp-latency": RealRuns(why_none=_TWICE.format("two networks", "sgp/slow_nodes")),
     "sgp-accuracy": _trained("sgp/accuracy", f"{_PLAIN_SGP} --where nodes=32"),
-    "sgp-small": _trained("sgp/accuracy", f"{_PLAIN_SGP} --where nodes=4,8"),
+    "sgp-small": _trained("sgp/accuracy", f"seed=0,1,2,3,4,5,6,7 {_PLAIN_SGP} --where nodes=4,8"),
     "jin-small": _trained("gossip/error_against_time", "--where nodes=8,16,32"),
     "jin-large": _trained("gossip/error_against_time", "--where nodes=128"),
     "jin-failures": RealRuns(why_none=_TWICE.format("healthy nodes with a set that has a slow one", "gossip/failures")),

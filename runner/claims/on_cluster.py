@@ -7,13 +7,15 @@ from typing import Any
 
 from distsgd.runner.claims.answers import Answer
 from distsgd.runner.claims.evidence import SEEDS, Evidence, Measure, Values
+from distsgd.runner.configuration.compose import compose_built_in
 from distsgd.runner.configuration.typed import key_of
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import Run
 from distsgd.runner.studies import catalogue
+from distsgd.runner.studies.deviations import machines_of
 from distsgd.runner.studies.flags import split_flags
-from distsgd.runner.studies.setups import ClusterRuns, Setup, cells_in
+from distsgd.runner.studies.setups import ClusterRuns, Setup
 
 LABEL = "your cluster"
 SELECTING = ("algorithm", "topology", "sampling", "nodes")
@@ -61,12 +63,16 @@ class Candidate:
         conditions = [each for each in flags.where if key_of(each) not in map(key_of, added)]
         return ["run-experiment", *words, *added, *(word for each in conditions for word in ("--where", each))]
 
+    @property
+    def is_rehearsal(self) -> bool:
+        """Whether it has another model or dataset, and none of the sizes that the claim needs."""
+        return not self.setup.has_papers_task and self.sizes.isdisjoint(each.nodes for each in self.setup.configs)
+
     def basis(self, used: Sequence[Run], seeds: int) -> str:
         """Say what a verdict rests on."""
         runs = [*{run.folder: run.values for run in used}.values()]
         tasks = shorten(sorted({*map(_task, runs)}))
-        gpus = shorten(sorted({str(run["gpu"]) for run in runs if run.get("gpu")}))
-        parts = [f"{len(runs)} of your real runs at scale={self.scale}", tasks, gpus]
+        parts = [f"{len(runs)} of your real runs at scale={self.scale}", tasks, *machines_of(used)]
         parts.append(f"{seeds} seeds" if seeds >= SEEDS else f"fewer than {SEEDS} seeds, so no confidence interval")
         deviations = ", ".join(self.setup.deviations(self.study))
         ending = f"they differ from the paper in {deviations}" if deviations else "they have the paper's settings"
@@ -79,17 +85,25 @@ def _task(run: Row) -> str:
 
 
 def candidates(needed: RealRuns, read: Callable[[str, str], ClusterRuns]) -> list[Candidate]:
-    """Return the setups that may decide a claim, the closest to the paper first. `read` takes a paper and a scale."""
+    """Return the setups that may decide a claim, the closest to the paper first, and whole trainings before short ones.
+
+    `read` takes a paper and a scale.
+    """
     found = [each for line in needed.lines for each in _of_line(shlex.split(line), read)]
-    return sorted(found, key=lambda each: each.setup.rank[:-1])
+    return sorted(found, key=lambda each: (*each.setup.rank[:-1], bool(each.setup.runs) and each.scale == "timing"))
 
 
 def _of_line(line: list[str], read: Callable[[str, str], ClusterRuns]) -> Iterator[Candidate]:
     words, flags = split_flags(line)
     studies = catalogue.asked(words)
-    cells = flags.select(cells_in([each for study, scale in studies for each in catalogue.expand(study, scale, words)]))
+    cells = flags.select(
+        compose_built_in([each for study, scale in studies for each in catalogue.expand(study, scale, words)])
+    )
     first, scale = studies[0]
     lines = [shlex.join(each) for study, _ in studies for each in study.whole_lines("paper")]
     study = replace(first, lines={"paper": lines}, common={})  # all of them as one
     for setup in read(study.paper, scale).setups(cells):
+        if not (setup.words or setup.runs):
+            usual = read(study.paper, "paper").usual_words() or read(study.paper, "timing").usual_words()
+            setup.words = usual or ["dataset.root=/path/to/data"]
         yield Candidate(study, scale, line, {config.nodes for config, _ in cells}, setup)

@@ -97,7 +97,7 @@ def _of_papers_task(real: ClusterRuns) -> tuple[Evidence, list[str]]:
         return Evidence([]), ["Your runs have another model or dataset, so they are not compared."] * bool(setups)
     study, best = min(fitting, key=lambda each: each[1].rank)
     runs = {run.folder: run for _, setup in fitting if setup.typed_changes == best.typed_changes for run in setup.runs}
-    return Evidence([*runs.values()]), deviation_notes(best.deviations(study))
+    return Evidence([*runs.values()]), deviation_notes(best.deviations(study), best.runs)
 
 
 def _line(row: Row, what: str, published: str, measure: Callable[[], Result] | None = None) -> list[str]:

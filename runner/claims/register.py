@@ -26,6 +26,7 @@ from distsgd.runner.runs.metrics import whose_score
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import Run
 from distsgd.runner.studies import catalogue, missing
+from distsgd.runner.studies.deviations import mixed_machines
 from distsgd.runner.studies.file_format import ON_A_CLUSTER
 from distsgd.runner.studies.setups import ClusterRuns
 from distsgd.runner.studies.study_runs import runs_of
@@ -136,10 +137,13 @@ def _on_real_runs(judged: Judged, read: Callable[[str, str], ClusterRuns], resul
             answers = [answer for answer in test(evidence, *cases) if not answer.beside]
         except MissingRunsError as error:
             names = missing.named([run for run in each.setup.missing if run.config.nodes in each.sizes])
-            lacking.append(replace(judged, reason=f"these real runs are missing: {names or error}"))
+            if not each.is_rehearsal:
+                lacking.append(replace(judged, reason=f"these real runs are missing: {names or error}"))
             continue
         except ValueError as error:
             return replace(judged, verdict="undecided", reason=str(error))
+        if judged.about_time and (mixed := mixed_machines(evidence.used)):
+            return replace(judged, verdict="undecided", reason=f"{mixed}; repeat some with rerun=true")
         outcome = outcome_of(answers, check.combine)
         seeds = min(answer.n for answer in answers)
         return replace(

@@ -113,6 +113,8 @@ def downpour(evidence: Evidence, cases: Named = ASSUMPTIONS, sizes: Sequence[int
     for T, (assumption, cluster), nodes, target in itertools.product(INTERVALS, cases.items(), sizes, TARGETS):
         gpu = {key: (USUAL | cluster)[key] for key in ("cost__seconds_per_gradient", "cluster__compute__distribution")}
         alone = evidence.reached(target, problem="supervised", nodes=1, algorithm="allreduce", **gpu)
+        if not alone.finite:
+            raise ValueError(f"SGD on one worker does not reach the test's target of {100 * target:g} % top-1")
         times = _reached(evidence, target, _method("downpour", T, cluster, nodes))
         numbers = f"{100 * target:g} % top-1: SGD {alone.text('.1f', unit='s')}, Downpour {times.text('.1f', unit='s')}"
         effect = Effect("Downpour misses a target", 0, 0)

@@ -87,7 +87,9 @@ def speed(evidence: Evidence, cases: Named = CLUSTERS | WITH_LATENCY) -> Iterato
             Effect.of("it takes {} h", sgp.times(STEPS / 3600), digits=1),
             Effect.of("AllReduce {} h", allreduce.times(STEPS / 3600), digits=1),
         )
-        yield Answer(verdict, numbers, len(ratio.of), assumption=assumption, beside=beside, effects=effects)
+        is_real = any(run.values.get("clock") == "wall" for run in evidence.used)  # its steps may not be the paper's
+        shown = effects[:1] if is_real else effects
+        yield Answer(verdict, numbers, len(ratio.of), assumption=assumption, beside=beside, effects=shown)
 
 
 @under_each_cost

@@ -1,9 +1,10 @@
 """The lines that run-experiment prints before the first run starts."""
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from distsgd.runner.config import batch_of_lr, time_as_for
+from distsgd.runner.configuration.typed import key_of, without_folders
 from distsgd.runner.data.files import notes
 from distsgd.runner.identity import WITHOUT_TRAINING, chosen
 from distsgd.runner.runs.metrics import whose_score
@@ -16,6 +17,7 @@ from distsgd.runner.studies.file_format import ON_A_CLUSTER
 IMAGE_OPTIMIZERS = ("adagrad", "inner_adamw", "sgd")  # defaults whose learning rates were tuned on images
 TOYS = {"mlp", "lenet", "strided_cnn", "digits"}
 MANY_GPUS = 8
+KEPT = ("algorithm.", "topology", "compression", "launcher", "gpus_per_node", "results_dir")  # in the advised command
 MAIN_STUDIES = {  # one of each paper, with the data that its user must provide
     "sgp/accuracy": "/path/to/imagenet",
     "gossip/error_against_time": "/path/to/imagenet",
@@ -49,13 +51,13 @@ def announcements(cells: list[Config]) -> list[str]:
     return list(dict.fromkeys([*notes, *lines]))
 
 
-def warnings(configs: list[Config], baseline: bool) -> list[str]:
+def warnings(configs: list[Config], baseline: bool, words: Sequence[str] = ()) -> list[str]:
     """List settings that are valid but probably not what the user wants, each once."""
     from distsgd.runner.configuration import advice
 
     lines = [line for config in configs for line in advice.warnings(config)]
     if configs:
-        lines += _toy_on_many_gpus(max(configs, key=lambda config: config.ranks))
+        lines += _toy_on_many_gpus(max(configs, key=lambda config: config.ranks), words)
     if baseline and any(config.evaluation.every >= config.epochs for config in configs):
         lines.append("--baseline: a speed-up needs evaluations during the run; set evaluation.every_steps")
     if baseline and all(config.nodes == 1 for config in configs) and (gpus := max(each.ranks for each in configs)) > 1:
@@ -66,12 +68,18 @@ def warnings(configs: list[Config], baseline: bool) -> list[str]:
     return list(dict.fromkeys(lines))
 
 
-def _toy_on_many_gpus(config: Config) -> Iterator[str]:
+def _toy_on_many_gpus(config: Config, words: Sequence[str]) -> Iterator[str]:
     model = chosen(config, "model")
     dataset = chosen(config, "dataset")
     if config.launcher.on_slurm and config.device == "cuda" and config.ranks >= MANY_GPUS and {model, dataset} & TOYS:
         yield f"{model} on {dataset} is a toy for {config.ranks} GPUs. For the paper's model and data, type:"
-        yield f"  run-experiment {shlex.join(_in_papers_setting(config))}"
+        typed, folders = without_folders(words)
+        kept = [word for word in typed if key_of(word).startswith(KEPT) or word in ("-m", "--multirun")]
+        groups = {key_of(word) for word in kept}
+        line = [
+            word for word in _in_papers_setting(config) if groups.isdisjoint([key_of(word), word.partition(".")[0]])
+        ]
+        yield f"  run-experiment {shlex.join([*line, *kept, *(f'--config-dir={folder}' for folder in folders)])}"
 
 
 def _in_papers_setting(config: Config) -> list[str]:

@@ -97,6 +97,7 @@ def _summary_lines(judged: Judged) -> list[str]:
     lines = [f"{judged.id}: {judged.verdict.upper()} {judged.caveat}".rstrip(), f"{judged.claim}."]
     for system, outcome in judged.outcomes.items():
         lines += _outcome_lines(f"On {system}", outcome)
+    lines += [f"Test: {judged.expression}"] if judged.is_real else []
     lines.append(judged.explanation if judged.outcomes else reason(judged))
     return [*lines, judged.basis and f"Basis: {judged.basis}."]
 
@@ -115,7 +116,7 @@ def _capital(text: str) -> str:
 def paragraph(judged: Judged, width: int) -> str:
     """Return the summary, followed by the test, every answer and the runs."""
     lines = [*_summary_lines(judged), f"source: {judged.source}"]
-    if judged.expression:
+    if judged.expression and not judged.is_real:
         lines.append(f"checked: {judged.expression}")
     lines += [f"{answer.verdict}{answer.about and f' ({answer.about})'}: {answer.numbers}" for answer in judged.answers]
     lines += [f"not counted, all at {COSTS[cost]} (cost={cost}): {each}" for cost, each in judged.by_cost.items()]

@@ -160,12 +160,13 @@ def _section(
     from distsgd.runner.studies.presentation import figures_of, table_of
     from distsgd.runner.studies.study_runs import deviation_notes
 
-    figures, not_drawn = figures_of(study, scale, runs) if runs else ([], [])
+    notes = deviation_notes(deviations, runs) if scale in ON_A_CLUSTER else []
+    figures, not_drawn = figures_of(study, scale, runs, notes) if runs else ([], [])
     pictures = [picture(figure) for _, figure in figures]
     table = table_of(study, runs) if runs else None
     if export and table:
-        notes = [*table.notes, *deviation_notes(deviations if scale in ON_A_CLUSTER else [])]
-        export(study.stem + suffix, replace(table, notes=notes), [(stem + suffix, figure) for stem, figure in figures])
+        noted = replace(table, notes=[*table.notes, *notes])
+        export(study.stem + suffix, noted, [(stem + suffix, figure) for stem, figure in figures])
     return Section(
         anchor=study.stem + suffix,
         title=study.title,

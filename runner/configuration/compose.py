@@ -44,6 +44,15 @@ def compose_all(lines: list[list[str]]) -> list[list[ComposedCell]]:
     return composed
 
 
+def compose_built_in(lines: list[list[str]]) -> list[ComposedCell]:
+    """Return the cells of all lines without the user's own options, which may replace a paper's."""
+    own = {name: os.environ.pop(name) for name in ("DISTSGD_CONFIG_DIR", "DISTSGD_LAUNCHER") if name in os.environ}
+    try:
+        return [cell for cells in compose_all(lines) for cell in cells]
+    finally:
+        os.environ.update(own)
+
+
 @contextlib.contextmanager
 def naming(line: list[str], needed: bool = True) -> Iterator[None]:
     """Add the command line to the message of an error. The error keeps its key and value."""

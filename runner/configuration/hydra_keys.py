@@ -34,7 +34,7 @@ def instead_of(key: str) -> str | None:
 def as_ours(key: str) -> str:
     """Return the key that a typed one stands for, and say if it is one of Hydra's without an effect."""
     bare = key.lstrip("+")
-    if bare.startswith((ENV_SET, VARIABLES)):
+    if bare.startswith((ENV_SET, VARIABLES, "launcher.additional_parameters.")):  # they take any name
         return f"++{bare.replace(ENV_SET, VARIABLES)}"
     if re.match(r"hydra[./](?!searchpath|job\.env_copy)", bare) and not instead_of(bare):
         note(f"{bare}: has no effect, because Hydra only composes the settings")

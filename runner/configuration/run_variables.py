@@ -22,6 +22,7 @@ def resolve(config: Config) -> None:
         return
     require(isinstance(given, dict), VARIABLES, given, "must be names and values, e.g. {NCCL_IB_DISABLE: 1}")
     given = {str(name): value for name, value in given.items() if value is not None}
+    given = {name: int(value) if isinstance(value, bool) else value for name, value in given.items()}
     for name, value in given.items():
         _check(config, name, value)
     config["launcher"]["variables"] = {name: str(value) for name, value in given.items()}
@@ -32,11 +33,21 @@ def _check(config: Config, name: str, value: object) -> None:
     removal = f"remove it from {VARIABLES} or {ENV_SET}"
     require(name.isidentifier() and name.isascii(), key, ..., "must be a name of letters, digits and underscores")
     problem = "looks like a secret, and would be written to the run's files"
-    require(not SECRET.search(name), key, ..., problem, f"{removal}, and export it in your shell")
+    require(
+        not SECRET.search(name) or str(value) in ("0", "1"),
+        key,
+        ...,
+        problem,
+        f"{removal}, and export it in your shell",
+    )
     is_text = isinstance(value, str | int | float) and str(value).isprintable()
     require(is_text, key, value, "must be a number or one line of text")
     is_ours = OF_LAUNCHER.fullmatch(name) or (name == "MASTER_PORT" and not config.launcher.on_slurm)
     require(not is_ours, key, value, "is set by the launcher", removal)
+    if found := re.search(r"\$([A-Za-z_]\w*)", str(value)):
+        remedy = f"write ${{oc.env:{found[1]}}}, or export {name} in launcher.setup"
+        require(found[1] != name, key, value, f"would replace {name}, because no shell expands it", remedy)
+        note(f"warning: {key}={value}: no shell expands {found[0]}; {remedy}")
     if config.launcher.on_slurm:
         return
     if name.startswith(READ_EARLY) and os.environ.get(name) != str(value):

@@ -214,6 +214,9 @@ def parameters(config: Config) -> dict[str, Any]:
     more = sbatch_options.additional(launcher)
     if config.device == "cpu":  # each process stands for a GPU
         cpus = int(more.pop("cpus_per_gpu", cpus))
+        if size := re.fullmatch(r"(\d+)(\w*)", str(more.get("mem_per_gpu"))):
+            del more["mem_per_gpu"]
+            more["mem"] = f"{int(size[1]) * _gpus_per_node(config)}{size[2]}"
     cpus = more.pop("cpus_per_task", cpus * processes_per_task(config))
     cores = {} if "cpus_per_gpu" in more else {"cpus_per_task": cpus}
     gpus = {} if sbatch_options.asks_for_gpus(more) else {"gpus_per_node": _gpus_per_node(config)}

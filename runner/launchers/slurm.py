@@ -128,7 +128,7 @@ def dry_run(cells: list[Cell], console: Console) -> int:
         except ConfigError as error:
             say(console, f"# {error}", style="red")
             exit_status = 1
-    for line in spending(new, "would submit"):
+    for line in spending(new, "would ask for" if exit_status else "would submit"):
         say(console, f"# {line}")
     return exit_status
 

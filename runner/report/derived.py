@@ -113,6 +113,12 @@ def share_settings(rows: Iterable[Row]) -> list[Row]:
     ]
 
 
+def without_schedule(row: Row) -> Row:
+    """Leave out the settings of the schedule. They change no time, and SGP's paper has another on 32 nodes."""
+    settings = str(row.get("settings") or "").split(", ")
+    return row | {"settings": ", ".join(each for each in settings if not each.startswith("schedule."))}
+
+
 def _changed_keys(row: Row) -> set[str]:
     return {key for part in ("settings", "shared_settings") for key in settings_in(row.get(part) or "")}
 
@@ -125,7 +131,9 @@ def with_scaling(frame: Frame, settings: Sequence[str]) -> Frame:
         row["samples_per_s"] = row["global_batch_size"] / row["iteration_time_s"]
     in_steps = all({"steps", "tokens"} & _changed_keys(row) for row in timed)  # so the epochs depend on the size
     skipped = _SIZE_AND_SEED | {"epochs"} if in_steps else _SIZE_AND_SEED
-    for series in grouped(timed, [key for key in settings if key not in skipped]).values():
+    alike = [without_schedule(row) | {"row": row} for row in timed]
+    for group in grouped(alike, [key for key in settings if key not in skipped]).values():
+        series = [each["row"] for each in group]
         fewest = min(row["workers"] for row in series)
         reference = [row["samples_per_s"] for row in series if row["workers"] == fewest]
         if len(reference) < len(series):  # a single size has nothing to compare with

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.report import captions, frames, staleness
 from distsgd.runner.report.curves import Curve, folded_curves
-from distsgd.runner.report.derived import Frame, records
+from distsgd.runner.report.derived import Frame, frame_of, records, without_schedule
 from distsgd.runner.report.looks import STYLE, Labels, add_legend, let_all_show, panels_of, show_spent
 from distsgd.runner.report.marks import Mark, draw_marks, explain_marks, signs_of
 from distsgd.runner.report.trade import SO_FAR, draw_ends
@@ -81,6 +81,8 @@ def draw(
     frame = frames.summaries(usable, by or ())
     frames.check_keys("--by", by, frame)
     y = y or ("time_per_iteration" if x == "nodes" else frames.judged_by(records(frame))[0])
+    if y in _TIMINGS and not by:
+        frame = frame_of([*map(without_schedule, records(frame))])
     quantity = _quantity(y, frame)
     keys = by or frames.row_keys(frame, ("method", "nodes"))
     with mpl.rc_context(STYLE):

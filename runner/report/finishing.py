@@ -65,11 +65,11 @@ def finish(figure: Figure, wanted: Finish) -> str:
 
 
 @mpl.rc_context(STYLE)
-def shorten_legend(figure: Figure) -> None:
-    """Give the lines the names that papers use, and move their other settings to the caption."""
+def shorten_legend(figure: Figure, notes: Sequence[str] = ()) -> None:
+    """Give the lines the names that papers use, and move their other settings to the caption, before `notes`."""
     wording = _wording(figure)
     names, left_out = shortened(wording.names)
-    _replace_legend(figure, f"{wording.caption}\n{left_out}".strip(), names)
+    _replace_legend(figure, "\n".join(filter(None, [wording.caption, left_out, *notes])).strip(), names)
 
 
 def whole_caption(figure: Figure) -> str:

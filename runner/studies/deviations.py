@@ -1,24 +1,26 @@
 """List how the runs of a study differ from the paper's own setting, scale=paper."""
 
 import itertools
+import re
 from collections.abc import Callable, Sequence
 from functools import lru_cache
-from pathlib import Path
 from typing import Any
 
 from distsgd.errors import as_typed
 from distsgd.runner import identity
 from distsgd.runner.config import follows_rule, known_lr
-from distsgd.runner.configuration.compose import compose_all
-from distsgd.runner.configuration.typed import own_folders
+from distsgd.runner.configuration.compose import compose_built_in
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import GROUPS, VIRTUAL_GROUPS, flat, is_outside, method_name
+from distsgd.runner.runs.files import read_json
+from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import Run
 from distsgd.runner.schema import Settings
 from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.file_format import ON_A_CLUSTER
 
 IMAGENET = 1_281_167  # training images
+NETWORK = re.compile(r"(NCCL|RCCL|GLOO|UCX|FI)_(?!DEBUG|LOG).*")
 LENGTH = {"steps", "epochs", "evaluation.every_steps"}  # scale=timing is short by design
 
 
@@ -42,7 +44,7 @@ def deviations_of(study: catalogue.Study, cells: Sequence[Settings]) -> list[str
         candidates, keys = own or _at_scale_paper(catalogue.of_paper(study.paper), method), None
         if not candidates:
             line = (f"experiment={study.paper}/paper", f"algorithm={method}")
-            candidates, keys = _composed((line,), *own_folders([])), paper_keys(study.paper)
+            candidates, keys = _composed((line,)), paper_keys(study.paper)
         for number, run in enumerate(runs):
             same_size_first = sorted(candidates, key=lambda paper: paper.nodes != run.nodes)
             counterparts = [own[number]] if is_smaller and len(own) == len(runs) else same_size_first
@@ -66,7 +68,7 @@ def _other_sizes(study: catalogue.Study, cells: Sequence[Settings]) -> list[str]
 def paper_sizes(study: catalogue.Study) -> list[int]:
     """Return the study's numbers of nodes at scale=paper."""
     lines = study.commands("paper") if "paper" in study.lines else []
-    return sorted({config.nodes for config in _composed(tuple(map(tuple, lines)), *own_folders([]))})
+    return sorted({config.nodes for config in _composed(tuple(map(tuple, lines)))})
 
 
 def other_data(runs: Sequence[Run]) -> list[str]:
@@ -81,6 +83,22 @@ def other_data(runs: Sequence[Run]) -> list[str]:
     return [f"a dataset of about {max(sizes):,} images (scale=paper: ImageNet's {IMAGENET:,})"]
 
 
+def machines_of(runs: Sequence[Run]) -> list[str]:
+    """List the runs' combinations of a kind of GPU and variables for the network. No identity has them."""
+    found = set()
+    for run in (run for run in runs if run.summary is not None):
+        variables = (read_json(RunFolder(run.folder).environment_file) or {}).get("variables") or {}
+        network = [f"{name}={value}" for name, value in sorted(variables.items()) if NETWORK.fullmatch(name)]
+        found.add(" ".join(filter(None, [run.values.get("gpu"), *network])))
+    return sorted(found)
+
+
+def mixed_machines(runs: Sequence[Run]) -> str:
+    """Return why the runs' times cannot be compared, or ""."""
+    found = [each or "the defaults" for each in machines_of(runs)]
+    return f"these runs had different GPUs or network variables: {' against '.join(found)}" if len(found) > 1 else ""
+
+
 def _scale(config: Settings) -> str:
     return str(config.choices.get("experiment")).rpartition("/")[2]
 
@@ -91,7 +109,7 @@ def differences(here: Settings, paper: Settings, known: set[str] | None = None) 
     ignored = {"dataset", "model", "schedule", "optimizer", "evaluation"} if here.timing_only else set()
     ours, theirs, changed = here.choices, paper.choices, identity.settings_told(here)
     found = []
-    ignored |= {*identity.PROVENANCE} | (LENGTH if _scale(here) == "timing" else set())
+    ignored |= {*identity.PROVENANCE} | (LENGTH - {*here.typed} if _scale(here) == "timing" else set())
     if _scale(here) in ON_A_CLUSTER and not here.launcher.has_cluster:
         ignored.add("launcher")
         found += ["device cpu (scale=paper: cuda)"] * (here.device == "cpu")
@@ -163,13 +181,13 @@ def paper_keys(paper: str) -> set[str]:
 def _at_scale_paper(studies: Sequence[catalogue.Study], algorithm: str) -> list[Settings]:
     """Return the runs of a method in these studies at scale=paper, for one seed."""
     lines = [tuple(line) for study in studies if "paper" in study.lines for line in study.commands("paper")]
-    return _composed(tuple(line for line in lines if f"algorithm={algorithm}" in line), *own_folders([]))
+    return _composed(tuple(line for line in lines if f"algorithm={algorithm}" in line))
 
 
-@lru_cache(maxsize=64)  # a report asks for the same lines many times; the result depends on the user's `folders`
-def _composed(lines: tuple[tuple[str, ...], ...], *folders: Path) -> list[Settings]:
+@lru_cache(maxsize=64)  # a report asks for the same lines many times
+def _composed(lines: tuple[tuple[str, ...], ...]) -> list[Settings]:
     try:
-        return _of_one_seed([config for line in compose_all([[*line] for line in lines]) for config, _ in line])
+        return _of_one_seed([config for config, _ in compose_built_in([[*line] for line in lines])])
     except ConfigError:  # a user's own option has no counterpart
         return []
 

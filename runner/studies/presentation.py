@@ -80,10 +80,12 @@ def _names_in(options: Mapping[str, Any], key: str) -> list[str]:
     return value if isinstance(value, list) else str(value).split(",")
 
 
-def figures_of(study: Study, scale: str, runs: Sequence[Run]) -> tuple[list[tuple[str, "Figure"]], list[str]]:
+def figures_of(
+    study: Study, scale: str, runs: Sequence[Run], notes: Sequence[str] = ()
+) -> tuple[list[tuple[str, "Figure"]], list[str]]:
     """Return each figure with a name for its file, and messages about what could not be read or drawn.
 
-    A figure is left out if another one shows the same for more runs.
+    A figure is left out if another one shows the same for more runs. `notes` are added to each caption.
     """
     from distsgd.runner.report.finishing import shorten_legend
 
@@ -111,7 +113,7 @@ def figures_of(study: Study, scale: str, runs: Sequence[Run]) -> tuple[list[tupl
         except (LookupError, ValueError) as error:
             problems.append(f"{study.name}: {error}")
             continue
-        shorten_legend(figure)
+        shorten_legend(figure, notes)
         drawn.append(("-".join([study.stem, *asked.get("where", []), name]), figure))
         problems += unread
     return drawn, problems

@@ -16,7 +16,7 @@ from typing import Any
 from distsgd.errors import as_typed
 from distsgd.runner import identity
 from distsgd.runner.config import follows_rule
-from distsgd.runner.configuration.compose import compose_all
+from distsgd.runner.configuration.compose import compose_built_in
 from distsgd.runner.configuration.typed import key_of, without_folders
 from distsgd.runner.runs import configured
 from distsgd.runner.runs.files import read_json
@@ -25,7 +25,7 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.run import Run
 from distsgd.runner.schema import ComposedCell, Settings
 from distsgd.runner.studies import catalogue
-from distsgd.runner.studies.deviations import deviations_of, other_data
+from distsgd.runner.studies.deviations import LENGTH, deviations_of, other_data
 from distsgd.runner.studies.missing import NOT_STARTED, MissingRun
 
 Values = dict[str, Any]  # by dotted key; a key that has its default is absent, or has the value `...`
@@ -114,12 +114,19 @@ class ClusterRuns:
                 self.problems.append(f"skipped {path}: cannot be read")
 
     def of_study(self, study: catalogue.Study) -> list[Setup]:
-        return self.setups(cells_in(study.commands(self.scale)))
+        *made, empty = self.setups(compose_built_in(study.commands(self.scale)))
+        return made or [empty]
+
+    def usual_words(self) -> list[str]:
+        """Return what the user types to run the paper's model and data, such as the data's folder."""
+        setups = [each for study in self._studies for each in self.of_study(study)] if self.runs else []
+        fitting = sorted((each for each in setups if each.has_papers_task), key=lambda each: each.rank)
+        return [word for each in fitting[:1] for word in each.words if key_of(word) not in LENGTH]
 
     def setups(self, cells: Sequence[ComposedCell]) -> list[Setup]:
         """Return the setups of the runs `cells`, in the order of their `rank`.
 
-        Without any run, the only setup is the paper's own, and all its runs are missing.
+        The last one is the paper's own without any run.
         """
         listed = [Entry(*cell) for cell in cells]
         possible = [*listed, *self._on_other_sizes(listed)]
@@ -132,12 +139,15 @@ class ClusterRuns:
             if not (is_part or is_repeated):
                 setups.append(self._setup(changes, own, listed, possible))
         setups.sort(key=lambda setup: setup.rank)
-        return setups or [self._setup({}, {}, listed, possible)]
+        return [*setups, self._setup({}, {}, listed, possible)]
+
+    @cached_property
+    def _studies(self) -> list[catalogue.Study]:
+        return [study for study in catalogue.of_paper(self.paper) if self.scale in study.lines]
 
     @cached_property
     def _of_all_studies(self) -> list[list[Entry]]:
-        studies = [study for study in catalogue.of_paper(self.paper) if self.scale in study.lines]
-        return [[Entry(*cell) for cell in cells_in(study.commands(self.scale))] for study in studies]
+        return [[Entry(*cell) for cell in compose_built_in(study.commands(self.scale))] for study in self._studies]
 
     @cached_property
     def _fewest_changes(self) -> dict[Entry, int]:
@@ -150,7 +160,9 @@ class ClusterRuns:
         """Compose the listed runs for the user's other numbers of nodes, because a setting may depend on that."""
         sizes = sorted(_sizes(self.runs) - _sizes(listed))
         lines = dict.fromkeys(tuple(word for word in each.words if key_of(word) != "nodes") for each in listed)
-        return [Entry(*cell) for cell in cells_in([[*line, f"nodes={nodes}"] for line in lines for nodes in sizes])]
+        return [
+            Entry(*cell) for cell in compose_built_in([[*line, f"nodes={nodes}"] for line in lines for nodes in sizes])
+        ]
 
     def _changes(self, possible: Sequence[Entry]) -> Iterable[Values]:
         """Yield what the user may have changed. A run that is closer to another study's belongs to that one."""
@@ -199,11 +211,6 @@ class ClusterRuns:
             needed = max(0, len(by_seed) - len(made))
             missing += [MissingRun(each.config, each.words, NOT_STARTED) for each in absent[:needed]]
         return missing
-
-
-def cells_in(lines: list[list[str]]) -> list[ComposedCell]:
-    """Compose command lines, and return the runs of all of them."""
-    return [cell for cells in compose_all(lines) for cell in cells]
 
 
 def _sizes(entries: Iterable[Entry]) -> set[int]:

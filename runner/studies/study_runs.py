@@ -14,7 +14,7 @@ from distsgd.runner.runs.folder import RunFolder, run_folder
 from distsgd.runner.runs.run import Run
 from distsgd.runner.schema import Cell, Composed, Config, Settings
 from distsgd.runner.studies import catalogue
-from distsgd.runner.studies.deviations import deviations_of, other_data
+from distsgd.runner.studies.deviations import deviations_of, mixed_machines, other_data
 from distsgd.runner.studies.file_format import ON_A_CLUSTER
 from distsgd.runner.studies.missing import NOT_STARTED, MissingRun
 
@@ -75,20 +75,21 @@ def show(
     runs = [read_run(Run(folder, "", "unknown")) for folder in dict.fromkeys(map(run_folder, cells))]
     if all(run.summary is None for run in runs):
         return ""
-    drawn, problems = figures_of(study, scale, runs)
+    notes = deviation_notes([*deviations_of(study, cells), *other_data(runs)], runs) if scale in ON_A_CLUSTER else []
+    drawn, problems = figures_of(study, scale, runs, notes)
     problems += [f"skipped {run.problem}; rerun=true runs it again" for run in runs if run.problem]
     paths = []
     for stem, figure in drawn:
         paths += save_figure(figure, Path(results_dir, "figures", f"{stem}-{scale}{part}"), size)
     table = table_of(study, runs)
-    if scale in ON_A_CLUSTER:
-        table.notes.extend(deviation_notes([*deviations_of(study, cells), *other_data(runs)]))
+    table.notes.extend(notes)
     return "\n".join([formats.terminal(table), *map(str, paths), *problems])
 
 
-def deviation_notes(deviations: Sequence[str]) -> list[str]:
-    """Return the note below a table of real runs, if it needs one."""
-    return [f"These runs differ from the paper in {', '.join(deviations)}."] if deviations else []
+def deviation_notes(deviations: Sequence[str], runs: Sequence[Run]) -> list[str]:
+    """Return the notes that a table or a figure of real runs needs."""
+    notes = [f"These runs differ from the paper in {', '.join(deviations)}."] if deviations else []
+    return [*notes, f"Caution: {mixed}."] if (mixed := mixed_machines(runs)) else notes
 
 
 def unfinished(cells: Sequence[Cell]) -> list[MissingRun]:

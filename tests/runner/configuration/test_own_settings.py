@@ -60,6 +60,7 @@ REFUSED = {
     "defaults: [override /hydra/launcher: submitit_slurm]": "hydra/launcher",
     "hydra: {job: {env_set: [A=1]}}": "hydra.job.env_set",
     "hydra: {job: {env_set: {HF_TOKEN: a}}}": "launcher.variables.HF_TOKEN",
+    "hydra: {job: {env_set: {PATH: 'a:$PATH'}}}": "launcher.variables.PATH",
     "hydra: {job: {env_set: {RANK: 1}}}": "launcher.variables.RANK",
     "hydra: {job: {env_set: {a b: 1}}}": "launcher.variables.a b",
 }
@@ -70,6 +71,17 @@ def test_what_a_preset_cannot_set_is_refused(write, text, key):
     write("experiment/mine", PRESET + text)
     with refused(key):
         configure("experiment=mine")
+
+
+def test_a_switch_is_a_number_and_no_secret(write):
+    write("experiment/mine", PRESET + "hydra: {job: {env_set: {HF_HUB_DISABLE_IMPLICIT_TOKEN: true}}}")
+    assert "export HF_HUB_DISABLE_IMPLICIT_TOKEN=1" in parameters(configure(*SLURM, "experiment=mine"))["setup"]
+
+
+def test_memory_per_gpu_is_per_process_without_gpus():
+    config = configure(*settings([*SLURM, "device=cpu", "gpus_per_node=2", f"{MORE}.mem_per_gpu=3G"]))
+    more = parameters(config)["additional_parameters"]
+    assert (more["mem"], "mem_per_gpu" in more) == ("6G", False)
 
 
 def test_harmless_keys_of_hydra_still_run(write):

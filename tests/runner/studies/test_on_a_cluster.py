@@ -49,6 +49,7 @@ def make(results, line, status="finished", gap=0.005, slower=3.0, images=IMAGENE
         summary |= {key: config[key] for key in ("nodes", "gpus_per_node", "batch_size", "seed")}
         summary |= {"variant": identity.variant(config), "launcher": "slurm", "epochs": 4, "global_batch_size": batch}
         summary |= {"iterations": 4 * (images // batch), "iteration_time_s": 0.4 * (slower if is_baseline else 1)}
+        summary["settings"] = identity.settings(config)
         summary["top1_mean_model"] = 0.86 + gap * is_baseline + 0.0002 * config.seed
         folder = write_run(results, identity=name, status=status, **summary)
         (folder / "config.yaml").write_text(freeze(config))
@@ -162,9 +163,39 @@ def test_the_report_of_an_archive_has_the_figure_the_deviations_and_the_verdict(
     assert "sgp/scaling: 6 of 12 runs have not finished: algorithm=allreduce nodes=8,16" in done.stderr
     assert b"/MediaBox [ 0 0 288 216 ]" in (tmp_path / "files/sgp-scaling-time_per_iteration-nodes.pdf").read_bytes()
     assert "gpus_per_node 4 (scale=paper: 8)" in (tmp_path / "files/sgp-scaling.txt").read_text()
+    assert "gpus_per_node 4 (scale" in (tmp_path / "files/sgp-scaling-time_per_iteration-nodes.txt").read_text()
+    rows = json.loads((tmp_path / "files/sgp-scaling.json").read_text())["rows"]
+    assert [row["scaling_efficiency"]["mean"] for row in rows] == [1] * 6  # though gossip has two schedules
+    experiments("plot", "sgp/paper", "--x", "nodes", "--y", "epoch_time", "--size", "3.3x2.4")
     assert "on your real runs · sgp-speed" in (tmp_path / "reports/sgp-paper.html").read_text()
     for flags in ["--brief"], ["--details"], ["--format", "latex"], ["--brief", "--format", "json"]:
         assert "2 of your real runs" in experiments("claims", "sgp-speed", *flags).stdout
+
+
+def test_whole_trainings_count_before_timing_runs_but_not_on_different_networks(tmp_path):
+    make(tmp_path, "experiment=sgp/scaling scale=timing nodes=32")
+    make(tmp_path, f"{SCALING} nodes=32 algorithm=allreduce,sgp", slower=1.2)
+    assert verdict(tmp_path, "sgp-speed").verdict == "does not hold"
+    first, _ = tmp_path.glob("runs/sgp/paper/*")
+    (first / "environment.json").write_text(json.dumps({"variables": {"NCCL_IB_DISABLE": "1"}}))
+    mixed = verdict(tmp_path, "sgp-speed")
+    assert (mixed.verdict, "NCCL_IB_DISABLE=1" in mixed.reason) == ("undecided", True)
+
+
+def test_the_advised_command_has_the_settings_of_the_timing_runs_and_not_of_a_rehearsal(tmp_path):
+    make(tmp_path, f"{SCALING} nodes=2 model=lenet")
+    make(tmp_path, f"experiment=sgp/scaling scale=timing nodes=4 {FOUR_GPUS} dataset.root=images steps=50")
+    command = verdict(tmp_path, "sgp-accuracy").command
+    assert f"{FOUR_GPUS} dataset.root=images" in command
+    assert ("lenet" in command, "steps" in command) == (False, False)
+
+
+def test_a_users_copy_of_the_papers_preset_is_not_the_paper(tmp_path, monkeypatch):
+    (own := tmp_path / "conf/experiment/sgp").mkdir(parents=True)
+    (own / "paper.yaml").write_text(catalogue.path_of("sgp/paper").read_text().replace("epochs: 90", "epochs: 5"))
+    monkeypatch.setenv("DISTSGD_CONFIG_DIR", str(tmp_path / "conf"))
+    make(tmp_path, f"{SCALING} nodes=32")
+    assert "epochs 5 (scale=paper: 90)" in verdict(tmp_path, "sgp-speed").basis
 
 
 def test_where_selects_runs_and_changes_none():
@@ -206,11 +237,12 @@ def submit(tmp_path, monkeypatch, capsys):
 
 
 def test_a_toy_on_many_gpus_is_submitted_with_the_papers_command(submit):
-    printed = submit("algorithm=sgp nodes=32")
+    printed = submit("algorithm=sgp nodes=32 launcher.account=mine")
     assert "submitting 1 job: mlp on digits for 10 epochs, on 32 nodes with 256 GPUs" in printed
     assert "submitted as job" in printed
     [(advised, _)] = cells(printed.partition("  run-experiment ")[2].splitlines()[0])
-    [(papers, _)] = cells(f"{SCALING} algorithm=sgp nodes=32")
+    [(papers, _)] = cells(f"{SCALING} algorithm=sgp nodes=32 launcher=slurm")
+    assert advised.launcher["account"] == "mine"
     assert identity.identity(advised) == identity.identity(papers)
     assert "submitting" not in submit("algorithm=sgp nodes=32")
     assert "toy" not in submit("algorithm=sgp nodes=2 gpus_per_node=1")
