@@ -17,6 +17,11 @@ def lacking(user: str) -> str | None:
     )
 
 
+def version() -> str:
+    """Return the line of --version. Its module needs none of the runner's packages."""
+    return f"distsgd {import_module('distsgd.runner.version').full()}"
+
+
 def run_experiment() -> None:
     _start("run-experiment", "distsgd.runner.main")
 

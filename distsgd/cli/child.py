@@ -1,6 +1,7 @@
 """Starts the user's command as a world of its own, and ends all its processes."""
 
 import contextlib
+import json
 import os
 import signal
 import socket
@@ -10,7 +11,10 @@ from pathlib import Path
 
 import psutil
 
-from distsgd.core.joined import Joined
+from distsgd.cli.terminal import say
+from distsgd.core.environment import env
+from distsgd.core.joined import VARIABLE, Joined, Outcome, is_running
+from distsgd.errors import ConfigError
 
 STARTUP = Path(__file__).parent / "startup"  # Python runs its sitecustomize.py at every start
 OTHER_WORLDS = (
@@ -22,16 +26,32 @@ OTHER_WORLDS = (
 
 
 class Child:
-    """It gets no Ctrl-C from the terminal. Launchers would pass that on, and a second signal prevents the save."""
+    """The command's processes. They get no Ctrl-C from the terminal, because torchrun would end them unsaved."""
 
     def __init__(self, command: Sequence[str], joined: Joined) -> None:
-        self._process = subprocess.Popen(command, env=_environment(joined), start_new_session=True)
+        self._joined = joined
+        try:
+            self._process = subprocess.Popen(command, env=_environment(joined), start_new_session=True)
+        except OSError as error:
+            problem = f"cannot be started ({error.strerror})"
+            raise ConfigError("COMMAND", command[0], problem, "if it is a script, check its #! line") from None
 
     def wait(self, seconds: float) -> int | None:
-        """Return its exit code, or None if it still runs. It is negative after a signal."""
+        """Return its exit code, or None if it still runs. It is negative after a signal.
+
+        A training may outlive the shell script that has started it. It is then asked to save, and waited for.
+        """
         with contextlib.suppress(subprocess.TimeoutExpired):
-            return self._process.wait(seconds)
+            code = self._process.wait(seconds)
+            if (pid := self._joined.reported.get("pid")) is None or _launcher_of(pid) is None:
+                return code
+            self._joined.ask_to_leave()
+            env.sleep(seconds)
         return None
+
+    def send_signal(self, number: int) -> None:
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.killpg(self._process.pid, number)
 
     def kill(self) -> None:
         """Torchrun gives each of its processes a session of its own, so the group is not enough."""
@@ -40,9 +60,31 @@ class Child:
             for each in family:
                 with contextlib.suppress(psutil.Error):
                     each.kill()
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.killpg(self._process.pid, signal.SIGKILL)
+        self.send_signal(signal.SIGKILL)
         self._process.wait()
+
+
+def end_orphans(folder: Path) -> None:
+    """End what a killed launcher has left running in this folder. A training saves first."""
+    orphans = {pid: each for pid in psutil.pids() if (each := _launcher_of(pid)) and each.folder == str(folder)}
+    if not orphans:
+        return
+    joined, *_ = orphans.values()
+    joined.ask_to_leave()
+    say(f"an earlier start has left process {min(orphans)} running, so this one ends it, once it has saved")
+    training = {joined.reported["pid"]} & orphans.keys() if "pid" in joined.reported else orphans
+    while joined.outcome is not Outcome.STARTING and any(map(is_running, training)):
+        env.sleep(0.1)
+    for pid in filter(_launcher_of, orphans):
+        with contextlib.suppress(psutil.Error):
+            psutil.Process(pid).kill()
+
+
+def _launcher_of(pid: int) -> Joined | None:
+    """Return None unless this is a living process of a command of `distsgd join`."""
+    with contextlib.suppress(psutil.Error, OSError, KeyError, TypeError, ValueError):
+        return Joined(**json.loads(psutil.Process(pid).environ()[VARIABLE]))
+    return None
 
 
 def _environment(joined: Joined) -> dict[str, str]:

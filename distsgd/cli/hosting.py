@@ -5,19 +5,27 @@ server. If another one calls first, the address must be its own.
 """
 
 import contextlib
+import re
 import socket
+from collections.abc import Callable
 from pathlib import Path
 
+import psutil
+
+from distsgd.cli.hosted_folder import HostedFolder
 from distsgd.cli.terminal import say
+from distsgd.core.elastic.seats import BEAT_S
 from distsgd.core.environment import env
 from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.server import Server
+from distsgd.core.meeting.store import Store
 from distsgd.core.network.sockets import Address
 from distsgd.core.network.streams import ProtocolError, reason
 from distsgd.core.network.tls import SecretError
-from distsgd.errors import ConfigError
+from distsgd.errors import ConfigError, require
 
 RETRY_S, QUIET_S, REPEAT_S = 0.5, 2.0, 60.0
+MAY_FORWARD = re.compile(r"ssh|socat|proxy|tunnel|forward|kubectl|tailscale|cloudflared|frp|distsgd(\.cli)? ")
 
 
 def find_server(client: Client, folder: Path, timeout_s: float) -> Server | None:
@@ -36,6 +44,7 @@ def find_server(client: Client, folder: Path, timeout_s: float) -> Server | None
                 raise ConfigError("PLACE", client, reason(error), "check the address, or choose another port") from None
             except OSError as error:
                 problem = reason(error)
+                is_silent = isinstance(error, TimeoutError)
             if server is None and (server := _listen(client.address, folder)):
                 unless_ours.callback(server.close)
             if server is not None and (server.was_reached or _is_own(client.address.host)):
@@ -44,6 +53,9 @@ def find_server(client: Client, folder: Path, timeout_s: float) -> Server | None
                 say(f"this machine runs the meeting place {client}, and listens on port {server.port}")
                 return server
             advice = f"start distsgd join on {client.address.host} too, and open its port {client.address.port}"
+            if server is None and _is_own(client.address.host):
+                problem = _taken_port(client, is_silent)
+                advice = "unless that is a tunnel to the meeting place, choose another port"
             if env.now() - begun_s > timeout_s:
                 raise ConfigError("PLACE", client, f"has not answered for {timeout_s:g} s ({problem})", advice)
             if env.now() > say_at_s:
@@ -52,10 +64,40 @@ def find_server(client: Client, folder: Path, timeout_s: float) -> Server | None
             env.sleep(RETRY_S)
 
 
+def serve_the_others(server: Server, store: Store, is_wanted: Callable[[], bool], at_least_s: float = 0.0) -> None:
+    """Return once no run needs the server for its relay or its final model. Wait `at_least_s` for a first machine."""
+    values = server.values
+    assert isinstance(values, HostedFolder)
+    begun_s = env.now()
+    has_said = False
+    while is_wanted() and (values.is_needed or env.now() - begun_s < at_least_s):
+        at_least_s *= not values.is_needed
+        if not has_said and env.now() - begun_s > 3 * BEAT_S:
+            has_said = True
+            say("this machine still runs the meeting place, while others may need it. Ctrl-C stops it")
+        env.sleep(BEAT_S / 4)
+    store.close()
+    server.linger("", 2 * BEAT_S, most_s=5 * BEAT_S)  # so that `distsgd stop` and `status` see the end
+
+
+def _taken_port(client: Client, is_silent: bool) -> str:
+    """Say who has the port. Refuse a program that neither answers nor hangs up, unless it may be a tunnel."""
+    port = client.address.port
+    with contextlib.suppress(psutil.Error):
+        for each in psutil.net_connections("tcp"):
+            if each.status == psutil.CONN_LISTEN and each.laddr and each.laddr.port == port and each.pid:
+                owner = psutil.Process(each.pid)
+                problem = f"port {port} is in use by another program, {owner.name()} (process {each.pid})"
+                may_answer = not is_silent or MAY_FORWARD.search(" ".join(owner.cmdline()))
+                require(may_answer, "PLACE", client, problem, "choose another port")
+                return problem
+    return f"this machine cannot listen on port {port}, maybe because another program has it"
+
+
 def _listen(address: Address, folder: Path) -> Server | None:
     """Return None if the port is taken, as by a tunnel or by another launcher that has just started."""
     with contextlib.suppress(OSError):
-        return Server(address if address.is_loopback else address._replace(host=""), folder)
+        return Server(address if address.is_loopback else address._replace(host=""), HostedFolder(folder))
     return None
 
 

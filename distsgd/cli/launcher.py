@@ -1,41 +1,39 @@
-"""`distsgd join`: takes a rank, starts the command, and starts it again after a crash."""
+"""`distsgd join`: takes a rank, runs the command, and carries out what `decisions.py` decides."""
 
 import contextlib
-import fcntl
-import itertools
 import os
-import re
 import shutil
 import signal
-import threading
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
-from distsgd.cli.child import Child
-from distsgd.cli.hosting import find_server
-from distsgd.cli.seat import BEAT_S, Seat, living
+from distsgd.cli import command, decisions, entering, screen
+from distsgd.cli.child import Child, end_orphans
+from distsgd.cli.decisions import NOT_DISTRIBUTED, Action, End, Restarts, Situation
+from distsgd.cli.hosting import find_server, serve_the_others
+from distsgd.cli.own_folder import lock_folder, record_in, unusable
+from distsgd.cli.records import Records
+from distsgd.cli.seat import Seat
 from distsgd.cli.terminal import say
-from distsgd.core.elastic import seats
-from distsgd.core.elastic.timing import TIMEOUT_S
+from distsgd.core.elastic.seats import BEAT_S
+from distsgd.core.elastic.timing import START_S, TIMEOUT_S
 from distsgd.core.environment import env
-from distsgd.core.files import read_json, write_json
+from distsgd.core.files import Row
 from distsgd.core.joined import Joined, Outcome
 from distsgd.core.meeting import places
 from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.server import Server
-from distsgd.core.meeting.store import Store, as_json, get_json, patiently
-from distsgd.errors import ConfigError, DistsgdError, require
+from distsgd.core.meeting.store import Store, patiently
+from distsgd.errors import DistsgdError, require
 
-FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 60.0  # before a restart
-SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2  # SLURM warns with the last two
-HEALTHY_S = 300.0  # a command that has trained for so long counts its crashes from zero again
+T = TypeVar("T")
+SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2
 QUIET_S = 120.0  # a command that has not joined by then is reported
-LEAVING_S = 600.0  # for the last step and the checkpoint
-RUN = "run.json"
-NOT_DISTRIBUTED = (
-    "use Trainer, Accelerate, Lightning or distsgd.DistributedOptimizer, and start Python without -I, -E or -S, "
-    "and with this PYTHONPATH"
-)
+REMIND_S = 60.0  # of a command that was asked to leave
+GLANCE_S = 10.0  # the wait for the meeting place, if all machines have the final model
+MOST_RESULTS = 3
 
 
 class Plan(NamedTuple):
@@ -50,203 +48,197 @@ class Plan(NamedTuple):
 
 
 class Launcher:
+    """One `distsgd join` on one machine."""
+
     def __init__(self, store: Store, plan: Plan) -> None:
-        self.store, self.plan, self.timeout_s = store, plan, plan.settings.get("timeout_s", TIMEOUT_S)
+        self.store = store
+        self.plan = plan
+        self.timeout_s = plan.settings.get("timeout_s", TIMEOUT_S)
         is_time = isinstance(self.timeout_s, int | float) and self.timeout_s > 0
         require(is_time, "timeout_s", self.timeout_s, "must be a positive number")
-        require(shutil.which(plan.command[0]), "COMMAND", plan.command[0], "there is no such program on the PATH")
+        command.check(plan.command)
         self._signals: list[int] = []
-        self._state: str | None = None  # if it is not the command's outcome
-        self._restarts, self._has_lost_seat = 0, False
-        self._has_ended = threading.Event()
 
     def run(self) -> int:
         """Return the exit code."""
         with contextlib.ExitStack() as stack:
             stack.callback(self.store.close)
-            self.folder, server = _own_folder(self.plan.folder, self.store, stack), None
-            if isinstance(self.store, Client):
-                server = find_server(self.store, self.folder / "place", self.timeout_s)
-            if server is not None:
-                stack.callback(server.close)
-            places.reach(self.store, "PLACE", self.timeout_s, may_host=False)
-            self.seat = Seat(self.store, self.folder / "seat.json")
-            self._take_seat(serves=server is not None)
+            self.folder = lock_folder(self.plan.folder, self.store, stack)
+            last = record_in(self.folder)
+            if self._has_result(last):
+                return self._only_hand_over(last, stack)
+            server = self._reach_place(stack, self.timeout_s)
+            if not last.get("has_ended"):
+                end_orphans(self.folder)
+            self._enter(serves=server is not None)
             for number in SIGNALS:
-                if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # nohup ignores it
-                    stack.callback(signal.signal, number, signal.signal(number, self._receive))
-            beating = env.spawn(self._keep_seat, name="seat")
-            try:
-                code = self._supervise()
-            finally:
-                self._has_ended.set()
-                beating.join(3 * BEAT_S)
-                self._leave_seat()
-            if server is not None:
-                self._serve_the_others(server)
-            return code
+                if number != signal.SIGHUP or env.handler_of(number) != signal.SIG_IGN:  # nohup ignores it
+                    stack.callback(env.handle, number, env.handler_of(number))
+                    env.handle(number, lambda number, _: self._signals.append(number))
+            end = self._take_part()
+            if server is not None and decisions.keeps_serving(signals := tuple(self._signals)):
+                serve_the_others(server, self.store, lambda: {*self._signals[len(signals) :]} <= {signal.SIGHUP})
+            return end.code
 
-    def _take_seat(self, serves: bool) -> None:
-        plan, seat = self.plan, self.seat
-        shares = patiently(self.store, self._shares, self.timeout_s)
-        patiently(self.store, self._end_earlier_stop, self.timeout_s)
-        patiently(self.store, seat.take, self.timeout_s)
-        place = str(self.store), seat.rank, plan.machines or shares, str(self.folder), shares, os.getpid(), serves
-        self.joined = Joined(*place, plan.method, plan.settings, plan.own_data, plan.save_every_s)
-        self.joined.report(Outcome.STARTING)
-        self._has_lost_seat = False
-        say(f"this is machine {seat.rank} of {self.store}")
+    def _has_result(self, last: Row) -> bool:
+        """Return whether this very command has succeeded here, and its files are still there."""
+        is_same = last.get("command") == self._fingerprint(last)
+        return last.get("code") == 0 and is_same and all(Path(each).exists() for each in last["results"])
 
-    def _shares(self) -> int:
-        """Return the number of machines with which the training has begun. The length of an epoch depends on it."""
-        kept = get_json(self.store, RUN) or read_json(self.folder / RUN) or {"machines": self.plan.machines}
-        require(kept["machines"], "--machines", ..., f"is needed, because nobody has begun {self.store} yet")
-        self.store.create(RUN, as_json(kept))
-        write_json(self.folder / RUN, kept := get_json(self.store, RUN) or kept)
-        if self.plan.machines not in (None, kept["machines"]):
-            say(f"{self.store} has begun with --machines {kept['machines']}, and its epochs keep their number of steps")
-        return int(kept["machines"])
+    def _fingerprint(self, report: Row) -> str:
+        flags = repr([self.plan.method, self.plan.settings, self.plan.own_data])
+        return command.fingerprint([*self.plan.command, flags, report.get("script", "")])
 
-    def _end_earlier_stop(self) -> None:
-        if self.seat.seats.refresh().must_stop:
-            others = living(self.store)
-            if any(record.get("is_stopping") for record in others.values()):
-                raise DistsgdError(f"{self.store} is being stopped; join again when distsgd stop has ended")
-            self.store.delete(f"{seats.FOLDER}/{seats.STOP}")
+    def _only_hand_over(self, last: Row, stack: contextlib.ExitStack) -> int:
+        """Another start would train nothing, but could overwrite the script's files with less."""
+        say(f"{self.store} HAS ALREADY FINISHED here, so the command is not started. To train again, use another name")
+        self._say_where(last)
+        is_awaited = any(each.get("state") not in (Outcome.FINISHED, "retired") for each in last["others"].values())
+        try:
+            server = self._reach_place(stack, self.timeout_s if is_awaited else GLANCE_S)
+        except DistsgdError as error:
+            say(f"no other machine gets the final model from this one now ({error})")
+            return 0
+        if server is not None:
+            serve_the_others(server, self.store, lambda: True, START_S if is_awaited else GLANCE_S)
+        return 0
 
-    def _receive(self, number: int, _: object) -> None:
-        self._signals.append(number)
+    def _reach_place(self, stack: contextlib.ExitStack, timeout_s: float) -> Server | None:
+        """Return the server if this machine runs it."""
+        server = find_server(self.store, self.folder / "place", timeout_s) if isinstance(self.store, Client) else None
+        if server is not None:
+            stack.callback(server.close)
+        places.reach(self.store, "PLACE", timeout_s, may_host=False)
+        self._patiently(entering.hand_over_final_models, self.store, self.folder)
+        return server
 
-    def _about(self) -> dict[str, Any]:
-        about = {"state": Outcome.STARTING} | self.joined.reported | ({"state": self._state} if self._state else {})
-        return about | {"restarts": self._restarts, "is_stopping": self.seat.seats.must_stop}
+    def _patiently(self, action: Callable[..., T], *arguments: Any) -> T:
+        return patiently(self.store, partial(action, *arguments), self.timeout_s)
 
-    def _keep_seat(self) -> None:
-        while not self._has_ended.wait(BEAT_S):
-            with contextlib.suppress(OSError):  # the training reports a place that is away
-                if not self._has_lost_seat and self.seat.is_kept():
-                    self.seat.announce(self._about())
-                else:
-                    self._has_lost_seat = True
+    def _enter(self, serves: bool) -> None:
+        plan = self.plan
+        run = self._patiently(entering.agree_on_run, self.store, self.folder, plan.machines)
+        self._patiently(entering.end_earlier_stop, self.store)
+        self.joined = Joined(
+            place=str(self.store),
+            rank=-1,
+            machines=plan.machines or run["machines"],
+            folder=str(self.folder),
+            shares=run["machines"],
+            launcher=os.getpid(),
+            serves=serves,
+            method=plan.method,
+            settings=plan.settings,
+            own_data=plan.own_data,
+            save_every_s=plan.save_every_s,
+        )
+        try:
+            self.joined.reset()
+        except OSError as error:
+            raise unusable(plan.folder, error) from None
+        self.seat = Seat(self.store, self.folder / "seat.json")
+        if not run["has_stepped"] and self.seat.rank >= run["machines"]:
+            self.seat.rank = -1
+        self._take_rank()
+        self.records = Records(self.seat, self.folder, run["machines"])
 
-    def _leave_seat(self) -> None:
-        with contextlib.suppress(OSError):
-            if not self._has_lost_seat:
-                if self._state in ("retired", "failed", Outcome.REFUSED):
-                    self.seat.retire()
-                self.seat.announce(self._about() | {"has_ended": True})
+    def _take_rank(self) -> None:
+        self._patiently(self.seat.take)
+        self.joined = self.joined._replace(rank=self.seat.rank)
+        say(f"this is machine {self.seat.rank} of {self.store}")
 
-    @property
-    def _must_end(self) -> bool:
-        return bool(self._signals) or self.seat.must_retire or self.seat.seats.must_stop
+    def _take_part(self) -> End:
+        records = self.records
+        has_ended = env.event()
 
-    def _supervise(self) -> int:
-        in_a_row = 0  # restarts
-        while True:
-            begun_s, code = env.now(), self._run_once()
-            outcome = self.joined.outcome
-            if outcome is Outcome.FINISHED and code == 0:
+        def keep_beating() -> None:
+            while not has_ended.wait(BEAT_S):
+                records.beat()
+
+        records.beat()
+        beating = env.spawn(keep_beating, name="seat")
+        end = End("failed", 1, reason="its launcher has failed")
+        try:
+            end = self._supervise()
+        finally:
+            has_ended.set()
+            beating.join(3 * BEAT_S)
+            records.own |= {"state": end.state, "reason": end.reason}
+            if end.state == Outcome.FINISHED:
+                records.own |= {"code": 0, "command": self._fingerprint(records.report)}
                 shutil.rmtree(self.joined.checkpoint, ignore_errors=True)
-                return 0
-            if self._must_end or (outcome is Outcome.STOPPED and not self._has_lost_seat):
-                return self._end_early()
-            if outcome is Outcome.REFUSED:
-                self._state = Outcome.REFUSED
-                say("the command was refused, as it says above, so it is not started again")
-                return 2
-            if self._has_lost_seat:
-                say(f"another machine has taken the rank {self.seat.rank} while this one was away")
-                self._take_seat(self.joined.serves)
-                continue
-            if code == 0:
-                return self._end_unfinished(outcome)
-            if outcome is Outcome.TRAINING and env.now() - begun_s > HEALTHY_S:
-                in_a_row = 0
-            if not self._pause(code, in_a_row):
-                return self._end_early() if self._must_end else code if code > 0 else 128 - code
-            in_a_row += 1
+            records.close(is_for_good=end.state in ("retired", "failed", Outcome.REFUSED))
+        record = records.record
+        if record["totals"] and record.get("step"):
+            say(*screen.summary(record, records.others | {self.seat.rank: record}))
+        self._say_where(record)
+        say(end.message)
+        return end
+
+    def _say_where(self, record: Row) -> None:
+        if results := record.get("results"):
+            say(f"the script has saved {', '.join(results)}")
+        if record.get("final"):
+            say(f"the final model is kept in {record['final']}, and `distsgd fetch {self.store}` writes it to a file")
+        elif record.get("saved_step") and record["state"] != Outcome.FINISHED:
+            say(f"the checkpoint of step {record['saved_step']:,} is in {self.joined.checkpoint}")
+
+    def _situation(self) -> Situation:
+        records = self.records
+        records.report = self.joined.reported or records.report  # on a full disk, it may be half written
+        asked = self.seat.seats.must_stop, self.seat.must_retire
+        return Situation(records.report, self.joined.error, tuple(self._signals), *asked, records.has_lost_rank)
+
+    def _supervise(self) -> End:
+        records = self.records
+        restarts = Restarts(self.plan.restarts)
+        while True:
+            code = self._run_once()
+            now = self._situation()
+            records.own |= {"results": self._results(now)}
+            decision = restarts.after_exit(code, now, has_results=bool(records.own["results"]))
+            if isinstance(decision, End):
+                return decision
+            say(decision.message)
+            records.own |= {"state": "restarting", "restarts": restarts.in_all, "reason": decision.reason}
+            end_s = env.now() + decision.pause_s
+            while not (now := self._situation()).must_end and env.now() < end_s:
+                env.sleep(0.1)
+            if now.must_end:
+                return decisions.early_end(now)
+            records.begin_attempt()
+            self.joined.reset()
+            if records.has_lost_rank:
+                self._take_rank()
+                records.has_lost_rank = False
+
+    def _results(self, now: Situation) -> list[str]:
+        if now.outcome is not Outcome.FINISHED:
+            return []
+        return command.written_since(now.report["ended_at"], [self.plan.folder, Path(str(self.store))])[:MOST_RESULTS]
 
     def _run_once(self) -> int:
-        joined, self._state = self.joined, None
-        joined.leave.unlink(missing_ok=True)
-        joined.report(Outcome.STARTING)
-        child, say_at_s, kill_at_s = Child(self.plan.command, joined), env.now() + QUIET_S, None
+        child = Child(self.plan.command, self.joined)
+        warn_at_s = env.now() + QUIET_S
+        remind_at_s = env.now()
+        answered = 0  # signals
         try:
             while (code := child.wait(0.1)) is None:
-                outcome, must_leave = joined.outcome, self._signals or self.seat.must_retire or self._has_lost_seat
-                if must_leave and kill_at_s is None:
-                    kill_at_s = env.now() + LEAVING_S
-                    joined.leave.touch()
-                    if self._signals and outcome is not Outcome.STARTING:
-                        say("this machine leaves after its step. A second signal ends it at once")
-                is_idle = outcome is Outcome.STARTING and (must_leave or self._must_end)
-                if is_idle or len(self._signals) > 1 or (kill_at_s is not None and env.now() > kill_at_s):
+                action = decisions.while_running(now := self._situation())
+                if action is Action.KILL:
                     return -signal.SIGKILL
-                if outcome is Outcome.STARTING and env.now() > say_at_s:
-                    say_at_s += 10 * QUIET_S
+                if action is not Action.WAIT:
+                    self.joined.ask_to_leave()
+                if action is Action.INTERRUPT and len(now.signals) > answered:
+                    answered = len(now.signals)
+                    child.send_signal(now.signals[-1])
+                if action is Action.ASK_TO_LEAVE and (len(now.signals) > answered or env.now() > remind_at_s):
+                    answered = len(now.signals)
+                    remind_at_s = env.now() + REMIND_S
+                    say(f"this machine leaves once it has saved. Ctrl-\\ or kill -QUIT {os.getpid()} ends it unsaved")
+                if now.outcome is Outcome.STARTING and env.now() > warn_at_s:
+                    warn_at_s += 10 * QUIET_S
                     say(f"the command has NOT JOINED the others yet. If it trains already, {NOT_DISTRIBUTED}")
             return code
         finally:
             child.kill()
-
-    def _pause(self, code: int, in_a_row: int) -> bool:
-        """Return whether to start the command again."""
-        how = f"has exited with {code}" if code > 0 else f"was ended by {signal.strsignal(-code) or f'signal {-code}'}"
-        if in_a_row >= self.plan.restarts:
-            self._state = "failed"
-            say(f"the command {how}, and this machine gives up after {in_a_row} restarts in a row (--restarts)")
-            return False
-        pause_s = min(LONGEST_PAUSE_S, FIRST_PAUSE_S * 2 ** min(in_a_row, 30))
-        say(f"the command {how}, and starts again in {pause_s:g} s ({in_a_row + 1} of {self.plan.restarts} times)")
-        self._state, self._restarts, end_s = "restarting", self._restarts + 1, env.now() + pause_s
-        while env.now() < end_s and not self._must_end:
-            env.sleep(0.1)
-        return not self._must_end
-
-    def _end_early(self) -> int:
-        """A preempted machine is expected back, so the others go on counting it."""
-        is_for_good = self.seat.must_retire or (self._signals[:1] == [signal.SIGINT] and not self.seat.seats.must_stop)
-        self._state = "retired" if is_for_good else "left" if self._signals else Outcome.STOPPED
-        say(f"this machine has {self._state}. The same command continues the training")
-        return 128 + self._signals[0] if self._signals else 0
-
-    def _end_unfinished(self, outcome: Outcome) -> int:
-        if outcome is Outcome.STARTING:
-            self._state = Outcome.REFUSED
-            say(f"the command has ended WITHOUT JOINING the others, so any training was alone; {NOT_DISTRIBUTED}")
-            return 2
-        self._state = "left"
-        say("the command has ended before the training, so its model may not be that of the others. Call finish()")
-        return 1
-
-    def _serve_the_others(self, server: Server) -> None:
-        """They may need the relay, or the final model. Only Ctrl-C is no sign that this machine is going down."""
-        signals, begun_s, has_said = len(self._signals), env.now(), False
-        if signals > 1 or {*self._signals} - {signal.SIGINT}:
-            return
-        while len(self._signals) == signals and living(self.store, is_quick=True):
-            if not has_said and env.now() - begun_s > 3 * BEAT_S:
-                has_said = True
-                say("this machine still runs the meeting place, until the others have ended. Ctrl-C stops it")
-            env.sleep(BEAT_S / 4)
-        self.store.close()
-        server.linger("", 2 * BEAT_S, most_s=5 * BEAT_S)  # so that `distsgd stop` and `status` see the end
-
-
-def _own_folder(root: Path, store: Store, stack: contextlib.ExitStack) -> Path:
-    """Lock a folder for this training. Its name leaves out the host, whose address may change when it restarts."""
-    name = re.sub(r"^tcp://[^/]*/|^tcp://.*:|^\w+://", "", str(store)).strip("/")
-    training = root.expanduser().absolute() / re.sub(r"[^\w-]+", "+", name)[-150:]
-    for number in itertools.count():  # launchers may share a disk
-        folder = training / str(number)
-        try:
-            folder.mkdir(parents=True, exist_ok=True)
-            lock = stack.enter_context((folder / "lock").open("w"))
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            continue
-        except OSError as error:
-            problem = f"cannot be used ({error.strerror})"
-            raise ConfigError("--folder", root, problem, "name a folder on a local disk") from None
-        return folder
-    raise AssertionError

@@ -3,6 +3,7 @@
 import argparse
 import logging
 import math
+import re
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -18,16 +19,29 @@ from distsgd.core.meeting import places
 from distsgd.core.meeting.serving import serve_until_stopped
 from distsgd.core.meeting.store import Store
 from distsgd.core.network.streams import reason
+from distsgd.core.network.tls import SecretError
+from distsgd.core.output import survive_lost_output
+from distsgd.entry_points import version
 from distsgd.errors import ConfigError, DistsgdError, require
 
 PLACE = "tcp://HOST:PORT/NAME, a bucket such as s3://BUCKET/NAME, or a shared folder"
 EXAMPLE = "distsgd join tcp://HOST:29500/run-1 --machines 2 -- python train.py"
+ADDRESS = re.compile(r"([\w.-]+:\d{2,5}|\d+(\.\d+){3})(/.*)?")
 SET_BY_JOIN = "elastic", "rank", "workers", "worker", "method"
+
+
+class _Version(argparse.Action):
+    """The flag --version. Unlike argparse's own, it looks up the version only if it is typed."""
+
+    def __call__(self, parser: argparse.ArgumentParser, *_: object, **__: object) -> None:  # type: ignore[override]
+        print(version())
+        parser.exit()
 
 
 def parser() -> argparse.ArgumentParser:
     about = "Train one model on any machines. All need the same DISTSGD_SECRET in their environment."
     main = argparse.ArgumentParser("distsgd", description=about, epilog=f"On each machine: {EXAMPLE}")
+    main.add_argument("--version", action=_Version, nargs=0, help="show the version and its commit")
     commands = main.add_subparsers(dest="name", required=True, metavar="COMMAND")
 
     def command(name: str, text: str, **more: Any) -> argparse.ArgumentParser:
@@ -46,9 +60,11 @@ def parser() -> argparse.ArgumentParser:
     join.add_argument("--method", metavar="NAME", help="such as sparseloco or allreduce (default: auto)")
     join.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="such as period=16; repeatable")
     join.add_argument("--own-data", action="store_true", help="each machine has other data, and uses all of it")
-    join.add_argument("--restarts", type=int, default=5, metavar="N", help="after crashes in a row (default: 5)")
-    join.add_argument("--save-every", type=float, default=600, metavar="S", help="seconds (default: 600)")
+    join.add_argument("--restarts", type=int, default=5, metavar="N", help="without progress (default: 5)")
+    join.add_argument("--save-every", type=float, default=600, metavar="S", help="seconds, at most (default: 600)")
     join.add_argument("--folder", type=Path, default=Path(".distsgd"), help="for checkpoints (default: .distsgd)")
+    for each in (status, fetch):
+        each.add_argument("--folder", type=Path, default=Path(".distsgd"), help="that of join, used after its end")
     status.add_argument("--watch", action="store_true", help="show it again every few seconds, until Ctrl-C")
     status.add_argument("--format", choices=["table", "json"], default="table")
     stop.add_argument("--machine", type=int, metavar="RANK", help="retire only this machine; the others go on")
@@ -87,12 +103,18 @@ def _run(options: argparse.Namespace, command: list[str]) -> int:
     if options.name == "serve":
         serve_until_stopped(options.address, options.folder)
         return 0
-    store = places.store_at(options.place, "PLACE")
+    is_address = ADDRESS.fullmatch(place := options.place) and not Path(place).exists()
+    require(not is_address, "PLACE", place, "looks like an address", f"write tcp://{place}, or ./{place} for a folder")
+    store = places.store_at(place, "PLACE")
     if options.name == "join":
         _check_join(options, command)
+        survive_lost_output()
         flags = options.machines, options.method, _settings(options.set), options.own_data, options.save_every
         return Launcher(store, Plan(command, options.folder, options.restarts, *flags)).run()
-    _reach(store)
+    if away := _why_away(store):
+        if options.name == "status" and status.show_last_known(store, options.folder, options.format):
+            return 0
+        raise away
     if options.name == "status":
         status.show(store, options.watch, options.format)
     elif options.name == "stop":
@@ -102,12 +124,16 @@ def _run(options: argparse.Namespace, command: list[str]) -> int:
     return 0
 
 
-def _reach(store: Store) -> None:
+def _why_away(store: Store) -> DistsgdError | None:
     try:
         store.names("")
     except OSError as error:
         remedy = "check the address and the secret. A server that belongs to distsgd join ends with its training"
-        raise DistsgdError(f"cannot use {store} ({reason(error)}); {remedy}") from None
+        away = DistsgdError(f"cannot use {store} ({reason(error)}); {remedy}")
+        if isinstance(error, SecretError | PermissionError):
+            raise away from None
+        return away
+    return None
 
 
 def _check_join(options: argparse.Namespace, command: list[str]) -> None:

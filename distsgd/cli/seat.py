@@ -5,38 +5,33 @@ Ranks are interchangeable, because any worker's state stands for all. So a new m
 
 import contextlib
 import platform
+import re
+from functools import partial
 from pathlib import Path
 
 from distsgd.core.elastic import seats
-from distsgd.core.elastic.seats import Seats, key_of
+from distsgd.core.elastic.rendezvous import Rendezvous
+from distsgd.core.elastic.seats import BEAT_S, Seats, key_of
+from distsgd.core.elastic.seats import living as living
 from distsgd.core.environment import env
 from distsgd.core.files import Row, read_json, write_json
+from distsgd.core.meeting.liveness import rewritten
 from distsgd.core.meeting.store import Store, as_json, get_json
 from distsgd.errors import ConfigError
 
-BEAT_S, SILENT_S = 1.0, 5.0  # a launcher rewrites its record so often, and counts as dead after so long without
+
+def last_training(store: Store) -> str:
+    found = (re.fullmatch(r"training-(\d+)", name) for name in store.names(""))
+    return f"training-{max((int(each[1]) for each in found if each), default=0)}"
 
 
-def living(store: Store, is_quick: bool = False) -> dict[int, Row]:
-    """Return the records of the launchers that are seen to rewrite them. This takes seconds if one has died.
-
-    If it `is_quick`, a record also counts if its time is close to this machine's.
-    """
-    records = {rank: get_json(store, key_of(rank)) for rank in Seats(store).refresh().ranks()}
-    doubtful = {rank for rank, record in records.items() if record and not record.get("has_ended")}
-    found, deadline_s = {}, env.now() + SILENT_S + store.poll_s
-    for rank in [*doubtful] if is_quick else ():
-        if isinstance(time_s := records[rank].get("time"), float) and abs(env.unix_time() - time_s) < SILENT_S:
-            found[rank] = records[rank]
-    while doubtful - {*found} and env.now() < deadline_s:
-        env.sleep(max(BEAT_S / 4, store.poll_s))
-        now = {rank: get_json(store, key_of(rank)) for rank in doubtful - {*found}}
-        found |= {rank: record for rank, record in now.items() if record != records[rank]}
-    return {rank: record for rank, record in found.items() if not record.get("has_ended")}
+def stamped(about: Row) -> Row:
+    """Return a launcher's record."""
+    return {"machine": platform.node(), "time": env.unix_time(), **about}
 
 
 class Seat:
-    """Methods raise `OSError` as a `Store` does. `file` remembers the rank, so that a restart needs no wait."""
+    """A machine's rank. `file` remembers it for the next start. Methods raise `OSError` as a `Store` does."""
 
     def __init__(self, store: Store, file: Path) -> None:
         self.store, self.file, self.seats = store, file, Seats(store)
@@ -45,7 +40,7 @@ class Seat:
 
     def take(self) -> None:
         self.seats.refresh()
-        if self.rank < 0 or not self._holds():
+        if not self._take_back():
             self._take_free()
         for kind in (seats.RETIRED, seats.RETIRE):
             self.store.delete(key_of(self.rank, kind))
@@ -61,7 +56,7 @@ class Seat:
         return self.rank in self.seats.ranks(seats.RETIRE)
 
     def announce(self, about: Row) -> None:
-        self.store.put(key_of(self.rank), as_json({"machine": platform.node(), "time": env.unix_time(), **about}))
+        self.store.put(key_of(self.rank), as_json(stamped(about) | {"claim": self._claim}))
 
     def retire(self) -> None:
         self.store.put(key_of(self.rank, seats.RETIRED), b"")
@@ -71,20 +66,42 @@ class Seat:
         is_newest = max(self.seats.claims(self.rank), default=0) <= self._claim
         return is_newest and self.store.create(key_of(self.rank, f"claim-{self._claim}"), self._token.encode())
 
+    def _take_back(self) -> bool:
+        """The file may be a copy of another machine's. So the rank must be silent, and only one can renew its claim."""
+        if self.rank < 0 or max(self.seats.claims(self.rank), default=0) > self._claim:
+            return False
+        read = partial(get_json, self.store, key_of(self.rank))
+        poll_s = max(BEAT_S / 4, self.store.poll_s)
+        if (record := read()) and not record.get("has_ended") and rewritten(read, record, seats.SILENT_S, poll_s):
+            return False
+        return self._claim_after(self.rank, [*self.seats.claims(self.rank)[:-1], self._claim])
+
+    def _claim_after(self, rank: int, claims: list[int]) -> bool:
+        claim = max(claims, default=0) + 1
+        token = env.new_name()
+        if not self.store.create(key_of(rank, f"claim-{claim}"), token.encode()):
+            return False
+        self.rank = rank
+        self._claim = claim
+        self._token = token
+        self.announce({"state": "starting"})
+        with contextlib.suppress(OSError):
+            write_json(self.file, {"rank": rank, "claim": claim, "token": token})
+            for older in claims[:-1]:
+                self.store.delete(key_of(rank, f"claim-{older}"))
+        return True
+
     def _take_free(self) -> None:
         """A claim that was made while this machine looked is newer than it knows, so its own then fails."""
+        self.seats.refresh()
         claims = {rank: self.seats.claims(rank) for rank in range(seats.MOST_MACHINES)}
-        if any(numbers and rank not in self.seats.ranks() for rank, numbers in claims.items()):
+        if any(each and get_json(self.store, key_of(rank)).get("claim") != each[-1] for rank, each in claims.items()):
             env.sleep(2 * BEAT_S)  # its record comes next
-        taken, self._token = living(self.store), env.new_name()
-        for self.rank in (rank for rank in claims if rank not in taken):
-            self._claim = max(claims[self.rank], default=0) + 1
-            if self.store.create(key_of(self.rank, f"claim-{self._claim}"), self._token.encode()):
-                self.announce({"state": "starting"})
-                write_json(self.file, {"rank": self.rank, "claim": self._claim, "token": self._token})
-                with contextlib.suppress(OSError):
-                    for older in claims[self.rank][:-1]:
-                        self.store.delete(key_of(self.rank, f"claim-{older}"))
-                return
+        rendezvous = Rendezvous(last_training(self.store), self.store)
+        before = rendezvous.records_of_members()
+        taken = {*living(self.store)}
+        taken |= {rank for rank, each in rendezvous.records_of_members().items() if each != before.get(rank)}  # orphans
+        if any(self._claim_after(rank, numbers) for rank, numbers in claims.items() if rank not in taken):
+            return
         problem = f"already has {seats.MOST_MACHINES} machines, which is the limit"
         raise ConfigError("PLACE", self.store, problem, "retire one with distsgd stop --machine")

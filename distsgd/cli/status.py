@@ -1,15 +1,14 @@
 """`distsgd status`: reads the records that launchers and workers keep in the meeting place anyway."""
 
 import json
-import math
-import re
 import sys
-from typing import Any
+from pathlib import Path
 
-from distsgd.cli.seat import living
-from distsgd.cli.terminal import plain, table
+from distsgd.cli.own_folder import folders_of, record_in
+from distsgd.cli.seat import last_training as last_training
+from distsgd.cli.terminal import duration, mapping, number, plain, say, table
 from distsgd.core.elastic.rendezvous import Rendezvous, is_fresh
-from distsgd.core.elastic.seats import Seats, key_of
+from distsgd.core.elastic.seats import SILENT_S, Seats, key_of, living
 from distsgd.core.environment import env
 from distsgd.core.files import Row
 from distsgd.core.meeting.store import Store, get_json
@@ -17,6 +16,9 @@ from distsgd.core.network.streams import reason
 from distsgd.errors import require
 
 EVERY_S = 2.0
+STALLED_S = 5.0  # a machine stands still if it has taken no step for so long,
+STALLED_STEPS = 3  # and for so many times its usual step
+FIRST_STEP_S = 30.0  # or for so long, before its speed is known
 CLEAR = "\x1b[H\x1b[J"
 STAGES = {"WAITING": "waiting", "FOLLOWING": "catching up", "RECEIVING": "catching up", "EXCLUDED": "rejoining"}
 NUMBERS = "total", "steps_per_s", "loss", "wait_share", "sent_bits_per_s", "link_bits_per_s", "latency_s"
@@ -46,9 +48,22 @@ def _next(store: Store) -> list[Row]:
                 print(f"{plain(store)} is away ({plain(reason(error))}). Ctrl-C stops watching", file=sys.stderr)
 
 
-def last_training(store: Store) -> str:
-    found = (re.fullmatch(r"training-(\d+)", name) for name in store.names(""))
-    return f"training-{max((int(each[1]) for each in found if each), default=0)}"
+def show_last_known(store: Store, root: Path, form: str) -> bool:
+    """Show the records in this machine's folder, because the place is gone. Return False if there are none."""
+    kept = [record for folder in folders_of(root, store) if (record := record_in(folder))]
+    if not kept:
+        return False
+    records = {int(rank): other for record in kept for rank, other in record.get("others", {}).items()}
+    records |= {record["rank"]: record for record in reversed(kept)}
+    rows = []
+    for rank, record in sorted(records.items()):
+        is_known = record.get("has_ended") or record.get("state") in ("finished", "stopped")
+        is_recent = record in kept and env.unix_time() - record["time"] < SILENT_S
+        rows.append(_row(rank, record if is_known or is_recent else record | {"state": "silent"}, {}))
+    age = duration(max(0.0, env.unix_time() - max(record["time"] for record in kept)))
+    say(f"{store} does not answer, so this is what {root} has recorded {age} ago")
+    print(json.dumps({"place": str(store), "machines": rows}) if form == "json" else as_table(rows))
+    return True
 
 
 def machines(store: Store) -> list[Row]:
@@ -62,7 +77,7 @@ def machines(store: Store) -> list[Row]:
     for rank in ranks:
         launcher = alive.get(rank) or get_json(store, key_of(rank))
         if rank not in alive and not launcher.get("has_ended"):
-            launcher |= {"state": "silent", "step": rendezvous.record(rank).get("step")}
+            launcher |= {"state": "silent", "step": rendezvous.record(rank).get("step", launcher.get("step"))}
         is_running = rank in alive and launcher.get("state") in ("waiting", "training")
         rows.append(_row(rank, launcher, rendezvous.record(rank) if is_running else {}))
     return rows
@@ -70,26 +85,41 @@ def machines(store: Store) -> list[Row]:
 
 def _row(rank: int, launcher: Row, worker: Row) -> Row:
     """Records come from other machines, so each value is checked."""
-    report = _mapping(worker.get("report"))
+    report = mapping(worker.get("report"))
     row = {"rank": rank, "machine": str(launcher.get("machine", ""))}
     row["state"] = STAGES.get(str(report.get("stage")), str(launcher.get("state", "")))
-    row |= {"step": _number(worker.get("step", launcher.get("step"))), "restarts": _number(launcher.get("restarts"))}
-    row |= {key: _number(report.get(key)) for key in NUMBERS}
+    row |= {"step": number(worker.get("step", launcher.get("step"))), "restarts": number(launcher.get("restarts"))}
+    row |= {key: number(report.get(key)) for key in NUMBERS}
+    row["total"] = row["total"] or number(launcher.get("total"))
+    row["reason"] = str(launcher.get("problem") or launcher.get("reason") or "")
+    row |= _times(launcher, row)
     row["method"] = str(report["method"]) if "method" in report else None
-    return row | {"links": {str(other): str(kind) for other, kind in _mapping(report.get("links")).items()}}
+    return row | {"links": {str(other): str(kind) for other, kind in mapping(report.get("links")).items()}}
 
 
-def _mapping(value: Any) -> Row:
-    return value if isinstance(value, dict) else {}
-
-
-def _number(value: Any) -> float | None:
-    return value if isinstance(value, int | float) and abs(value) < 1e18 and math.isfinite(value) else None
+def _times(launcher: Row, row: Row) -> Row:
+    """Return the ages of a machine's checkpoint and last step. While it lives, they only depend on its own clock."""
+    is_alive = not launcher.get("has_ended") and row["state"] in ("training", "waiting", "restarting")
+    now_s = (number(launcher.get("time")) if is_alive else None) or env.unix_time()
+    saved_at = number(launcher.get("saved_at"))
+    times: Row = {"saved_step": number(launcher.get("saved_step")), "stalled_s": None, "left_s": None}
+    times["checkpoint_age_s"] = saved_at and max(0.0, now_s - saved_at)
+    if row["state"] != "training":
+        return times
+    speed = row["steps_per_s"]
+    still_s = now_s - (number(launcher.get("stepped_at")) or now_s)
+    if still_s > (max(STALLED_S, STALLED_STEPS / speed) if speed else FIRST_STEP_S):
+        return times | {"stalled_s": still_s, "steps_per_s": 0.0, "sent_bits_per_s": None, "wait_share": None}
+    if speed and row["total"] and row["step"] is not None:
+        times["left_s"] = max(0, row["total"] - row["step"]) / speed
+    return times
 
 
 def as_table(rows: list[Row]) -> str:
-    header = "rank", "machine", "state", "step", "steps/s", "loss", "waits", "method", "sends", "link", "restarts"
-    return table([header, *map(_cells, rows)])
+    header = ["machine", "name", "state", "step", "steps/s", "left", "loss", "waits", "method", "sends", "link"]
+    header += ["checkpoint", "restarts"]
+    reasons = [plain(f"machine {row['rank']}: {row['reason']}") for row in rows if row["reason"]]
+    return "\n".join([table([header, *map(_cells, rows)]), *reasons])
 
 
 def _cells(row: Row) -> list[object]:
@@ -100,9 +130,11 @@ def _cells(row: Row) -> list[object]:
     link = [" and ".join(sorted({*row["links"].values()}))] if row["links"] else []
     if row["link_bits_per_s"] and row["latency_s"] is not None:
         link += [_rate(row["link_bits_per_s"]), f"{1000 * row['latency_s']:.3g} ms"]
-    speed = shown("steps_per_s", ".3g"), shown("loss", ".4g"), shown("wait_share", ".0%")
+    speed = shown("steps_per_s", ".3g"), duration(row["left_s"]), shown("loss", ".4g"), shown("wait_share", ".0%")
     traffic = row["method"] or "-", _rate(row["sent_bits_per_s"]), ", ".join(link) or "-"
-    return [row["rank"], row["machine"], row["state"], step, *speed, *traffic, shown("restarts", ".0f")]
+    state = f"stalled for {duration(row['stalled_s'])}" if row["stalled_s"] else row["state"]
+    saved = "-" if row["checkpoint_age_s"] is None else f"{duration(row['checkpoint_age_s'])} ago"
+    return [row["rank"], row["machine"], state, step, *speed, *traffic, saved, shown("restarts", ".0f")]
 
 
 def _rate(bits_per_s: float | None) -> str:

@@ -1,13 +1,12 @@
 """`distsgd stop`: asks all machines to save and exit, or one to retire, and waits until they have."""
 
 from distsgd.cli import status
-from distsgd.cli.seat import BEAT_S, living
 from distsgd.cli.terminal import say
 from distsgd.core.elastic import seats
-from distsgd.core.elastic.seats import Seats, key_of
+from distsgd.core.elastic.seats import BEAT_S, Seats, key_of, living
 from distsgd.core.environment import env
 from distsgd.core.meeting.store import Store
-from distsgd.errors import require
+from distsgd.errors import DistsgdError, require
 
 REPEAT_S = 20.0
 
@@ -22,9 +21,17 @@ def stop(store: Store, machine: int | None) -> None:
         require(machine in known, "--machine", machine, f"must be one of the ranks {', '.join(map(str, known))}")
         store.put(key_of(machine, seats.RETIRE if machine in running else seats.RETIRED), b"")
     say_at_s = env.now()
-    while left := sorted(rank for rank in living(store, is_quick=True) if machine in (None, rank)):
+    while left := {rank: each for rank, each in living(store, is_quick=True).items() if machine in (None, rank)}:
+        for rank, record in left.items():
+            if record.get("is_held"):
+                advice = "It keeps its state, and stops as soon as it can save, so make room on its disk"
+                raise DistsgdError(f"machine {rank} HAS NOT STOPPED, because {record.get('problem')}. {advice}")
         if env.now() >= say_at_s:
             say_at_s += REPEAT_S
-            say(f"waits until these machines have saved and exited: {', '.join(map(str, left))}")
+            say(f"waits until these machines have saved and exited: {', '.join(map(str, sorted(left)))}")
         env.sleep(max(BEAT_S / 4, store.poll_s))
-    print(status.as_table(status.machines(store)))
+    rows = status.machines(store)
+    print(status.as_table(rows))
+    asked = [row for row in rows if row["rank"] in running and machine in (None, row["rank"])]
+    if lost := [str(row["rank"]) for row in asked if row["state"] in ("failed", "silent")]:
+        raise DistsgdError(f"these machines have ended WITHOUT SAVING their last steps: {', '.join(lost)}")

@@ -1,13 +1,39 @@
 """Prints for people. What comes from another machine stays text."""
 
+import math
 import sys
 from collections.abc import Sequence
+from typing import Any
 
 LONGEST_CELL = 60
 
 
-def say(text: str) -> None:
-    print(f"distsgd: {plain(text)}", file=sys.stderr, flush=True)
+def say(text: str, *more: str) -> None:
+    lines = "".join(f"distsgd: {plain(line)}\n" for line in (text, *more) if line)
+    print(lines, end="", file=sys.stderr, flush=True)
+
+
+def mapping(value: Any) -> dict[str, Any]:
+    """Check a part of another machine's record."""
+    return value if isinstance(value, dict) else {}
+
+
+def number(value: Any) -> float | None:
+    """Check a number in another machine's record."""
+    return value if isinstance(value, int | float) and abs(value) < 1e18 and math.isfinite(value) else None
+
+
+def duration(seconds: float | None) -> str:
+    """Round a time for people.
+
+    >>> duration(8.2), duration(200), duration(9000), duration(None)
+    ('8 s', '3 min', '2.5 h', '-')
+    """
+    if seconds is None:
+        return "-"
+    if seconds < 120:
+        return f"{seconds:.0f} s"
+    return f"{seconds / 60:.0f} min" if seconds < 7200 else f"{seconds / 3600:.1f} h"
 
 
 def plain(text: object) -> str:

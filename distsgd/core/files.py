@@ -10,6 +10,7 @@ from typing import Any
 from distsgd.errors import UnwritableError
 
 Row = dict[str, Any]
+BLOCK = 8192  # bytes
 
 
 @contextlib.contextmanager
@@ -43,6 +44,16 @@ def write_text(path: Path, text: str) -> None:
 
 def write_json(path: Path, content: Row) -> None:
     write_text(path, json.dumps(content, indent=2) + "\n")
+
+
+def overwrite_json(path: Path, content: Row) -> None:
+    """Like `write_json`, but on a full disk reuse the room that the file has. A reader may then see half of it."""
+    text = json.dumps(content)
+    try:
+        write_text(path, text.ljust(BLOCK))
+    except OSError:
+        with path.open("r+", encoding="utf-8") as file:
+            file.write(text.ljust(path.stat().st_size))
 
 
 def json_or_problem(path: Path) -> tuple[Row, str | None]:

@@ -3,9 +3,21 @@
 The launcher sets one environment variable. The rest goes through its folder, because any number of other launchers,
 such as torchrun, may stand between the two.
 
-checkpoint/    the last state of this machine
-outcome.json   how far the command has come
-leave          asks the training to save and to exit
+checkpoint/       the last state of this machine
+final/            the final model of each training
+training-0.json   what that training was when it last saved: its settings, data, script and versions
+outcome.json      the command's report
+error.json        the `text` of its first uncaught error, and whether that `is_mistake` in the script
+leave             asks the training to save and to exit. Until then its name is stay, because the disk may get full
+
+A report has the `state`, and once a training has begun also:
+
+training, step, total, first_step     its number, and how far it is and was at this start
+stepped_at, ended_at, saved_at        Unix times
+saved_step, is_saved, saved_by        its checkpoint; whether it has saved in order to exit; who has saved in its place
+problem, is_held                      why the last save has failed, and whether that keeps it from exiting
+members, totals, program, final       for `cli/screen.py`
+pid, parent, first_training, script   the process
 """
 
 import contextlib
@@ -18,10 +30,14 @@ from typing import Any, NamedTuple
 
 import psutil
 
-from distsgd.core.files import Row, read_json, write_json
+from distsgd.core.files import Row, overwrite_json, read_json
+from distsgd.core.output import with_machines
 from distsgd.errors import ConfigError
 
 VARIABLE = "DISTSGD_JOINED"
+CHECKPOINT = "checkpoint"
+FINAL_MODELS = "final"
+LONGEST_ERROR = 400  # characters
 TAKES_PART: list[bool] = []  # it is filled once this process has begun to create a `DistributedOptimizer`
 
 
@@ -53,7 +69,11 @@ class Joined(NamedTuple):
 
     @property
     def checkpoint(self) -> Path:
-        return Path(self.folder, "checkpoint")
+        return Path(self.folder, CHECKPOINT)
+
+    @property
+    def final_models(self) -> Path:
+        return Path(self.folder, FINAL_MODELS)
 
     @property
     def leave(self) -> Path:
@@ -62,7 +82,7 @@ class Joined(NamedTuple):
     @property
     def must_leave(self) -> bool:
         """Without its launcher, a training would hold a rank that the next one hands out again."""
-        return self.leave.exists() or not psutil.pid_exists(self.launcher)
+        return self.leave.exists() or not is_running(self.launcher)
 
     @property
     def outcome(self) -> Outcome:
@@ -72,9 +92,43 @@ class Joined(NamedTuple):
     def reported(self) -> Row:
         return read_json(Path(self.folder, "outcome.json")) or {}
 
-    def report(self, outcome: Outcome, step: int | None = None) -> None:
-        with contextlib.suppress(OSError):  # a full disk must not end the training
-            write_json(Path(self.folder, "outcome.json"), {"state": outcome, "step": step})
+    @property
+    def error(self) -> Row:
+        return read_json(Path(self.folder, "error.json")) or {}
+
+    def report(self, outcome: Outcome, step: int | None = None, **facts: Any) -> None:
+        with contextlib.suppress(OSError):  # a failing disk must not end the training
+            overwrite_json(Path(self.folder, "outcome.json"), {"state": outcome, "step": step, **facts})
+            if outcome is Outcome.WAITING:  # the command has got over any earlier error
+                overwrite_json(Path(self.folder, "error.json"), {})
+
+    def note_error(self, text: str, is_mistake: bool = False) -> None:
+        """Only the first error counts, because the others follow from it."""
+        with contextlib.suppress(OSError):
+            if not self.error:
+                error = {"text": text.strip().partition("\n")[0][:LONGEST_ERROR], "is_mistake": is_mistake}
+                overwrite_json(Path(self.folder, "error.json"), error)
+
+    def reset(self) -> None:
+        """Prepare the folder for a start of the command."""
+        overwrite_json(Path(self.folder, "outcome.json"), {"state": Outcome.STARTING})
+        overwrite_json(Path(self.folder, "error.json"), {})
+        with contextlib.suppress(FileNotFoundError):
+            self.leave.replace(self.leave.with_name("stay"))
+        self.leave.with_name("stay").touch()
+
+    def ask_to_leave(self) -> None:
+        with contextlib.suppress(OSError):
+            self.leave.with_name("stay").replace(self.leave)
+        with contextlib.suppress(OSError):  # somebody may have deleted the folder, to make room
+            self.leave.parent.mkdir(parents=True, exist_ok=True)
+            self.leave.touch()
+
+
+def is_running(pid: int) -> bool:
+    with contextlib.suppress(psutil.Error):
+        return bool(psutil.Process(pid).status() != psutil.STATUS_ZOMBIE)
+    return False
 
 
 def joined() -> Joined | None:
@@ -86,6 +140,7 @@ def note_refusal(error: BaseException) -> None:
     """Tell the launcher if another start would end in the same way."""
     if isinstance(error, ConfigError) and (launcher := joined()):
         launcher.report(Outcome.REFUSED)
+        launcher.note_error(with_machines(str(error)))
 
 
 @contextlib.contextmanager

@@ -4,15 +4,18 @@ Importing more here would slow down launchers such as torchrun, and could meet a
 """
 
 import functools
-import sys
+import logging
 from collections.abc import Callable
 from importlib import import_module
 from types import ModuleType
 from typing import Any
 
-from distsgd.core.joined import TAKES_PART, joined, note_refusal, noting_refusals
+from distsgd.core.joined import TAKES_PART, joined, noting_refusals
+from distsgd.core.output import reword, survive_lost_output
+from distsgd.core.script_process import has_ended_on_purpose
 from distsgd.errors import ConfigError
 
+TORCHRUN = "torch.distributed.elastic.multiprocessing.api"  # it calls a stopped script a failure
 ALONE = (
     "takes optimizer steps that distsgd join cannot share, so this machine would train alone",
     "train with Trainer, Accelerate or Lightning, or wrap your optimizer in distsgd.DistributedOptimizer",
@@ -45,18 +48,15 @@ def _around(owner: Any, name: str, around: Callable[..., Any]) -> None:
 
 def _torch(_: Any) -> None:
     """The first step of any optimizer shows whether the script trains with the others."""
-    show_error = sys.excepthook
 
     def check(*_: object) -> None:
         if not TAKES_PART:
             with noting_refusals():
                 raise ConfigError("COMMAND", ..., *ALONE)
 
-    def end_with(kind: type[BaseException], error: BaseException, traceback: Any) -> None:
-        note_refusal(error)
-        show_error(kind, error, traceback)
-
-    sys.excepthook = end_with
+    survive_lost_output()
+    logging.getLogger("distsgd").addFilter(reword)
+    logging.getLogger(TORCHRUN).addFilter(lambda _: not has_ended_on_purpose())
     import_module("torch.optim.optimizer").register_optimizer_step_pre_hook(check)
 
 

@@ -71,24 +71,29 @@ class File(NamedTuple):
     path: Path
 
 
-def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Saveable], frozen: bool = True) -> None:
-    """Replace the folder's checkpoint. If this fails or is killed, the last one can still be loaded."""
+def save(
+    optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Saveable], frozen: bool = True
+) -> str | None:
+    """Replace the folder's checkpoint. If this fails or is killed, the last one can still be loaded.
+
+    Return the reason if an elastic worker's disk has not taken it.
+    """
     stepper, (path, saves) = optimizer._stepper, _checked(optimizer, folder, objects)
     mesh, model, loop = stepper.worker.mesh, stepper.flat.model, optimizer._membership
     stepper.watch.meet("save()")
     if all(gather(stepper, _skips_epoch(optimizer))):
         where = f"the loop is at step {optimizer._total}, which the training has already passed"
         say(stepper, f"does not save into {folder}, because {where}")
-        return
+        return None
     if loop:
         loop.undo_skipped_epoch()
     label = max(gather(stepper, uuid.uuid4().hex))
     with optimizer._averaged(only_reads=True):
         if any(gather(stepper, stepper.worker.faults.is_spoiled)):  # as by NaN, so its last checkpoint stays
-            return
+            return None
         if any(gather(stepper, size_of(map(local, stepper.flat.parameters)).has_nan)):
             say(stepper, f"DOES NOT SAVE step {stepper.worker.step}, because its weights have NaN")
-            return
+            return None
         weights = unwrapped_state(model)
         state = {"format": FORMAT, "label": label, "optimizer": plain_numbers(optimizer.state_dict())}
         state["model"] = untrained(weights, model, stepper.flat.parameters)
@@ -105,15 +110,19 @@ def save(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Sa
             state |= {"kinds": _kinds(objects), "objects": [*map(_state_of, objects)]}
             state["on_gpu"] = [*map(on_gpu, objects, state["objects"])]
             state["random"] = random_states.read(stepper.flat.device)
-        if path:
-            with suppress(NotSavedError):
+        problem = None
+        try:
+            if path:
                 _write_files(stepper, path, state, weights if writes_model and mesh.local_rank == 0 else None)
+        except NotSavedError as error:
+            problem = str(error)
         if saves and (ranks := uploaders(stepper, loop, leads)):
             with suppress(NotSavedError), loop.uploading() if loop else nullcontext():
                 later = _uploads_for(stepper, loop, saves, optimizer._total) if loop else None
                 upload(stepper, saves, state, ranks, path is not None, later)
     if loop:
         loop.save_by_s = None
+    return problem
 
 
 def load(

@@ -19,7 +19,7 @@ from distsgd.algorithms.worker import Algorithm
 from distsgd.core import torch_names
 from distsgd.core.accounting import all_reduce_bytes
 from distsgd.core.conf.checks import check_offload
-from distsgd.core.joined import Outcome, joined
+from distsgd.core.joined import joined
 from distsgd.core.survival import may_grow
 from distsgd.errors import LoopError, require
 from distsgd.own_loop import checkpoints, checks, passing_on, saving, wrappers
@@ -181,7 +181,7 @@ class DistributedOptimizer(Optimizer):
                 require(not is_stale, "model", ..., problem, "build the model with the same seed on all ranks")
             self._stepper = Stepper(built, LoopWorker(layout, inner, built, steps_per_epoch, seed, offload), ddps)
             on_error.callback(self._stepper.close)
-            together = "" if launcher else other_arguments(worker, elastic, rank, workers)
+            together = None if launcher else other_arguments(worker, elastic, rank, workers)
             self._chooser = self._stepper.chooser = Chooser(self._stepper, auto, together) if auto else None
             if place:
                 same |= elastic_checks.not_handed_over(flat, self.optimizers) | {"workers": place.workers}
@@ -309,12 +309,17 @@ class DistributedOptimizer(Optimizer):
         sampler = SharedSampler(stepper.shares, stepper.worker.mesh, data, batch_size, batches_per_step, seed)
         if self._membership and not (self._membership.has_begun or self._membership.has_own_data):
             self._membership.settings["data"] = f"{sampler}"
+        if self._joined:
+            self._joined.note_data(sampler, data)
         return sampler
 
-    def _save_alone(self, *arguments: Any) -> None:
+    def _save_alone(self, *arguments: Any) -> bool:
         assert self._membership is not None
+        if self._joined:
+            return self._joined.save_to_leave()
         with self._membership.alone():
             checkpoints.save(self, *arguments)
+        return True
 
     def step(self, closure: Callable[[], Any] | None = None, *, loss: Tensor | float | None = None) -> Any:
         """Take one step of the method with the model's gradients. Only LSGD needs the `loss`, to choose its leader."""
@@ -401,7 +406,7 @@ class DistributedOptimizer(Optimizer):
     def _close_finished(self) -> None:
         self._stepper.close()
         if self._joined:
-            self._joined.report(Outcome.FINISHED)
+            self._joined.finish()
 
     def stats(self) -> dict[str, float]:
         """Return this process's totals, without evaluation and checkpoints.

@@ -20,6 +20,7 @@ class Shares:
         self.floor = 0
         self.per_step = 0  # the batches that each step uses, unless a loader counts them as `taken`
         self.taken = 0
+        self.used = 0  # the batches of all steps since this process has started
         self.is_used = False
         self._drawn: deque[int | None] = deque()  # None: from before the members changed
         self._next = self._trained = self._merged = 0
@@ -27,6 +28,11 @@ class Shares:
     @property
     def progress(self) -> Progress:
         return [self.members, self._merged]
+
+    @property
+    def reached(self) -> int:
+        """About how many batches the workers have gone through together."""
+        return self._trained - self._trained % len(self.members)
 
     def draw(self) -> int:
         position = self.members.index(self.rank) if self.rank in self.members else self.rank
@@ -42,6 +48,7 @@ class Shares:
 
     def end_step(self) -> None:
         used, self.taken = self.per_step or self.taken, 0
+        self.used += used
         for _ in range(min(used, len(self._drawn))):
             if (number := self._drawn.popleft()) is not None:
                 self._trained = number + len(self.members)
@@ -68,7 +75,7 @@ class Shares:
 
     def state(self, in_step: bool) -> dict[str, Any]:
         """Workers that are `in_step` cannot fail, so each knows how far all are."""
-        floor = self._trained - self._trained % len(self.members) if in_step else self.floor
+        floor = self.reached if in_step else self.floor
         return {"rank": self.rank, "members": self.members, "floor": floor, "trained": self._trained}
 
     def restore(self, state: Mapping[str, Any]) -> None:

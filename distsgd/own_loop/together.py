@@ -48,7 +48,7 @@ def saving_into(stepper: Stepper, place: Path | BucketSaves, may_fail: bool) -> 
             problem = reason(cause)
     if may_fail and (problems := [*filter(None, gather(stepper, problem))]):
         say(stepper, f"COULD NOT SAVE step {stepper.worker.step} into {place} ({problems[0]}), but goes on")
-        raise NotSavedError
+        raise NotSavedError(problems[0])
 
 
 def gather(stepper: Stepper, value: Any) -> list[Any]:

@@ -115,7 +115,7 @@ def test_trainers_stop_early_together_and_a_late_machine_gets_the_best_checkpoin
         machines.until_batches(b, 4)
     result = machines.one_result(a, b)
     assert result["step"] == 26 * 24
-    assert "copies the best checkpoint from worker 0" in b.output
+    assert "copies the best checkpoint from machine 0" in b.output
     torch.testing.assert_close(dict(result["weights"]), load_file(a.folder / "out/checkpoint-24" / WEIGHTS))
 
 
@@ -131,7 +131,7 @@ def test_lightning_stops_early_together_and_a_late_machine_gets_the_best_checkpo
     assert machines.one_result(a, b)["step"] == 26 * 24
     assert (a.folder / "checkpoints" / earlier.name).exists()
     assert torch.load(earlier) == {"state_dict": {"of": "an earlier run"}}
-    assert "copies the best checkpoint from worker 0" in b.output
+    assert "copies the best checkpoint from machine 0" in b.output
 
 
 def test_a_script_of_accelerate_that_counts_its_steps_ends_with_the_others_after_a_crash(machines):

@@ -1,19 +1,23 @@
 """The launcher and the other commands, around commands that do not train."""
 
+import errno
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
+from unittest import mock
 
 import pytest
 from joined_machines import DISTSGD, VARIABLES
 
-from distsgd.cli import seat as seating
 from distsgd.cli import status
+from distsgd.cli.hosted_folder import HostedFolder
 from distsgd.cli.main import main
 from distsgd.cli.seat import Seat
+from distsgd.core.elastic import seats as seating
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.core.meeting.folder import Folder
 
@@ -96,6 +100,11 @@ def test_ctrl_c_ends_a_command_that_has_not_joined_and_another_secret_is_refused
         (f"join {PLACE} --set rank=1 -- python", "is decided by distsgd join"),
         (f"join {PLACE} -- no-such-program", "no such program"),
         ("join localhost:29500 -- python", "write tcp://localhost:29500"),
+        ("join gpu-box:4000/run-1 -- python", "write tcp://gpu-box:4000/run-1"),
+        (f"join {PLACE} -- train.py --lr 1", "write -- python train.py --lr 1"),
+        (f"join {PLACE} -- LR=1 python train.py", "write -- env LR=1 python train.py"),
+        (f"join {PLACE} -- ./job.sh", "does not begin with #!"),
+        (f"join {PLACE} -- {sys.executable} -u trian.py", "trian.py: there is no such file"),
         ("join place -- sh", "--machines: is needed"),
         ("status place", "no machine has joined there"),
         ("stop place", "has started no machine there"),
@@ -104,6 +113,8 @@ def test_ctrl_c_ends_a_command_that_has_not_joined_and_another_secret_is_refused
 def test_wrong_words_are_refused_before_anything_starts(words, text, capsys, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("DISTSGD_SECRET", VARIABLES["DISTSGD_SECRET"])
+    (tmp_path / "job.sh").write_text("true\n")
+    (tmp_path / "job.sh").chmod(0o755)
     with pytest.raises(SystemExit, match="2"):
         main(words.split())
     assert text in capsys.readouterr().err
@@ -147,7 +158,7 @@ def test_a_machine_gets_its_rank_back_unless_another_has_taken_it_meanwhile(tmp_
     store = Folder(tmp_path / "place")
     (first := Seat(store, tmp_path / "first.json")).take()
     (again := Seat(store, tmp_path / "first.json")).take()
-    assert (first.rank, again.rank, first.is_kept()) == (0, 0, True)
+    assert (first.rank, again.rank, again.is_kept(), first.is_kept()) == (0, 0, True, False)
     (other := Seat(store, tmp_path / "other.json")).take()
     assert (other.rank, other.is_kept(), again.is_kept()) == (0, True, False)
 
@@ -166,3 +177,60 @@ def test_what_a_worker_sends_stays_text(tmp_path, capsys):
     status.show(store, False, "json")
     assert (text := capsys.readouterr().out.strip()).isprintable()
     assert json.loads(text)["machines"][0]["machine"] == evil
+
+
+@pytest.mark.multiproc
+@pytest.mark.slow_after_first
+@pytest.mark.parametrize("words", [["-c", "import nosuch"], ["-m", "nosuch"], ["-c", "exit(2)"], ["-c", "("]])
+def test_what_cannot_succeed_is_not_tried_again_and_binds_nothing(machines, words):
+    only = machines.join([sys.executable, *words], "--machines", "3")
+    assert machines.ends(only) != [0]
+    assert "Another start would end in the same way" in only.output
+    machines.ends(machines.join(["sh", "-c", "echo $DISTSGD_JOINED"], "--machines", "2", on=only))
+    assert '"shares": 2' in only.output
+    assert "starts again" not in only.output
+
+
+@pytest.mark.multiproc
+@pytest.mark.slow
+def test_a_server_stays_for_another_run_on_its_port(machines):
+    first = machines.join(["sleep", "200"], "--machines", "1")
+    machines.place = machines.place.replace("run-1", "run-2")
+    second = machines.join(["sleep", "200"], "--machines", "1")
+    first.process.send_signal(signal.SIGINT)
+    machines.until_said(first, "still runs the meeting place")
+    assert machines.type_in("stop").returncode == 0
+    assert machines.ends(first, second) == [130, 0]
+
+
+@pytest.mark.multiproc
+@pytest.mark.slow
+def test_a_port_that_another_program_holds_is_named(machines):
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        machines.place = f"tcp://127.0.0.1:{other.getsockname()[1]}/run-1"
+        only = machines.join(["true"], "--machines", "1")
+        assert machines.ends(only) == [2]
+    [line] = only.output.splitlines()
+    assert f"(process {os.getpid()}); choose another port" in line
+
+
+def test_a_server_on_a_full_disk_keeps_its_records_but_takes_no_final_model(tmp_path):
+    values = HostedFolder(tmp_path)
+    values.put("run/machines/old", b"1")
+    with mock.patch("distsgd.core.meeting.folder._write_new", side_effect=OSError(errno.ENOSPC, "full")):
+        values.put("run/machines/old", b"2")
+        assert [values.create("run/team/view", value) for value in (b"a", b"b")] == [True, False]
+        with pytest.raises(OSError, match="full"):
+            values.put("other/training-0/final.parts/x-0", b"")
+    assert (values.get("run/machines/old"), sorted(values.names("run/"))) == (b"2", ["machines", "team"])
+    values.close()
+    assert Folder(tmp_path).get("run/team/view") == b"a"
+
+
+@pytest.mark.multiproc
+def test_the_version_and_both_commands_come_from_python_m():
+    def printed(*words):
+        return subprocess.check_output([sys.executable, "-m", *words], text=True, timeout=100)
+
+    assert printed("distsgd.cli", "--version") == printed("distsgd", "--version") != ""
+    assert "--machines" in printed("distsgd", "join", "--help")

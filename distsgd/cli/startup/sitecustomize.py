@@ -3,6 +3,8 @@
 It waits for the script to import torch or a framework, and then lets `distsgd.integrations.hooks` adapt that module.
 """
 
+import atexit
+import contextlib
 import functools
 import importlib.machinery
 import importlib.util
@@ -43,6 +45,24 @@ def execute_and_adapt(execute: Callable[[ModuleType], None], module: ModuleType)
     importlib.import_module("distsgd.integrations.hooks").adapt(module)
 
 
+def end_with(show: Callable[..., None], kind: type[BaseException], error: BaseException, traceback: Any) -> None:
+    if not is_explained(error):
+        show(kind, error, traceback)
+
+
+def is_explained(error: BaseException) -> bool:
+    """Tell the launcher why this process fails."""
+    with contextlib.suppress(ImportError, SyntaxError):  # this Python lacks distsgd
+        return bool(importlib.import_module("distsgd.core.script_process").is_explained(error))
+    return False
+
+
+def note_missing_module() -> None:
+    """Python replaces this argument once it has found the module of -m, and raises no error if it has not."""
+    if sys.argv[:1] == ["-m"]:
+        is_explained(ModuleNotFoundError("Python cannot run the module after -m"))
+
+
 def run_the_hidden_one() -> None:
     """This file takes the place of the sitecustomize.py that the system or the user may have."""
     rest = [each for each in sys.path if Path(each).resolve() != Path(__file__).resolve().parent]
@@ -54,4 +74,6 @@ def run_the_hidden_one() -> None:
 if __name__ == "sitecustomize":
     if os.environ.get("DISTSGD_JOINED"):
         sys.meta_path.insert(0, Finder())
+        sys.excepthook = functools.partial(end_with, sys.excepthook)
+        atexit.register(note_missing_module)
     run_the_hidden_one()

@@ -177,7 +177,7 @@ class _Wait:
             settings.say(
                 f"BEGINS WITH ONLY {count}, without {named(missing)}. All need the {advice}: {settings.rendezvous}"
             )
-        elif self.said:
+        elif self.said and settings.seats is None:  # otherwise the launcher says it
             settings.say(f"begins with all {len(members)} workers")
 
     def _goes_on(self, membership: Membership, attempt_s: float) -> bool:

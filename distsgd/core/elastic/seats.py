@@ -12,10 +12,14 @@ The names say all that a worker needs, so it takes one request to learn them.
 
 import re
 
-from distsgd.core.meeting.store import Store
+from distsgd.core.environment import env
+from distsgd.core.files import Row
+from distsgd.core.meeting.store import Store, get_json
 
 FOLDER, STOP, FETCH, FETCHED = "machines", "stop", "fetch-", "fetched"
 MOST_MACHINES = 64
+BEAT_S = 1.0  # a launcher rewrites its record so often
+SILENT_S = 5.0  # and counts as dead after so long without
 RECORD, RETIRED, RETIRE = "json", "retired", "retire"
 
 
@@ -55,3 +59,21 @@ class Seats:
     @property
     def fetches(self) -> list[str]:
         return sorted(name.removeprefix(FETCH) for name in self._names if name.startswith(FETCH))
+
+
+def living(store: Store, is_quick: bool = False) -> dict[int, Row]:
+    """Return the records of the launchers that are seen to rewrite them. This takes seconds if one has died.
+
+    If it `is_quick`, a record also counts if its time is close to this machine's.
+    """
+    records = {rank: get_json(store, key_of(rank)) for rank in Seats(store).refresh().ranks()}
+    doubtful = {rank for rank, record in records.items() if record and not record.get("has_ended")}
+    found, deadline_s = {}, env.now() + SILENT_S + store.poll_s
+    for rank in [*doubtful] if is_quick else ():
+        if isinstance(time_s := records[rank].get("time"), float) and abs(env.unix_time() - time_s) < SILENT_S:
+            found[rank] = records[rank]
+    while doubtful - {*found} and env.now() < deadline_s:
+        env.sleep(max(BEAT_S / 4, store.poll_s))
+        now = {rank: get_json(store, key_of(rank)) for rank in doubtful - {*found}}
+        found |= {rank: record for rank, record in now.items() if record != records[rank]}
+    return {rank: record for rank, record in found.items() if not record.get("has_ended")}

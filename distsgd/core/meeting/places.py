@@ -17,7 +17,7 @@ from distsgd.errors import ConfigError, require
 
 T = TypeVar("T")
 BUCKETS = "s3", "gs", "az"
-BARE_ADDRESS = re.compile(r"(localhost|[\w-]+(\.[\w-]+){2,}):\d+|[\w.-]+:29\d{3}")
+BARE_ADDRESS = re.compile(r"((localhost|[\w-]+(\.[\w-]+){2,}|\[[\w:%]+\]):\d+|[\w.-]+:29\d{3})(/.*)?")
 
 
 def store_at(place: str | Path, setting: str) -> Store:

@@ -33,7 +33,7 @@ log = logging.getLogger("distsgd")
 class Server:
     """Serves until `close`. Without a `folder`, it forgets everything then."""
 
-    def __init__(self, address: Address, folder: Path | None = None) -> None:
+    def __init__(self, address: Address, folder: Path | Folder | None = None) -> None:
         allow_many()
         self.identity, self._security = uuid.uuid4().hex, Security()
         self._listener = Listener(address, self._serve)
@@ -41,7 +41,8 @@ class Server:
         if folder is None:
             scratch = tempfile.TemporaryDirectory(prefix="distsgd-meeting-", ignore_cleanup_errors=True)
             folder = Path(self._scratch.enter_context(scratch))
-        self.port, self._folder = self._listener.port, Folder(folder)
+        self.port = self._listener.port
+        self.values = folder if isinstance(folder, Folder) else Folder(folder)
         self._changed = threading.Condition()
         self._clients: dict[socket.socket, tuple[str, float]] = {}  # the key and the time of the last request
         self._unpaired: dict[str, tuple[socket.socket, _Relay]] = {}
@@ -65,6 +66,7 @@ class Server:
         with self._changed:
             for client in self._clients:
                 interrupt(client)
+        self.values.close()
         self._scratch.close()
 
     def _serve(self, client: socket.socket) -> None:
@@ -117,9 +119,9 @@ class Server:
         if not KEY.fullmatch(key):
             raise ProtocolError(f"{key!r} is not a valid key")
         if operation in ("put", "create") and key:
-            return getattr(self._folder, operation)(key, value)
+            return getattr(self.values, operation)(key, value)
         if operation in ("get", "delete", "names"):
-            return getattr(self._folder, operation)(key)
+            return getattr(self.values, operation)(key)
         if operation == "identity":
             return self.identity
         raise ProtocolError(f"{operation!r} is not an operation")

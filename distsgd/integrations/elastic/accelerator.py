@@ -20,7 +20,7 @@ from torch.optim.lr_scheduler import LRScheduler
 from torch.utils.data import DataLoader, SequentialSampler
 
 from distsgd.core.choosing import USUAL_STEPS
-from distsgd.core.joined import Outcome, noting_refusals
+from distsgd.core.joined import noting_refusals
 from distsgd.errors import ConfigError, LoopError, require
 from distsgd.integrations.elastic.driver import Driver
 from distsgd.integrations.elastic.loader import SharedLoader
@@ -260,7 +260,7 @@ class ElasticAccelerator:
         if driver.is_over or driver.worker.step >= (driver.total or 0):
             self._end()
         elif driver.is_shown and driver.optimizer._joined:
-            driver.optimizer._joined.report(Outcome.FINISHED)
+            driver.optimizer._joined.finish()
 
     def _end(self) -> None:
         """Finish with the average that the script has seen, and may have saved."""

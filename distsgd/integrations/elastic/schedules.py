@@ -6,11 +6,12 @@ from typing import Any, NamedTuple
 
 from torch.optim.lr_scheduler import LRScheduler
 
+from distsgd.core.joined import joined
 from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.parts import surround
 from distsgd.own_loop.watch import log
 
-TOTAL = "give the number of steps as total_steps=N, or to distsgd join as --set total_steps=N"
+TOTAL = f"give the number of steps as {'--set ' if joined() else ''}total_steps=N"
 
 
 class Length(NamedTuple):

@@ -17,10 +17,10 @@ from distsgd.core.joined import Joined, joined
 from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.places import store_at
 from distsgd.core.meeting.store import Store, as_json, get_json, patiently
+from distsgd.core.script_process import training_number
 from distsgd.errors import require
 from distsgd.integrations.elastic.output_folder import own_folder
 from distsgd.integrations.parts import with_length
-from distsgd.own_loop.elastic.membership import FINISHED
 from distsgd.own_loop.optimizer import DistributedOptimizer
 from distsgd.own_loop.watch import log
 
@@ -95,7 +95,7 @@ class Team:
 
 def _mean_length(launcher: Joined, own: int, timeout_s: float | None) -> int:
     """Machines with their own data must end their epochs together. The first ones agree on their mean length."""
-    store, folder = store_at(launcher.place, "PLACE"), f"lengths-{FINISHED[launcher.folder]}"
+    store, folder = store_at(launcher.place, "PLACE"), f"lengths-{training_number(launcher)}"
     if isinstance(store, Client):
         store.is_here = launcher.serves
     try:

@@ -72,7 +72,7 @@ class Progress:
 class Chooser:
     """All processes call `advance` together, between any two steps. `others` is for the printed call."""
 
-    def __init__(self, stepper: Stepper, settings: Auto, others: str) -> None:
+    def __init__(self, stepper: Stepper, settings: Auto, others: str | None) -> None:
         self.stepper, self.worker, self.settings, self.others = stepper, stepper.worker, settings, others
         self.progress, self.has_scaler = Progress(), False
         self._laps: list[measuring.Lap] = []
@@ -245,7 +245,8 @@ class Chooser:
         free_bytes = facts.free_sizes * len(flat.home) * max(4, flat.dtype.itemsize)
         collectives = min((b.collectives - a.collectives for a, b in pairwise(self._laps)), default=0)
         line = report.line(link, facts, best, free_bytes, limit, collectives)
-        self._say(f"{line}. The explicit call is {report.call(best.choice, self.others)}")
+        explicit = "flags are" if self.others is None else "call is"
+        self._say(f"{line}. The explicit {explicit} {report.call(best.choice, self.others)}")
 
     def _expected(self) -> choosing.Estimate | None:
         progress = self.progress

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 
 from distsgd.core.choosing import STUDIED_WORKERS, Choice, Estimate, Facts, estimate
 from distsgd.own_loop.auto.links import Link
@@ -61,7 +62,12 @@ def _literal(value: object) -> str:
     return str(value) if isinstance(value, int) else "..."  # a process group or a mesh
 
 
-def call(choice: Choice, others: str) -> str:
+def call(choice: Choice, others: str | None) -> str:
+    """Return the call with these `others` of its arguments, or without any the flags of `distsgd join`."""
+    if others is None:
+        values = {key: each if isinstance(each, str) else json.dumps(each) for key, each in choice.arguments.items()}
+        flags = [word for key, each in values.items() for word in ("--set", f"{key}={each}")]
+        return shlex.join(["--method", choice.method, *flags])
     return f"{choice.call.removesuffix(')')}{others})"
 
 

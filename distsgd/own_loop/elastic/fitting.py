@@ -24,7 +24,7 @@ def check_member(own: PeerSettings, record: Row) -> None:
 
 def check_settings(own: PeerSettings, theirs: Mapping[str, object]) -> None:
     known = {key: value for key, value in theirs.items() if key in own.compared}
-    check_same(f"the training in {own.rendezvous}", known, f"rank {own.rank}", own.compared)
+    check_same(f"the training in {own.rendezvous}", known, own.title, own.compared)
 
 
 def _check_size(own: PeerSettings, record: Row) -> None:

@@ -6,8 +6,8 @@ same line as the others, after their scheduler's step, evaluation and checkpoint
 
 import contextlib
 import math
+import sys
 import warnings
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
 from functools import partial
@@ -24,16 +24,17 @@ from distsgd.core.elastic.settings import PeerSettings, named
 from distsgd.core.elastic.soundness import size_of
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.environment import env
-from distsgd.core.joined import Outcome
 from distsgd.core.meeting import places
 from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.store import patiently
 from distsgd.core.missed import Missed
+from distsgd.core.script_process import FINISHED, training_number
 from distsgd.errors import ConfigError
 from distsgd.own_loop.averaging import Weights, put_average
 from distsgd.own_loop.earlier_rule import comparable
 from distsgd.own_loop.elastic import fitting, handover, meetings, sharing, starts
+from distsgd.own_loop.elastic.kept_final import KeptFinal
 from distsgd.own_loop.elastic.notices import Notices, Save
 from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.elastic.quorum import Quorum
@@ -48,8 +49,6 @@ from distsgd.own_loop.watch import log
 
 T = TypeVar("T")
 UNSAVED = "has not called optimizer.save() yet. Without that, the bucket cannot keep the training if all workers die"
-
-FINISHED: Counter[str] = Counter()  # under `distsgd join`: the trainings that this process has ended, by its folder
 
 
 class Postponed(NamedTuple):
@@ -85,10 +84,13 @@ class ElasticLoop:
             self.use_own_data()
         self.save_by_s = env.now() + timing.UNSAVED_S if isinstance(place.store, Bucket) else None
         self.training = Training(place.store, -1)
+        self.kept: KeptFinal | None = None
+        self.exit_while_joining: Callable[[], None] = sys.exit  # if the launcher asks for that
         stepper.on_close.callback(place.store.close)
         stepper.on_close.callback(self.uploads.wait)
         if place.joined:  # a script that is started again passes through the same trainings
-            self.training = Training(place.store, FINISHED[place.joined.folder])
+            self.training = Training(place.store, training_number(place.joined))
+            self.kept = KeptFinal(place.joined, self.training.number, self.local)
         elif place.worker == 0 or not isinstance(place.store, Client):  # the others wait for the server in `steps()`
             self._find_training()
 
@@ -241,6 +243,9 @@ class ElasticLoop:
         members = transport.membership.view.members
         self.has_led = self.leads  # any later, the first worker may have ended, and the next would lead too
         PresentPeers(transport).processes()  # nobody hangs up while its part of the last mean is on the way
+        if self.kept and self.local.all(transport.membership.is_member):
+            with self.uploading():
+                self.kept.write(final)
         self.training.publish(transport.membership, final, self._shard)
         if missing := [rank for rank in self.peer.expected if rank not in members and worker.rank in members]:
             share = worker.missed.summary(self.workers)["present_share"]
@@ -263,7 +268,9 @@ class ElasticLoop:
         """Join, unless this worker is a member. Return None if the training is over."""
         if self.training.number < 0:
             self._find_training()
-        if not self.has_begun and self.local.rank == 0:
+        if self.kept and not self.has_begun and self.kept.exists:
+            self._take_final(self.kept.training)
+        elif not self.has_begun and self.local.rank == 0:
             self._patiently(partial(fitting.check_before_joining, self.peer))
         while not (self.worker.is_over or (self.transport and self.local.all(self.transport.membership.is_member))):
             self._leave()
@@ -299,10 +306,12 @@ class ElasticLoop:
         is_filled = worker.step > 0 or any(each.state for each in stepper.inner.optimizers)
         make_room = self._make_room if is_filled else None
 
+        def must_exit() -> bool:
+            return bool(launched and (launched.must_leave or (peer.seats and peer.seats.must_stop)))
+
         def is_over() -> bool:
-            if launched and (launched.must_leave or (peer.seats and peer.seats.must_stop)):
-                launched.report(Outcome.STOPPED)
-                raise SystemExit(0)
+            if must_exit():
+                return True
             is_superseded = not launched and last_training(training.store).number > training.number
             must_load = quorum.may_load and quorum.is_asked
             return training.has_finished() or is_superseded or quorum.is_late() or must_load
@@ -323,6 +332,9 @@ class ElasticLoop:
             check=check,
             origin=origin,
         )
+        if joined is None and launched and self.local.of_first(must_exit()):
+            self.exit_while_joining()
+            return
         if joined is None and self.postponed and self.local.of_first(quorum.is_asked):
             self._load_postponed()
             return
@@ -343,8 +355,8 @@ class ElasticLoop:
             starts.report_repeated_steps(membership, training.earlier, earlier, state)
         self._check(state["settings"])
         if state["counters"][0] < worker.step - 1:  # an excluded worker may end one step alone
-            text = "distsgd: rank %d goes back from step %d to step %d, because the others train on from there"
-            log.warning(text, worker.rank, worker.step, state["counters"][0])
+            text = "distsgd: %s goes back from step %d to step %d, because the others train on from there"
+            log.warning(text, peer.title, worker.step, state["counters"][0])
         if not (begins_together and state["counters"][0] == worker.step):  # or it keeps its own place in the data
             stepper.shares.take_over(state.get("floor", 0))
         stepper.reduction.reset()
@@ -370,15 +382,18 @@ class ElasticLoop:
         if (number := self.local.of_first(self._patiently(finished))) is None:
             self._find_training()
             return
-        self._end_with(training := Training(self.place.store, number))
+        self._take_final(Training(self.place.store, number))
+
+    def _take_final(self, training: Training) -> None:
+        self._end_with(training)
         if not self.has_begun:
             again = (
                 "join under another name" if self.place.joined else "start all workers together, or use another folder"
             )
             self._warn(
-                f"the training in {training} has finished, so rank {self.worker.rank} only takes its final model. "
+                f"the training in {training} has finished, so {self.peer.title} only takes its final model. "
                 f"To train again, {again}",
-                depth=7,
+                depth=8,
             )
 
     def _end_with(self, training: Training, own: State | None = None) -> None:
@@ -392,8 +407,14 @@ class ElasticLoop:
             final = self._patiently(read) if fallback is None else read()
         except OSError:
             assert fallback is not None
-            self.peer.say(f"has the final model, but {training} has not. A worker that returns later will not get it")
+            later = "The same command hands it over" if self.kept else "A worker that returns later will not get it"
+            self.peer.say(f"has the final model, but {training} has not. {later}")
             final = fallback
+        if self.kept and training != self.kept.training:
+            if not self.local.all(fallback is not None and final["weights"] is fallback["weights"]):
+                self.kept.write(final)
+            if not self.local.all(final is not fallback):
+                self.kept.insist(final, self.peer.say)
         places.leave(self.place.store, f"{training.folder}/")
         self._check(comparable(final["settings"], stepper.method))
         Weights(*final["weights"]).put_into(stepper.flat, with_loan=stepper.method.reuses_memory)
@@ -413,7 +434,10 @@ class ElasticLoop:
             raise
 
     def _warn(self, text: str, depth: int = 6) -> None:
-        warnings.warn(text, stacklevel=depth)
+        if not self.place.joined:
+            warnings.warn(text, stacklevel=depth)
+        elif self.local.rank == 0:
+            log.warning("distsgd: %s", text)
 
 
 Membership = ElasticLoop  # the released name

@@ -14,7 +14,7 @@ from distsgd.errors import LoopError
 
 STOPS = signal.SIGINT, signal.SIGTERM
 NUMBERS: tuple[int, ...] = *STOPS, signal.SIGUSR1, signal.SIGUSR2  # SLURM's warnings, if the script handles them
-Save = Callable[..., None]  # like `optimizer.save`, but without the other workers
+Save = Callable[..., bool | None]  # like `optimizer.save`, but alone. False holds the signal for another attempt
 DEFAULTS = signal.SIG_DFL, signal.default_int_handler
 
 
@@ -24,6 +24,7 @@ class Notices:
         self.resumes_from: str | os.PathLike[str] | None = None  # the folder of `load()`
         self.saved: tuple[Any, ...] | None = None  # the arguments with which to save there
         self.always_saves = False  # the handlers are a framework's, and not the script's own decision
+        self.is_patient = False  # a second signal waits for the save too, as under `distsgd join`
         self.was_delivered = False  # a handler has got a signal, and has let the script go on
         self._number = 0  # of the signal that is held
         self._handlers: dict[int, Any] = {}  # the script's
@@ -58,28 +59,33 @@ class Notices:
         return self.lifecycle.membership.local.largest(self._number)[0] if self.lifecycle.transport else 0
 
     def deliver(self, number: int, save: Save, leave: Callable[[], None]) -> None:
-        self._save_by_default(number, save)
+        if not self._save_by_default(number, save):
+            return
         self._release()
         if (handler := self._handlers.get(number, signal.SIG_DFL)) is signal.SIG_DFL:
             leave()
         _act(handler, number, None)
         self.was_delivered = True
 
-    def _save_by_default(self, number: int, save: Save) -> None:
-        """A script with a handler of its own decides for itself."""
+    def _save_by_default(self, number: int, save: Save) -> bool:
+        """Return whether the signal may act. A script with a handler of its own decides for itself."""
         if self._handlers.get(number, signal.SIG_DFL) not in DEFAULTS and not (self.always_saves and self.saved):
-            return
+            return True
         if self.saved is None:
             self.say("stops without a checkpoint, because its script has not saved into the folder that it loads from")
-            return
-        self.say(f"saves step {self.lifecycle.worker.step} into {self.saved[0]}, and stops")
+            return True
+        if not self.is_patient:
+            self.say(f"saves step {self.lifecycle.worker.step} into {self.saved[0]}, and stops")
         try:
-            save(*self.saved)
+            return save(*self.saved) is not False
         except LoopError as error:
             self.say(f"COULD NOT SAVE: {error}")
+            return True
 
     def _receive(self, number: int, frame: Any) -> None:
         transport = self.lifecycle.transport
+        if self._number and self.is_patient and self._holds_in == os.getpid():
+            return
         if self._number or self._holds_in != os.getpid() or not transport or transport.membership.stage < Stage.MEMBER:
             self._release()
             _act(self._handlers[number], number, frame)
@@ -88,7 +94,8 @@ class Notices:
         if callable(env.handler_of(signal.SIGCHLD)):  # a DataLoader's would raise an error in the middle of the step
             self._replace(signal.SIGCHLD, _ignore)
         name = signal.Signals(number).name
-        transport.membership.settings.say_soon(f"has got {name}, and ends its step first. A second one acts at once")
+        second = "" if self.is_patient else ". A second one acts at once"
+        transport.membership.settings.say_soon(f"has got {name}, and ends its step first{second}")
 
     def _release(self) -> None:
         self._number = 0

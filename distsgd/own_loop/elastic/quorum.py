@@ -3,10 +3,13 @@
 from distsgd.core.elastic import timing
 from distsgd.core.elastic.membership import PeerSettings
 from distsgd.core.elastic.rendezvous import NO_VIEW
+from distsgd.core.elastic.seats import SILENT_S, living
+from distsgd.core.elastic.settings import named
 from distsgd.core.environment import env
 from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.watch import log
 
+BEFORE_TRAINING = "starting", "restarting", "finished"  # the last: between two trainings of one command
 IF_FORWARDED = "If that port is forwarded to this machine, give rank 0 tcp://0.0.0.0:PORT"
 
 
@@ -23,6 +26,8 @@ class Quorum:
         self._begun_s, self._patience_s = env.now(), min(timing.START_S, seat.timeout_s)
         self._gone_s: float | None = None  # when this worker saw that all members are gone
         self._has_said = self._has_told_of_doubt = False
+        self._starting: list[int] = []  # machines of `distsgd join`
+        self._look_at_s = env.now()
 
     def is_late(self) -> bool:
         """Return whether this worker belongs to the finished training. All workers would have come to a new one."""
@@ -36,6 +41,9 @@ class Quorum:
             return False
         if count >= seat.enough:
             return True
+        if self._is_one_starting():
+            self._begun_s = env.now()
+            return False
         if seat.seats is not None and not self.has_state and seat.rendezvous.newest() is NO_VIEW:
             if env.now() - self._begun_s > seat.timeout_s:
                 problem = f"only {count} of {seat.enough} machines have come within timeout_s={seat.timeout_s:g}"
@@ -56,10 +64,23 @@ class Quorum:
             return False
         if self.has_state:
             return True
-        problem = f"all workers in {seat.rendezvous} are gone, and rank {seat.rank} has no checkpoint"
+        problem = f"all workers in {seat.rendezvous} are gone, and {seat.title} has no checkpoint"
         if waited_s > seat.timeout_s:
-            raise LoopError(f"{problem}; load one before steps(), or start all {seat.enough} workers to begin again")
+            remedy = "load one before steps()" if seat.seats is None else "start a worker that has one"
+            raise LoopError(f"{problem}; {remedy}, or start all {seat.enough} workers to begin again")
         if not self._has_said:
             self._has_said = True
             log.warning("distsgd: %s, so it waits for the others", problem)
         return False
+
+    def _is_one_starting(self) -> bool:
+        """Return whether another launcher lives whose script has not come yet. It may download for hours."""
+        seat = self.seat
+        if seat.seats is not None and env.now() >= self._look_at_s:
+            states = {rank: each.get("state") for rank, each in living(seat.seats.store, is_quick=True).items()}
+            starting = [rank for rank in sorted(states) if rank != seat.rank and states[rank] in BEFORE_TRAINING]
+            if starting and starting != self._starting:
+                seat.say(f"waits for {named(starting)}, whose script has not reached the training yet")
+            self._starting = starting
+            self._look_at_s = env.now() + SILENT_S
+        return bool(self._starting)

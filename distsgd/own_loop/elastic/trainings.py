@@ -9,8 +9,10 @@ A server or a bucket has the blobs `final` and `final-1` instead, which hold no 
 
 import contextlib
 import math
+import os
 import re
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
 import torch
@@ -82,6 +84,8 @@ class Training(NamedTuple):
                 torch.save(final, file)
             except RuntimeError as error:  # on a full disk, torch's own error hides the cause
                 raise error.__context__ or error from None
+            file.flush()
+            os.fsync(file.fileno())  # the checkpoints may be deleted next
 
     def read_final(self, shard: int, own: State | None) -> State:
         """The weights are not downloaded if this worker has the same as its `own`."""
@@ -113,6 +117,13 @@ def open_training(store: Store) -> Training:
     """Return the training that is under way, or else the next."""
     last = last_training(store)
     return Training(store, last.number + last.has_finished())
+
+
+def upload_final(folder: Path, store: Store) -> None:
+    """Copy the final model in a training's folder on this disk into a meeting place."""
+    kept = Training(Folder(folder.parent), int(folder.name.removeprefix("training-")))
+    for shard in reversed(range(len([*folder.glob("final*.pt")]))):
+        Training(store, kept.number).write_final(kept.read_final(shard, None), shard)
 
 
 def entries_of(flat: FlatModel) -> State:

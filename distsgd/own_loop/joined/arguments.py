@@ -5,6 +5,7 @@ from typing import Any
 
 from distsgd.algorithms.worker import Algorithm
 from distsgd.core.joined import TAKES_PART, Joined
+from distsgd.core.script_process import training_number
 from distsgd.errors import require
 from distsgd.own_loop.method import AUTO
 
@@ -12,6 +13,7 @@ from distsgd.own_loop.method import AUTO
 def with_flags(joined: Joined, method: str | Algorithm, settings: Mapping[str, Any], **named: Any) -> list[Any]:
     """Return the method's settings, and then the values of the `named` arguments. Those of `--set` win."""
     TAKES_PART[:] = [True]
+    training_number(joined)
     name = method if isinstance(method, str) else type(method).__name__
     problem, remedy = f"the script itself asks for {name}", "leave out the flag, or change the script"
     require(joined.method in (None, name), "--method", joined.method, problem, remedy)

@@ -3,28 +3,37 @@
 So a script that saves nothing can still be stopped and continued. All processes of a worker call each method together.
 """
 
+import os
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from enum import IntEnum
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, NoReturn
 
 from distsgd.core.elastic import seats
 from distsgd.core.elastic.last_step import is_last
 from distsgd.core.elastic.shelf import Shelf, Shelved
 from distsgd.core.elastic.stored_states import write_state
 from distsgd.core.environment import env
-from distsgd.core.joined import Joined, Outcome
+from distsgd.core.files import read_json, write_json
+from distsgd.core.joined import LONGEST_ERROR, Joined, Outcome, noting_refusals
 from distsgd.core.network.streams import reason
+from distsgd.core.script_process import exit_unfinished
 from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.checkpoints import newest_step
 from distsgd.own_loop.elastic.handover import Stateful
 from distsgd.own_loop.elastic.membership import ElasticLoop
+from distsgd.own_loop.joined import description
 from distsgd.own_loop.joined.progress import Progress
+from distsgd.own_loop.joined.reporting import Reporter
 from distsgd.own_loop.model_state import frozen_keys, join_shards, unwrapped_state
 from distsgd.own_loop.steps import plain_arithmetic
 
+FIRST_SAVE_S = 10.0  # after the first step. Each later pause is four times as long, up to --save-every
+FIRST_RETRY_S = 2.0  # after a failed save that keeps the script from exiting. Later pauses double
+LONGEST_RETRY_S = 30.0
+CLOCK_TICK_S = 0.02  # the times of files lag behind the clock by less than this
 SAVES_APART = 20  # a save waits at least so many times as long as the last one has taken
 
 
@@ -37,39 +46,76 @@ class Order(IntEnum):
 class Calls(NamedTuple):
     """Those of the `DistributedOptimizer`."""
 
-    save: Callable[[Path, Sequence[Stateful], bool], None]
+    save: Callable[[Path, Sequence[Stateful], bool], str | None]
     load: Callable[[Path, Sequence[Stateful]], bool]
     averaged: Callable[[], AbstractContextManager[None]]
 
 
 class JoinedLoop:
+    """A training's side of `distsgd join`. It never exits with steps that are on no disk."""
+
     def __init__(self, loop: ElasticLoop, joined: Joined, calls: Calls) -> None:
         self.loop, self.joined, self.calls, self.worker = loop, joined, calls, loop.worker
         self.progress, self.folder = Progress(loop.stepper), joined.checkpoint / loop.training.folder
-        self._save_at_s = env.now() + joined.save_every_s
+        self.reporter = Reporter(loop, joined)
+        self._described: dict[str, str] = {}
+        self._described_in = Path(joined.folder, f"{loop.training.folder}.json")
+        self._pause_s = min(FIRST_SAVE_S, joined.save_every_s)
+        self._retry_s = FIRST_RETRY_S
+        self._save_at_s = self._retry_at_s = float("-inf")
         self._fetched: set[str] = set()
-        self._outcome = Outcome.STARTING
         loop.save_by_s = None
+        loop.notices.is_patient = loop.notices.always_saves = True
+        loop.exit_while_joining = self._exit_while_joining
+
+    def note_data(self, sampler: object, data: object) -> None:
+        if self.reporter.outcome is Outcome.STARTING:
+            self._described["data"] = f"{sampler}{description.sample_of(data)}"
 
     def begin(self, total: int) -> None:
         """Begin a loop over `steps()`. At first, load this machine's checkpoint unless the script has a newer."""
         loop, step = self.loop, self.worker.step
         self.progress.total = total
-        if self._outcome is not Outcome.STARTING:
+        self.reporter.note_total(total)
+        if self.reporter.outcome is not Outcome.STARTING:
             return
-        is_newer = loop.local.of_first(not step or newest_step(self.folder) > step)
+        length = {} if step else {"number of steps": total}  # a script that resumes may begin in a later epoch
+        self._described = description.described(length | loop.settings, loop.shared) | self._described
+        has_finished = bool(loop.kept and loop.kept.exists)
+        saved_step = loop.local.of_first(newest_step(self.folder))
+        if has_finished or saved_step > 0:
+            self._name_changes(has_finished)
+        is_newer = not has_finished and loop.local.of_first(not step or saved_step > step)
         if is_newer and self.calls.load(self.folder, loop.shared) and self.worker.step:
             loop.peer.say(f"has its checkpoint of step {self.worker.step} in {self.folder}")
-        self.report(Outcome.WAITING)
+        if saved_step > 0:
+            self.reporter.facts |= {"saved_step": saved_step, "saved_at": self.folder.stat().st_mtime}
+        self.reporter.send(Outcome.WAITING)
 
-    def report(self, outcome: Outcome) -> None:
-        if outcome is not self._outcome and self.loop.local.rank == 0:
-            self.joined.report(outcome, self.worker.step)
-        self._outcome = outcome
+    def _name_changes(self, has_finished: bool) -> None:
+        say = self.loop.peer.say
+        if (before := read_json(self._described_in)) is None:
+            say("has no record of its earlier settings, and ignores any change to the optimizer's, such as lr")
+            return
+        with noting_refusals():
+            for sentence in description.changes(before, self._described, has_finished, self.joined.place):
+                say(f"{sentence}. For a new training, join under another name")
+
+    def finish(self) -> None:
+        """Note that the training is over. What the script writes from now on is its result."""
+        if self.reporter.outcome is Outcome.FINISHED:
+            return
+        kept = self.loop.kept
+        final = str(kept.training) if kept and kept.training.has_finished() else None
+        self._keep_description()
+        self.reporter.count_wait()
+        self.reporter.send(Outcome.FINISHED, final=final, ended_at=env.unix_time(), problem=None, is_held=False)
+        env.sleep(CLOCK_TICK_S)
 
     def obey(self) -> None:
         """Save and exit if that is asked for. Call this before each step, before other workers are let in."""
         loop, order = self.loop, Order.GO_ON
+        self.reporter.count_wait()
         if loop.transport is None or not loop.takes_part:
             return
         with loop.stepper.watch:
@@ -78,26 +124,75 @@ class JoinedLoop:
                 is_agreed = is_last(loop.transport.membership, seats.STOP, self.worker.step, must_stop)
                 order = Order.STOP if is_agreed else Order.LEAVE if self.joined.must_leave else order
             order = Order(loop.local.largest(order)[0])
-        if order is Order.GO_ON:
-            return
-        loop.peer.say(f"saves step {self.worker.step} into {self.folder}, and {order.name.lower()}s")
-        if order is Order.LEAVE:
-            self._save_alone()
+        if order is Order.STOP:
+            self._stop()
+        if order is Order.LEAVE and self.save_to_leave():
+            self._exit()
+
+    def save_to_leave(self) -> bool:
+        """Return whether this machine may exit. If not, it trains on, so that the others need not wait."""
+        if self.reporter.facts.get("is_saved"):
+            return True
+        with self.loop.stepper.watch:
+            if self.loop.local.of_first(env.now() < self._retry_at_s):
+                return False
+        self.loop.peer.say(f"saves step {self.worker.step} into {self.folder}, and leaves")
+        if is_saved := self._save_alone():
+            self.reporter.send(is_saved=True)
         else:
-            self.calls.save(self.folder, loop.shared, False)
-            loop.lifecycle.end()
-            with loop.stepper.watch:
-                loop.lifecycle.peers.processes()  # if all have saved in one view, they resume without sending anything
-        self.report(Outcome.STOPPED)
-        loop.stepper.close()
-        raise SystemExit(0)
+            self._hold()
+        return is_saved
+
+    def _stop(self) -> NoReturn:
+        """Save with all others, and wait until one of them has succeeded. Its state stands for all."""
+        loop = self.loop
+        loop.peer.say(f"saves step {self.worker.step} into {self.folder}, and stops")
+        is_saved = self._save()
+        loop.lifecycle.end()
+        while not (holders := self._who_has(is_saved)):
+            env.sleep(self._hold())
+            is_saved = self._save_alone()
+        self.reporter.facts |= {"is_saved": True, "saved_by": None if is_saved else holders}
+        self._exit()
+
+    def _who_has(self, is_saved: bool) -> list[int]:
+        """If all have saved in one view, they resume without sending anything."""
+        with self.loop.stepper.watch:
+            answers = self.loop.lifecycle.peers.table([is_saved])
+        return sorted({rank // self.loop.local.size for rank, answer in answers.items() if answer})
+
+    def _hold(self) -> float:
+        """Note that this machine should exit, but cannot save. Return the pause before its next attempt."""
+        if not self.reporter.facts.get("is_held"):
+            force = f"kill -QUIT {self.joined.launcher} ends it unsaved"
+            self.loop.peer.say(f"DOES NOT EXIT before it has saved. Make room in {self.joined.folder}; or {force}")
+        self.reporter.send(is_held=True)
+        pause_s = self._retry_s
+        self._retry_at_s = env.now() + pause_s
+        self._retry_s = min(2 * pause_s, LONGEST_RETRY_S)
+        return pause_s
+
+    def _exit_while_joining(self) -> None:
+        """A machine that was left out may have steps that nobody else has."""
+        if not self.reporter.steps or self.save_to_leave():
+            self._exit()
+        env.sleep(FIRST_RETRY_S)
+
+    def _exit(self) -> NoReturn:
+        self.reporter.send(Outcome.STOPPED, is_held=False)
+        self.loop.stepper.close()
+        exit_unfinished()
 
     def before_step(self) -> None:
         """Call this once the worker is a member. Right after a round, its state stands for all."""
-        loop, membership = self.loop, self.loop.lifecycle.membership
-        self.report(Outcome.TRAINING)
+        loop, membership, reporter = self.loop, self.loop.lifecycle.membership, self.reporter
+        if not reporter.steps:
+            self._save_at_s = env.now() + self._pause_s
+        reporter.count_step()
         loop.notices.saved = self.folder, loop.shared, False
-        membership.report = self.progress.report() or membership.report
+        if (report := self.progress.report()) or reporter.steps == 2 or reporter.facts.get("is_saved"):
+            membership.report = report or membership.report
+            reporter.send(Outcome.TRAINING, is_saved=False)
         if not loop.lifecycle.has_met:
             return
         asked = [each for each in loop.place.seats.fetches if each not in self._fetched] if loop.place.seats else []
@@ -109,14 +204,35 @@ class JoinedLoop:
         if must_save:
             self._save_alone()
 
-    def _save_alone(self) -> None:
+    def _save_alone(self) -> bool:
         start_s = env.now()
+        with self.loop.alone():
+            is_saved = self._save()
+        self._pause_s = min(4 * self._pause_s, self.joined.save_every_s)
+        self._save_at_s = env.now() + max(self._pause_s, SAVES_APART * (env.now() - start_s))
+        return is_saved
+
+    def _save(self) -> bool:
+        """Return whether nothing is left to save. A state with NaN is not worth keeping."""
+        step = self.worker.step
         try:
-            with self.loop.alone():
-                self.calls.save(self.folder, self.loop.shared, False)
+            problem = self.calls.save(self.folder, self.loop.shared, False)
         except (LoopError, ConfigError) as error:
             self.loop.peer.say(f"COULD NOT SAVE: {error}")
-        self._save_at_s = env.now() + max(self.joined.save_every_s, SAVES_APART * (env.now() - start_s))
+            problem = str(error)[:LONGEST_ERROR]
+        with self.loop.stepper.watch:  # a disk may have room for the checkpoint, but not for model.pt
+            is_written = self.loop.local.of_first(os.path.exists(self.folder / f"{step}.complete"))  # noqa: PTH110
+        if is_written:
+            self._keep_description()
+            self.reporter.send(saved_step=step, saved_at=env.unix_time(), problem=None)
+        else:
+            self.reporter.send(problem=f"it could not save step {step} ({problem or 'its weights are spoiled'})")
+        return is_written or problem is None
+
+    def _keep_description(self) -> None:
+        if self.loop.local.rank == 0:
+            with suppress(OSError):
+                write_json(self._described_in, self._described)
 
     def _send_model(self, labels: Sequence[str]) -> None:
         """The training only waits for a copy on the local disk. Frozen weights are left out."""

@@ -1,0 +1,79 @@
+"""Checks the user's command before it starts, and finds the files that it has written."""
+
+import contextlib
+import os
+import re
+import shlex
+import shutil
+import zlib
+from collections import deque
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from distsgd.errors import ConfigError, require
+
+RUNNERS = re.compile(r"python[\d.]*|torchrun|accelerate|(ba|z)?sh")
+MOST_ENTRIES = 20_000  # of the working folder that are searched for results; it may hold a dataset
+LARGEST_SCRIPT = 1 << 20  # bytes
+
+
+def check(command: Sequence[str]) -> None:
+    """Refuse a command that cannot start."""
+    first = command[0]
+    line = shlex.join(command)
+    runner = "python" if first.endswith(".py") else "sh"
+    if (program := shutil.which(first)) is None:
+        require(not re.match(r"\w+=", first), "COMMAND", first, "sets a variable", f"write -- env {line}")
+        is_script = Path(first).is_file() or re.fullmatch(r"\S+\.(py|sh)", first)
+        require(not is_script, "COMMAND", first, "is a script and not a program", f"write -- {runner} {line}")
+        require(" " not in first, "COMMAND", first, "is one word", f"leave out the quotes, or write -- sh -c {line}")
+        raise ConfigError("COMMAND", first, "there is no such program on the PATH")
+    _check_first_line(first, Path(program), f"write -- {runner} {line}")
+    if RUNNERS.fullmatch(Path(first).name):
+        script = next((word for word in command[1:] if re.fullmatch(r"-\w*[cm]|--module|[^-].*\.(py|sh)", word)), "-")
+        is_there = script.startswith("-") or Path(script).exists() or shutil.which(script)
+        require(is_there, "COMMAND", script, f"there is no such file in {Path.cwd()}", "check its name")
+
+
+def _check_first_line(name: str, program: Path, remedy: str) -> None:
+    with contextlib.suppress(OSError), program.open("rb") as file:
+        start = file.read(256)
+        first = start.partition(b"\n")[0]
+        require(start.startswith(b"#!") or b"\0" in start[2:], "COMMAND", name, "does not begin with #!", remedy)
+        has_return = first.startswith(b"#!") and first.endswith(b"\r")
+        require(not has_return, "COMMAND", name, "has Windows line endings", "convert it with dos2unix")
+
+
+def fingerprint(words: Iterable[str]) -> str:
+    """Return a checksum of a command's words, and of the small files that they name."""
+    total = 0
+    for word in words:
+        total = zlib.crc32(os.fsencode(word) + b"\0", total)
+        with contextlib.suppress(OSError):
+            if Path(word).is_file() and Path(word).stat().st_size < LARGEST_SCRIPT:
+                total = zlib.crc32(Path(word).read_bytes(), total)
+    return f"{total:08x}"
+
+
+def written_since(time_s: float, besides: Iterable[Path]) -> list[str]:
+    """Return the files below the working folder that have changed since then, the largest first. Logs do not count."""
+    sizes = {}
+    folders = deque([Path()])
+    left = MOST_ENTRIES
+    skipped = {each.absolute() for each in besides}
+    while folders and left > 0:
+        with contextlib.suppress(OSError), os.scandir(folders.popleft()) as entries:
+            for _, entry in zip(range(left), entries, strict=False):
+                left -= 1
+                path = Path(entry.path)
+                if entry.name.startswith((".", "__")) or path.suffix in (".log", ".out") or path.absolute() in skipped:
+                    continue
+                if entry.is_dir(follow_symlinks=False):
+                    folders.append(path)
+                elif (found := entry.stat(follow_symlinks=False)).st_mtime >= time_s and not _is_our_output(found):
+                    sizes[str(path)] = found.st_size
+    return sorted(sizes, key=lambda name: -sizes[name])
+
+
+def _is_our_output(file: os.stat_result) -> bool:
+    return any(os.path.samestat(file, os.fstat(descriptor)) for descriptor in (1, 2))

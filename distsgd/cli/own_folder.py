@@ -1,0 +1,58 @@
+"""A machine's folder for one run, such as .distsgd/run-1/0. `core/joined.py` lists the files of its command.
+
+lock          held by the launcher
+seat.json     its rank
+run.json      the number of machines with which the run has begun
+record.json   the launcher's last record, with those of the other machines at its end
+place/        the values of the server, if this machine runs it
+"""
+
+import contextlib
+import fcntl
+import itertools
+import re
+from pathlib import Path
+
+from distsgd.core.files import Row, read_json
+from distsgd.core.meeting.store import Store
+from distsgd.errors import ConfigError
+
+RECORD = "record.json"
+
+
+def folders_of(root: Path, store: Store) -> list[Path]:
+    """Return the run's folders on this disk, first those that were last used with exactly this address."""
+    found = [each for each in _parent(root, store).glob("*") if each.name.isdigit()]
+    return sorted(found, key=lambda each: (record_in(each).get("place") != str(store), int(each.name)))
+
+
+def record_in(folder: Path) -> Row:
+    return read_json(folder / RECORD) or {}
+
+
+def lock_folder(root: Path, store: Store, stack: contextlib.ExitStack) -> Path:
+    """Lock a folder that no other launcher uses. Several may share a disk."""
+    numbered = (_parent(root, store) / str(number) for number in itertools.count())
+    for folder in itertools.chain(folders_of(root, store), numbered):
+        try:
+            folder.mkdir(parents=True, exist_ok=True)
+            lock = stack.enter_context((folder / "lock").open("w"))
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            continue
+        except OSError as error:
+            raise unusable(root, error) from None
+        return folder
+    raise AssertionError
+
+
+def unusable(root: Path, error: OSError) -> ConfigError:
+    return ConfigError(
+        "--folder", root, f"cannot be used ({error.strerror})", "name a folder on a local disk with room"
+    )
+
+
+def _parent(root: Path, store: Store) -> Path:
+    """Its name leaves out the host, whose address may change when it restarts."""
+    name = re.sub(r"^tcp://[^/]*/|^tcp://.*:|^\w+://", "", str(store)).strip("/")
+    return root.expanduser().absolute() / re.sub(r"[^\w-]+", "+", name)[-150:]

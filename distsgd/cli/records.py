@@ -1,0 +1,104 @@
+"""Keeps a launcher's record up to date, in the meeting place and in its folder, and reads those of the others."""
+
+import contextlib
+from pathlib import Path
+
+from distsgd.cli import entering, screen
+from distsgd.cli.own_folder import RECORD, record_in
+from distsgd.cli.seat import Seat, stamped
+from distsgd.cli.terminal import say
+from distsgd.core.elastic.seats import BEAT_S, key_of
+from distsgd.core.environment import env
+from distsgd.core.files import Row, overwrite_json
+from distsgd.core.joined import Outcome
+from distsgd.core.meeting.store import get_json
+
+LOOK_S = 30.0  # between two looks at the others. The closing summary needs their records even if the place is gone
+ENDING_S = 3.0  # the longest wait for their last records
+
+
+class Records:
+    """A launcher's record and its copies of the others'. The launcher sets `report` and `own`, and a thread `beat`s."""
+
+    def __init__(self, seat: Seat, folder: Path, machines: int) -> None:
+        self.seat = seat
+        self.folder = folder
+        self.machines = machines
+        self.report: Row = {}  # the command's
+        self.own: Row = {"restarts": 0}  # the launcher's
+        self.others: dict[int, Row] = {}
+        self.has_lost_rank = False
+        last = record_in(folder)
+        self._earlier: Row = last.get("totals", {}) if last.get("rank") == seat.rank else {}
+        self._has_stepped = False
+        self._look_at_s = 0.0
+        self._compared: set[str] = set()  # the members' names, which change with each of their starts
+        self._said: set[str] = set()
+        self._met_in: int | None = None  # the number of the training
+
+    @property
+    def record(self) -> Row:
+        about = {"totals": screen.added_up(self._earlier, self.report), "is_stopping": self.seat.seats.must_stop}
+        return stamped({"state": Outcome.STARTING} | self.report | self.own | about)
+
+    def begin_attempt(self) -> None:
+        self._earlier = self.record["totals"]
+        self.report = {}
+        self.own = {key: value for key, value in self.own.items() if key != "state"}
+
+    def beat(self) -> None:
+        self._keep(self.record)
+        with contextlib.suppress(OSError):  # the training reports a place that is away
+            self.has_lost_rank = self.has_lost_rank or not self.seat.is_kept()
+            if not self.has_lost_rank:
+                self.seat.announce(self.record)
+                self._look(self.report)
+
+    def close(self, is_for_good: bool) -> None:
+        """Write the last record. Machines that end together wait for each other's."""
+        self.beat()
+        deadline_s = env.now() + ENDING_S * (self.report.get("state") == Outcome.FINISHED or self.seat.seats.must_stop)
+        with contextlib.suppress(OSError):
+            while not self._read_others() and env.now() < deadline_s:
+                env.sleep(max(BEAT_S / 4, self.seat.store.poll_s))
+            self._look(self.report)
+        self.own |= {"has_ended": True}
+        self._keep(self.record | {"others": self.others})
+        with contextlib.suppress(OSError):
+            if not self.has_lost_rank:
+                if is_for_good:
+                    self.seat.retire()
+                self.seat.announce(self.record)
+
+    def _keep(self, record: Row) -> None:
+        with contextlib.suppress(OSError):
+            overwrite_json(self.folder / RECORD, record | {"rank": self.seat.rank, "place": str(self.seat.store)})
+
+    def _read_others(self) -> bool:
+        """Return whether all members have left the training."""
+        ranks = [rank for rank in self.seat.seats.ranks() if rank != self.seat.rank]
+        self.others = self.others | {rank: get_json(self.seat.store, key_of(rank)) for rank in ranks}
+        self._look_at_s = env.now() + LOOK_S * max(1, len(ranks))
+        members = [record for rank, record in self.others.items() if str(rank) in self.report.get("members", ())]
+        return all(each.get("state") not in (Outcome.STARTING, Outcome.WAITING, Outcome.TRAINING) for each in members)
+
+    def _look(self, report: Row) -> None:
+        """Say whom this machine has met, and how they differ from it."""
+        if report.get("step") and not self._has_stepped:
+            entering.note_first_step(self.seat.store, self.machines)
+            self._has_stepped = True
+        members = {int(rank): name for rank, name in report.get("members", {}).items()}
+        new = {rank: name for rank, name in members.items() if rank != self.seat.rank and name not in self._compared}
+        if new or env.now() > self._look_at_s:
+            self._read_others()
+        if members and self._met_in != report["training"]:
+            self._met_in = report["training"]
+            known = self.others | {self.seat.rank: self.record}
+            say(screen.have_met({rank: known.get(rank, {}) for rank in members}, report["first_step"]))
+        for rank, name in new.items():
+            other = self.others.get(rank, {})
+            if other.get("state") != Outcome.STARTING and other.get("training") in (None, report["training"]):
+                self._compared.add(name)
+                if (text := screen.differences(report, rank, other)) and text not in self._said:
+                    self._said.add(text)
+                    say(text)

@@ -1,0 +1,68 @@
+"""Tells the launcher how far a training is. `core/joined.py` lists the keys of the report."""
+
+import sys
+from typing import Any
+
+from distsgd.core.environment import env
+from distsgd.core.files import Row
+from distsgd.core.joined import Joined, Outcome
+from distsgd.core.script_process import about_process
+from distsgd.own_loop.elastic.membership import ElasticLoop
+from distsgd.own_loop.joined import description
+
+
+class Reporter:
+    """The count of what this start of the script has done. Only a machine's first process writes its reports."""
+
+    def __init__(self, loop: ElasticLoop, joined: Joined) -> None:
+        self.loop = loop
+        self.joined = joined
+        self.outcome = Outcome.STARTING
+        self.facts: Row = {"training": loop.training.number, "script": description.script(), **about_process(joined)}
+        self.facts["program"] = description.program()
+        self.steps = 0  # that this start has begun
+        self._begun_s = 0.0
+        self._wait_s = 0.0
+        self._wait_before_s = 0.0  # the worker's own count, which a checkpoint or a handover may replace
+        self._fewest = joined.shares  # members
+
+    def note_total(self, total: int) -> None:
+        if total < sys.maxsize:
+            self.facts["total"] = total
+
+    def count_step(self) -> None:
+        """Note that this worker begins a step as a member."""
+        worker = self.loop.worker
+        members = self.loop.lifecycle.membership.view.members
+        if not self.steps:
+            self._begun_s = env.now()
+            self.facts["first_step"] = worker.step
+        self.steps += 1
+        self._wait_before_s = worker.breakdown.wait_s
+        self._fewest = min(self._fewest, len(members))
+        self.facts |= {"members": members, "stepped_at": env.unix_time()}
+
+    def count_wait(self) -> None:
+        """Call this after a step."""
+        if self.steps:
+            self._wait_s += max(0.0, self.loop.worker.breakdown.wait_s - self._wait_before_s)
+            self._wait_before_s = self.loop.worker.breakdown.wait_s
+
+    def send(self, outcome: Outcome | None = None, **facts: Any) -> None:
+        self.outcome = outcome or self.outcome
+        self.facts |= facts
+        if self.loop.local.rank == 0:
+            self.joined.report(self.outcome, self.loop.worker.step, totals=self._totals(), **self.facts)
+
+    def _totals(self) -> Row:
+        worker = self.loop.worker
+        shares = self.loop.stepper.shares
+        planned = worker.step * self.joined.shares * shares.used / max(1, self.steps)  # batches
+        return {
+            "steps": self.steps,
+            "training_s": env.now() - self._begun_s if self.steps else 0.0,
+            "wait_s": self._wait_s,
+            "has_lacked": self._fewest < self.joined.shares
+            or any(rank < self.joined.shares for rank, *_ in worker.missed.absences),
+            "data_share": shares.reached / planned if planned and not self.loop.has_own_data else None,
+        }

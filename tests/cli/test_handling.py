@@ -1,0 +1,215 @@
+"""What users do to `distsgd join` loses no work, and ends in a true message. These are real processes and signals."""
+
+import json
+import os
+import resource
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+
+import psutil
+import pytest
+from joined_machines import DISTSGD, SCRIPTS, TORCHRUN, VARIABLES, script
+
+pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
+ALONE = "--machines", "1"
+WITH_SCRIPTS = f"{SCRIPTS}:{SCRIPTS.parents[2]}"
+
+
+def loop(**options):
+    return script("handled", json.dumps(options))
+
+
+def shell(*commands):
+    return ["sh", "-c", "; ".join(map(shlex.join, commands))]
+
+
+def saved_step(machine):
+    return max((int(file.stem) for file in machine.folder.rglob("*.complete")), default=None)
+
+
+def fill_disk(machines, machine):
+    (machine.folder / "full").touch()
+    machines.until(lambda: not (machine.folder / "full").exists())
+
+
+def make_room(machine):
+    for process in psutil.Process(machine.process.pid).children(recursive=True):
+        process.rlimit(resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY,) * 2)
+
+
+@pytest.mark.gate
+def test_a_closed_pipe_and_three_signals_lose_no_step_and_end_the_shell_script(machines):
+    a = machines.add()
+    words = [*DISTSGD, "join", machines.place, *ALONE, "--", *shell(loop(), ["touch", "published"])]
+    with machines.slowly():
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        a.process = subprocess.Popen(words, cwd=a.folder, env=os.environ | VARIABLES, **pipes)
+        a.process.stdout.close()
+        machines.until_batches(a, 4)
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGINT):
+            a.process.send_signal(number)
+        assert machines.ends(a) == [130]
+    assert saved_step(a) == len(a.batches)
+    assert not (a.folder / "published").exists()
+
+
+def test_signals_to_every_process_lose_no_step(machines):
+    with machines.slowly():
+        a = machines.join(shell(loop(), ["true"]), *ALONE)
+        machines.until_batches(a, 4)
+        everybody = [top := psutil.Process(a.process.pid), *top.children(recursive=True)]
+        for process in everybody:
+            process.terminate()
+        everybody[-1].send_signal(signal.SIGINT)
+        assert machines.ends(a) == [143]
+    assert saved_step(a) == len(a.batches)
+    assert "WITHOUT SAVING" not in a.output
+
+
+def test_stop_fails_on_full_disks_and_the_machines_stop_once_one_has_room(machines):
+    with machines.slowly():
+        a, b = machines.pair(loop())
+        for each in (a, b):
+            fill_disk(machines, each)
+        stopped = machines.type_in("stop")
+    assert (stopped.returncode, "HAS NOT STOPPED" in stopped.stderr) == (1, True)
+    assert [each.process.poll() for each in (a, b)] == [None, None]
+    make_room(b)
+    assert machines.ends(a, b) == [0, 0]
+    assert saved_step(b) == len(b.batches)
+    assert "needs the checkpoint of machine 1" in a.output
+    machines.one_result(*(machines.join(loop(), on=each) for each in (a, b)))
+    assert len(a.batches) == 240
+
+
+def test_a_machine_that_cannot_save_trains_on_until_it_is_forced(machines):
+    with machines.slowly():
+        a = machines.join(loop(), *ALONE)
+        fill_disk(machines, a)
+        a.process.send_signal(signal.SIGINT)
+        machines.until_said(a, "DOES NOT EXIT")
+        machines.until_batches(a, 3)
+        a.process.send_signal(signal.SIGQUIT)
+        assert machines.ends(a) == [130]
+    assert "WITHOUT SAVING" in a.output
+
+
+def test_changes_are_named_on_resuming_and_status_answers_after_the_end(machines):
+    with machines.slowly():
+        a = machines.join(loop(), *ALONE)
+        machines.until(lambda: saved_step(a))  # without being asked, and long before --save-every
+        machines.until(lambda: machines.status()[0]["checkpoint_age_s"] is not None)
+        assert machines.status()[0]["left_s"] > 0
+        (a.folder / "stuck").touch()
+        machines.until(lambda: machines.status()[0]["steps_per_s"] == 0)
+        assert "stalled for" in machines.type_in("status").stdout
+        (a.folder / "stuck").unlink()
+        assert (machines.type_in("stop").returncode, machines.ends(a)) == (0, [0])
+    assert machines.ends(machines.join(loop(lr=0.5), on=a)) == [2]
+    shown = machines.type_in("status", "--folder", a.folder / ".distsgd")
+    assert (shown.returncode, "machine 0: lr of the optimizer" in shown.stdout) == (0, True)
+    machines.one_result(machines.join(loop(samples=50), on=a))
+    assert "the data has changed from 96 samples" in a.output
+    assert len(a.batches) == 240
+    assert "Traceback" not in a.output
+
+
+def test_each_training_of_a_shell_script_is_trained_and_none_follows_a_crash(machines):
+    command = shell(loop(steps=6), loop(steps=8, crashes_at=3), loop(steps=10))
+    a = machines.join(command, *ALONE, "--restarts", "0")
+    assert machines.ends(a) != [0]
+    assert "MemoryError: the evaluation does not fit" in a.output.splitlines()[-1]
+    assert len(a.batches) == 6 + 4
+    assert machines.ends(machines.join(loop(steps=8), on=a)) == [2]  # it would get the first one's model
+    machines.one_result(machines.join(shell(loop(steps=6), loop(steps=8)), on=a))
+    assert len(a.batches) == 6 + 4 + 8
+
+
+def test_a_machine_that_has_finished_without_the_host_hands_the_model_over(machines):
+    flags = "--set", "detection_s=2"
+    with machines.slowly():
+        host, other = machines.pair(loop(), *flags)
+        machines.until_batches(host, 4)
+        host.process.terminate()
+        machines.ends(host)
+    machines.one_result(other)
+    assert "A MACHINE WAS MISSING" in other.output
+    assert int(other.output.partition("only about ")[2].split()[0]) in range(49, 60)
+    before = len(host.batches), (other.folder / "result.pt").stat().st_mtime_ns
+    machines.one_result(*(machines.join(loop(), *flags, on=each) for each in (host, other)))
+    assert (len(host.batches), (other.folder / "result.pt").stat().st_mtime_ns) == before
+
+
+def test_an_orphan_saves_before_the_next_start_and_a_copied_folder_gets_its_own_rank(machines):
+    with machines.slowly():
+        a = machines.join(loop(), *ALONE)
+        machines.until_batches(a, 4)
+        (a.folder / "stuck").touch()
+        machines.until(lambda: machines.status()[0]["stalled_s"])
+        a.process.kill()
+        a.process.wait()
+        a.start(*DISTSGD, "join", machines.place, "--", *loop())
+        machines.until_said(a, "an earlier start has left process")
+        (a.folder / "stuck").unlink()
+        machines.until_batches(a, 4)
+        b = machines.add()
+        (b.folder / ".distsgd/run-1/0").mkdir(parents=True)
+        shutil.copy(a.folder / ".distsgd/run-1/0/seat.json", b.folder / ".distsgd/run-1/0")
+        machines.until_batches(machines.join(loop(), on=b), 2)
+    machines.one_result(a, b)
+    assert (len(a.batches), "this is machine 1" in b.output) == (240, True)
+
+
+def test_a_slow_machine_is_waited_for_and_both_learn_that_their_scripts_differ(machines):
+    flags = "--machines", "2", "--set", "timeout_s=5"
+    (edited := machines.folder / "edited.py").write_text((SCRIPTS / "handled.py").read_text() + "print('done')\n")
+    downloading = ["sh", "-c", "until [ -e ../downloaded ]; do sleep 0.1; done; sleep 6"]
+    b = machines.join(shell(downloading, [sys.executable, str(edited)]), *flags, PYTHONPATH=WITH_SCRIPTS)
+    a = machines.join(loop(), *flags)
+    machines.until_said(a, "whose script has not reached the training yet")
+    (machines.folder / "downloaded").touch()
+    machines.one_result(a, b)
+    for each in (a, b):
+        assert each.output.count("DIFFERS from this one: its script's checksum") == 1
+        assert each.output.count("2 machines have met") == 1
+        assert each.output.count("240    50%") == 2
+        assert "worker" not in each.output
+        assert "MISSING" not in each.output
+
+
+def test_a_stop_under_torchrun_shows_no_failure(machines):
+    with machines.slowly():
+        a = machines.join(script("own_loop", launcher=TORCHRUN), *ALONE)
+        machines.until_batches(a, 6)
+        assert (machines.type_in("stop").returncode, machines.ends(a)) == (0, [0])
+    assert "fail" not in a.output.replace(str(a.folder), "").lower()
+
+
+def test_twelve_machines_train_and_their_folders_stay_level_over_200_checkpoints(machines):
+    def size(machine):
+        """Return None while it saves."""
+        listed = subprocess.run(["du", "-ab", machine.folder / ".distsgd"], capture_output=True, text=True)
+        is_saving = listed.returncode or listed.stdout.count(".pt\n") != 1 or "draft" in listed.stdout
+        return None if is_saving else int(listed.stdout.split()[-2])
+
+    without_pauses = "import distsgd.own_loop.joined.loop as loop; loop.SAVES_APART = 0; import handled"
+    command = [sys.executable, "-c", without_pauses, json.dumps({"steps": 10**6, "period": 1})]
+    flags = "--machines", "12", "--save-every", "0.001", "--set", "detection_s=60"
+    twelve = [machines.join(command, *flags, PYTHONPATH=WITH_SCRIPTS) for _ in range(12)]
+    sizes = {each: {} for each in twelve[:2]}  # by the step of the checkpoint
+
+    def has_seen_enough():
+        for machine, by_step in sizes.items():
+            if (step := saved_step(machine)) and step not in by_step and (found := size(machine)):
+                by_step[step] = found
+        return min(map(len, sizes.values())) >= 200
+
+    machines.until_batches(twelve[0], 2)
+    machines.until(has_seen_enough)
+    assert all(max(each.values()) < 1.05 * min(each.values()) for each in sizes.values())
+    assert (machines.type_in("stop").returncode, machines.ends(*twelve)) == (0, [0] * 12)
+    assert len({(saved_step(each), len(each.batches)) for each in twelve}) == 1
+    assert all("12 machines have met" in each.output for each in twelve)
