@@ -1,68 +1,32 @@
-"""`distsgd fetch`: gets the model of the next round from a living worker, or the final one."""
+"""`distsgd fetch`: gets the model of the next round from a living worker, or else the newest that is stored."""
 
-import contextlib
 from pathlib import Path
-from typing import Any
 
-from distsgd.cli import status
 from distsgd.cli.terminal import plain, say
-from distsgd.core.elastic import seats
-from distsgd.core.environment import env
-from distsgd.core.files import replacing
-from distsgd.core.meeting.blobs import delete_blob
-from distsgd.core.meeting.store import Store, get_json
-from distsgd.errors import ConfigError, require
+from distsgd.core.meeting.store import Store
+from distsgd.core.network.streams import reason
+from distsgd.errors import ConfigError, DistsgdError
 
-POLL_S, REPEAT_S = 0.5, 20.0
+ELSEWHERE = "fetch on a machine that has trained, with the --folder of its distsgd join, or take what its script saved"
 
 
-def fetch(store: Store, output: Path) -> None:
-    require(not output.exists(), "--output", output, "exists already", "name another file, or delete this one")
-    require(output.absolute().parent.is_dir(), "--output", output, "its folder does not exist")
-    import torch
+def fetch(store: Store, name: str | Path, root: Path = Path(".distsgd"), away: DistsgdError | None = None) -> None:
+    """`root` is the folder of `distsgd join` on this machine. `away` says why the meeting place cannot be used."""
+    from distsgd.cli import current_model, model_files, stored_models  # they load torch
 
-    weights, what = _current(store) or _final(store)
-    with replacing(output) as draft, draft.open("wb") as file:
-        torch.save(weights, file)
-    print(plain(f"{output} has {what}"))
-
-
-def _current(store: Store) -> tuple[dict[str, Any], str] | None:
-    """Return None once no machine trains."""
-    from distsgd.core.elastic.stored_states import read_state
-
-    label, say_at_s = env.new_name(), env.now() + REPEAT_S / 4
-    request, answer = f"{seats.FOLDER}/{seats.FETCH}{label}", f"{seats.FETCHED}/{label}"
-    if not _is_training(store):
-        return None
-    store.put(request, b"")
-    try:
-        while not (about := get_json(store, answer)):
-            if env.now() > say_at_s:
-                if not _is_training(store):
-                    return None
-                say_at_s += REPEAT_S
-                say("waits for the end of the round, and for the model to reach the meeting place")
-            env.sleep(max(POLL_S, store.poll_s))
-        rest = ". It lacks the frozen weights, so load it with strict=False" * bool(about.get("frozen"))
-        return read_state(store, answer), f"the model of step {about.get('step')}{rest}"
-    finally:
-        with contextlib.suppress(OSError):
-            store.delete(request)
-            delete_blob(store, answer)
-
-
-def _is_training(store: Store) -> bool:
-    return any(each["state"] == "training" and each["restarts"] is not None for each in status.machines(store))
-
-
-def _final(store: Store) -> tuple[dict[str, Any], str]:
-    from distsgd.own_loop.elastic.trainings import last_training, named_weights
-
-    if not (training := last_training(store)).has_finished():
-        problem = "no machine that distsgd join has started is training there"
-        raise ConfigError("PLACE", store, problem, "after distsgd stop, each machine has a model.pt in its --folder")
-    final = training.read_final(0, None)
-    problem = "its training has finished, and was sharded or not started by distsgd join"
-    require("entries" in final, "PLACE", store, problem, "take the model that its script has saved")
-    return named_weights(final), f"the trained weights of the final model, of step {final['steps']}"
+    output = model_files.Output(name)
+    model = None
+    if not away:
+        try:
+            model = current_model.download(store, output.is_folder) or stored_models.newest(store, root, is_away=False)
+        except OSError as error:  # the server may end with its training
+            away = DistsgdError(f"cannot use {store} ({reason(error)})")
+    if away:
+        if (model := stored_models.newest(store, root, is_away=True)) is None:
+            raise DistsgdError(f"{away}. --folder {root} has no model of it either; {ELSEWHERE}")
+        say(f"{store} does not answer, so the model comes from {root}")
+    if model is None:
+        problem = f"no machine that distsgd join has started is training there, and --folder {root} has no model of it"
+        raise ConfigError("PLACE", store, problem, ELSEWHERE)
+    output.write(model)
+    print(plain(f"{name} has {model.what}{output.advice(model)}"))

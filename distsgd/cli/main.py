@@ -1,6 +1,7 @@
 """Reads the command line of `distsgd`."""
 
 import argparse
+import contextlib
 import logging
 import math
 import re
@@ -26,6 +27,7 @@ from distsgd.errors import ConfigError, DistsgdError, require
 
 PLACE = "tcp://HOST:PORT/NAME, a bucket such as s3://BUCKET/NAME, or a shared folder"
 EXAMPLE = "distsgd join tcp://HOST:29500/run-1 --machines 2 -- python train.py"
+OUTPUT = "a new NAME.pt or NAME.safetensors, or NAME/ for a folder that from_pretrained opens"
 ADDRESS = re.compile(r"([\w.-]+:\d{2,5}|\d+(\.\d+){3})(/.*)?")
 SET_BY_JOIN = "elastic", "rank", "workers", "worker", "method"
 
@@ -51,7 +53,7 @@ def parser() -> argparse.ArgumentParser:
     join = command("join", "start a training command on this machine, as one of several", usage=usage, epilog=EXAMPLE)
     status = command("status", "show each machine's state, step, speed and link")
     stop = command("stop", "make all machines save at one step and exit; the same join continues")
-    fetch = command("fetch", "download the current model, while the training goes on")
+    fetch = command("fetch", "write the newest model to a file or a folder, during the training or after it")
     serve = command("serve", "run a meeting place on a machine that does not train")
     for each in (join, status, stop, fetch):
         each.add_argument("place", metavar="PLACE", help=PLACE)
@@ -68,7 +70,7 @@ def parser() -> argparse.ArgumentParser:
     status.add_argument("--watch", action="store_true", help="show it again every few seconds, until Ctrl-C")
     status.add_argument("--format", choices=["table", "json"], default="table")
     stop.add_argument("--machine", type=int, metavar="RANK", help="retire only this machine; the others go on")
-    fetch.add_argument("--output", "-o", type=Path, default=Path("model.pt"), help="a new file (default: model.pt)")
+    fetch.add_argument("--output", "-o", default="model.pt", help=f"{OUTPUT} (default: model.pt)")
     serve.add_argument("address", nargs="?", default="29500", help="PORT, or HOST:PORT to listen on one address only")
     serve.add_argument("--folder", type=Path, help="keep records and final models here (default: a temporary folder)")
     return main
@@ -111,16 +113,19 @@ def _run(options: argparse.Namespace, command: list[str]) -> int:
         survive_lost_output()
         flags = options.machines, options.method, _settings(options.set), options.own_data, options.save_every
         return Launcher(store, Plan(command, options.folder, options.restarts, *flags)).run()
-    if away := _why_away(store):
+    away = _why_away(store)
+    if options.name == "fetch":
+        with contextlib.closing(store):
+            fetching.fetch(store, options.output, options.folder, away)
+        return 0
+    if away:
         if options.name == "status" and status.show_last_known(store, options.folder, options.format):
             return 0
         raise away
     if options.name == "status":
         status.show(store, options.watch, options.format)
-    elif options.name == "stop":
-        stopping.stop(store, options.machine)
     else:
-        fetching.fetch(store, options.output)
+        stopping.stop(store, options.machine)
     return 0
 
 

@@ -21,6 +21,7 @@ from torch.utils.data import DataLoader, SequentialSampler
 
 from distsgd.core.choosing import USUAL_STEPS
 from distsgd.core.joined import noting_refusals
+from distsgd.core.script_process import has_ended_on_purpose
 from distsgd.errors import ConfigError, LoopError, require
 from distsgd.integrations.elastic.driver import Driver
 from distsgd.integrations.elastic.loader import SharedLoader
@@ -255,7 +256,7 @@ class ElasticAccelerator:
     def _exit(self) -> None:
         """Before the known end, only the exit code tells whether the script was done. So the launcher decides."""
         driver, has_group = self.driver, self.accelerator.num_processes == 1 or dist.is_initialized()
-        if driver is None or not has_group or self._has_failed or hasattr(sys, "last_value"):
+        if driver is None or not has_group or self._has_failed or hasattr(sys, "last_value") or _is_cut_short(driver):
             return
         if driver.is_over or driver.worker.step >= (driver.total or 0):
             self._end()
@@ -264,7 +265,7 @@ class ElasticAccelerator:
 
     def _end(self) -> None:
         """Finish with the average that the script has seen, and may have saved."""
-        if (driver := self.driver) is None or (driver.stepper.is_closed and not driver.worker.is_over):
+        if (driver := self.driver) is None or _is_cut_short(driver):
             return
         if driver.is_shown:
             with plain_arithmetic(driver.stepper.flat.device):
@@ -296,6 +297,13 @@ class ScriptLoader:
 class TrainingLoader(ScriptLoader):
     def set_epoch(self, epoch: int) -> None:
         """The shares decide on the order."""
+
+
+def _is_cut_short(driver: Driver) -> bool:
+    """Return whether the training was stopped. The script may have caught that, and atexit sees no `SystemExit`."""
+    joined = driver.optimizer._joined
+    is_leaving = joined is not None and joined.is_leaving and driver.worker.step != driver.total
+    return has_ended_on_purpose() or (not driver.worker.is_over and (driver.stepper.is_closed or is_leaving))
 
 
 def _training_loader(objects: Sequence[Any], is_certain: bool) -> Any:

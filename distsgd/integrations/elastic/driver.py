@@ -42,6 +42,9 @@ class Driver:
         self.total, self.shared, self.worker = total, shared, self.stepper.worker
         described = self.loop.local.of_first(loader.described() if self.loop.local.rank == 0 else {})
         self.loop.settings |= described | {key: str(value) for key, value in compared.items()}
+        if optimizer._joined and loader.has_own_data:
+            own_data = self.loop.local.of_first(loader.own_data() if self.loop.local.rank == 0 else "")
+            optimizer._joined.note_data(own_data, None)
         self.loop.notices.always_saves = True
         self.use(loader)
         self._steps, self._shown = self._all_steps(), ExitStack()

@@ -10,6 +10,7 @@ import torch
 from distsgd.integrations.elastic.sources import Indexed, Streamed, length_of
 from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.seeding import seeded
+from distsgd.own_loop.joined.description import sample_of
 from distsgd.own_loop.shares import Shares
 
 COMPARED_SAMPLES = 64
@@ -66,6 +67,12 @@ class SharedLoader:
             return {"data": "a stream"} | epoch
         dataset, order = self.loader.dataset, zlib.crc32(repr(self._source.indices(0)).encode())
         return {"data": _described(dataset), "order of the data": f"an order with the checksum {order:08x}"} | epoch
+
+    def own_data(self) -> str:
+        """Describe this machine's data, to compare it with that of its last start."""
+        if not isinstance(self._source, Indexed):
+            return "a stream"
+        return _described(self.loader.dataset) + sample_of(self.loader.dataset)
 
 
 def _drops_last(loader: Any) -> bool:

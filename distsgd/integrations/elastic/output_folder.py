@@ -1,12 +1,10 @@
 """Keeps machines that share a disk from writing and deleting each other's checkpoints."""
 
+import os
 import zlib
-from contextlib import suppress
 from pathlib import Path
 
-from distsgd.core.environment import env
-
-READS, PAUSE_S = 50, 0.1  # another machine may have created the mark, and not yet written it
+from distsgd.core.meeting.folder import Folder
 
 
 def own_folder(folder: Path, training: str, rank: int, claims: bool) -> Path:
@@ -14,14 +12,15 @@ def own_folder(folder: Path, training: str, rank: int, claims: bool) -> Path:
 
     Claim it only before a save, because many scripts refuse a folder that holds files but no checkpoint.
     """
-    mark, owner = folder / f".distsgd-{zlib.crc32(training.encode()):08x}", ""
-    with suppress(OSError):  # the framework reports a folder that cannot be written
-        if claims:
-            folder.mkdir(parents=True, exist_ok=True)
-            with suppress(FileExistsError), mark.open("x") as file:
-                file.write(str(rank))
-        for _ in range(READS):
-            if owner := mark.read_text():
-                break
-            env.sleep(PAUSE_S)
-    return folder if owner in ("", str(rank)) else folder / f"machine-{rank}"
+    store = Folder(folder)
+    mark = f".distsgd-{zlib.crc32(training.encode()):08x}"
+    own = str(rank).encode()
+    is_own = True
+    try:
+        if owner := store.get(mark):
+            is_own = owner == own
+        elif claims:
+            is_own = store.create(mark, own)
+    except OSError:  # the mark is another user's, or else the framework reports a folder that cannot be written
+        is_own = not os.path.lexists(folder / mark)
+    return folder if is_own else folder / f"machine-{rank}"

@@ -11,6 +11,7 @@ import re
 import tempfile
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,7 @@ from distsgd.errors import require
 from distsgd.integrations.elastic.best_files import share_files
 from distsgd.integrations.elastic.driver import Driver
 from distsgd.integrations.elastic.loader import SharedLoader
+from distsgd.integrations.elastic.stop_checkpoint import save_at_stop
 from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.parts import patched, put_inside, surround_all
 from distsgd.own_loop.optimizer import DistributedOptimizer
@@ -129,6 +131,8 @@ class ElasticTrainer(TrainerCallback):
             put_inside(outer, self.optimizer)
             shared = [trainer.lr_scheduler, Counters(trainer), *filter(None, [trainer.accelerator.scaler])]
             self.driver = Driver(self.optimizer, self._loader, total, shared, self._compared())
+            if joined := self.optimizer._joined:
+                joined.on_stop = partial(save_at_stop, trainer, self.team, self.driver.loop)
         return self.driver.optimizer
 
     def on_train_begin(self, *_: Any, **__: Any) -> None:

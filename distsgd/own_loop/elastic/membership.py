@@ -31,6 +31,7 @@ from distsgd.core.meeting.store import patiently
 from distsgd.core.missed import Missed
 from distsgd.core.script_process import FINISHED, training_number
 from distsgd.errors import ConfigError
+from distsgd.own_loop import pretrained
 from distsgd.own_loop.averaging import Weights, put_average
 from distsgd.own_loop.earlier_rule import comparable
 from distsgd.own_loop.elastic import fitting, handover, meetings, sharing, starts
@@ -239,7 +240,9 @@ class ElasticLoop:
         final = {"weights": weights, "steps": worker.step, "missed": asdict(worker.missed), "settings": self.settings}
         final |= {"total": self._total, ORIGIN: worker.origin}
         if self.place.joined and not self.local.is_sharded:
-            final["entries"] = entries_of(stepper.flat)
+            if loaded:  # a prompt is computed from the weights that the model shows
+                loaded.put_into(stepper.flat, with_loan=True)
+            final |= {"entries": entries_of(stepper.flat), "pretrained": pretrained.described(stepper.flat)}
         members = transport.membership.view.members
         self.has_led = self.leads  # any later, the first worker may have ended, and the next would lead too
         PresentPeers(transport).processes()  # nobody hangs up while its part of the last mean is on the way

@@ -29,8 +29,10 @@ from distsgd.errors import RunFailedError
 from distsgd.own_loop.fingerprints import checksum
 from distsgd.own_loop.flat_model import FlatModel
 from distsgd.own_loop.model_state import plain_names
+from distsgd.own_loop.pretrained import named_tensors
 
 FINAL = "final.pt"
+WITH_TENSORS = "weights", "pretrained"  # keys of a final model
 
 
 class Training(NamedTuple):
@@ -75,7 +77,7 @@ class Training(NamedTuple):
 
     def write_final(self, final: State, shard: int) -> None:
         if not isinstance(self.store, Folder):
-            about = {key: value for key, value in final.items() if key != "weights"}
+            about = {key: value for key, value in final.items() if key not in WITH_TENSORS}
             write_state(self.store, self._key(shard), packed(final), about=about, checksums=_checksums(final))
             return
         (self.store.path / self.folder).mkdir(parents=True, exist_ok=True)
@@ -102,7 +104,7 @@ class Training(NamedTuple):
         if not self.has_finished():
             return {}
         final = torch.load(self.store.path / self.folder / FINAL, map_location="meta", weights_only=True)
-        return {key: value for key, value in final.items() if key != "weights"}
+        return {key: value for key, value in final.items() if key not in WITH_TENSORS}
 
     def _key(self, shard: int) -> str:
         return f"{self.folder}/final{f'-{shard}' * bool(shard)}"
@@ -128,13 +130,20 @@ def upload_final(folder: Path, store: Store) -> None:
 
 def entries_of(flat: FlatModel) -> State:
     """Describe a final model's weights, so that `named_weights` needs no model."""
-    names, slots = plain_names(flat.model), flat.cut(flat.home)
-    forms = zip(flat.layers, slots, flat.parameters, strict=True)
+    plain = plain_names(flat.model)
+    everything = named_tensors(flat.model)
+    names = {tensor: name for name, tensor in reversed(everything.items())}
+    trained = {
+        each: names.get(each, plain(layer.name)) for layer, each in zip(flat.layers, flat.parameters, strict=True)
+    }
+    buffers = [(each, names.get(each, plain(name))) for name, _, each in flat.buffers()]
+    stored = trained | dict(buffers)
+    forms = zip(flat.cut(flat.home), flat.parameters, strict=True)
     return {
-        "trained": [
-            [names(layer.name), [*slot.shape], [*slot.stride()], str(each.dtype)] for layer, slot, each in forms
-        ],
-        "buffers": [names(name) for name, _, _ in flat.buffers()],
+        "trained": [[trained[each], [*slot.shape], [*slot.stride()], str(each.dtype)] for slot, each in forms],
+        "buffers": [name for _, name in buffers],
+        "tied": {name: stored[each] for name, each in everything.items() if stored.get(each, name) != name},
+        "frozen": sum(each not in stored for each in everything.values()),
     }
 
 
@@ -146,7 +155,8 @@ def named_weights(final: State) -> State:
         name: piece.as_strided(shape, strides).to(DTYPES[dtype.removeprefix("torch.")], copy=True)
         for piece, (name, shape, strides, dtype) in zip(pieces, trained, strict=True)
     }
-    return weights | dict(zip(final["entries"]["buffers"], statistics, strict=True))
+    weights |= dict(zip(final["entries"]["buffers"], statistics, strict=True))
+    return weights | {name: weights[first] for name, first in final["entries"].get("tied", {}).items()}
 
 
 def _checksums(final: State) -> list[int]:

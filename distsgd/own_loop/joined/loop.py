@@ -5,30 +5,25 @@ So a script that saves nothing can still be stopped and continued. All processes
 
 import os
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, ExitStack, suppress
 from enum import IntEnum
-from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, NoReturn
+from typing import NamedTuple, NoReturn
 
 from distsgd.core.elastic import seats
 from distsgd.core.elastic.last_step import is_last
-from distsgd.core.elastic.shelf import Shelf, Shelved
-from distsgd.core.elastic.stored_states import write_state
 from distsgd.core.environment import env
 from distsgd.core.files import read_json, write_json
 from distsgd.core.joined import LONGEST_ERROR, Joined, Outcome, noting_refusals
-from distsgd.core.network.streams import reason
 from distsgd.core.script_process import exit_unfinished
 from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.checkpoints import newest_step
 from distsgd.own_loop.elastic.handover import Stateful
 from distsgd.own_loop.elastic.membership import ElasticLoop
-from distsgd.own_loop.joined import description
+from distsgd.own_loop.joined import description, saved_model
 from distsgd.own_loop.joined.progress import Progress
 from distsgd.own_loop.joined.reporting import Reporter
-from distsgd.own_loop.model_state import frozen_keys, join_shards, unwrapped_state
-from distsgd.own_loop.steps import plain_arithmetic
+from distsgd.own_loop.joined.sending import Sender
 
 FIRST_SAVE_S = 10.0  # after the first step. Each later pause is four times as long, up to --save-every
 FIRST_RETRY_S = 2.0  # after a failed save that keeps the script from exiting. Later pauses double
@@ -63,10 +58,16 @@ class JoinedLoop:
         self._pause_s = min(FIRST_SAVE_S, joined.save_every_s)
         self._retry_s = FIRST_RETRY_S
         self._save_at_s = self._retry_at_s = float("-inf")
-        self._fetched: set[str] = set()
+        self._sender = Sender(loop, calls.averaged)
+        self.on_stop: Callable[[], None] | None = None  # writes a framework's own checkpoint of the average
         loop.save_by_s = None
         loop.notices.is_patient = loop.notices.always_saves = True
         loop.exit_while_joining = self._exit_while_joining
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether it has saved in order to exit, and has begun no step since."""
+        return bool(self.reporter.facts.get("is_saved"))
 
     def note_data(self, sampler: object, data: object) -> None:
         if self.reporter.outcome is Outcome.STARTING:
@@ -85,7 +86,8 @@ class JoinedLoop:
         saved_step = loop.local.of_first(newest_step(self.folder))
         if has_finished or saved_step > 0:
             self._name_changes(has_finished)
-        is_newer = not has_finished and loop.local.of_first(not step or saved_step > step)
+        wins_tie = saved_step == step and self.on_stop is not None  # on a shared disk, the script's may be another's
+        is_newer = not has_finished and loop.local.of_first(not step or saved_step > step or wins_tie)
         if is_newer and self.calls.load(self.folder, loop.shared) and self.worker.step:
             loop.peer.say(f"has its checkpoint of step {self.worker.step} in {self.folder}")
         if saved_step > 0:
@@ -103,7 +105,7 @@ class JoinedLoop:
 
     def finish(self) -> None:
         """Note that the training is over. What the script writes from now on is its result."""
-        if self.reporter.outcome is Outcome.FINISHED:
+        if self.reporter.outcome in (Outcome.FINISHED, Outcome.STOPPED):
             return
         kept = self.loop.kept
         final = str(kept.training) if kept and kept.training.has_finished() else None
@@ -131,7 +133,7 @@ class JoinedLoop:
 
     def save_to_leave(self) -> bool:
         """Return whether this machine may exit. If not, it trains on, so that the others need not wait."""
-        if self.reporter.facts.get("is_saved"):
+        if self.is_leaving:
             return True
         with self.loop.stepper.watch:
             if self.loop.local.of_first(env.now() < self._retry_at_s):
@@ -147,7 +149,7 @@ class JoinedLoop:
         """Save with all others, and wait until one of them has succeeded. Its state stands for all."""
         loop = self.loop
         loop.peer.say(f"saves step {self.worker.step} into {self.folder}, and stops")
-        is_saved = self._save()
+        is_saved = self._save(self.on_stop)
         loop.lifecycle.end()
         while not (holders := self._who_has(is_saved)):
             env.sleep(self._hold())
@@ -190,17 +192,17 @@ class JoinedLoop:
             self._save_at_s = env.now() + self._pause_s
         reporter.count_step()
         loop.notices.saved = self.folder, loop.shared, False
-        if (report := self.progress.report()) or reporter.steps == 2 or reporter.facts.get("is_saved"):
+        if (report := self.progress.report()) or reporter.steps == 2 or self.is_leaving:
             membership.report = report or membership.report
             reporter.send(Outcome.TRAINING, is_saved=False)
         if not loop.lifecycle.has_met:
             return
-        asked = [each for each in loop.place.seats.fetches if each not in self._fetched] if loop.place.seats else []
+        asked = self._sender.requests
         wishes = bool(asked) and membership.leads, env.now() > self._save_at_s
         with loop.stepper.watch:
             must_send, must_save = loop.local.largest(*(each and loop.local.rank == 0 for each in wishes))
         if must_send:
-            self._send_model(asked)
+            self._sender.send(asked)
         if must_save:
             self._save_alone()
 
@@ -212,14 +214,29 @@ class JoinedLoop:
         self._save_at_s = env.now() + max(self._pause_s, SAVES_APART * (env.now() - start_s))
         return is_saved
 
-    def _save(self) -> bool:
-        """Return whether nothing is left to save. A state with NaN is not worth keeping."""
+    def _save(self, afterwards: Callable[[], None] | None = None) -> bool:
+        """Return whether nothing is left to save. A state with NaN is not worth keeping.
+
+        `afterwards` runs once the checkpoint is safe, and finds the same average in the model.
+        """
+        with ExitStack() as shown:
+            try:
+                shown.enter_context(self.calls.averaged())
+                problem = self.calls.save(self.folder, self.loop.shared, False)
+            except (LoopError, ConfigError) as error:
+                self.loop.peer.say(f"COULD NOT SAVE: {error}")
+                return self._report_save(str(error)[:LONGEST_ERROR])
+            if not self._report_save(problem):
+                return problem is None
+            saved_model.describe(self.folder, self.loop)
+            if afterwards:
+                with self.loop.uploading():
+                    afterwards()
+        return True
+
+    def _report_save(self, problem: str | None) -> bool:
+        """Return whether this step's checkpoint is on the disk."""
         step = self.worker.step
-        try:
-            problem = self.calls.save(self.folder, self.loop.shared, False)
-        except (LoopError, ConfigError) as error:
-            self.loop.peer.say(f"COULD NOT SAVE: {error}")
-            problem = str(error)[:LONGEST_ERROR]
         with self.loop.stepper.watch:  # a disk may have room for the checkpoint, but not for model.pt
             is_written = self.loop.local.of_first(os.path.exists(self.folder / f"{step}.complete"))  # noqa: PTH110
         if is_written:
@@ -227,32 +244,9 @@ class JoinedLoop:
             self.reporter.send(saved_step=step, saved_at=env.unix_time(), problem=None)
         else:
             self.reporter.send(problem=f"it could not save step {step} ({problem or 'its weights are spoiled'})")
-        return is_written or problem is None
+        return is_written
 
     def _keep_description(self) -> None:
         if self.loop.local.rank == 0:
             with suppress(OSError):
                 write_json(self._described_in, self._described)
-
-    def _send_model(self, labels: Sequence[str]) -> None:
-        """The training only waits for a copy on the local disk. Frozen weights are left out."""
-        loop, flat = self.loop, self.loop.stepper.flat
-        self._fetched.update(labels)
-        with loop.alone(), self.calls.averaged(), plain_arithmetic(flat.device):
-            weights = unwrapped_state(flat.model)
-            frozen = {*frozen_keys(weights, flat.model)}
-            weights = {key: value for key, value in weights.items() if key not in frozen}
-            join_shards(weights, keep=loop.local.rank == 0)
-            try:
-                shelved = Shelf().put(weights) if loop.local.rank == 0 else None
-            except OSError as error:
-                loop.peer.say(f"cannot send its model, because TMPDIR has no room for a copy ({reason(error)})")
-                return
-        if shelved is None:
-            return
-        for label in labels:
-            upload = partial(self._upload, label, shelved, step=self.worker.step, frozen=len(frozen))
-            loop.uploads.add(f"{loop.place.store}/{seats.FETCHED}/{label}", self.worker.step, upload)
-
-    def _upload(self, label: str, shelved: Shelved, **about: Any) -> None:
-        write_state(self.loop.place.store, f"{seats.FETCHED}/{label}", shelved.pieces(), **about)

@@ -1,0 +1,75 @@
+"""Leaves a checkpoint of Trainer's own after `distsgd stop`, so that the training can go on without distsgd.
+
+It is written into a hidden folder first. So a failed save leaves nothing, and Trainer deletes no other checkpoint.
+"""
+
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from distsgd.integrations.elastic.team import Team
+from distsgd.integrations.parts import patched
+from distsgd.own_loop.elastic.membership import ElasticLoop
+from distsgd.own_loop.together import gather
+
+RESUMABLE = {"save_only_model": False, "push_to_hub": False, "save_strategy": "no"}  # "no" keeps the best one's path
+
+
+def save_at_stop(trainer: Any, team: Team, loop: ElasticLoop) -> None:
+    """All processes of a machine call this together, while the model shows the average."""
+    output = Path(trainer.args.output_dir)
+    draft = output / f".distsgd-draft-{loop.worker.rank}"
+    name = f"checkpoint-{trainer.state.global_step}"
+    problems = [problem for each in gather(loop.stepper, _write(trainer, draft)) for problem in each]
+    if loop.local.rank != 0:
+        return
+    if not problems:
+        with _noting(problems):
+            output = team.own_folder(output, claims=True)
+            _move(draft / name, output / name)
+    shutil.rmtree(draft, ignore_errors=True)
+    if problems:
+        loop.peer.say(f"COULD NOT WRITE Trainer's {output / name} ({problems[0]}). The same join continues without it")
+    else:
+        loop.peer.say(f"has written {output / name}, from which Trainer also resumes without distsgd")
+
+
+def _write(trainer: Any, folder: Path) -> list[str]:
+    """Return this process's errors."""
+    problems: list[str] = []
+    given = {key: getattr(trainer.args, key) for key in RESUMABLE}
+    save = trainer._save
+
+    def save_model(*arguments: Any, **options: Any) -> None:
+        """It saves the arguments too. After an error it goes on, because the other processes wait further down."""
+        with _noting(problems), patched(trainer.args, given):
+            save(*arguments, **options)
+
+    methods: dict[str, Callable[..., Any]] = {
+        "_save": save_model,
+        "_get_output_dir": lambda *_, **__: str(folder),
+        "create_model_card": lambda *_, **__: None,  # TRL would write it into the output folder
+    }
+    with _noting(problems), patched(trainer, methods), patched(trainer.args, RESUMABLE):
+        type(trainer)._save_checkpoint(trainer, trainer.model_wrapped, None)
+    return problems
+
+
+def _move(source: Path, target: Path) -> None:
+    """Trainer may have saved this step already. The files that its callbacks have added then stay."""
+    if target.is_dir():
+        for each in [*source.iterdir()]:
+            _move(each, target / each.name)
+    else:
+        target.parent.mkdir(exist_ok=True)
+        source.replace(target)
+
+
+@contextmanager
+def _noting(problems: list[str]) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:  # torch and safetensors each have their own error for a full disk
+        problems.append(str(error.__context__ or error))
