@@ -44,15 +44,37 @@ def _check_first_line(name: str, program: Path, remedy: str) -> None:
         require(not has_return, "COMMAND", name, "has Windows line endings", "convert it with dos2unix")
 
 
-def fingerprint(words: Iterable[str]) -> str:
-    """Return a checksum of a command's words, and of the small files that they name."""
-    total = 0
-    for word in words:
-        total = zlib.crc32(os.fsencode(word) + b"\0", total)
-        with contextlib.suppress(OSError):
-            if Path(word).is_file() and Path(word).stat().st_size < LARGEST_SCRIPT:
-                total = zlib.crc32(Path(word).read_bytes(), total)
-    return f"{total:08x}"
+class Fingerprint:
+    """A checksum of a command's words, and of the small files that they name.
+
+    A script counts as it was when first seen, because an edit does not reach a running command. Any other file counts
+    as it is now, because it may be an output.
+    """
+
+    def __init__(self, words: Sequence[str]) -> None:
+        self._words = words
+        self._scripts: dict[Path, bytes] = {}
+        for word in words:
+            self.note(word)
+
+    def note(self, word: str) -> None:
+        if word.endswith((".py", ".sh")) and (path := Path(word).absolute()) not in self._scripts:
+            self._scripts[path] = _content(path)
+
+    def including(self, script: str) -> str:
+        """Return the checksum. The `script` that trains may be hidden in a shell script."""
+        total = 0
+        for word in (*self._words, script):
+            path = Path(word).absolute()
+            total = zlib.crc32(os.fsencode(word) + b"\0" + self._scripts.get(path, _content(path)), total)
+        return f"{total:08x}"
+
+
+def _content(path: Path) -> bytes:
+    with contextlib.suppress(OSError):
+        if path.is_file() and path.stat().st_size < LARGEST_SCRIPT:
+            return path.read_bytes()
+    return b""
 
 
 def written_since(time_s: float, besides: Iterable[Path]) -> list[str]:

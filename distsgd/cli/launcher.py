@@ -13,7 +13,7 @@ from distsgd.cli import command, decisions, entering, screen
 from distsgd.cli.child import Child, end_orphans
 from distsgd.cli.decisions import NOT_DISTRIBUTED, Action, End, Restarts, Situation
 from distsgd.cli.hosting import find_server, serve_the_others
-from distsgd.cli.own_folder import lock_folder, record_in, unusable
+from distsgd.cli.own_folder import forget_success, keep_success, lock_folder, record_in, unusable
 from distsgd.cli.records import Records
 from distsgd.cli.seat import Seat
 from distsgd.cli.terminal import say
@@ -64,11 +64,11 @@ class Launcher:
         with contextlib.ExitStack() as stack:
             stack.callback(self.store.close)
             self.folder = lock_folder(self.plan.folder, self.store, stack)
-            last = record_in(self.folder)
-            if self._has_result(last):
-                return self._only_hand_over(last, stack)
+            success = keep_success(self.folder)
+            if self._has_result(success):
+                return self._only_hand_over(success, stack)
             server = self._reach_place(stack, self.timeout_s)
-            if not last.get("has_ended"):
+            if not record_in(self.folder).get("has_ended"):
                 end_orphans(self.folder)
             self._enter(serves=server is not None)
             for number in SIGNALS:
@@ -82,12 +82,12 @@ class Launcher:
 
     def _has_result(self, last: Row) -> bool:
         """Return whether this very command has succeeded here, and its files are still there."""
-        is_same = last.get("command") == self._fingerprint(last)
-        return last.get("code") == 0 and is_same and all(Path(each).exists() for each in last["results"])
+        is_same = last.get("command") == self._read_command().including(last.get("script", ""))
+        return is_same and all(Path(each).exists() for each in last["results"])
 
-    def _fingerprint(self, report: Row) -> str:
+    def _read_command(self) -> command.Fingerprint:
         flags = repr([self.plan.method, self.plan.settings, self.plan.own_data])
-        return command.fingerprint([*self.plan.command, flags, report.get("script", "")])
+        return command.Fingerprint([*self.plan.command, flags])
 
     def _only_hand_over(self, last: Row, stack: contextlib.ExitStack) -> int:
         """Another start would train nothing, but could overwrite the script's files with less."""
@@ -165,7 +165,7 @@ class Launcher:
             beating.join(3 * BEAT_S)
             records.own |= {"state": end.state, "reason": end.reason}
             if end.state == Outcome.FINISHED:
-                records.own |= {"code": 0, "command": self._fingerprint(records.report)}
+                records.own |= {"code": 0, "command": self._started.including(records.report.get("script", ""))}
                 shutil.rmtree(self.joined.checkpoint, ignore_errors=True)
             records.close(is_for_good=end.state in ("retired", "failed", Outcome.REFUSED))
         record = records.record
@@ -196,6 +196,8 @@ class Launcher:
             code = self._run_once()
             now = self._situation()
             records.own |= {"results": self._results(now)}
+            if records.own["results"]:
+                forget_success(self.folder)
             decision = restarts.after_exit(code, now, has_results=bool(records.own["results"]))
             if isinstance(decision, End):
                 return decision
@@ -218,6 +220,7 @@ class Launcher:
         return command.written_since(now.report["ended_at"], [self.plan.folder, Path(str(self.store))])[:MOST_RESULTS]
 
     def _run_once(self) -> int:
+        self._started = self._read_command()
         child = Child(self.plan.command, self.joined)
         warn_at_s = env.now() + QUIET_S
         remind_at_s = env.now()
@@ -225,6 +228,7 @@ class Launcher:
         try:
             while (code := child.wait(0.1)) is None:
                 action = decisions.while_running(now := self._situation())
+                self._started.note(now.report.get("script", ""))
                 if action is Action.KILL:
                     return -signal.SIGKILL
                 if action is not Action.WAIT:

@@ -4,6 +4,7 @@ lock          held by the launcher
 seat.json     its rank
 run.json      the number of machines with which the run has begun
 record.json   the launcher's last record, with those of the other machines at its end
+success.json  the record of the last start that has succeeded, until another start writes results
 place/        the values of the server, if this machine runs it
 """
 
@@ -13,11 +14,12 @@ import itertools
 import re
 from pathlib import Path
 
-from distsgd.core.files import Row, read_json
+from distsgd.core.files import Row, read_json, write_json
 from distsgd.core.meeting.store import Store
 from distsgd.errors import ConfigError
 
 RECORD = "record.json"
+SUCCESS = "success.json"
 
 
 def folders_of(root: Path, store: Store) -> list[Path]:
@@ -28,6 +30,21 @@ def folders_of(root: Path, store: Store) -> list[Path]:
 
 def record_in(folder: Path) -> Row:
     return read_json(folder / RECORD) or {}
+
+
+def keep_success(folder: Path) -> Row:
+    """Return the record of the start whose results are here, or {}. A copy outlives the starts that are refused."""
+    last = record_in(folder)
+    if last.get("code") != 0:
+        return read_json(folder / SUCCESS) or {}
+    with contextlib.suppress(OSError):
+        write_json(folder / SUCCESS, last)
+    return last
+
+
+def forget_success(folder: Path) -> None:
+    with contextlib.suppress(OSError):
+        (folder / SUCCESS).unlink()
 
 
 def lock_folder(root: Path, store: Store, stack: contextlib.ExitStack) -> Path:

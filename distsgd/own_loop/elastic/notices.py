@@ -16,6 +16,7 @@ STOPS = signal.SIGINT, signal.SIGTERM
 NUMBERS: tuple[int, ...] = *STOPS, signal.SIGUSR1, signal.SIGUSR2  # SLURM's warnings, if the script handles them
 Save = Callable[..., bool | None]  # like `optimizer.save`, but alone. False holds the signal for another attempt
 DEFAULTS = signal.SIG_DFL, signal.default_int_handler
+RETRY_S = 1.0
 
 
 class Notices:
@@ -43,11 +44,14 @@ class Notices:
         try:
             yield
         finally:
-            self._holds_in, number = None, self._number
+            if not self._number:  # from here on, a first signal acts at once
+                self._holds_in = None
+            number = self._number
             try:
                 if number and self.lifecycle.transport and self.lifecycle.membership.local.size == 1:
-                    self._save_by_default(number, save)  # the signal may have ended its loader, and so its loop
+                    self._insist(number, save)  # the signal may have ended its loader, and so its loop
             finally:
+                self._holds_in = None
                 self._release()
                 for each in NUMBERS:
                     self._put_back(each, self._receive)
@@ -66,6 +70,11 @@ class Notices:
             leave()
         _act(handler, number, None)
         self.was_delivered = True
+
+    def _insist(self, number: int, save: Save) -> None:
+        """Wait for room on the disk, because no later step brings another attempt."""
+        while not self._save_by_default(number, save):
+            env.sleep(RETRY_S)
 
     def _save_by_default(self, number: int, save: Save) -> bool:
         """Return whether the signal may act. A script with a handler of its own decides for itself."""
