@@ -110,7 +110,7 @@ class Training:
             self.world.at(scenario.late_s.get(rank, 0), self.start, rank)
         for fault in scenario.faults:
             self.world.at(fault.at_s, self._suffer, fault)
-        with self._installed():
+        with installed(self.network):
             limit_s = 3 * scenario.timeout_s + 10 * scenario.steps * scenario.step_s
             self.world.run(lambda: len(self.models) == scenario.workers, limit_s)
         return self
@@ -261,31 +261,34 @@ class Training:
             self.network.kill(process, hangs_up=True)
             self.world.at(self.world.time_s + self._away_s[process], self.start, process.rank)
 
-    @contextmanager
-    def _installed(self):
-        world, handler = self.world, logging.Handler()
-        handler.emit = lambda record: world.note(record.getMessage().removeprefix("distsgd: "))
-        replaced = {
-            "core.clock.SUSPENSIONS.awake_s": lambda: world.time_s,
-            "core.elastic.connections.Dialler": partial(Dialler, self.network),
-            "core.elastic.endpoint._own_hosts": lambda _: ["machine"],
-            "core.elastic.packing.PIECE_BYTES": PIECE_BYTES,
-            "core.elastic.rendezvous._pid_space": lambda: None,
-            "core.meeting.blobs.UNDER_WAY": 1,  # the place's link is not shared here
-            "own_loop.elastic.place.store_at": lambda *_: Store(self.network),
-            "own_loop.checkpoints.os.fsync": lambda _: None,
-        }
-        with ExitStack() as stack:
-            for name, value in replaced.items():
-                stack.enter_context(mock.patch(f"distsgd.{name}", value))
-            names = [name for name in vars(Environment) if not name.startswith("_")]
-            stack.enter_context(mock.patch.multiple(env, **{name: getattr(world, name) for name in names}))
-            stack.enter_context(mock.patch.multiple(logging.getLogger("distsgd"), handlers=[handler], propagate=False))
-            stack.enter_context(warnings.catch_warnings(action="always"))
-            warnings.showwarning = lambda text, *_: world.note(text)
-            stack.callback(gc.enable)
-            gc.disable()  # it would call finalizers in the middle of another worker's thread
-            yield
+
+@contextmanager
+def installed(network):
+    """Give the product the virtual clock, network and meeting place."""
+    world = network.world
+    handler = logging.Handler()
+    handler.emit = lambda record: world.note(record.getMessage().removeprefix("distsgd: "))
+    replaced = {
+        "core.clock.SUSPENSIONS.awake_s": lambda: world.time_s,
+        "core.elastic.connections.Dialler": partial(Dialler, network),
+        "core.elastic.endpoint._own_hosts": lambda _: ["machine"],
+        "core.elastic.packing.PIECE_BYTES": PIECE_BYTES,
+        "core.elastic.rendezvous._pid_space": lambda: None,
+        "core.meeting.blobs.UNDER_WAY": 1,  # the place's link is not shared here
+        "own_loop.elastic.place.store_at": lambda *_: Store(network),
+        "own_loop.checkpoints.os.fsync": lambda _: None,
+    }
+    with ExitStack() as stack:
+        for name, value in replaced.items():
+            stack.enter_context(mock.patch(f"distsgd.{name}", value))
+        names = [name for name in vars(Environment) if not name.startswith("_")]
+        stack.enter_context(mock.patch.multiple(env, **{name: getattr(world, name) for name in names}))
+        stack.enter_context(mock.patch.multiple(logging.getLogger("distsgd"), handlers=[handler], propagate=False))
+        stack.enter_context(warnings.catch_warnings(action="always"))
+        warnings.showwarning = lambda text, *_: world.note(text)
+        stack.callback(gc.enable)
+        gc.disable()  # it would call finalizers in the middle of another worker's thread
+        yield
 
 
 def simulate(scenario, script=None, folder=None):

@@ -1,0 +1,98 @@
+"""What users do with `distsgd join` breaks no rule, unless a fix is taken back."""
+
+import pytest
+from test_undone_fixes import undone
+from users import ALL, SLOW_START_S, Act, Story, play
+
+from distsgd.cli import decisions, screen
+from distsgd.cli.command import Fingerprint
+from distsgd.cli.launcher import Launcher
+from distsgd.cli.seat import Seat
+from distsgd.own_loop.elastic.notices import Notices
+from distsgd.own_loop.elastic.quorum import Quorum
+from distsgd.own_loop.joined import description
+
+pytestmark = pytest.mark.usefixtures("one_thread")
+IN_THE_GATE = 28
+IN_ALL = 160
+QUICK = 2
+START = Act(0, "start")
+FIXES = {  # the function, its text with and without the fix, a story, and the rule that it then breaks
+    "a signal waits for room on the disk after the last step too": (
+        (Notices, "_insist", "while not", "if not"),
+        Story.of(139),
+        "1: a script has given up steps",
+    ),
+    "a second signal does not kill": (
+        (decisions, "while_running", "signal.SIGQUIT in now.signals", "len(now.signals) > 1"),
+        Story([START, Act(7, "signal", 0, "SIGINT"), Act(0, "signal", 0, "SIGINT")], machines=1),
+        "1: a script has given up steps",
+    ),
+    "a script that has left is no success": (
+        (decisions, "early_end", "128 + now.signals[0]", "0"),
+        Story([START, Act(7, "signal", 0, "SIGHUP")], machines=1),
+        "2: join exits with 0 without a result",
+    ),
+    "the summary names a missing machine": (
+        (screen, "summary", 'totals["has_lacked"]', "False"),
+        Story([START, Act(7, "retire", 0)]),
+        "2: a run does not say that it lacked a machine",
+    ),
+    "a changed learning rate is refused": (
+        (description, "changes", "OF_OPTIMIZER.fullmatch(key)", "False"),
+        Story([START, Act(7, "stop", 0), Act(9, "edit", ALL, {"lr": 0.2}), START], machines=1),
+        "3: the script's learning rate is ignored",
+    ),
+    "a success outlives a refused start": (
+        (Launcher, "run", "keep_success(", "record_in("),
+        Story.of(1),
+        "4: a result is overwritten with less",
+    ),
+    "a script counts as it was at its start": (
+        (Fingerprint, "including", "self._scripts.get(path, _content(path))", "_content(path)"),
+        Story.of(12),
+        "4: a result is overwritten with less",
+    ),
+    "only progress resets the count of restarts": (
+        (decisions.Restarts, "_has_progressed", "self._furthest", "(0, 0)"),
+        Story([Act(0, "edit", 0, {"bug": 7}), START], machines=1),
+        "4: the same crash is repeated",
+    ),
+    "a copied folder does not take a living machine's rank": (
+        (Seat, "_take_back", 'not record.get("has_ended")', "False"),
+        Story([START, Act(7, "copy_folder", 0)]),
+        "5: a living machine has lost its rank",
+    ),
+    "a machine that downloads is waited for": (
+        (Quorum, "holds", "self._is_one_starting()", "False"),
+        Story([Act(0, "edit", 0, {"start_s": SLOW_START_S}), START]),
+        "5: a machine that downloads is not waited for",
+    ),
+}
+
+
+def seeds():
+    for seed in range(IN_ALL):
+        marks = [pytest.mark.slow, pytest.mark.gate] if seed < IN_THE_GATE else [pytest.mark.slow]
+        yield pytest.param(seed, marks=[] if seed == QUICK else marks)
+
+
+@pytest.mark.parametrize("seed", [*seeds()])
+def test_no_rule_is_broken(seed):
+    rule, log = play(Story.of(seed))
+    assert rule is None, log
+
+
+@pytest.mark.slow
+def test_a_seed_replays_exactly():
+    assert play(Story.of(0)) == play(Story.of(0))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("fix", "story", "rule"), FIXES.values(), ids=FIXES)
+def test_a_story_fails_only_without_its_fix(fix, story, rule):
+    broken, log = play(story)
+    assert broken is None, log
+    with undone(*fix):
+        broken, log = play(story)
+    assert str(broken).startswith(rule), log
