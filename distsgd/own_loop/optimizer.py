@@ -391,11 +391,12 @@ class DistributedOptimizer(Optimizer):
         with self._pacing.meeting("finish()"):
             stepper.watch.meet("finish()")
         if self._membership:
-            with plain_arithmetic(stepper.flat.device), stepper.watch:
-                self._membership.announce_end()
-                average_copies(stepper, copies)
-                self._membership.finish()
-            self._close_finished()
+            with self._membership.notices.postponing():
+                with plain_arithmetic(stepper.flat.device), stepper.watch:
+                    self._membership.announce_end()
+                    average_copies(stepper, copies)
+                    self._membership.finish()
+                self._close_finished()
             return
         if stepper.worker.step == 0:
             warnings.warn(

@@ -4,6 +4,7 @@ import pytest
 from test_undone_fixes import undone
 from users import ALL, SLOW_START_S, Act, Story, play
 
+from distsgd import DistributedOptimizer
 from distsgd.cli import decisions, screen
 from distsgd.cli.command import Fingerprint
 from distsgd.cli.launcher import Launcher
@@ -21,6 +22,11 @@ FIXES = {  # the function, its text with and without the fix, a story, and the r
     "a signal waits for room on the disk after the last step too": (
         (Notices, "_insist", "while not", "if not"),
         Story.of(139),
+        "1: a script has given up steps",
+    ),
+    "a signal waits for the final model": (
+        (DistributedOptimizer, "finish", "self._membership.notices.postponing()", "nullcontext()"),
+        Story([START, Act(25, "fill_disk"), Act(0, "lose_place", 0, 45), Act(10, "terminate_script")], machines=1),
         "1: a script has given up steps",
     ),
     "a second signal does not kill": (

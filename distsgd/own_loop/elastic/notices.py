@@ -58,6 +58,22 @@ class Notices:
                 if number:  # an exception would be lost here, so it comes later
                     env.spawn(_send_soon, number)
 
+    @contextmanager
+    def postponing(self) -> Iterator[None]:
+        """Enclose `finish()`. Under `distsgd join`, a signal then waits until the final model is on a disk."""
+        held: list[int] = []
+        numbers = STOPS if self.is_patient else ()
+        handlers = {each: env.handler_of(each) for each in numbers if env.handler_of(each) in DEFAULTS}
+        for number in handlers:
+            env.handle(number, lambda number, _: held.append(number))
+        try:
+            yield
+        finally:
+            for number, handler in handlers.items():
+                env.handle(number, handler)
+            if held:
+                env.raise_signal(held[0])
+
     def agreed(self) -> int:
         """Return the signal that any process of this worker holds, or 0. All of them must call this."""
         return self.lifecycle.membership.local.largest(self._number)[0] if self.lifecycle.transport else 0
