@@ -32,7 +32,7 @@ MAY_IMPORT = {
 LIBRARY = {  # the packages of distsgd/ that work without the runner, and what else each may import
     "core": (),
     "own_loop": ("core",),
-    "cli": ("core", "own_loop"),
+    "cli": ("core", "own_loop", "entry_points"),
     "integrations": ("core", "own_loop", "transformers", "accelerate", "lightning"),
 }
 ON_DEMAND = {"tls.py": "cryptography", "bucket.py": "obstore"}  # the one file of the library that may import each

@@ -43,11 +43,18 @@ class Child:
         """
         with contextlib.suppress(subprocess.TimeoutExpired):
             code = self._process.wait(seconds)
-            if (pid := self._joined.reported.get("pid")) is None or _launcher_of(pid) is None:
+            if (pid := self._training()) is None:
                 return code
+            if self._joined.outcome is Outcome.TRAINING and not self._joined.leave.exists():
+                say(f"the command has ended, but process {pid} still trains, so it is asked to save and exit")
             self._joined.ask_to_leave()
             env.sleep(seconds)
         return None
+
+    def _training(self) -> int | None:
+        """Return the id of the process that has reported last, if it lives."""
+        pid: int | None = self._joined.reported.get("pid")
+        return pid if pid and (its := _launcher_of(pid)) and its.folder == self._joined.folder else None
 
     def send_signal(self, number: int) -> None:
         with contextlib.suppress(ProcessLookupError, PermissionError):
@@ -61,6 +68,9 @@ class Child:
                 with contextlib.suppress(psutil.Error):
                     each.kill()
         self.send_signal(signal.SIGKILL)
+        if pid := self._training():
+            with contextlib.suppress(psutil.Error):
+                psutil.Process(pid).kill()
         self._process.wait()
 
 

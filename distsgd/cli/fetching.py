@@ -10,15 +10,15 @@ from distsgd.errors import ConfigError, DistsgdError
 ELSEWHERE = "fetch on a machine that has trained, with the --folder of its distsgd join, or take what its script saved"
 
 
-def fetch(store: Store, name: str | Path, root: Path = Path(".distsgd"), away: DistsgdError | None = None) -> None:
+def fetch(store: Store, output: str | Path, root: Path = Path(".distsgd"), away: DistsgdError | None = None) -> None:
     """`root` is the folder of `distsgd join` on this machine. `away` says why the meeting place cannot be used."""
     from distsgd.cli import current_model, model_files, stored_models  # they load torch
 
-    output = model_files.Output(name)
+    target = model_files.Output(output)
     model = None
     if not away:
         try:
-            model = current_model.download(store, output.is_folder) or stored_models.newest(store, root, is_away=False)
+            model = current_model.download(store, target.is_folder) or stored_models.newest(store, root, is_away=False)
         except OSError as error:  # the server may end with its training
             away = DistsgdError(f"cannot use {store} ({reason(error)})")
     if away:
@@ -28,5 +28,5 @@ def fetch(store: Store, name: str | Path, root: Path = Path(".distsgd"), away: D
     if model is None:
         problem = f"no machine that distsgd join has started is training there, and --folder {root} has no model of it"
         raise ConfigError("PLACE", store, problem, ELSEWHERE)
-    output.write(model)
-    print(plain(f"{name} has {model.what}{output.advice(model)}"))
+    target.write(model)
+    print(plain(f"{output} has {model.what}{target.advice(model)}"))

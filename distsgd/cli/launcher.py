@@ -166,6 +166,7 @@ class Launcher:
             records.own |= {"state": end.state, "reason": end.reason}
             if end.state == Outcome.FINISHED:
                 records.own |= {"code": 0, "command": self._started.including(records.report.get("script", ""))}
+            if end.state == Outcome.FINISHED and records.report.get("final"):
                 shutil.rmtree(self.joined.checkpoint, ignore_errors=True)
             records.close(is_for_good=end.state in ("retired", "failed", Outcome.REFUSED))
         record = records.record

@@ -35,7 +35,7 @@ SET_BY_JOIN = "elastic", "rank", "workers", "worker", "method"
 class _Version(argparse.Action):
     """The flag --version. Unlike argparse's own, it looks up the version only if it is typed."""
 
-    def __call__(self, parser: argparse.ArgumentParser, *_: object, **__: object) -> None:  # type: ignore[override]
+    def __call__(self, parser: argparse.ArgumentParser, *_: object, **__: object) -> None:
         print(version())
         parser.exit()
 

@@ -10,7 +10,7 @@ TOTALS = "steps", "training_s", "wait_s"
 
 def added_up(before: Row, report: Row) -> Row:
     """Add the totals of one start of the command to those of its earlier starts, unless a new training has begun."""
-    own = report.get("totals")
+    own = mapping(report.get("totals"))
     if not own or not own["steps"]:
         return before
     earlier = before if before.get("training") == report["training"] else {}

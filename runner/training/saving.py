@@ -13,8 +13,9 @@ from typing import NamedTuple
 import torch
 from torch import Tensor, nn
 
+from distsgd.core import weights_file
 from distsgd.models.layers import set_dropout_generator
-from distsgd.runner import data, hugging_face, preprocessing, weights_file
+from distsgd.runner import data, hugging_face, preprocessing
 from distsgd.runner.data.dataset import Dataset
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.network import plain_network

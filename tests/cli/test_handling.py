@@ -69,6 +69,14 @@ def test_signals_to_every_process_lose_no_step(machines):
     assert "WITHOUT SAVING" not in a.output
 
 
+def test_a_signal_between_two_loops_waits_for_the_save(machines):
+    between = "__import__('signal').raise_signal(15)\nnext(optimizer.steps(100))"
+    code = (SCRIPTS / "handled.py").read_text().replace("optimizer.finish()", between)
+    command = [sys.executable, "-c", code, json.dumps({"steps": 5})]
+    a = machines.join(command, *ALONE, "--restarts", "0", PYTHONPATH=WITH_SCRIPTS)
+    assert (machines.ends(a), saved_step(a)) == ([143], 5)
+
+
 def test_stop_fails_on_full_disks_and_the_machines_stop_once_one_has_room(machines):
     with machines.slowly():
         a, b = machines.pair(loop())

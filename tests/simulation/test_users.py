@@ -4,7 +4,6 @@ import pytest
 from test_undone_fixes import undone
 from users import ALL, SLOW_START_S, Act, Story, play
 
-from distsgd import DistributedOptimizer
 from distsgd.cli import decisions, screen
 from distsgd.cli.command import Fingerprint
 from distsgd.cli.launcher import Launcher
@@ -25,7 +24,7 @@ FIXES = {  # the function, its text with and without the fix, a story, and the r
         "1: a script has given up steps",
     ),
     "a signal waits for the final model": (
-        (DistributedOptimizer, "finish", "self._membership.notices.postponing()", "nullcontext()"),
+        (Notices, "_hold", "in numbers", "in ()"),
         Story([START, Act(25, "fill_disk"), Act(0, "lose_place", 0, 45), Act(10, "terminate_script")], machines=1),
         "1: a script has given up steps",
     ),

@@ -71,6 +71,7 @@ def _train(system, rules, script, training, losses):
         optimizer.step()
         optimizer.zero_grad()
         rules.note_step(training, step + 1, optimizer.rank, inner.param_groups[0]["lr"])
+    system.sleep(0.1)  # a signal may come before finish()
     optimizer.finish()
     rules.note_model(training, weight := model[0][0].item())
     return weight

@@ -36,13 +36,12 @@ class Notices:
 
     @contextmanager
     def holding(self, save: Save) -> Iterator[None]:
-        """Enclose the script's loop."""
-        self._holds_in = os.getpid()
-        for number in NUMBERS:
-            if number in STOPS or callable(env.handler_of(number)):
-                self._replace(number, self._receive)
+        """Enclose the script's loop. If it `is_patient`, signals without a handler also wait for the next loop."""
+        self._hold([number for number in NUMBERS if number in STOPS or callable(env.handler_of(number))])
+        goes_on = False
         try:
             yield
+            goes_on = self.is_patient and not self._number and not self.lifecycle.worker.is_over
         finally:
             if not self._number:  # from here on, a first signal acts at once
                 self._holds_in = None
@@ -51,28 +50,37 @@ class Notices:
                 if number and self.lifecycle.transport and self.lifecycle.membership.local.size == 1:
                     self._insist(number, save)  # the signal may have ended its loader, and so its loop
             finally:
-                self._holds_in = None
-                self._release()
-                for each in NUMBERS:
-                    self._put_back(each, self._receive)
+                self._let_go()
                 if number:  # an exception would be lost here, so it comes later
                     env.spawn(_send_soon, number)
+        if goes_on:
+            self._hold(_unhandled())
 
     @contextmanager
     def postponing(self) -> Iterator[None]:
-        """Enclose `finish()`. Under `distsgd join`, a signal then waits until the final model is on a disk."""
-        held: list[int] = []
-        numbers = STOPS if self.is_patient else ()
-        handlers = {each: env.handler_of(each) for each in numbers if env.handler_of(each) in DEFAULTS}
-        for number in handlers:
-            env.handle(number, lambda number, _: held.append(number))
+        """Enclose `finish()`. If it `is_patient`, a signal then waits until the final model is on a disk."""
+        if not self.is_patient:
+            yield
+            return
+        self._hold(_unhandled())
         try:
             yield
         finally:
-            for number, handler in handlers.items():
-                env.handle(number, handler)
-            if held:
-                env.raise_signal(held[0])
+            number = self._number
+            self._let_go()
+            if number:
+                env.raise_signal(number)
+
+    def _hold(self, numbers: list[int]) -> None:
+        self._holds_in = os.getpid()
+        for number in numbers:
+            self._replace(number, self._receive)
+
+    def _let_go(self) -> None:
+        self._holds_in = None
+        self._release()
+        for number in NUMBERS:
+            self._put_back(number, self._receive)
 
     def agreed(self) -> int:
         """Return the signal that any process of this worker holds, or 0. All of them must call this."""
@@ -109,12 +117,16 @@ class Notices:
 
     def _receive(self, number: int, frame: Any) -> None:
         transport = self.lifecycle.transport
-        if self._number and self.is_patient and self._holds_in == os.getpid():
+        is_member = transport is not None and transport.membership.stage >= Stage.MEMBER
+        is_held = self._holds_in == os.getpid()
+        if is_held and self.is_patient and (self._number or (self.saved and not is_member)):
+            self._number = self._number or number
             return
-        if self._number or self._holds_in != os.getpid() or not transport or transport.membership.stage < Stage.MEMBER:
+        if self._number or not is_held or not is_member:
             self._release()
             _act(self._handlers[number], number, frame)
             return
+        assert transport is not None
         self._number, transport.membership.is_hurried = number, True
         if callable(env.handler_of(signal.SIGCHLD)):  # a DataLoader's would raise an error in the middle of the step
             self._replace(signal.SIGCHLD, _ignore)
@@ -136,6 +148,10 @@ class Notices:
     def _put_back(self, number: int, ours: Any) -> None:
         if env.handler_of(number) == ours:
             env.handle(number, self._handlers[number])
+
+
+def _unhandled() -> list[int]:
+    return [number for number in STOPS if env.handler_of(number) in DEFAULTS]
 
 
 def _ignore(*_: object) -> None:
