@@ -13,6 +13,7 @@ from pathlib import Path
 from distsgd.errors import ConfigError, require
 
 RUNNERS = re.compile(r"python[\d.]*|torchrun|accelerate|(ba|z)?sh")
+SCRIPT_OR_CODE = re.compile(r"-\w*[cm].*|--module|[^-][^=]*\.(py|sh)")
 MOST_ENTRIES = 20_000  # of the working folder that are searched for results; it may hold a dataset
 LARGEST_SCRIPT = 1 << 20  # bytes
 
@@ -30,7 +31,7 @@ def check(command: Sequence[str]) -> None:
         raise ConfigError("COMMAND", first, "there is no such program on the PATH")
     _check_first_line(first, Path(program), f"write -- {runner} {line}")
     if RUNNERS.fullmatch(Path(first).name):
-        script = next((word for word in command[1:] if re.fullmatch(r"-\w*[cm]|--module|[^-].*\.(py|sh)", word)), "-")
+        script = next(filter(SCRIPT_OR_CODE.fullmatch, command[1:]), "-")
         is_there = script.startswith("-") or Path(script).exists() or shutil.which(script)
         require(is_there, "COMMAND", script, f"there is no such file in {Path.cwd()}", "check its name")
 
@@ -52,7 +53,7 @@ class Fingerprint:
     """
 
     def __init__(self, words: Sequence[str]) -> None:
-        self._words = words
+        self._words = [part for word in words for part in word.split("=")]
         self._scripts: dict[Path, bytes] = {}
         for word in words:
             self.note(word)
@@ -78,7 +79,7 @@ def _content(path: Path) -> bytes:
 
 
 def written_since(time_s: float, besides: Iterable[Path]) -> list[str]:
-    """Return the files below the working folder that have changed since then, the largest first. Logs do not count."""
+    """Return the files below the working folder that have got content since then, but no logs. The largest is first."""
     sizes = {}
     folders = deque([Path()])
     left = MOST_ENTRIES
@@ -94,7 +95,7 @@ def written_since(time_s: float, besides: Iterable[Path]) -> list[str]:
                     folders.append(path)
                 elif (found := entry.stat(follow_symlinks=False)).st_mtime >= time_s and not _is_our_output(found):
                     sizes[str(path)] = found.st_size
-    return sorted(sizes, key=lambda name: -sizes[name])
+    return sorted(filter(sizes.get, sizes), key=lambda name: -sizes[name])
 
 
 def _is_our_output(file: os.stat_result) -> bool:

@@ -28,6 +28,7 @@ class Situation:
     must_stop: bool = False
     must_retire: bool = False
     has_lost_rank: bool = False
+    is_script_running: bool = False  # the process that has trained. It may be saving its results
 
     @property
     def outcome(self) -> Outcome:
@@ -78,7 +79,8 @@ def while_running(now: Situation) -> Action:
         return Action.KILL
     if now.outcome is Outcome.STARTING and (now.must_leave or now.must_stop):
         return Action.KILL
-    if now.outcome is Outcome.FINISHED and {signal.SIGINT, signal.SIGTERM} & {*now.signals}:
+    is_past_script = now.outcome is Outcome.FINISHED and not now.is_script_running
+    if is_past_script and {signal.SIGINT, signal.SIGTERM} & {*now.signals}:
         return Action.INTERRUPT
     return Action.ASK_TO_LEAVE if now.must_leave else Action.WAIT
 
@@ -96,7 +98,8 @@ class Restarts:
     def after_exit(self, code: int, now: Situation, has_results: bool) -> Restart | End:
         """`has_results` says that the script has written files since its training has finished."""
         self._has_trained |= now.position("step") > (0, 0)
-        if now.outcome is Outcome.FINISHED and code == 0:
+        has_raised = bool(now.error) and now.error.get("pid") == now.report.get("pid")  # a pipe hides its exit code
+        if now.outcome is Outcome.FINISHED and code == 0 and not has_raised:
             return End(Outcome.FINISHED, 0)
         if now.must_end or (now.outcome is Outcome.STOPPED and not now.has_lost_rank):
             return early_end(now)
@@ -117,8 +120,8 @@ class Restarts:
         self._furthest = max(self._furthest, now.position("step"))
         is_mistake = now.error.get("is_mistake") or (code in CANNOT_START and now.outcome is Outcome.STARTING)
         if is_mistake and not self._has_trained:
-            why = "Another start would end in the same way"
-        elif now.outcome is Outcome.FINISHED and has_results:
+            why = "That looks like a mistake, so it is not started again"
+        elif now.outcome is Outcome.FINISHED and (has_results or code > 0):  # its results may lie anywhere
             why = "Its training had finished, and a restart could overwrite what it has saved since"
         elif self.in_a_row >= self.most:
             why = f"This machine gives up after {self.in_a_row} restarts without progress (--restarts)"

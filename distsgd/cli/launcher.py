@@ -13,7 +13,7 @@ from distsgd.cli import command, decisions, entering, screen
 from distsgd.cli.child import Child, end_orphans
 from distsgd.cli.decisions import NOT_DISTRIBUTED, Action, End, Restarts, Situation
 from distsgd.cli.hosting import find_server, serve_the_others
-from distsgd.cli.own_folder import forget_success, keep_success, lock_folder, record_in, unusable
+from distsgd.cli.own_folder import copy_results, forget_success, keep_success, lock_folder, record_in, unusable
 from distsgd.cli.records import Records
 from distsgd.cli.seat import Seat
 from distsgd.cli.terminal import say
@@ -21,7 +21,7 @@ from distsgd.core.elastic.seats import BEAT_S
 from distsgd.core.elastic.timing import START_S, TIMEOUT_S
 from distsgd.core.environment import env
 from distsgd.core.files import Row
-from distsgd.core.joined import Joined, Outcome
+from distsgd.core.joined import Joined, Outcome, is_running
 from distsgd.core.meeting import places
 from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.server import Server
@@ -33,7 +33,8 @@ SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.S
 QUIET_S = 120.0  # a command that has not joined by then is reported
 REMIND_S = 60.0  # of a command that was asked to leave
 GLANCE_S = 10.0  # the wait for the meeting place, if all machines have the final model
-MOST_RESULTS = 3
+MOST_RESULTS = 40  # files in a record
+SHOWN_RESULTS = 3
 
 
 class Plan(NamedTuple):
@@ -91,7 +92,8 @@ class Launcher:
 
     def _only_hand_over(self, last: Row, stack: contextlib.ExitStack) -> int:
         """Another start would train nothing, but could overwrite the script's files with less."""
-        say(f"{self.store} HAS ALREADY FINISHED here, so the command is not started. To train again, use another name")
+        say(f"{self.store} HAS ALREADY FINISHED here, so the command is not started, and no change to its data counts")
+        say("to train again, or with other settings, use another name")
         self._say_where(last)
         is_awaited = any(each.get("state") not in (Outcome.FINISHED, "retired") for each in last["others"].values())
         try:
@@ -134,6 +136,8 @@ class Launcher:
         )
         try:
             self.joined.reset()
+            if copies := copy_results(self.folder):
+                say(f"the script may overwrite its results without having trained, so they are copied to {copies}")
         except OSError as error:
             raise unusable(plan.folder, error) from None
         self.seat = Seat(self.store, self.folder / "seat.json")
@@ -178,17 +182,22 @@ class Launcher:
 
     def _say_where(self, record: Row) -> None:
         if results := record.get("results"):
-            say(f"the script has saved {', '.join(results)}")
+            names = ", ".join(results[:SHOWN_RESULTS]) + ", and more" * (len(results) > SHOWN_RESULTS)
+            is_whole = record["state"] == Outcome.FINISHED
+            say(f"the script has saved {names}" if is_whole else f"the script has written {names}, maybe only in part")
         if record.get("final"):
             say(f"the final model is kept in {record['final']}, and `distsgd fetch {self.store}` writes it to a file")
-        elif record.get("saved_step") and record["state"] != Outcome.FINISHED:
+        elif record.get("ended_at"):
+            say(f"this machine has not kept the final model; `distsgd fetch {self.store}` gets the newest there is")
+        elif record.get("saved_step"):
             say(f"the checkpoint of step {record['saved_step']:,} is in {self.joined.checkpoint}")
 
     def _situation(self) -> Situation:
         records = self.records
         records.report = self.joined.reported or records.report  # on a full disk, it may be half written
         asked = self.seat.seats.must_stop, self.seat.must_retire
-        return Situation(records.report, self.joined.error, tuple(self._signals), *asked, records.has_lost_rank)
+        runs = "pid" in records.report and is_running(records.report["pid"])
+        return Situation(records.report, self.joined.error, tuple(self._signals), *asked, records.has_lost_rank, runs)
 
     def _supervise(self) -> End:
         records = self.records

@@ -23,7 +23,7 @@ def stop(store: Store, machine: int | None) -> None:
     say_at_s = env.now()
     while left := {rank: each for rank, each in living(store, is_quick=True).items() if machine in (None, rank)}:
         for rank, record in left.items():
-            if record.get("is_held"):
+            if record.get("is_stuck") or (machine is not None and record.get("is_held")):
                 advice = "It keeps its state, and stops as soon as it can save, so make room on its disk"
                 raise DistsgdError(f"machine {rank} HAS NOT STOPPED, because {record.get('problem')}. {advice}")
         if env.now() >= say_at_s:

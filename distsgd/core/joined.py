@@ -7,7 +7,7 @@ checkpoint/       the last state of this machine
 final/            the final model of each training
 training-0.json   what that training was when it last saved: its settings, data, script and versions
 outcome.json      the command's report
-error.json        the `text` of its first uncaught error, and whether that `is_mistake` in the script
+error.json        the `text` and `pid` of an uncaught error, and whether that `is_mistake` in the script
 leave             asks the training to save and to exit. Until then its name is stay, because the disk may get full
 
 A report has the `state`, and once a training has begun also:
@@ -15,7 +15,7 @@ A report has the `state`, and once a training has begun also:
 training, step, total, first_step     its number, and how far it is and was at this start
 stepped_at, ended_at, saved_at        Unix times
 saved_step, is_saved, saved_by        its checkpoint; whether it has saved in order to exit; who has saved in its place
-problem, is_held                      why the last save has failed, and whether that keeps it from exiting
+problem, is_held, is_stuck            why a save has failed; whether that keeps it from exiting, and from training too
 members, totals, program, final       for `cli/screen.py`
 pid, parent, first_training, script   the process
 """
@@ -102,12 +102,12 @@ class Joined(NamedTuple):
             if outcome is Outcome.WAITING:  # the command has got over any earlier error
                 overwrite_json(Path(self.folder, "error.json"), {})
 
-    def note_error(self, text: str, is_mistake: bool = False) -> None:
-        """Only the first error counts, because the others follow from it."""
+    def note_error(self, text: str, is_mistake: bool = False, may_follow: bool = True) -> None:
+        """An error that `may_follow` from an earlier one does not replace that."""
         with contextlib.suppress(OSError):
-            if not self.error:
+            if not (may_follow and self.error):
                 error = {"text": text.strip().partition("\n")[0][:LONGEST_ERROR], "is_mistake": is_mistake}
-                overwrite_json(Path(self.folder, "error.json"), error)
+                overwrite_json(Path(self.folder, "error.json"), error | {"pid": os.getpid()})
 
     def reset(self) -> None:
         """Prepare the folder for a start of the command."""

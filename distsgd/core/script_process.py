@@ -64,11 +64,13 @@ def is_explained(error: BaseException) -> bool:
     """Tell the launcher of an uncaught error. Return whether it needs no traceback."""
     if (launcher := joined()) is None:
         return False
-    if type(error).__name__ in ("ChildFailedError", "CalledProcessError") and has_ended_on_purpose():
+    is_passed_on = type(error).__name__ in ("ChildFailedError", "CalledProcessError")
+    if is_passed_on and has_ended_on_purpose():
         return True  # torchrun and its like only repeat the exit code
     note_refusal(error)
     text = with_machines(str(error)) if isinstance(error, DistsgdError) else str(error)
-    launcher.note_error(f"{type(error).__name__}: {text}", is_mistake=type(error) in MISTAKES)
+    may_follow = is_passed_on or "LOCAL_RANK" in os.environ or launcher.outcome is not Outcome.STARTING
+    launcher.note_error(f"{type(error).__name__}: {text}", type(error) in MISTAKES, may_follow)
     if isinstance(error, ConfigError):
         print(f"distsgd: {text}", file=sys.stderr)
     return isinstance(error, ConfigError)

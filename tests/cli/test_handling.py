@@ -77,6 +77,53 @@ def test_a_signal_between_two_loops_waits_for_the_save(machines):
     assert (machines.ends(a), saved_step(a)) == ([143], 5)
 
 
+DYING_LOADER = """
+import os, runpy, signal, sys, task
+read = task.Data.__getitem__
+
+def read_or_die(data, place):
+    is_time = os.path.exists("batches") and len(open("batches").readlines()) == task.OPTIONS["at"]
+    if is_time and not os.path.exists("died"):
+        open("died", "w").close()
+        signal.raise_signal(signal.SIGTERM)
+        raise RuntimeError("the loader's worker was killed")
+    return read(data, place)
+
+task.Data.__getitem__ = read_or_die
+runpy.run_module(sys.argv[2], run_name="__main__")
+"""
+
+
+def test_lightning_takes_no_extra_step_after_a_signal_has_ended_its_loader(machines):
+    options = json.dumps({"at": 5, "arguments": {"max_epochs": 2}})
+    command = [sys.executable, "-c", DYING_LOADER, options, "with_lightning"]
+    machines.one_result(a := machines.join(command, *ALONE, PYTHONPATH=WITH_SCRIPTS))
+    assert ("has its checkpoint of step 5 " in a.output, len(a.batches)) == (True, 48)
+
+
+def test_accelerate_saves_after_a_signal_has_ended_its_evaluation(machines):
+    command = [sys.executable, "-c", DYING_LOADER, json.dumps({"at": 24}), "with_accelerate"]
+    a = machines.join(command, *ALONE, "--restarts", "0", PYTHONPATH=WITH_SCRIPTS)
+    assert machines.ends(a) != [0]
+    assert saved_step(a) == 12  # two batches make a step
+
+
+def test_results_outlive_a_signal_while_they_are_saved_a_later_error_and_a_repeated_command(machines):
+    saving = """
+os.kill(distsgd.core.joined.joined().launcher, 15) if "step" in dir() else None
+time.sleep(1)
+Path("history").write_text(str(globals().get("step")))
+1 / 0
+"""
+    (machines.folder / "train.py").write_text("import os\n" + (SCRIPTS / "handled.py").read_text() + saving)
+    command = ["bash", "-ce", f"{sys.executable} ../train.py | cat"]
+    a = machines.join(command, *ALONE, PYTHONPATH=WITH_SCRIPTS)
+    assert (machines.ends(a), (a.folder / "history").read_text()) == ([143], "239")
+    assert machines.ends(machines.join(command, on=a, PYTHONPATH=WITH_SCRIPTS)) == [1]
+    assert (a.folder / ".distsgd/run-1/0/results/history").read_text() == "239"
+    assert "starts again" not in a.output
+
+
 def test_stop_fails_on_full_disks_and_the_machines_stop_once_one_has_room(machines):
     with machines.slowly():
         a, b = machines.pair(loop())
@@ -85,6 +132,7 @@ def test_stop_fails_on_full_disks_and_the_machines_stop_once_one_has_room(machin
         stopped = machines.type_in("stop")
     assert (stopped.returncode, "HAS NOT STOPPED" in stopped.stderr) == (1, True)
     assert [each.process.poll() for each in (a, b)] == [None, None]
+    assert "make room there, and fetch again" in machines.type_in("fetch").stderr  # the limit holds for TMPDIR too
     make_room(b)
     assert machines.ends(a, b) == [0, 0]
     assert saved_step(b) == len(b.batches)

@@ -185,7 +185,7 @@ def test_what_a_worker_sends_stays_text(tmp_path, capsys):
 def test_what_cannot_succeed_is_not_tried_again_and_binds_nothing(machines, words):
     only = machines.join([sys.executable, *words], "--machines", "3")
     assert machines.ends(only) != [0]
-    assert "Another start would end in the same way" in only.output
+    assert "That looks like a mistake" in only.output
     machines.ends(machines.join(["sh", "-c", "echo $DISTSGD_JOINED"], "--machines", "2", on=only))
     assert '"shares": 2' in only.output
     assert "starts again" not in only.output

@@ -57,7 +57,7 @@ NOT_TORCHS = """
     _asdict _replace _fields _exit _getframe _forkserver _resource_tracker _reconstruct _target_ _hooks _optimizer_step_
     _from_model_config _save_optimizer_and_scheduler _load_optimizer_and_scheduler _processes _commit_hash _Written
     _inner_training_loop _maybe_log_save_evaluate _load_from_checkpoint _save_checkpoint _created_lr_scheduler
-    _save _get_output_dir
+    _save _get_output_dir _keys_to_ignore_on_save
     _drop_last _schedulers _models _custom_objects
     _batches_that_stepped _data_fetcher _checkpoint_connector _logger_connector _combined_loader _can_stop_early
 """

@@ -256,9 +256,12 @@ class ElasticAccelerator:
     def _exit(self) -> None:
         """Before the known end, only the exit code tells whether the script was done. So the launcher decides."""
         driver, has_group = self.driver, self.accelerator.num_processes == 1 or dist.is_initialized()
-        if driver is None or not has_group or self._has_failed or hasattr(sys, "last_value") or _is_cut_short(driver):
+        if driver is None or not has_group or _is_cut_short(driver):
             return
-        if driver.is_over or driver.worker.step >= (driver.total or 0):
+        if self._has_failed or hasattr(sys, "last_value"):
+            if driver.loop.notices.is_holding and driver.loop.local.size == 1:
+                driver.close()  # this saves. The signal may have ended the workers of an evaluation's loader
+        elif driver.is_over or driver.worker.step >= (driver.total or 0):
             self._end()
         elif driver.is_shown and driver.optimizer._joined:
             driver.optimizer._joined.finish()

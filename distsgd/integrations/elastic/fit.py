@@ -69,6 +69,9 @@ class Counters:
             each.load_state_dict(saved)
         loop.epoch_loop._batches_that_stepped = state["stepped"]
         fetcher, batches = loop._data_fetcher, loop.epoch_loop.batch_progress
+        if batches.current.ready == batches.current.completed and not batches.is_last_batch:
+            batches.increment_ready()  # it was saved between two batches, and Lightning has fetched the next one
+            batches.is_last_batch = batches.current.ready == fetcher.length
         if fetcher.length is not None:
             fetcher.fetched, fetcher.done = batches.current.ready, batches.is_last_batch
         for each in self._callbacks():

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.elastic.packing import State
 from distsgd.core.environment import env
-from distsgd.core.joined import Joined
+from distsgd.core.joined import Joined, Outcome
 from distsgd.core.meeting.folder import Folder
 from distsgd.core.network.streams import reason
 from distsgd.own_loop.elastic.trainings import Training
@@ -18,6 +18,7 @@ class KeptFinal:
 
     def __init__(self, joined: Joined, number: int, local: LocalGroup) -> None:
         self.training = Training(Folder(joined.final_models), number)
+        self.joined = joined
         self.local = local
         self.problem = "another process could not write"
 
@@ -42,6 +43,13 @@ class KeptFinal:
         """Return only once the model is on this disk."""
         if not self.exists:
             say(f"COULD NOT SAVE the final model into {self.training} ({self.problem}), and waits until there is room")
+            self._report(final["steps"])
         while not self.exists:
             env.sleep(RETRY_S)
             self.write(final)
+
+    def _report(self, step: int) -> None:
+        facts = {key: value for key, value in self.joined.reported.items() if key not in ("state", "step")}
+        facts |= {"problem": f"it could not save the final model ({self.problem})", "is_stuck": True}
+        if self.local.rank == 0:
+            self.joined.report(Outcome.TRAINING, step, **facts)

@@ -31,6 +31,10 @@ class Notices:
         self._handlers: dict[int, Any] = {}  # the script's
         self._holds_in: int | None = None  # a forked child has another pid
 
+    @property
+    def is_holding(self) -> bool:
+        return self._number != 0
+
     def is_resumed_from(self, folder: str | os.PathLike[str]) -> bool:
         return self.resumes_from is not None and Path(folder) == Path(self.resumes_from)
 

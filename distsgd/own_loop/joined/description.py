@@ -79,5 +79,7 @@ def changes(before: Row, now: Row, has_finished: bool, place: str) -> list[str]:
             remedy = "set it back to continue. Or join under another name, maybe from the weights of `distsgd fetch`"
             raise ConfigError(key, ..., problem, remedy)
         effect = f"KEEPS {old} from its checkpoint" if OF_SCHEDULER in key else "goes on with that change"
+        if key in ("data", "epoch"):
+            effect = "goes on at the same count of batches, so it MAY SKIP OR REPEAT SAMPLES"
         sentences.append(f"finds that the {key} has changed from {old} to {new}, and {effect}")
     return sentences

@@ -100,8 +100,9 @@ class JoinedLoop:
             say("has no record of its earlier settings, and ignores any change to the optimizer's, such as lr")
             return
         with noting_refusals():
-            for sentence in description.changes(before, self._described, has_finished, self.joined.place):
-                say(f"{sentence}. For a new training, join under another name")
+            sentences = description.changes(before, self._described, has_finished, self.joined.place)
+        for sentence in sentences:
+            say(sentence + ". For a new training, join under another name" * (sentence is sentences[-1]))
 
     def finish(self) -> None:
         """Note that the training is over. What the script writes from now on is its result."""
@@ -152,10 +153,20 @@ class JoinedLoop:
         is_saved = self._save(self.on_stop)
         loop.lifecycle.end()
         while not (holders := self._who_has(is_saved)):
+            self.reporter.facts["is_stuck"] = True
             env.sleep(self._hold())
+            self._answer_fetch()
             is_saved = self._save_alone()
         self.reporter.facts |= {"is_saved": True, "saved_by": None if is_saved else holders}
         self._exit()
+
+    def _answer_fetch(self) -> None:
+        """Without a disk, that is the only way to get the model out."""
+        asked = self._sender.requests
+        with self.loop.stepper.watch:
+            must_send = self.loop.local.of_first(bool(asked) and self.loop.lifecycle.membership.leads)
+        if must_send:
+            self._sender.send(asked)
 
     def _who_has(self, is_saved: bool) -> list[int]:
         """If all have saved in one view, they resume without sending anything."""
@@ -181,7 +192,7 @@ class JoinedLoop:
         env.sleep(FIRST_RETRY_S)
 
     def _exit(self) -> NoReturn:
-        self.reporter.send(Outcome.STOPPED, is_held=False)
+        self.reporter.send(Outcome.STOPPED, is_held=False, is_stuck=False)
         self.loop.stepper.close()
         exit_unfinished()
 
