@@ -244,28 +244,31 @@ def test_a_stop_under_torchrun_shows_no_failure(machines):
     assert "fail" not in a.output.replace(str(a.folder), "").lower()
 
 
-def test_twelve_machines_train_and_their_folders_stay_level_over_200_checkpoints(machines):
-    def size(machine):
-        """Return None while it saves."""
-        listed = subprocess.run(["du", "-ab", machine.folder / ".distsgd"], capture_output=True, text=True)
-        is_saving = listed.returncode or listed.stdout.count(".pt\n") != 1 or "draft" in listed.stdout
-        return None if is_saving else int(listed.stdout.split()[-2])
+SAVING_WITHOUT_PAUSES = """
+import subprocess
+from distsgd.own_loop.joined import loop
+def save_and_measure(self, save=loop.JoinedLoop._save_alone):
+    assert save(self)
+    subprocess.run("du -sb .distsgd | cut -f1 >> sizes", shell=True)
+loop.SAVES_APART = 0
+loop.JoinedLoop._save_alone = save_and_measure
+import handled
+"""
 
-    without_pauses = "import distsgd.own_loop.joined.loop as loop; loop.SAVES_APART = 0; import handled"
-    command = [sys.executable, "-c", without_pauses, json.dumps({"steps": 10**6, "period": 1})]
+
+def test_twelve_machines_train_and_their_folders_stay_level_over_200_checkpoints(machines):
+    def sizes(machine):
+        file = machine.folder / "sizes"
+        return [int(each) for each in file.read_text().split()] if file.exists() else []
+
+    command = [sys.executable, "-c", SAVING_WITHOUT_PAUSES, json.dumps({"steps": 10**6, "period": 1})]
     flags = "--machines", "12", "--save-every", "0.001", "--set", "detection_s=60"
     twelve = [machines.join(command, *flags, PYTHONPATH=WITH_SCRIPTS) for _ in range(12)]
-    sizes = {each: {} for each in twelve[:2]}  # by the step of the checkpoint
-
-    def has_seen_enough():
-        for machine, by_step in sizes.items():
-            if (step := saved_step(machine)) and step not in by_step and (found := size(machine)):
-                by_step[step] = found
-        return min(map(len, sizes.values())) >= 200
-
     machines.until_batches(twelve[0], 2)
-    machines.until(has_seen_enough)
-    assert all(max(each.values()) < 1.05 * min(each.values()) for each in sizes.values())
+    machines.until(lambda: all(len(sizes(each)) > 200 for each in twelve))
+    for each in twelve:
+        later = sizes(each)[1:]  # the launcher writes its record beside the first
+        assert max(later) < 1.05 * min(later)
     assert (machines.type_in("stop").returncode, machines.ends(*twelve)) == (0, [0] * 12)
     assert len({(saved_step(each), len(each.batches)) for each in twelve}) == 1
     assert all("12 machines have met" in each.output for each in twelve)
