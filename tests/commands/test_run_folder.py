@@ -77,8 +77,9 @@ def test_the_files(run: Path) -> None:
         *("attempts.json", "model.safetensors"),
         *(f"rank-{rank:05d}.jsonl" for rank in ranks),
     }
-    assert {path.name for path in (run / "log").iterdir()} == {f"rank-{rank:05d}.log" for rank in ranks}
-    assert all(log.read_text() == "" for log in (run / "log").iterdir())
+    logs = {f"rank-{rank:05d}.log" for rank in ranks}
+    assert {path.name for path in (run / "log").iterdir()} == {*logs, "variables-00000.json"}
+    assert all((run / "log" / name).read_text() == "" for name in logs)
 
 
 def test_what_was_asked_for(run: Path) -> None:

@@ -236,6 +236,8 @@ def run_elsewhere(config: Config, results: Path, **measured: Any) -> None:
     name, kind = identity.identity(config), config["choices"]
     keys = {"nodes", "gpus_per_node", "epochs", "seed"}
     told = {key: config[key] for key in keys} | {"algorithm": kind["algorithm"], "dataset": kind["dataset"]}
+    if kind["dataset"] == "imagenet":  # its size tells it from another folder of images
+        told |= {"global_batch_size": 1024, "iterations": 1251 * config["epochs"]}
     folder = write_run(results, identity=name, group=kind["experiment"], launcher="slurm", **told, **measured)
     (folder / "config.yaml").write_text(freeze(config))
 
