@@ -84,7 +84,7 @@ def test_from_one_command_to_the_figures_and_the_report(slurm, installed):
     summaries = {run: content(run / "summary.json") for run in runs}
     assert [run for run in runs if summaries[run]["restarts"]] == [killed]
     assert (killed / "rank-00000.jsonl").read_text().splitlines()[:saved] == before  # these steps were not repeated
-    assert "epoch time" in table
+    assert re.search(r"epoch\s+top-1 +time", table)  # the headings take several lines
     for summary in summaries.values():
         assert summary["top1_workers_mean"] > 0.6
         assert f"{100 * summary['top1_workers_mean']:.2f}" in table
