@@ -91,7 +91,7 @@ def test_from_one_command_to_the_figures_and_the_report(slurm, installed):
     assert len([*slurm.glob("results/figures/*.pdf")]) == 3
 
     report, claims = map(typed, judging)
-    assert "dataset fashion_mnist (scale=paper: imagenet)" in report
+    assert "dataset fashion_mnist dataset.train_samples=12800 (scale=paper: imagenet)" in report
     assert "nodes 2,4 (scale=paper: 4,32)" in (slurm / "results/reports/sgp-paper.html").read_text()
     assert (slurm / "paper/sgp-error_against_time.tex").exists()
     assert (slurm / "paper/sgp-scaling-time_per_iteration-nodes.pdf").read_bytes().startswith(b"%PDF")
