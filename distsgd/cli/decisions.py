@@ -137,6 +137,12 @@ class Restarts:
         return now.position("saved_step") > self._furthest
 
 
+def without_copies(restart: Restart, folder: str, problem: str | None) -> End:
+    """Give up a restart, because it could overwrite results of which there is no copy."""
+    reason = f"{restart.reason or restart.message}, and its results cannot be copied to {folder} ({problem})"
+    return End("failed", 1, f"{reason}. A restart could overwrite them, so make room first. {CONTINUES}", reason)
+
+
 def early_end(now: Situation) -> End:
     """A preempted machine is expected back, so the others go on counting it."""
     is_for_good = now.must_retire or (now.signals[:1] == (signal.SIGINT,) and not now.must_stop)

@@ -1,10 +1,11 @@
 """`distsgd join`: takes a rank, runs the command, and carries out what `decisions.py` decides."""
 
 import contextlib
+import math
 import os
 import shutil
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
@@ -13,8 +14,9 @@ from distsgd.cli import command, decisions, entering, screen
 from distsgd.cli.child import Child, end_orphans
 from distsgd.cli.decisions import NOT_DISTRIBUTED, Action, End, Restarts, Situation
 from distsgd.cli.hosting import find_server, serve_the_others
-from distsgd.cli.own_folder import copy_results, forget_success, keep_success, lock_folder, record_in, unusable
+from distsgd.cli.own_folder import forget_success, keep_success, lock_folder, record_in, unusable
 from distsgd.cli.records import Records
+from distsgd.cli.results import Results
 from distsgd.cli.seat import Seat
 from distsgd.cli.terminal import say
 from distsgd.core.elastic.seats import BEAT_S
@@ -33,8 +35,8 @@ SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.S
 QUIET_S = 120.0  # a command that has not joined by then is reported
 REMIND_S = 60.0  # of a command that was asked to leave
 GLANCE_S = 10.0  # the wait for the meeting place, if all machines have the final model
-MOST_RESULTS = 40  # files in a record
 SHOWN_RESULTS = 3
+CLOCKS_APART_S = 5.0  # a file server's clock may be ahead of this machine's
 
 
 class Plan(NamedTuple):
@@ -134,10 +136,12 @@ class Launcher:
             own_data=plan.own_data,
             save_every_s=plan.save_every_s,
         )
+        self.results = Results(self.joined, plan.command, [plan.folder.expanduser(), Path(str(self.store))])
+        last = record_in(self.folder)
+        exited_at = last.get("exited_at", math.inf) if last.get("has_ended") else math.inf
         try:
+            self._copy_results(last.get("results", ()), exited_at + CLOCKS_APART_S)
             self.joined.reset()
-            if copies := copy_results(self.folder):
-                say(f"the script may overwrite its results without having trained, so they are copied to {copies}")
         except OSError as error:
             raise unusable(plan.folder, error) from None
         self.seat = Seat(self.store, self.folder / "seat.json")
@@ -205,12 +209,16 @@ class Launcher:
         while True:
             code = self._run_once()
             now = self._situation()
-            records.own |= {"results": self._results(now)}
+            records.own |= {"results": self._results(now, code), "exited_at": env.unix_time()}
             if records.own["results"]:
                 forget_success(self.folder)
             decision = restarts.after_exit(code, now, has_results=bool(records.own["results"]))
             if isinstance(decision, End):
                 return decision
+            try:
+                self._copy_results()
+            except OSError as error:
+                return decisions.without_copies(decision, str(self.results.copies), error.strerror)
             say(decision.message)
             records.own |= {"state": "restarting", "restarts": restarts.in_all, "reason": decision.reason}
             end_s = env.now() + decision.pause_s
@@ -224,10 +232,16 @@ class Launcher:
                 self._take_rank()
                 records.has_lost_rank = False
 
-    def _results(self, now: Situation) -> list[str]:
+    def _results(self, now: Situation, code: int) -> list[str]:
+        """An Accelerate script may save before its training ends. After a crash, such files may be mere checkpoints."""
         if now.outcome is not Outcome.FINISHED:
             return []
-        return command.written_since(now.report["ended_at"], [self.plan.folder, Path(str(self.store))])[:MOST_RESULTS]
+        return self.results.since(now.report["ended_at"]) or ([] if code else self.results.after_last_step())
+
+    def _copy_results(self, known: Sequence[str] = (), until_s: float = math.inf) -> None:
+        if self.results.copy(known, until_s):
+            copies = self.results.copies
+            say(f"the script may overwrite its results without having trained, so they are copied to {copies}")
 
     def _run_once(self) -> int:
         self._started = self._read_command()

@@ -5,7 +5,8 @@ seat.json     its rank
 run.json      the number of machines with which the run has begun
 record.json   the launcher's last record, with those of the other machines at its end
 success.json  the record of the last start that has succeeded, until another start writes results
-results/      copies of the script's results, if it has run again after the end
+results/      copies of the script's results, if it has run again after a training
+results.json  for each copy: its training, its step, whether its start had trained, and its size
 place/        the values of the server, if this machine runs it
 """
 
@@ -13,15 +14,13 @@ import contextlib
 import fcntl
 import itertools
 import re
-import shutil
 from pathlib import Path
 
-from distsgd.core.files import Row, read_json, replacing, write_json
+from distsgd.core.files import Row, read_json, write_json
 from distsgd.core.meeting.store import Store
 from distsgd.errors import ConfigError
 
 RECORD = "record.json"
-RESULTS = "results"
 SUCCESS = "success.json"
 
 
@@ -43,19 +42,6 @@ def keep_success(folder: Path) -> Row:
     with contextlib.suppress(OSError):
         write_json(folder / SUCCESS, last)
     return last
-
-
-def copy_results(folder: Path) -> Path | None:
-    """Copy what the script has saved after its training, before it runs again without one. Return where to.
-
-    The first copy of a file stays, because it comes from the start that has trained.
-    """
-    names = [name for name in record_in(folder).get("results", ()) if Path(name).is_file()]
-    for name in (name for name in names if not (folder / RESULTS / name).exists()):
-        (folder / RESULTS / name).parent.mkdir(parents=True, exist_ok=True)
-        with replacing(folder / RESULTS / name) as draft:
-            shutil.copy2(name, draft)
-    return folder / RESULTS if names else None
 
 
 def forget_success(folder: Path) -> None:

@@ -7,6 +7,8 @@ checkpoint/       the last state of this machine
 final/            the final model of each training
 training-0.json   what that training was when it last saved: its settings, data, script and versions
 outcome.json      the command's report
+trainings.json    for each training of this start: `begun_at`, `last_step_at` or null, that `step`, whether this start
+                  `has_trained` it, and the `paths` where its results may lie. It outlives later reports
 error.json        the `text` and `pid` of an uncaught error, and whether that `is_mistake` in the script
 leave             asks the training to save and to exit. Until then its name is stay, because the disk may get full
 
@@ -96,6 +98,14 @@ class Joined(NamedTuple):
     def error(self) -> Row:
         return read_json(Path(self.folder, "error.json")) or {}
 
+    @property
+    def trainings(self) -> dict[str, Row]:
+        return read_json(Path(self.folder, "trainings.json")) or {}
+
+    def note_training(self, number: int, **facts: Any) -> None:
+        with contextlib.suppress(OSError):
+            overwrite_json(Path(self.folder, "trainings.json"), self.trainings | {str(number): facts})
+
     def report(self, outcome: Outcome, step: int | None = None, **facts: Any) -> None:
         with contextlib.suppress(OSError):  # a failing disk must not end the training
             overwrite_json(Path(self.folder, "outcome.json"), {"state": outcome, "step": step, **facts})
@@ -113,6 +123,7 @@ class Joined(NamedTuple):
         """Prepare the folder for a start of the command."""
         overwrite_json(Path(self.folder, "outcome.json"), {"state": Outcome.STARTING})
         overwrite_json(Path(self.folder, "error.json"), {})
+        overwrite_json(Path(self.folder, "trainings.json"), {})
         with contextlib.suppress(FileNotFoundError):
             self.leave.replace(self.leave.with_name("stay"))
         self.leave.with_name("stay").touch()

@@ -4,6 +4,7 @@ import contextlib
 import os
 import sys
 from collections import Counter
+from collections.abc import Iterable
 from pathlib import Path
 from typing import NoReturn
 
@@ -14,6 +15,7 @@ from distsgd.core.output import with_machines
 from distsgd.errors import ConfigError, DistsgdError
 
 NOT_FINISHED = 75  # the exit code EX_TEMPFAIL: try again later
+MOST_PATHS = 20  # outside the working folder that are searched for results
 SHELLS = {"sh", "bash", "dash", "zsh", "ksh", "fish", "tcsh", "busybox"}
 MISTAKES = SyntaxError, IndentationError, TabError, NameError, ImportError, ModuleNotFoundError, FileNotFoundError
 FINISHED: Counter[str] = Counter()  # the trainings that the command has ended, by the launcher's folder
@@ -40,6 +42,17 @@ def training_number(launcher: Joined) -> int:
 def about_process(launcher: Joined) -> dict[str, int]:
     """Return what the command's next process needs to know of this one."""
     return {"pid": os.getpid(), "parent": os.getppid(), "first_training": _FIRST.get(launcher.folder, 0)}
+
+
+def paths_outside(words: Iterable[str]) -> list[str]:
+    """Return the paths outside the working folder that these arguments may name. They need not exist yet."""
+    is_file = {}
+    for part in (part for word in words for part in (word, word.partition("=")[2])):
+        with contextlib.suppress(OSError, RuntimeError, ValueError):  # most words are no paths
+            path = Path(part.strip("'\";")).expanduser().resolve()
+            if path.name and not path.is_relative_to(Path.cwd()):
+                is_file[str(path)] = path.is_file()
+    return sorted(is_file, key=is_file.__getitem__)[:MOST_PATHS]  # a long list of data files must not hide a folder
 
 
 def _first_number(launcher: Joined) -> int:

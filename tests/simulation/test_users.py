@@ -3,20 +3,24 @@
 import pytest
 from test_undone_fixes import undone
 from users import ALL, SLOW_START_S, Act, Story, play
+from users_script import Script
 
 from distsgd.cli import decisions, screen
 from distsgd.cli.command import Fingerprint
 from distsgd.cli.launcher import Launcher
+from distsgd.cli.results import Results
 from distsgd.cli.seat import Seat
 from distsgd.own_loop.elastic.notices import Notices
 from distsgd.own_loop.elastic.quorum import Quorum
 from distsgd.own_loop.joined import description
+from distsgd.own_loop.joined.reporting import Reporter
 
 pytestmark = pytest.mark.usefixtures("one_thread")
 IN_THE_GATE = 28
 IN_ALL = 160
 QUICK = 2
 START = Act(0, "start")
+SAVED = Act(0, "wait_for_file", 0, "history-0.json")
 FIXES = {  # the function, its text with and without the fix, a story, and the rule that it then breaks
     "a signal waits for room on the disk after the last step too": (
         (Notices, "_insist", "while not", "if not"),
@@ -57,6 +61,21 @@ FIXES = {  # the function, its text with and without the fix, a story, and the r
         (Fingerprint, "including", "self._scripts.get(path, _content(path))", "_content(path)"),
         Story.of(12),
         "4: a result is overwritten with less",
+    ),
+    "an earlier training's results are copied before a restart": (
+        (Launcher, "_supervise", "self._copy_results()", "pass"),
+        Story([START, SAVED, Act(12, "kill_script")], machines=1, script=Script(trainings=2, history="after")),
+        "4: a result is overwritten without a copy",
+    ),
+    "results count from the last step": (
+        (Reporter, "count_step", 'self.facts.get("total")', "None"),
+        Story([START, SAVED, Act(0, "kill_script", 0)], script=Script(history="before")),
+        "4: a result is overwritten without a copy",
+    ),
+    "results outside the working folder outlive a power cut": (
+        (Results, "since", "*named, ", ""),
+        Story([START, SAVED._replace(argument="out/*"), Act(0, "cut_power", 0)], script=Script(history="outside")),
+        "4: a result is overwritten without a copy",
     ),
     "only progress resets the count of restarts": (
         (decisions.Restarts, "_has_progressed", "self._furthest", "(0, 0)"),
@@ -101,3 +120,18 @@ def test_a_story_fails_only_without_its_fix(fix, story, rule):
     with undone(*fix):
         broken, log = play(story)
     assert str(broken).startswith(rule), log
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("history", [None, "before"])
+def test_a_machine_that_is_killed_in_its_last_evaluation_is_restarted(history):
+    acts = [START, Act(0, "wait_for_file", 0, ".distsgd/*/*/final/*/final.pt"), Act(1, "kill_script")]
+    rule, log = play(Story(acts, machines=1, script=Script(history=history)))
+    assert (rule, "starts again" in log, "are copied to" in log) == (None, True, bool(history)), log
+
+
+@pytest.mark.slow
+def test_a_restart_needs_room_for_the_copies():
+    acts = [START, SAVED, Act(12, "fill_disk"), Act(0, "kill_script")]
+    rule, log = play(Story(acts, machines=1, script=Script(trainings=2, history="after")))
+    assert (rule, "starts again" in log, "cannot be copied" in log) == (None, False, True), log

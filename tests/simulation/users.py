@@ -20,7 +20,7 @@ import torch
 import users_script
 from users_rules import RESTARTS, Rules
 from users_script import RESULT, SOURCE, STEP_S, STEPS, Script
-from virtual_machines import Machine, System
+from virtual_machines import OUT, Machine, System
 from virtual_network import Store
 
 from distsgd.cli import stopping
@@ -60,7 +60,7 @@ class Story(NamedTuple):
         acts.append(Act(0, "start"))
         for _ in range(draw.randint(1, 3)):
             acts += _episode(draw, machines)
-        return cls(acts, seed, machines, script)
+        return cls(acts, seed, machines, script._replace(history=draw.choice([None, "before", "after", "outside"])))
 
 
 def _episode(draw, machines):
@@ -103,6 +103,8 @@ class User:
         self.system.on_end = self.rules.note_end
         for machine in machines:
             machine.folder.mkdir()
+            (outside := folder / f"disk-{machine.number}").mkdir()
+            (machine.folder / OUT).symlink_to(outside)
             story.script.write_to(machine)
 
     def run(self):
@@ -139,6 +141,16 @@ class User:
         for script in self.system.living("script", machine):
             self.system.send_signal(script, signal.SIGTERM)
 
+    def kill_script(self, machine):
+        """The kernel does that if the memory runs out."""
+        for script in self.system.living("script", machine):
+            script.is_forced = True
+            self.system.end(script, -signal.SIGKILL)
+
+    def wait_for_file(self, machine, pattern):
+        while not any(machine.folder.glob(pattern)):
+            self.system.sleep(0.5)
+
     def cut_power(self, machine):
         for program in (each for each in self.system.programs if each.machine is machine and not each.is_dead):
             program.is_forced = True
@@ -147,7 +159,7 @@ class User:
     def copy_folder(self, machine):
         """Add the spare machine, as a clone of this one."""
         if self.spare not in self.machines:
-            shutil.copytree(machine.folder, self.spare.folder, dirs_exist_ok=True)
+            shutil.copytree(machine.folder, self.spare.folder, ignore=shutil.ignore_patterns(OUT), dirs_exist_ok=True)
             self.machines.append(self.spare)
             self.start(self.spare)
 

@@ -7,6 +7,7 @@
 5. A rank belongs to one living machine, and a living machine is waited for.
 """
 
+import json
 from collections import Counter, defaultdict
 from typing import NamedTuple
 
@@ -38,6 +39,7 @@ class Rules:
         self._steps = defaultdict(list)
         self._models = {}  # by training
         self._results = {}  # by machine: the program that has written it, and its number of losses
+        self._histories = Counter()  # by file: the most losses that it has had
         self._holders = {}  # by rank: the program that has taken the last step
 
     def require(self, holds, rule):
@@ -79,6 +81,13 @@ class Rules:
         if is_repeated or writer.parent is program.parent:
             self.require(len(result["losses"]) >= length, "4: a result is overwritten with less")
         self._results[program.machine] = program, len(result["losses"])
+
+    def note_history(self, file, length):
+        """Whoever starts the script again, the longest history stays, at least as a copy."""
+        copies = self.system.current.machine.folder.glob(f".distsgd/*/*/results/**/{file.name}")
+        kept = max([length, *(len(json.loads(each.read_text())) for each in copies)])
+        self.require(kept >= self._histories[file.absolute()], "4: a result is overwritten without a copy")
+        self._histories[file.absolute()] = kept
 
     def note_end(self, program):
         if check := {"script": self._check_script, "join": self._check_join, "stop": self._check_stop}.get(

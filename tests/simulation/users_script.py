@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 import torch
 from scenarios import METHODS
+from virtual_machines import OUT
 
 from distsgd import DistributedOptimizer
 
@@ -26,6 +27,7 @@ class Script(NamedTuple):
     lr: float = 0.1
     start_s: float = 1.0  # for imports and downloads
     bug: int | str | None = None  # it crashes at this step, at its "import", or at its "end" after writing its result
+    history: str | None = None  # it saves each training's losses "before" finish(), "after" it, or after it "outside"
 
     @classmethod
     def on(cls, machine):
@@ -61,6 +63,7 @@ def _train(system, rules, script, training, losses):
     inner = torch.optim.SGD(model.parameters(), script.lr)
     optimizer = DistributedOptimizer(inner, model, script.method, **METHODS[script.method])
     system.on_cleanup(partial(optimizer._stepper.close, drain=False))
+    first = len(losses)
     for step in optimizer.steps(STEPS):
         system.sleep(STEP_S)
         if step == script.bug:
@@ -72,9 +75,20 @@ def _train(system, rules, script, training, losses):
         optimizer.zero_grad()
         rules.note_step(training, step + 1, optimizer.rank, inner.param_groups[0]["lr"])
     system.sleep(0.1)  # a signal may come before finish()
+    if script.history == "before":
+        _save_history(system, rules, Path(), training, losses[first:])
+        system.sleep(EVALUATION_S)
     optimizer.finish()
+    if script.history in ("after", "outside"):
+        _save_history(system, rules, Path(OUT if script.history == "outside" else ""), training, losses[first:])
     rules.note_model(training, weight := model[0][0].item())
     return weight
+
+
+def _save_history(system, rules, folder, training, losses):
+    if not system.current.machine.is_full:
+        _write(file := folder / f"history-{training}.json", losses, system.unix_time())
+        rules.note_history(file, len(losses))
 
 
 def _write(path, content, time_s):

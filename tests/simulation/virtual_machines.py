@@ -5,6 +5,7 @@ import errno
 import fcntl
 import os
 import signal
+import sys
 from dataclasses import dataclass, field
 from functools import partial, partialmethod
 from pathlib import Path
@@ -19,6 +20,7 @@ from virtual_world import Event, Process, World
 from distsgd.core import script_process
 from distsgd.errors import ConfigError, DistsgdError
 
+OUT = "out"  # the script's argument: a link to a folder outside its working folder
 POLL_S = 0.3  # a launcher looks at its command less often than a real one. That is cheaper, and widens its races
 
 
@@ -174,6 +176,7 @@ class System(World):
             "cli.launcher.Child": partial(Child, self),
             "cli.own_folder.fcntl": SimpleNamespace(**vars(fcntl) | {"flock": self._flock}),
             "own_loop.joined.description.script": lambda: "train.py",
+            "own_loop.joined.reporting.sys": SimpleNamespace(argv=["train.py", f"--out={OUT}"], maxsize=sys.maxsize),
             "own_loop.wrappers.gc": SimpleNamespace(get_objects=list),  # its search would take most of the time
             **{f"{module}.os": self for module in ("cli.launcher", "core.joined", "core.script_process")},
             **{f"{module}.psutil": processes for module in ("cli.child", "core.joined", "core.script_process")},

@@ -1,14 +1,17 @@
 """Tells the launcher how far a training is. `core/joined.py` lists the keys of the report."""
 
 import sys
+from pathlib import Path
 from typing import Any
 
 from distsgd.core.environment import env
 from distsgd.core.files import Row
 from distsgd.core.joined import Joined, Outcome
-from distsgd.core.script_process import about_process
+from distsgd.core.script_process import about_process, paths_outside
 from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.joined import description
+
+FILE_LAG_S = 0.02  # the times of files lag behind the clock by less than this
 
 
 class Reporter:
@@ -25,6 +28,13 @@ class Reporter:
         self._wait_s = 0.0
         self._wait_before_s = 0.0  # the worker's own count, which a checkpoint or a handover may replace
         self._fewest = joined.shares  # members
+        self._paths = [str(Path.cwd()), *paths_outside(sys.argv[1:])]
+        self._begun_at = 0.0
+        self._was_last = False  # the step before
+
+    def note_output(self, folder: str) -> None:
+        """Name a folder for results that the script's arguments may not show, such as one from a configuration."""
+        self._paths += paths_outside([folder])
 
     def note_total(self, total: int) -> None:
         if total < sys.maxsize:
@@ -41,6 +51,10 @@ class Reporter:
         self._wait_before_s = worker.breakdown.wait_s
         self._fewest = min(self._fewest, len(members))
         self.facts |= {"members": members, "stepped_at": env.unix_time()}
+        is_last = worker.step + 1 == self.facts.get("total")
+        if self.steps == 1 or is_last or self._was_last:
+            self._note_training(worker.step + 1, is_last)
+        self._was_last = is_last
 
     def count_wait(self) -> None:
         """Call this after a step."""
@@ -51,8 +65,24 @@ class Reporter:
     def send(self, outcome: Outcome | None = None, **facts: Any) -> None:
         self.outcome = outcome or self.outcome
         self.facts |= facts
+        if outcome is Outcome.FINISHED:
+            self._note_training(self.loop.worker.step, is_last=True)
         if self.loop.local.rank == 0:
             self.joined.report(self.outcome, self.loop.worker.step, totals=self._totals(), **self.facts)
+
+    def _note_training(self, step: int, is_last: bool) -> None:
+        """What the script writes after its last step is a result, even if it crashes before it ends the training."""
+        stepped_at = self.facts.get("stepped_at", env.unix_time())
+        self._begun_at = self._begun_at or stepped_at
+        if self.loop.local.rank == 0:
+            self.joined.note_training(
+                self.facts["training"],
+                begun_at=self._begun_at,
+                last_step_at=max(self._begun_at, stepped_at - FILE_LAG_S) if is_last else None,
+                step=step,
+                has_trained=self.steps > 0,
+                paths=self._paths,
+            )
 
     def _totals(self) -> Row:
         worker = self.loop.worker
