@@ -14,7 +14,7 @@ from collections import OrderedDict
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from types import FunctionType, MethodType
+from types import FunctionType, MethodType, SimpleNamespace
 from typing import Any
 
 import torch
@@ -46,7 +46,7 @@ class Behaviour:
 
 def behaviour_of(optimizer: Optimizer, worker: Collection[int], device: torch.device) -> Behaviour:
     """Try an optimizer's twin. `worker` holds the ranks of this worker."""
-    found = Behaviour(is_known=is_torchs(optimizer))
+    found = Behaviour(is_known=is_torchs(optimizer) or _is_bitsandbytes(optimizer))
     if found.is_known:
         return found
     found.takes_closure, silence = _takes_closure(optimizer), Silence(worker)
@@ -66,6 +66,11 @@ def behaviour_of(optimizer: Optimizer, worker: Collection[int], device: torch.de
         found.is_known = True
     found.communicates = silence.was_broken
     return found
+
+
+def _is_bitsandbytes(optimizer: Optimizer) -> bool:
+    """These are all ordinary. A twin would be unsafe: their kernels would read beyond a corner of their tables."""
+    return type(optimizer).__module__.startswith("bitsandbytes.optim.")
 
 
 @contextmanager
@@ -213,6 +218,15 @@ def _shrunk(value: Any, made: dict[int, Any]) -> Any:
         made[id(value)] = copy.deepcopy(value)
     elif isinstance(value, MethodType):
         made[id(value)] = MethodType(value.__func__, _shrunk(value.__self__, made))
+    elif _holds_only_settings(value):
+        made[id(value)] = copy.copy(value)
     else:
         raise TypeError(type(value))
     return made[id(value)]
+
+
+def _holds_only_settings(value: Any) -> bool:
+    """Return whether this is a plain object with constants as attributes."""
+    is_plain = type(value).__new__ in (object.__new__, SimpleNamespace.__new__) and hasattr(value, "__dict__")
+    holds_more = hasattr(value, "__slots__") or hasattr(value, "__del__")
+    return is_plain and not holds_more and all(isinstance(each, CONSTANTS) for each in vars(value).values())

@@ -8,6 +8,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 from unittest import mock
 
+import odd_optimizers as odd
 import pytest
 import torch
 import torch.distributed as dist
@@ -413,3 +414,20 @@ def test_the_timed_sample_stays_small_whatever_the_model(shapes):
     layers = [Layer("", torch.Size(shape), False) for shape in shapes]
     wanted = min(1 << 20, sum(each.shape.numel() for each in layers))
     assert wanted / 2 <= sum(each.shape.numel() for each in sample_of(layers, 1 << 20)) <= 1.01 * wanted
+
+
+@on_ranks(2)
+def test_only_an_optimizer_that_cannot_be_tested_gets_no_local_steps_and_the_reason_is_true():
+    eight_bit = type("AdamW8bit", (odd.Plain,), {"__module__": "bitsandbytes.optim.adamw"})
+    settings = SimpleNamespace(bits=8)
+    manager = SimpleNamespace(tensors=[])
+    for kind, helper, is_known in (eight_bit, manager, True), (odd.Plain, settings, True), (odd.Plain, manager, False):
+        inner = kind((model := network()).parameters())
+        inner.helper = helper
+        with measuring(SLOW) as said:
+            optimizer = DistributedOptimizer(inner, model, "auto", total_steps=20_000)
+            train(model, optimizer, 4 * TRIAL)
+        assert ("period" in optimizer.choice) == is_known
+        assert dist.get_rank() or ("could not be tested" in str(said)) != is_known
+        assert "same gradient" not in str(said)
+        optimizer.finish()

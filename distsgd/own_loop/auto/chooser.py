@@ -278,10 +278,12 @@ class Chooser:
     def _limits(self) -> dict[str, set[str]]:
         """Return the reasons that hold in any process, each with the kinds of choice that it rules out."""
         behaviours, wrappers = self.stepper.inner.behaviours, self.stepper.reduction.wrappers
-        is_local = all(each.is_known and not (each.communicates or each.undoes_moves) for each in behaviours)
+        is_local = not any(each.communicates or each.undoes_moves for each in behaviours)
+        is_untested = is_local and not all(each.is_known for each in behaviours)
         were_scaled_apart = self.has_scaler and self.progress.running.compression is not None
         possible = {
             "your optimizer needs the same gradient on all workers": (not is_local, {"periodic"}),
+            "your optimizer could not be tested for local steps": (is_untested, {"periodic"}),
             "your optimizer takes several gradients per step": (self.stepper.inner.calls_closure, {"compressed"}),
             "your loop uses DDP's join()": (wrappers.join is not None, {"periodic"}),
             "DDP also averages another optimizer's parameters": (bool(wrappers.strays()), {"periodic", "compressed"}),
