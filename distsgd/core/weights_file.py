@@ -11,6 +11,7 @@ from pathlib import Path
 
 import torch
 from torch import Tensor
+from torch.utils._python_dispatch import is_traceable_wrapper_subclass
 
 PIECE = 1 << 16  # values
 TYPES = {
@@ -22,7 +23,11 @@ TYPES = {
 def can_hold(state: Mapping[str, object]) -> bool:
     """Return whether all values are dense tensors. `get_extra_state` may add any object to a `state_dict`."""
     return all(
-        isinstance(each, Tensor) and each.layout == torch.strided and each.dtype in TYPES for each in state.values()
+        isinstance(each, Tensor)
+        and each.layout == torch.strided
+        and each.dtype in TYPES
+        and not is_traceable_wrapper_subclass(each)
+        for each in state.values()
     )
 
 

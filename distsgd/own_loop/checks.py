@@ -22,7 +22,9 @@ from distsgd.own_loop.method import Method
 from distsgd.own_loop.parameters import overlapping
 from distsgd.own_loop.probe import Behaviour, behaviour_of
 
+FROZEN = "frozen parameter"  # begins the keys of their checksums
 REMEDIES = {
+    FROZEN: "load the same base model everywhere, and call torch.manual_seed with one seed before building the model",
     "data": "use the same, or tell distsgd join with --own-data on all machines that each has its own",
     "order of the data": "give the script the same seed on all machines",
 }
@@ -170,9 +172,8 @@ def check_agreement(layout: Layout, **values: object) -> None:
 def check_same(name: str, values: Mapping[str, object], other_name: str, others: Mapping[str, object]) -> None:
     for key in (key for key in values if others[key] != values[key]):
         one, other = differences(str(values[key]), str(others[key]))
-        raise ConfigError(
-            key, ..., f"{name} has {one}, but {other_name} has {other}", REMEDIES.get(key, "use the same")
-        )
+        remedy = REMEDIES.get(FROZEN if key.startswith(FROZEN) else key, "use the same")
+        raise ConfigError(key, ..., f"{name} has {one}, but {other_name} has {other}", remedy)
 
 
 def differences(one: str, other: str) -> tuple[str, str]:

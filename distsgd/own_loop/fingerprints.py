@@ -1,9 +1,12 @@
 """Checksums of tensors, with which processes compare them without sending them."""
 
 import zlib
+from collections.abc import Callable
+from typing import Any
 
 import torch
 from torch import Tensor, nn
+from torch.utils._python_dispatch import is_traceable_wrapper_subclass
 
 from distsgd.algorithms.compression.pieces import pieces_on
 
@@ -19,6 +22,8 @@ def same_bits(a: Tensor, b: Tensor) -> bool:
 
 
 def checksum(tensor: Tensor) -> int:
+    if is_traceable_wrapper_subclass(tensor):
+        return _of_parts(tensor, checksum)
     return zlib.crc32(tensor.cpu().contiguous().view(-1).view(torch.uint8).numpy().data)
 
 
@@ -26,6 +31,8 @@ def fingerprint(tensor: Tensor) -> int:
     """Return a checksum of a tensor's bits, the same on any device. Only sums of rows and columns leave a GPU."""
     if tensor.is_meta or nn.parameter.is_lazy(tensor) or not tensor.numel():
         return 0
+    if is_traceable_wrapper_subclass(tensor):
+        return _of_parts(tensor, fingerprint)
     tensor = tensor.dequantize() if tensor.is_quantized else tensor
     tensor = tensor if tensor.layout == torch.strided else tensor.to_dense()
     octets = tensor.reshape(-1).contiguous().view(torch.uint8)
@@ -34,6 +41,12 @@ def fingerprint(tensor: Tensor) -> int:
         return checksum(octets)
     words = (octets.clone() if octets.storage_offset() % 4 else octets)[:whole].view(torch.int32)
     return checksum(torch.cat([_sums(words).view(torch.uint8), octets[whole:]]))
+
+
+def _of_parts(wrapper: Any, of_tensor: Callable[[Tensor], int]) -> int:
+    """A tensor such as torchao's has no bytes of its own. It holds other tensors: whole numbers and their scales."""
+    parts = [getattr(wrapper, name) for name in wrapper.__tensor_flatten__()[0]]
+    return zlib.crc32(repr([of_tensor(each.detach()) for each in parts if isinstance(each, Tensor)]).encode())
 
 
 def _sums(words: Tensor) -> Tensor:

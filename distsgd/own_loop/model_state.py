@@ -2,6 +2,7 @@
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import accumulate
 from typing import Any
@@ -77,7 +78,10 @@ def _checksum(value: Any) -> str:
     if not isinstance(value, Tensor):
         return repr(value)
     tensor = local(value).detach()
-    plain = tensor.dequantize() if tensor.is_quantized or is_traceable_wrapper_subclass(tensor) else tensor
+    plain = tensor
+    if tensor.is_quantized or is_traceable_wrapper_subclass(tensor):
+        with suppress(TypeError, NotImplementedError):  # torchao's NF4 cannot. Its parts then count
+            plain = tensor.dequantize()
     return (
         f"{tensor.dtype} {[*tensor.shape]} {checksum(plain if plain.layout == torch.strided else plain.to_dense()):08x}"
     )

@@ -17,9 +17,10 @@ from typing import Any
 
 import torch
 from torch import Tensor, nn
+from torch.utils._python_dispatch import is_traceable_wrapper_subclass
 
 from distsgd.core.elastic.packing import State
-from distsgd.own_loop.flat_model import FlatModel, is_sharded, reshard
+from distsgd.own_loop.flat_model import FlatModel, is_sharded, local, reshard
 from distsgd.own_loop.model_state import plain_names
 
 MOST_FROZEN_BYTES = 64 << 20  # they are written with each checkpoint, and uploaded with the final model
@@ -76,6 +77,8 @@ def _described(model: Any, flat: FlatModel) -> State:
 def _with_names(files: dict[str, Tensors], texts: dict[str, str], flat: FlatModel) -> State:
     names = {tensor: name for name, tensor in reversed(named_tensors(flat.model).items())}
     saved = {each: names.get(each, f"{file}/{key}") for file in files for key, each in files[file].items()}
+    if any(is_traceable_wrapper_subclass(local(each)) for each in saved):  # torchao's quantize_ leaves no other sign
+        return {"problem": "it is quantized"}
     computed = [each for each in saved if each not in names]  # such as a prompt, from the weights of its encoder
     if any(each.is_meta for each in computed):
         return {"problem": "save_pretrained converts its weights"}

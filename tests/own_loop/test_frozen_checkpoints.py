@@ -1,11 +1,20 @@
 """Checkpoints of a model that is mostly frozen: quantized, or saved with only a checksum of what does not change."""
 
+import zlib
+from types import SimpleNamespace
+
 import pytest
 import torch
+from refusals import refused
 from torch import nn
 
 import distsgd
+from distsgd.core.weights_file import can_hold
 from distsgd.errors import ConfigError
+from distsgd.own_loop import pretrained
+from distsgd.own_loop.checks import check_same
+from distsgd.own_loop.elastic.checks import MOST_GROUPS, not_handed_over
+from distsgd.own_loop.fingerprints import checksum, fingerprint
 
 
 class Quantized(nn.Linear):
@@ -68,3 +77,76 @@ def test_a_frozen_weight_that_changes_is_saved_whole_from_then_on(tmp_path):
         model, optimizer = start()
         optimizer.load(tmp_path)
         assert torch.equal(model[0].bias, wanted)
+
+
+class Packed(torch.Tensor):
+    """A tensor like torchao's: it holds two others, and has no `view`."""
+
+    def __new__(cls, numbers, scale):
+        tensor = cls._make_wrapper_subclass(cls, numbers.shape, dtype=scale.dtype)
+        vars(tensor).update(numbers=numbers, scale=scale)
+        return tensor
+
+    def __tensor_flatten__(self):
+        return ["numbers", "scale"], None
+
+    @staticmethod
+    def __tensor_unflatten__(parts, *_):
+        return Packed(**parts)
+
+    @classmethod
+    def __torch_dispatch__(cls, function, types, arguments, options=None):
+        if function is not torch.ops.aten.detach.default:
+            raise NotImplementedError(function)
+        return Packed(arguments[0].numbers, arguments[0].scale)
+
+
+def packed(number=1, scale=1.0):
+    return Packed(torch.full((4, 4), number, dtype=torch.int8), torch.tensor(scale))
+
+
+@pytest.mark.parametrize("measure", [checksum, fingerprint])
+def test_a_packed_tensor_is_compared_by_its_numbers_and_its_scale(measure):
+    assert measure(packed()) == measure(packed())
+    assert len({measure(packed()), measure(packed(number=2)), measure(packed(scale=2.0))}) == 3
+    assert not can_hold({"weight": packed()})
+
+
+@pytest.mark.slow
+def test_packed_weights_stay_out_of_the_folder_that_fetch_gets():
+    from transformers import LlamaConfig, LlamaModel
+
+    model = LlamaModel(LlamaConfig(hidden_size=4, intermediate_size=4, num_hidden_layers=1, num_attention_heads=1))
+    model.layers[0].mlp.up_proj.weight = nn.Parameter(packed(), requires_grad=False)
+    flat = SimpleNamespace(model=model, parameters=[model.norm.weight], buffers=list)
+    assert pretrained.described(flat) == {"problem": "it is quantized"}
+
+
+def test_an_elastic_training_with_a_packed_base_resumes(tmp_path):
+    for total in (2, 4):
+        model = nn.Linear(512, 1)
+        inner = torch.optim.AdamW(model.parameters())
+        model.base = nn.Parameter(packed(), requires_grad=False)
+        place = {"elastic": tmp_path / str(total), "rank": 0, "workers": 1}
+        optimizer = distsgd.DistributedOptimizer(inner, model, "diloco", period=2, **place)
+        assert optimizer.load(tmp_path / "saved") == (total == 4)
+        train(model, optimizer, total)
+        optimizer.save(tmp_path / "saved", frozen=False)
+        optimizer.finish()
+
+
+@pytest.mark.parametrize(
+    ("changed", "named"),
+    [("score.weight", "score.weight"), ("layers.7.bias", "layers.*"), ("f.bias", "between b.bias and h.weight")],
+)
+def test_a_refusal_names_the_frozen_weights_that_differ(changed, named):
+    model = nn.ModuleDict({"layers": nn.ModuleList(nn.Linear(2, 2) for _ in range(30))})
+    model.update({name: nn.Linear(2, 2) for name in [*"abcdefghi", "score"]})
+    flat = SimpleNamespace(model=model.requires_grad_(False), parameters=[], private=set())
+    before = not_handed_over(flat, [])
+    released = zlib.crc32(repr([zlib.crc32(each.numpy().data) for each in model.parameters()]).encode())
+    assert before["frozen parameters"] == f"values with the checksum {released:08x}"
+    assert len(before) <= MOST_GROUPS + 2
+    model.get_parameter(changed).add_(1)
+    with refused(f"frozen parameter {named}", mentions=["manual_seed", "base model"]):
+        check_same("the training", before, "this worker", not_handed_over(flat, []))

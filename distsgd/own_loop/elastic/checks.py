@@ -1,5 +1,6 @@
 """Refuses what cannot go on without a worker, and what a returning worker would not get."""
 
+import re
 import warnings
 import zlib
 from collections.abc import Iterable, Sequence
@@ -11,11 +12,15 @@ from torch.optim import Optimizer
 from distsgd.core.joined import Outcome
 from distsgd.core.survival import check_survives
 from distsgd.errors import LoopError, require
+from distsgd.own_loop.checks import FROZEN
 from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.fingerprints import checksum
 from distsgd.own_loop.flat_model import FlatModel, local
 from distsgd.own_loop.method import Method
+from distsgd.own_loop.model_state import plain_names
 from distsgd.own_loop.placing import KERNEL_SWITCHES as KERNEL_SWITCHES
+
+MOST_GROUPS = 10  # of frozen parameters with a checksum of their own. Every record of a worker holds them
 
 
 def check_fit(method: Method) -> None:
@@ -25,13 +30,32 @@ def check_fit(method: Method) -> None:
 
 def not_handed_over(flat: FlatModel, optimizers: Sequence[Optimizer]) -> dict[str, object]:
     """Describe what each worker must build in the same way. Frozen weights are not sent, because they may be huge."""
-    trained, named = {*flat.parameters}, flat.model.named_parameters()
-    sums = [checksum(local(each)) for name, each in named if each not in trained and name not in flat.private]
+    trained = {*flat.parameters}
+    named = flat.model.named_parameters()
+    sums = {name: checksum(local(each)) for name, each in named if each not in trained and name not in flat.private}
+    groups = _groups(dict(zip(map(plain_names(flat.model), sums), sums.values(), strict=True)))
     return {
         "optimizer": ", ".join(type(each).__name__ for each in optimizers),
         **_optimizer_settings(optimizers),
-        "frozen parameters": f"values with the checksum {zlib.crc32(repr(sums).encode()):08x}",
+        **{f"{FROZEN} {name}": _values(group) for name, group in groups.items()},  # a refusal names the first key
+        "frozen parameters": _values([*sums.values()]),
     }
+
+
+def _values(checksums: list[int]) -> str:
+    return f"values with the checksum {zlib.crc32(repr(checksums).encode()):08x}"
+
+
+def _groups(checksums: dict[str, int]) -> dict[str, list[int]]:
+    """Join the tensors of numbered layers, and then those in the middle. New heads and embeddings lie at the ends."""
+    groups: dict[str, list[int]] = {}
+    for name, each in checksums.items():
+        group = re.sub(r"\.\d+\..*", ".*", name) if len(checksums) > MOST_GROUPS else name
+        groups.setdefault(group, []).append(each)
+    if len(groups) > MOST_GROUPS:
+        middle = [*groups][MOST_GROUPS // 2 - 1 : -MOST_GROUPS // 2]
+        groups[f"between {middle[0]} and {middle[-1]}"] = [each for name in middle for each in groups.pop(name)]
+    return groups
 
 
 def _optimizer_settings(optimizers: Sequence[Optimizer]) -> dict[str, str]:
