@@ -1,7 +1,10 @@
 """The wheel holds all that a run needs, and trains away from the checkout."""
 
+import re
+import shlex
 import subprocess
 import sys
+import venv
 import zipfile
 from pathlib import Path
 
@@ -70,3 +73,35 @@ def test_it_trains_away_from_the_checkout(wheel: Path, tmp_path: Path) -> None:
     assert (told["distsgd"], told["commit"], told["dirty"]) == (VERSION, *commit())
     listed = python("-P", "-c", "from distsgd.runner.experiments import main; main()", "list", cwd=tmp_path, **path)
     assert "finished" in listed
+
+
+def empty_wheel(folder: Path, name: str, version: str, *needs: str) -> Path:
+    lines = ["Metadata-Version: 2.1", f"Name: {name}", f"Version: {version}", *(f"Requires-Dist: {x}" for x in needs)]
+    files = {"METADATA": "\n".join(lines), "WHEEL": "Wheel-Version: 1.0\nTag: py3-none-any", "RECORD": ""}
+    with zipfile.ZipFile(path := folder / f"{name}-{version}-py3-none-any.whl", "w") as archive:
+        for file, text in files.items():
+            archive.writestr(f"{name}-{version}.dist-info/{file}", text)
+    return path
+
+
+@pytest.mark.slow
+def test_the_readmes_installation_for_join_replaces_nothing(wheel: Path, tmp_path: Path) -> None:
+    """The real pip chooses among empty packages, of which newer versions are on offer."""
+
+    def pip(*words: str | Path) -> str:
+        offline = ["--no-index", "--find-links", tmp_path]
+        return python("-m", "pip", "--isolated", "--python", tmp_path / "env", *words, *offline, cwd=tmp_path)
+
+    venv.create(tmp_path / "env", symlinks=True)
+    own = {"torch": "2.8.0", "transformers": "4.57.0", "accelerate": "1.10.0", "lightning": "2.5.0", "numpy": "1.26.0"}
+    pip("install", *(empty_wheel(tmp_path, *each) for each in own.items()))
+    for name in (*own, "psutil", "pyyaml", "cryptography"):
+        empty_wheel(tmp_path, name, "99")
+    empty_wheel(tmp_path, "torchvision", "99", "torch==99")
+    [line] = re.findall(r"^pip install .*", (ROOT / "README.md").read_text(), re.MULTILINE)
+    for command in line.split("&&"):
+        pip(*(wheel if word == "." else word for word in shlex.split(command)[1:]))
+    installed = dict(each.split("==") for each in pip("list", "--format=freeze").split())
+    assert own.items() <= installed.items()
+    assert (tmp_path / "env/bin/distsgd").exists()
+    assert "torch-99" in pip("install", "--dry-run", "torchvision")  # a full installation would replace it
