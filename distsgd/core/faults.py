@@ -12,6 +12,7 @@ class Faults:
     returns_s: float = 0.0  # by `env.now`
     next_pause_s: float = 0.0
     overflows: int = 0  # steps in a row in which its scaled gradient was not finite, and another's was
+    may_clip: bool = False  # its script clips the mean gradient, or has taken no step that would show it
 
     def count(self, had_recovered: bool) -> float:
         """Note a fault, and return how long to stay away. That doubles each time, because all wait for a handover."""

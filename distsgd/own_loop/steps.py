@@ -59,6 +59,7 @@ class Steps:
         self._audit = Audit(stepper) if is_audited else None
         self.had_gradient = False  # in the last step
         self._clips = False  # the loop changes the mean gradient
+        stepper.worker.faults.may_clip = True
         self._needs_backward = "SAM's second gradient" if stepper.inner.calls_closure else ""  # why no rank may skip it
         self.reduction.wrappers.keeping_weights = self._keeping_weights
         if stepper.method.synchronous:
@@ -75,6 +76,8 @@ class Steps:
         if is_empty and closure is None:
             raise LoopError(NO_GRADIENTS)
         self._clips |= reduction.was_edited
+        if reduction.averages_workers:
+            stepper.worker.faults.may_clip = self._clips
         if scaling is not None or reduction.means > 1 or reduction.broadcasts > 1:
             self._needs_backward = "GradScaler" if scaling is not None else "several passes per step outside no_sync()"
         if scaling is not None and stepper.chooser:

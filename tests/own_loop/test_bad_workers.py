@@ -6,6 +6,7 @@ import math
 import os
 import time
 import warnings
+from functools import partial
 from unittest import mock
 
 import pytest
@@ -237,6 +238,58 @@ def test_an_overflow_is_left_to_the_scaler_unless_it_never_ends(tmp_path):
         assert is_sound(vector(model))
         assert (optimizer.stats()["steps_lost"] > 0) == (number == 2)
     assert optimizer.rank or scaler.get_scale() == 2.0 ** (20 - soundness.MOST_OVERFLOWS)
+
+
+def lost_steps(folder, factors, clip, method="allreduce", has_scaler=False, **settings):
+    """The last process multiplies its loss by these `factors`, by step."""
+    with listening():
+        model, optimizer = elastic(folder, method, **settings)
+        scaler = torch.GradScaler("cpu", enabled=has_scaler)
+        for step in optimizer.steps(12, scaler):
+            factor = factors.get(step, 1) if dist.get_rank() == dist.get_world_size() - 1 else 1
+            scaler.scale(factor * loss_of(model, step)).backward()
+            scaler.unscale_(optimizer)
+            clip(model.parameters())
+            scaler.step(optimizer)
+            scaler.update()
+            optimizer.zero_grad()
+        optimizer.finish()
+    assert is_sound(vector(model))
+    assert len(of_all(vector(model)).unique(dim=0)) == 1
+    return optimizer.stats()["steps_lost"]
+
+
+CLIP = partial(nn.utils.clip_grad_norm_, max_norm=1.0, foreach=True)
+HARD = dict.fromkeys([0, *range(2, 2 + soundness.MOST_HARD_STEPS), 9], 1e6)
+CLIPPING = {
+    "foreach": {},
+    "one by one": {"clip": partial(CLIP, foreach=False)},
+    "by value": {"clip": partial(nn.utils.clip_grad_value_, clip_value=0.5)},
+    "without effect": {"clip": partial(CLIP, max_norm=math.inf)},
+    "with a scaler": {"has_scaler": True},
+    "compressed": {"compression": "int8"},
+    "local steps": {"method": "diloco", "period": 2},
+}
+
+
+@pytest.mark.slow_after_first
+@pytest.mark.parametrize("kind", CLIPPING)
+@on_ranks(2)
+def test_hard_batches_exclude_nobody_who_clips(tmp_path, kind):
+    assert not lost_steps(tmp_path, HARD, **{"clip": CLIP} | CLIPPING[kind])
+
+
+@pytest.mark.slow
+@on_ranks(4)
+def test_a_hard_batch_in_one_process_leaves_its_worker_in(tmp_path):
+    assert not lost_steps(tmp_path, HARD, CLIP, worker=dist.new_subgroups(2)[0])
+
+
+@on_ranks(2)
+def test_clipping_excuses_neither_nan_nor_lasting_garbage_and_unscaling_is_no_clipping(tmp_path):
+    assert lost_steps(tmp_path / "nan", {3: math.nan}, CLIP)
+    assert lost_steps(tmp_path / "lasting", dict.fromkeys(range(2, 3 + soundness.MOST_HARD_STEPS), 1e6), CLIP)
+    assert lost_steps(tmp_path / "unscaled", {3: 1e6}, lambda _: None, has_scaler=True)
 
 
 @on_ranks(2)

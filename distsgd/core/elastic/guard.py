@@ -6,7 +6,8 @@ So a healthy training needs almost no messages for this. `soundness` has the rul
 
 import math
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import NamedTuple
 
 import torch
 from torch import Tensor
@@ -21,6 +22,14 @@ from distsgd.core.faults import Faults
 SOUND_ROUNDS = 10  # after so many, a worker's earlier faults are forgotten
 HANDOVER = "handover"
 Model = tuple[Tensor, Iterable[Tensor]]  # the weights and the buffers
+
+
+class Verdict(NamedTuple):
+    """The result of a check. With a `fault`, `median` is the size of the others' values."""
+
+    fault: str | None
+    size: Size
+    median: float = 0.0
 
 
 class Guard:
@@ -40,6 +49,7 @@ class Guard:
         self._questions = self._unanswered = 0
         self._has_said = False
         self._gradient_at = self._overflow_at = -1
+        self._hard_steps = range(0)
         self._before_waiting, self._pass_on = before_waiting, membership.on_message
         with membership.changed:
             membership.on_message = self._received
@@ -56,24 +66,37 @@ class Guard:
         self, values: Values, part: str, tensors: Iterable[Tensor], step: int, ranks: Collection[int] | None = None
     ) -> None:
         """Leave the training if these tensors are at fault. `part` tells the checks of one step apart."""
-        if fault := self._fault(values, part, tensors, step, ranks)[0]:
+        if fault := self._fault(values, part, tensors, step, ranks).fault:
             self._leave(fault)
 
     def check_gradient(
-        self, part: str, tensors: Iterable[Tensor], step: int, ranks: Collection[int], weights: Iterable[Tensor]
+        self, part: str, tensors: Sequence[Tensor], step: int, ranks: Collection[int], weights: Iterable[Tensor]
     ) -> None:
-        """Like `check`, but an overflow is left to the GradScaler, as long as a lower scale may help."""
+        """Like `check`, but an overflow is left to the GradScaler, as long as a lower scale may help.
+
+        A script that clips expects hard batches. Their gradient is scaled down in place to the size of the others',
+        because we only know that the script edits the mean, and not that this would make it harmless.
+        """
         if self._gradient_at not in (step, self._overflow_at):
             self.faults.overflows = 0
         self._gradient_at = step
-        fault, size = self._fault(GRADIENT, part, tensors, step, ranks)
+        fault, size, median = self._fault(GRADIENT, part, tensors, step, ranks)
         if fault and size.flaws and self.has_scaler and self.local.all(not size_of(weights).has_nan):
             self.faults.overflows += self._overflow_at != step
             self._overflow_at = step
             if self.faults.overflows <= soundness.MOST_OVERFLOWS:
                 return
-        if fault:
+        if fault and not size.flaws and self._is_hard_batch(step):
+            for each in tensors:
+                each.mul_(median / size.largest)
+        elif fault:
             self._leave(fault)
+
+    def _is_hard_batch(self, step: int) -> bool:
+        """Count a huge but finite gradient. Too many steps in a row with one are a fault."""
+        first = self._hard_steps.start if self._hard_steps and step <= self._hard_steps.stop else step
+        self._hard_steps = range(first, step + 1)
+        return self.local.all(self.faults.may_clip and len(self._hard_steps) <= soundness.MOST_HARD_STEPS)
 
     def may_hand_over(self, model: Callable[[], Model] | None, step: int, saves: bool = False) -> bool:
         """Check the model if a worker may be waiting for it, or the first one `saves` it.
@@ -100,10 +123,10 @@ class Guard:
 
     def _fault(
         self, values: Values, part: str, tensors: Iterable[Tensor], step: int, ranks: Collection[int] | None
-    ) -> tuple[str | None, Size]:
+    ) -> Verdict:
         """The first process decides, by the largest size of all processes."""
         if not self.may_leave:
-            return None, Size()
+            return Verdict(None, Size())
         name, size = f"{values.name} {part}", size_of(tensors)
         limit = soundness.limit_of(values, usual := self.usual.get(name, 0.0))
         if self.local.size > 1:
@@ -114,21 +137,25 @@ class Guard:
         self._rounds[name] += part != HANDOVER
         if not size.flaws and size.largest <= limit:
             self.usual[name] = usual or size.largest
-            return None, size
+            return Verdict(None, size)
         self._before_waiting()
         others = self._ask(name, step, ranks) if self.local.rank == 0 else []
-        verdict = soundness.fault_of(size, others, values, usual), self.membership.is_member
-        fault, could_ask = self.local.of_first(verdict)
+        verdict = (
+            soundness.fault_of(size, others, values, usual),
+            soundness.median_of(others),
+            self.membership.is_member,
+        )
+        fault, median, could_ask = self.local.of_first(verdict)
         if fault:
-            return f"had {fault} in its {values.name} at step {step}", size
+            return Verdict(f"had {fault} in its {values.name} at step {step}", size, median)
         if not could_ask:  # so no process may send these values
             self._withdraw("left")
-            return None, size
+            return Verdict(None, size)
         self.usual[name] = max(usual, soundness.median_of(others))
         if size.has_nan and not self._has_said and not (values is GRADIENT and self.has_scaler):
             self._has_said = True
             self.membership.settings.say(f"has NaN in its {values.name} at step {step}, and finds no worker without")
-        return None, size
+        return Verdict(None, size)
 
     def _others(self, ranks: Collection[int] | None = None) -> list[Peer]:
         team = self.membership

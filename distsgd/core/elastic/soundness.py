@@ -17,6 +17,7 @@ from distsgd.algorithms.compression.pieces import pieces_on
 
 HARMLESS = 1.0  # a value up to this is never too large, however small the others' are
 MOST_OVERFLOWS = 10  # of one worker alone, in a row. A GradScaler has then lowered its scale about 1,000 times
+MOST_HARD_STEPS = 5  # in a row with a huge but finite gradient, if the script clips
 
 
 class Values(NamedTuple):
