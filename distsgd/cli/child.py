@@ -17,6 +17,7 @@ from distsgd.core.joined import VARIABLE, Joined, Outcome, is_running
 from distsgd.errors import ConfigError
 
 STARTUP = Path(__file__).parent / "startup"  # Python runs its sitecustomize.py at every start
+ACCELERATE_LAUNCH = "accelerate-launch", "accelerate.commands.launch"
 OTHER_WORLDS = (
     *("RANK", "WORLD_SIZE", "LOCAL_RANK", "LOCAL_WORLD_SIZE", "GROUP_RANK", "NODE_RANK", "MASTER_ADDR"),
     *("SLURM_NTASKS", "SLURM_STEP_NUM_TASKS", "SLURM_PROCID", "PMI_SIZE", "PMI_RANK"),
@@ -30,8 +31,10 @@ class Child:
 
     def __init__(self, command: Sequence[str], joined: Joined) -> None:
         self._joined = joined
+        variables = _environment(joined)
+        words = with_port(command, variables["MASTER_PORT"])
         try:
-            self._process = subprocess.Popen(command, env=_environment(joined), start_new_session=True)
+            self._process = subprocess.Popen(words, env=variables, start_new_session=True)
         except OSError as error:
             problem = f"cannot be started ({error.strerror})"
             raise ConfigError("COMMAND", command[0], problem, "if it is a script, check its #! line") from None
@@ -95,6 +98,17 @@ def _launcher_of(pid: int) -> Joined | None:
     with contextlib.suppress(psutil.Error, OSError, KeyError, TypeError, ValueError):
         return Joined(**json.loads(psutil.Process(pid).environ()[VARIABLE]))
     return None
+
+
+def with_port(command: Sequence[str], port: str) -> list[str]:
+    """`accelerate launch` ignores MASTER_PORT, and would take 29500. The user's own flag comes later, so it wins."""
+    names = [Path(word).name for word in command]
+    for end, name in enumerate(names, start=1):
+        if name.endswith((".py", ".sh")):  # the rest are a script's arguments
+            break
+        if name in ACCELERATE_LAUNCH or names[:end][-2:] == ["accelerate", "launch"]:
+            return [*command[:end], "--main_process_port", port, *command[end:]]
+    return [*command]
 
 
 def _environment(joined: Joined) -> dict[str, str]:

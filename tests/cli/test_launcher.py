@@ -14,6 +14,7 @@ import pytest
 from joined_machines import DISTSGD, VARIABLES
 
 from distsgd.cli import status
+from distsgd.cli.child import with_port
 from distsgd.cli.hosted_folder import HostedFolder
 from distsgd.cli.main import main
 from distsgd.cli.seat import Seat
@@ -234,3 +235,26 @@ def test_the_version_and_both_commands_come_from_python_m():
 
     assert printed("distsgd.cli", "--version") == printed("distsgd", "--version") != ""
     assert "--machines" in printed("distsgd", "join", "--help")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "accelerate launch {} --multi_gpu train.py",
+        "env A=1 venv/bin/accelerate launch {} --main_process_port 4000 train.py",
+        "python -m accelerate.commands.launch {} train.py",
+        "uv run accelerate-launch {} train.py",
+        "python train.py accelerate launch",
+        "accelerate test",
+    ],
+)
+def test_only_accelerates_launcher_is_given_a_port(line):
+    assert with_port(line.format("").split(), "7") == line.format("--main_process_port 7").split()
+
+
+@pytest.mark.multiproc
+def test_accelerate_gets_the_free_port(machines, tmp_path):
+    (program := tmp_path / "accelerate").write_text('#!/bin/sh\n[ "$3" = "$MASTER_PORT" ] && echo "$2 is free"')
+    program.chmod(0o755)
+    machines.ends(only := machines.join([str(program), "launch", "-m", "train"], "--machines", "1"))
+    assert "--main_process_port is free" in only.output
