@@ -22,6 +22,11 @@ from distsgd.own_loop.method import Method
 from distsgd.own_loop.parameters import overlapping
 from distsgd.own_loop.probe import Behaviour, behaviour_of
 
+ONE_DEVICE = (
+    'use one per process. device_map="auto", which TRL sets by itself, spreads a model over all visible GPUs. For one '
+    "GPU, run `env CUDA_VISIBLE_DEVICES=0 python train.py`. For all, remove device_map and run "
+    "`torchrun --nproc-per-node=gpu train.py`, with FSDP2 if the model does not fit on one"
+)
 FROZEN = "frozen parameter"  # begins the keys of their checksums
 REMEDIES = {
     FROZEN: "load the same base model everywhere, and call torch.manual_seed with one seed before building the model",
@@ -65,7 +70,7 @@ def trained_parameters(
         has_values = not nn.parameter.is_lazy(each) and not each.is_meta
         require(has_values, "model", ..., f"its parameter {name} has no values yet", "initialize the model first")
     devices = sorted({str(each.device) for each in named.values()})
-    require(len(devices) == 1, "model", ..., f"is on several devices ({', '.join(devices)})", "use one per process")
+    require(len(devices) == 1, "model", ..., f"is on several devices ({', '.join(devices)})", ONE_DEVICE)
     problem, remedy = "mixes real and complex parameters", "store the complex ones with torch.view_as_real"
     require(len({each.is_complex() for each in named.values()}) == 1, "model", ..., problem, remedy)
     given.update(private)

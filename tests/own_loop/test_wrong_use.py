@@ -304,3 +304,13 @@ def test_a_sweep_in_one_script_opens_no_more_files_and_repeats_its_results():
     train(model, first, 1)
     first.finish()
     assert sweep() == sweep()
+
+
+def test_a_model_on_several_gpus_is_refused_with_the_commands_that_work():
+    class OnSecondGpu(torch.nn.Parameter):
+        device = torch.device("cuda:1")
+
+    model = network()
+    model[0].bias = OnSecondGpu(model[0].bias.data)
+    with refused("model", mentions=["cuda:1", "device_map", "env CUDA_VISIBLE_DEVICES=0", "torchrun"]):
+        wrapped("diloco", model)
