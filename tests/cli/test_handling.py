@@ -124,6 +124,21 @@ Path("history").write_text(str(globals().get("step")))
     assert "starts again" not in a.output
 
 
+def test_what_accelerate_saves_elsewhere_before_its_end_is_copied_before_a_restart(machines):
+    saving = """
+import os, pathlib, sys
+file = pathlib.Path(sys.argv[2])
+is_first = not file.exists()
+file.write_text("first" if is_first else "second")
+os.kill(os.getpid(), 9) if is_first else None
+"""
+    code = (SCRIPTS / "with_accelerate.py").read_text() + saving
+    command = [sys.executable, "-c", code, json.dumps({"epochs": 2}), "../history"]
+    machines.one_result(a := machines.join(command, *ALONE, PYTHONPATH=WITH_SCRIPTS))
+    assert [each.read_text() for each in a.folder.glob(".distsgd/run-1/0/results/**/history")] == ["first"]
+    assert "the script has saved result.pt" in a.output
+
+
 def test_stop_fails_on_full_disks_and_the_machines_stop_once_one_has_room(machines):
     with machines.slowly():
         a, b = machines.pair(loop())
