@@ -227,6 +227,7 @@ def _shrunk(value: Any, made: dict[int, Any]) -> Any:
 
 def _holds_only_settings(value: Any) -> bool:
     """Return whether this is a plain object with constants as attributes."""
-    is_plain = type(value).__new__ in (object.__new__, SimpleNamespace.__new__) and hasattr(value, "__dict__")
+    kind: Any = type(value)
+    is_plain = (kind is SimpleNamespace or kind.__new__ is object.__new__) and hasattr(value, "__dict__")
     holds_more = hasattr(value, "__slots__") or hasattr(value, "__del__")
     return is_plain and not holds_more and all(isinstance(each, CONSTANTS) for each in vars(value).values())
