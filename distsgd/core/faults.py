@@ -1,6 +1,6 @@
 """What an elastic worker remembers of its NaN or absurd values, from one life to the next."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from distsgd.core.elastic import timing
 from distsgd.core.environment import env
@@ -12,7 +12,7 @@ class Faults:
     returns_s: float = 0.0  # by `env.now`
     next_pause_s: float = 0.0
     overflows: int = 0  # steps in a row in which its scaled gradient was not finite, and another's was
-    may_clip: bool = False  # its script clips the mean gradient, or has taken no step that would show it
+    may_clip: bool = field(default=False, kw_only=True)  # its script clips the mean gradient, or no step has shown yet
 
     def count(self, had_recovered: bool) -> float:
         """Note a fault, and return how long to stay away. That doubles each time, because all wait for a handover."""
