@@ -87,7 +87,7 @@ class Loop:
             self.communicate = (bare_diloco if method == "diloco" else bare_sgp)(self.model)
 
     def switch_off_checks(self) -> None:
-        steps = cast("Any", self.optimizer)._steps
+        steps = cast("Any", self.optimizer)._participant._steps
         steps._audit = None
         steps.roster.check = steps.stepper.worker.nans.look = steps.stepper._look_for_nans = lambda *_: None
         steps.stepper._hooks[-1].remove()

@@ -73,7 +73,7 @@ class Loop:
 
     @property
     def members(self):
-        return self.optimizer._membership.transport.membership
+        return self.optimizer._participant._company.loop.transport.membership
 
     def train(self, total):
         """Return the first step. The gradients stay between steps, which is the worse case."""
@@ -100,7 +100,7 @@ def life(folder, failures=FAILURES, end=lambda phase: None, **settings):
         elif failure == "excluded":
             loop.members.close()
         else:
-            loop.optimizer._stepper.close()
+            loop.optimizer._participant._stepper.close()
             del loop
             gc.collect()
             loop = Loop(folder / "first", "checkpoint" in failure and file, **settings)

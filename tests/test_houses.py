@@ -141,12 +141,22 @@ def test_the_library_needs_only_torch_numpy_psutil_and_yaml(folder):
 
 def test_each_framework_is_imported_only_by_its_own_integration():
     frameworks = {"transformers", "accelerate", "lightning"}
-    for path in (ROOT / "distsgd/integrations").glob("*.py"):
-        assert imported(path) & frameworks == {path.stem} & frameworks, path
+    for path in (ROOT / "distsgd/integrations").rglob("*.py"):
+        assert imported(path) & frameworks <= {path.parent.name}, path
         ours = {name.split(".")[2] for name in named(path) if name.startswith("distsgd.integrations.")}
-        assert not ours & frameworks, path
+        assert ours & frameworks <= {path.parent.name} or "The released place" in path.read_text(), path
     for path in (ROOT / "distsgd/own_loop").rglob("*.py"):
         assert not imported(path) & {"integrations", *frameworks}, path
+
+
+def test_adapters_use_only_the_public_side_of_the_participant():
+    inside = r"own_loop\.(stepper|worker|steps|elastic\.membership|joined\.loop|participant\.(?!participant|terms))"
+    for path in (ROOT / "distsgd/integrations").rglob("*.py"):
+        assert not re.search(inside, path.read_text()), path
+    for path in [*(ROOT / "distsgd/integrations").rglob("*.py"), ROOT / "distsgd/own_loop/checkpoints.py"]:
+        assert not re.search(
+            r"(optimizer|optimizers\[\w+\]|participant|processes|_of\(\S*\))\._[a-z]", path.read_text()
+        ), path
 
 
 def room_of(name: str) -> str:
@@ -187,7 +197,6 @@ def test_no_module_needs_itself():
     for name, path in files.items():
         ours = {each.removeprefix("distsgd.") for each in named(path)}
         needs[name] = {each if each in files else each.rpartition(".")[0] for each in ours} & {*files} - {name}
-    needs["own_loop.checkpoints"] -= {"own_loop.optimizer"}  # the only exception, for a type hint
     while free := {name for name, needed in needs.items() if not needed}:
         needs = {name: needed - free for name, needed in needs.items() if name not in free}
     assert not needs, f"these import each other in circles: {needs}"

@@ -33,7 +33,7 @@ def check_backend(key: str, value: object, backend: str) -> None:
 
 def check_accelerator(accelerator: Any, is_elastic: bool) -> None:
     """FSDP2 may shard the model inside a machine, if that is a world of its own."""
-    backend = name = accelerator.distributed_type.name
+    backend = name = accelerator.state.distributed_type.name  # Unsloth replaces the accelerator's own
     if is_elastic and backend == "FSDP":
-        backend = "" if accelerator.is_fsdp2 else "FSDP1"
+        backend = "" if getattr(accelerator, "is_fsdp2", False) else "FSDP1"
     check_backend("distributed_type", name, backend)

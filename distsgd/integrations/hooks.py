@@ -3,7 +3,6 @@
 Importing more here would slow down launchers such as torchrun, and could meet a module that is half imported.
 """
 
-import functools
 import logging
 from collections.abc import Callable
 from importlib import import_module
@@ -14,6 +13,8 @@ from distsgd.core.joined import TAKES_PART, joined, noting_refusals
 from distsgd.core.output import reword, survive_lost_output
 from distsgd.core.script_process import has_ended_on_purpose
 from distsgd.errors import ConfigError
+from distsgd.integrations import first_seed, own_order
+from distsgd.integrations.patching import surround_in_class
 
 TORCHRUN = "torch.distributed.elastic.multiprocessing.api"  # it calls a stopped script a failure
 ALONE = (
@@ -24,6 +25,8 @@ ALONE = (
 
 def adapt(module: ModuleType) -> None:
     ADAPTERS[module.__name__](module)
+    if not module.__name__.startswith("torch."):
+        first_seed.give_unless_seeded()
 
 
 def _method() -> str:
@@ -36,14 +39,11 @@ def _ours(name: str) -> Any:
 
 
 def _around(owner: Any, name: str, around: Callable[..., Any]) -> None:
-    original = getattr(owner, name)
-
-    @functools.wraps(original)
-    def call(*arguments: Any, **options: Any) -> Any:
+    def noting(*arguments: Any, **options: Any) -> Any:
         with noting_refusals():
-            return around(original, *arguments, **options)
+            return around(*arguments, **options)
 
-    setattr(owner, name, call)
+    surround_in_class(owner, name, noting)
 
 
 def _torch(_: Any) -> None:
@@ -54,10 +54,15 @@ def _torch(_: Any) -> None:
             with noting_refusals():
                 raise ConfigError("COMMAND", ..., *ALONE)
 
+    first_seed.remember()
     survive_lost_output()
     logging.getLogger("distsgd").addFilter(reword)
     logging.getLogger(TORCHRUN).addFilter(lambda _: not has_ended_on_purpose())
     import_module("torch.optim.optimizer").register_optimizer_step_pre_hook(check)
+
+
+def _sampler(module: Any) -> None:
+    surround_in_class(module.DistributedSampler, "__iter__", own_order.rotated)
 
 
 def _transformers(module: Any) -> None:
@@ -87,7 +92,7 @@ def _accelerate(module: Any) -> None:
 def _lightning(module: Any) -> None:
     def run(original: Callable[..., Any], trainer: Any, *arguments: Any, **options: Any) -> Any:
         if trainer.state.fn == "fit" and not hasattr(trainer.strategy, "team"):  # `DistributedStrategy` has its own
-            _ours("elastic.fit").attach(trainer, _ours("elastic.team").Team(_method(), {}))
+            _ours("lightning.elastic").attach(trainer, _ours("elastic.team").Team(_method(), {}))
         return original(trainer, *arguments, **options)
 
     _around(module.Trainer, "_run", run)
@@ -102,6 +107,8 @@ def _deepspeed(module: Any) -> None:
 
 ADAPTERS: dict[str, Callable[[Any], None]] = {
     "torch.optim": _torch,
+    "torch.utils.data.distributed": _sampler,
+    "transformers.modeling_utils": lambda _: None,  # it only needs the seed
     "transformers.trainer": _transformers,
     "accelerate.accelerator": _accelerate,
     "lightning.pytorch.trainer.trainer": _lightning,

@@ -13,7 +13,7 @@ from torch import Tensor, nn
 from torch.utils._pytree import tree_map_only
 
 from distsgd.errors import require
-from distsgd.integrations.parts import patched
+from distsgd.integrations.patching import patched
 from distsgd.own_loop.fingerprints import fingerprint
 from distsgd.own_loop.wrappers import ignored_by_ddp
 

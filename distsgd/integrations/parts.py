@@ -1,40 +1,19 @@
 """What the integrations share. Some scripts have several optimizers, each for a part of the model, such as a GAN."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
-from functools import partial, wraps
+import math
+from collections.abc import Iterable, Mapping
+from contextlib import ExitStack
 from typing import Any
 
-from torch import nn
+from torch import Tensor, nn
 from torch.optim import Optimizer
 
+from distsgd.integrations.patching import patched as patched
+from distsgd.integrations.patching import surround as surround
+from distsgd.integrations.patching import surround_all as surround_all
 from distsgd.own_loop.method import AUTO
-from distsgd.own_loop.optimizer import DistributedOptimizer
-
-
-def surround(owner: Any, name: str, around: Callable[..., Any]) -> None:
-    """Replace a method of one object. `around` gets the original as its first argument."""
-    original = getattr(owner, name)
-    vars(owner)[name] = wraps(original)(partial(around, original))
-
-
-def surround_all(owner: Any, arounds: Mapping[str, Callable[..., Any]]) -> None:
-    for name, around in arounds.items():
-        surround(owner, name, around)
-
-
-@contextmanager
-def patched(owner: Any, values: Mapping[str, Any]) -> Iterator[None]:
-    """Set attributes of a framework's object, and restore them afterwards."""
-    own = vars(owner)
-    before = {name: own[name] for name in values if name in own}
-    own.update(values)
-    try:
-        yield
-    finally:
-        for name in values:
-            own.pop(name, None)
-        own.update(before)
+from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
+from distsgd.own_loop.participant.participant import Participant
 
 
 def with_length(method: object, settings: Mapping[str, Any], steps: float | None) -> dict[str, Any]:
@@ -54,6 +33,17 @@ def copies_in(callbacks: Iterable[object]) -> list[nn.Module]:
     return [each for each in modules if any(True for _ in each.parameters())]
 
 
+def by_class(callbacks: Iterable[object]) -> dict[str, object]:
+    """Name the callbacks alike on all machines, even if only some have a logger among them."""
+    named: dict[str, object] = {}
+    for each in callbacks:
+        name = type(each).__name__
+        while name in named:
+            name += "'"
+        named[name] = each
+    return named
+
+
 def trained_by(optimizer: Optimizer, modules: Iterable[nn.Module]) -> nn.Module | None:
     """Return those of the modules that the optimizer trains, as one model. Return None if it trains others too."""
     parameters = {each for group in optimizer.param_groups for each in group["params"]}
@@ -70,7 +60,31 @@ def all_averaged(optimizers: Iterable[DistributedOptimizer], *copies: nn.Module,
     """
     with ExitStack() as stack:
         for number, optimizer in enumerate(optimizers):
-            if call and not optimizer._stepper.is_closed:
-                optimizer._stepper.watch.meet(call)
-            stack.enter_context(optimizer._averaged(*copies if number == 0 else (), only_reads=bool(call)))
+            participant = participant_of(optimizer)
+            if call:
+                participant.processes.meet(call)
+            stack.enter_context(participant.averaged(*copies if number == 0 else (), only_reads=bool(call)))
         return stack.pop_all()
+
+
+def with_outside(model: nn.Module, optimizer: Optimizer) -> nn.Module:
+    """Add what the optimizer trains outside the model, such as the classifier of a loss."""
+    inside = {*model.parameters()}
+    outside = [each for group in optimizer.param_groups for each in group["params"] if each not in inside]
+    trained = sum(len(group["params"]) for group in optimizer.param_groups)
+    if len(outside) in (0, trained) or not all(isinstance(each, nn.Parameter) for each in outside):
+        return model  # an optimizer of another model is refused
+    return nn.ModuleDict({"model": model, "outside": nn.ParameterList(outside)})
+
+
+def mean_of(participant: Participant, metrics: Mapping[str, Any]) -> dict[str, float]:
+    """Return the machines' mean of each number, so that all decide alike."""
+    own = {key: float(value) for key, value in metrics.items() if _is_number(value)}
+    theirs = participant.gather(own)
+    found = {key: [each[key] for each in theirs.values() if key in each] for key in own}
+    return {key: each[0] if len({*each}) == 1 else sum(each) / len(each) for key, each in found.items()}
+
+
+def _is_number(value: Any) -> bool:
+    is_scalar = isinstance(value, Tensor) and value.numel() == 1
+    return is_scalar or (isinstance(value, int | float) and not isinstance(value, bool) and value != math.inf)

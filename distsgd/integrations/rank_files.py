@@ -10,13 +10,12 @@ from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
-from distsgd.integrations.parts import patched
+from distsgd.integrations.patching import patched
 from distsgd.own_loop import checkpoints
 from distsgd.own_loop.checkpoints import write
 from distsgd.own_loop.elastic.handover import plain_numbers
-from distsgd.own_loop.optimizer import DistributedOptimizer
+from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
 from distsgd.own_loop.saving import KEY
-from distsgd.own_loop.together import together
 
 NAME = "distsgd_rank{}.pt"
 State = dict[str, Any]
@@ -24,16 +23,26 @@ State = dict[str, Any]
 
 def save(optimizer: DistributedOptimizer, folder: Path, state: State) -> None:
     """Write this rank's file, and wait until all ranks have written theirs."""
-    name, writer = NAME.format(_rank_of(optimizer)), optimizer._stepper.worker.mesh.rank  # machines may share a disk
-    with together(optimizer._stepper, f"save into {folder}"):
+    processes = participant_of(optimizer).processes
+    with processes.together(f"save into {folder}"):
         folder.mkdir(parents=True, exist_ok=True)
-        write(plain_numbers(state), folder / name, writer)
+        write(plain_numbers(state), folder / NAME.format(processes.rank), processes.unique_rank)
+
+
+def save_alone(optimizer: DistributedOptimizer, folder: Path, state: State) -> None:
+    """Write the first rank's file, which then stands for all. Those of an earlier save must go."""
+    processes = participant_of(optimizer).processes
+    if processes.rank == 0:
+        for rank in range(1, processes.count):
+            (folder / NAME.format(rank)).unlink(missing_ok=True)
+        write(plain_numbers(state), folder / NAME.format(0), processes.unique_rank)
 
 
 def load(optimizer: DistributedOptimizer, folder: Path) -> State:
     """Return this rank's state, or {} if it has no file. All ranks must call this."""
-    with together(optimizer._stepper, f"load from {folder}"):
-        return read(folder, _rank_of(optimizer))
+    processes = participant_of(optimizer).processes
+    with processes.together(f"load from {folder}"):
+        return read(folder, processes.rank)
 
 
 @contextmanager
@@ -45,12 +54,6 @@ def without_the_method(outer: Any, is_sharded: bool) -> Iterator[None]:
         return
     with patched(outer, {"optimizer": ours.optimizers[0]}):
         yield
-
-
-def _rank_of(optimizer: DistributedOptimizer) -> int:
-    """Return the framework's rank. With `elastic`, it only counts the processes of this machine."""
-    mesh = optimizer._stepper.worker.mesh
-    return mesh.local_rank if mesh.is_elastic else mesh.rank
 
 
 def read(folder: Path, rank: int) -> State:

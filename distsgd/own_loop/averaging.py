@@ -124,12 +124,9 @@ def average_copies(stepper: Stepper, copies: Sequence[Copy]) -> list[tuple[Tenso
 
     All processes must call this.
     """
-    tensors = [tensor for each in copies for tensor in _content_of(each)]
-    require(all(map(torch.is_tensor, tensors)), "copies", ..., "must be modules or lists of tensors")
-    if not tensors:
+    named = {str(number): each for number, each in enumerate(tensors_of(copies, stepper.flat))}
+    if not named:
         return []
-    own = {*stepper.flat.model.parameters(), *stepper.flat.model.buffers()}  # a moving average may hold the model
-    named = {str(number): each for number, each in enumerate(dict.fromkeys(tensors)) if each not in own}
     with stepper.watch:
         stepper.worker.peers.check(COPIES, "average", map(local, named.values()))
         sharded = is_sharded(stepper.flat.parameters[0])  # a copy may then hold the results of `to_local()`
@@ -140,6 +137,14 @@ def average_copies(stepper: Stepper, copies: Sequence[Copy]) -> list[tuple[Tenso
             changed.append((tensor := local(named[name]), tensor.clone()))
             tensor.copy_(mean)
     return changed
+
+
+def tensors_of(copies: Sequence[Copy], flat: FlatModel) -> list[Tensor]:
+    """Return each of their tensors once, without the model's own. A moving average may hold the model."""
+    tensors = [tensor for each in copies for tensor in _content_of(each)]
+    require(all(map(torch.is_tensor, tensors)), "copies", ..., "must be modules or lists of tensors")
+    own = {*flat.model.parameters(), *flat.model.buffers()} if tensors else set()
+    return [each for each in dict.fromkeys(tensors) if each not in own]
 
 
 def _content_of(copy: Copy) -> list[Any]:

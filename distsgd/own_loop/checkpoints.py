@@ -14,14 +14,16 @@ import re
 import uuid
 import weakref
 from collections import Counter
-from collections.abc import Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import torch
 from torch import nn
+from torch.optim import Optimizer
 from torch.optim.lr_scheduler import LRScheduler
 
 from distsgd.core.elastic.packing import State
@@ -45,6 +47,7 @@ from distsgd.own_loop.model_state import (
     frozen_keys,
     join_shards,
     load_untrained,
+    plain_names,
     untrained,
     unwrapped_state,
 )
@@ -55,13 +58,23 @@ from distsgd.own_loop.stepper import Stepper
 from distsgd.own_loop.together import NotSavedError, gather, saving_into, say, together
 from distsgd.own_loop.uploads import Uploads
 
-if TYPE_CHECKING:
-    from distsgd.own_loop.optimizer import DistributedOptimizer
-
 FORMAT, MODEL, ABOUT_MODEL = 1, "model.pt", "model.json"
 NAME = re.compile(r"(\d+)\.(?:complete|rank(\d+)-of-(\d+)\.pt)")
 Folder = str | os.PathLike[str]
 Saveable = Stateful | torch.Generator
+
+
+@dataclass(eq=False)
+class Subject:
+    """The training that is saved or loaded, and what one save must know of the earlier ones."""
+
+    optimizer: Optimizer  # a weak proxy of the script's, whose hooks may change the state
+    stepper: Stepper
+    loop: ElasticLoop | None
+    averaged: Callable[[], AbstractContextManager[None]]
+    total: int | None = None  # of the last `steps()`, until `finish()` or a load
+    loaded_step: int = 0
+    frozen: dict[str, str] | None = None  # the checksums of the weights that frozen=False leaves out
 
 
 class File(NamedTuple):
@@ -71,34 +84,32 @@ class File(NamedTuple):
     path: Path
 
 
-def save(
-    optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Saveable], frozen: bool = True
-) -> str | None:
+def save(subject: Subject, folder: Folder, objects: Sequence[Saveable], frozen: bool = True) -> str | None:
     """Replace the folder's checkpoint. If this fails or is killed, the last one can still be loaded.
 
     Return the reason if an elastic worker's disk has not taken it.
     """
-    stepper, (path, saves) = optimizer._stepper, _checked(optimizer, folder, objects)
-    mesh, model, loop = stepper.worker.mesh, stepper.flat.model, optimizer._membership
+    stepper, (path, saves) = subject.stepper, _checked(subject, folder, objects)
+    mesh, model, loop = stepper.worker.mesh, stepper.flat.model, subject.loop
     stepper.watch.meet("save()")
-    if all(gather(stepper, _skips_epoch(optimizer))):
-        where = f"the loop is at step {optimizer._total}, which the training has already passed"
+    if all(gather(stepper, _skips_epoch(subject))):
+        where = f"the loop is at step {subject.total}, which the training has already passed"
         say(stepper, f"does not save into {folder}, because {where}")
         return None
     if loop:
         loop.undo_skipped_epoch()
     label = max(gather(stepper, uuid.uuid4().hex))
-    with optimizer._averaged(only_reads=True):
+    with subject.averaged():
         if any(gather(stepper, stepper.worker.faults.is_spoiled)):  # as by NaN, so its last checkpoint stays
             return None
         if any(gather(stepper, size_of(map(local, stepper.flat.parameters)).has_nan)):
             say(stepper, f"DOES NOT SAVE step {stepper.worker.step}, because its weights have NaN")
             return None
         weights = unwrapped_state(model)
-        state = {"format": FORMAT, "label": label, "optimizer": plain_numbers(optimizer.state_dict())}
+        state = {"format": FORMAT, "label": label, "optimizer": plain_numbers(subject.optimizer.state_dict())}
         state["model"] = untrained(weights, model, stepper.flat.parameters)
         if not frozen:
-            state["frozen"] = _unchanged(optimizer, state["model"])
+            state["frozen"] = _unchanged(subject, state["model"])
             for key in state["frozen"]:
                 del state["model"][key], weights[key]
         if loop and loop.notices.is_resumed_from(folder):
@@ -110,6 +121,8 @@ def save(
             state |= {"kinds": _kinds(objects), "objects": [*map(_state_of, objects)]}
             state["on_gpu"] = [*map(on_gpu, objects, state["objects"])]
             state["random"] = random_states.read(stepper.flat.device)
+            if loop and (side := loop.handover.side.state_dict()):
+                state["side"] = side
         problem = None
         try:
             if path:
@@ -118,19 +131,17 @@ def save(
             problem = str(error)
         if saves and (ranks := uploaders(stepper, loop, leads)):
             with suppress(NotSavedError), loop.uploading() if loop else nullcontext():
-                later = _uploads_for(stepper, loop, saves, optimizer._total) if loop else None
+                later = _uploads_for(stepper, loop, saves, subject.total) if loop else None
                 upload(stepper, saves, state, ranks, path is not None, later)
     if loop:
         loop.save_by_s = None
     return problem
 
 
-def load(
-    optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Saveable], may_postpone: bool = True
-) -> bool:
+def load(subject: Subject, folder: Folder, objects: Sequence[Saveable], may_postpone: bool = True) -> bool:
     """Resume from the folder's last complete checkpoint. Return False if there is none."""
-    given, loop = folder, optimizer._membership
-    stepper, (path, saves) = optimizer._stepper, _checked(optimizer, folder, objects)
+    given, loop = folder, subject.loop
+    stepper, (path, saves) = subject.stepper, _checked(subject, folder, objects)
     mesh, is_elastic, folder = stepper.worker.mesh, stepper.worker.mesh.is_elastic, path or folder
     stepper.watch.meet("load()")
     with together(stepper, f"load from {folder}"):
@@ -142,7 +153,7 @@ def load(
 
     may_postpone &= all(map(_is_read_by_nobody, objects))
     if saves and loop and may_postpone and not loop.has_begun and is_postponed(stepper, saves, loop, number):
-        loop.postponed = Postponed(partial(_load_later, weakref.proxy(optimizer), given, objects), objects)
+        loop.postponed = Postponed(partial(_load_later, weakref.proxy(subject), given, objects), objects)
         saves = None
     if loop:  # an empty folder has nothing to lose
         loop.notices.resumes_from, loop.notices.saved = given, (given, objects, True) if saves or path else None
@@ -151,11 +162,11 @@ def load(
         if path is None or number < 0:
             return loop is not None and loop.postponed is not None
         with together(stepper, f"load from {folder}"):
-            file = _choose(path, [each for each in files if each.number == number], number, optimizer)
+            file = _choose(path, [each for each in files if each.number == number], number, subject)
             with suppress(FileNotFoundError) if is_elastic else nullcontext():  # a living worker has just replaced it
                 state = read(file.path, may_map=not is_elastic)  # on NFS, that would break a mapped file
         if not all(gather(stepper, bool(state))):
-            return load(optimizer, folder, objects, may_postpone)
+            return load(subject, folder, objects, may_postpone)
     with together(stepper, f"load from {folder}"):
         require(state["format"] <= FORMAT, folder, ..., "comes from a newer distsgd", "upgrade distsgd")
         problem, remedy = f"were {state['kinds']} in {folder}", "pass the same objects to save() and load(), in order"
@@ -166,9 +177,9 @@ def load(
     with together(stepper, f"load from {folder}"):
         if "frozen" in state:
             check_frozen(state["frozen"], stepper.flat.model)
-            optimizer._frozen = state["frozen"]
+            subject.frozen = state["frozen"]
         load_untrained(state["model"], stepper.flat.model)
-    optimizer.load_state_dict(state["optimizer"])
+    subject.optimizer.load_state_dict(state["optimizer"])
     if loop:  # a folder that this training has only read may hold the best model of another
         is_ours = state.get("resumed_at") == str(loop.place.store)
         loop.notices.saved = (given, objects, "frozen" not in state) if is_ours else None
@@ -184,6 +195,8 @@ def load(
                 each.load_state_dict(placed(each, saved, stepper.flat.device, paths))
             elif is_own:  # with another rank's random numbers, both would draw the same batches
                 each.set_state(saved)
+        if loop:
+            loop.handover.side.load_state_dict(state.get("side", {}))
         if is_own:
             random_states.restore(detach_from_files(state["random"]), stepper.flat.device)
     return True
@@ -202,10 +215,10 @@ def _report_old_length(stepper: Stepper, scheduler: LRScheduler, saved: State) -
             say(stepper, f"GOES ON WITH THE CHECKPOINT'S {what}. To change a schedule's length, use LambdaLR")
 
 
-def _load_later(optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Saveable]) -> None:
-    total = optimizer._total
-    load(optimizer, folder, objects, may_postpone=False)
-    optimizer._total = total
+def _load_later(subject: Subject, folder: Folder, objects: Sequence[Saveable]) -> None:
+    total = subject.total
+    load(subject, folder, objects, may_postpone=False)
+    subject.total = total
 
 
 def _is_read_by_nobody(each: Saveable) -> bool:
@@ -239,20 +252,22 @@ def write(content: Any, path: Path, rank: int) -> None:
             draft.unlink()
 
 
-def _unchanged(optimizer: "DistributedOptimizer", rest: State) -> dict[str, str]:
-    """Return the checksums of the frozen weights. One that has changed since the first save is saved whole."""
-    found = checksums(rest, frozen_keys(rest, optimizer._stepper.flat.model))
-    before = found if optimizer._frozen is None else optimizer._frozen
+def _unchanged(subject: Subject, rest: State) -> dict[str, str]:
+    """Return the checksums of the frozen weights. One that has changed during the training is saved whole."""
+    found = checksums(rest, frozen_keys(rest, subject.stepper.flat.model))
+    before = found if subject.frozen is None else subject.frozen
     changed = {key for key in found if before.get(key) != found[key]}
-    everywhere = set[str]().union(*gather(optimizer._stepper, changed))  # a worker's shards must agree
-    optimizer._frozen = {key: each for key, each in found.items() if key not in everywhere}
-    return optimizer._frozen
+    if subject.loop and subject.frozen is None:
+        changed |= {*map(plain_names(subject.stepper.flat.model), subject.loop.handover.side.changed_frozen())}
+    everywhere = set[str]().union(*gather(subject.stepper, changed))  # a worker's shards must agree
+    subject.frozen = {key: each for key, each in found.items() if key not in everywhere}
+    return subject.frozen
 
 
-def _skips_epoch(optimizer: "DistributedOptimizer") -> bool:
+def _skips_epoch(subject: Subject) -> bool:
     """After resuming or rejoining, a script passes through completed epochs. Their checkpoints must stay."""
-    step, total, loop = optimizer._stepper.worker.step, optimizer._total, optimizer._membership
-    has_jumped = not loop.takes_part if loop else step == optimizer._loaded_step
+    step, total, loop = subject.stepper.worker.step, subject.total, subject.loop
+    has_jumped = not loop.takes_part if loop else step == subject.loaded_step
     return has_jumped and total is not None and total < step
 
 
@@ -296,23 +311,19 @@ def _write_files(stepper: Stepper, folder: Path, state: State, weights: State | 
             write_json(folder / ABOUT_MODEL, {"step": worker.step, "is_final": worker.is_over})
 
 
-def _checked(
-    optimizer: "DistributedOptimizer", folder: Folder, objects: Sequence[Saveable]
-) -> tuple[Path | None, BucketSaves | None]:
+def _checked(subject: Subject, folder: Folder, objects: Sequence[Saveable]) -> tuple[Path | None, BucketSaves | None]:
     """Return where the checkpoint lies: on a disk, in a bucket, or both."""
     require(isinstance(folder, str | os.PathLike) and folder != "", "folder", folder, "must be the path of a folder")
     for each in objects:
         name, has_state = type(each).__name__, hasattr(each, "state_dict") and hasattr(each, "load_state_dict")
         problem = "must have the methods state_dict and load_state_dict, or be a torch.Generator"
         require(has_state or isinstance(each, torch.Generator), "objects", name, problem)
-        is_model = isinstance(each, nn.Module) and not {*each.parameters()}.isdisjoint(
-            optimizer._stepper.flat.parameters
-        )
-        is_optimizer = any(each is other for other in (optimizer, *optimizer.optimizers))
+        is_model = isinstance(each, nn.Module) and not {*each.parameters()}.isdisjoint(subject.stepper.flat.parameters)
+        is_optimizer = isinstance(each, Optimizer) and each in (subject.optimizer, *subject.stepper.inner.optimizers)
         require(not is_model and not is_optimizer, "objects", name, "is always saved", "leave it out")
     if re.match(rf"\s*(\w+://|({'|'.join(places.BUCKETS)}):/)", os.fspath(folder)):
         return None, BucketSaves(Bucket(os.fspath(folder), "folder"))
-    path, store = Path(folder).expanduser(), optimizer._membership.place.store if optimizer._membership else None
+    path, store = Path(folder).expanduser(), subject.loop.place.store if subject.loop else None
     return path, BucketSaves.copy_of(path, store) if isinstance(store, Bucket) else None
 
 
@@ -329,9 +340,9 @@ def _of_whole_workers(files: list[File], mesh: Layout) -> list[File]:
     return [file for file, worker in workers.items() if written[worker] == size or file.ranks != mesh.ranks]
 
 
-def _choose(folder: Path, files: list[File], number: int, optimizer: "DistributedOptimizer") -> File:
+def _choose(folder: Path, files: list[File], number: int, subject: Subject) -> File:
     """Return this rank's file. Another one will do with `elastic`, or if the number of ranks has changed."""
-    worker = optimizer._stepper.worker
+    worker = subject.stepper.worker
     rank, ranks = worker.mesh.rank, worker.mesh.ranks
     usable = [
         (file.rank != rank % file.ranks, (file.rank - rank) % len(worker.mesh.row), file.rank, file)  # its own shard

@@ -1,7 +1,6 @@
 """Checks that the user's model, optimizers and processes fit each other and the method."""
 
 import re
-import warnings
 import zlib
 from collections.abc import Collection, Mapping, Sequence
 from difflib import SequenceMatcher
@@ -21,6 +20,7 @@ from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.method import Method
 from distsgd.own_loop.parameters import overlapping
 from distsgd.own_loop.probe import Behaviour, behaviour_of
+from distsgd.own_loop.warning import warn
 
 ONE_DEVICE = (
     'use one per process. device_map="auto", which TRL sets by itself, spreads a model over all visible GPUs. For one '
@@ -30,6 +30,7 @@ ONE_DEVICE = (
 FROZEN = "frozen parameter"  # begins the keys of their checksums
 REMEDIES = {
     FROZEN: "load the same base model everywhere, and call torch.manual_seed with one seed before building the model",
+    "DataParallel": "start one command for each GPU, as in CUDA_VISIBLE_DEVICES=0 distsgd join ...",
     "data": "use the same, or tell distsgd join with --own-data on all machines that each has its own",
     "order of the data": "give the script the same seed on all machines",
 }
@@ -75,10 +76,9 @@ def trained_parameters(
     require(len({each.is_complex() for each in named.values()}) == 1, "model", ..., problem, remedy)
     given.update(private)
     if others := [name for each, name in names.items() if each.requires_grad and each not in given]:
-        warnings.warn(
+        warn(
             f"the optimizer lacks {len(others)} of the model's trainable parameters, such as {others[0]}, so they are "
-            "never averaged; freeze them, or pass all your optimizers as a list",
-            stacklevel=3,
+            "never averaged; freeze them, or pass all your optimizers as a list"
         )
     return named
 
@@ -103,7 +103,7 @@ def check_fit(method: Method, optimizers: Sequence[Optimizer], named: dict[str, 
         if one.data_ptr() == other.data_ptr() or (one.is_contiguous() and other.is_contiguous()):
             raise ConfigError("model", ..., f"{pair[0]} and {pair[1]} {problem}", remedy)
         # Views with gaps, such as columns of one matrix, may have no element in common.
-        warnings.warn(f"{pair[0]} and {pair[1]} may {problem}; if they do, {remedy}", stacklevel=3)
+        warn(f"{pair[0]} and {pair[1]} may {problem}; if they do, {remedy}")
 
 
 def checked_behaviours(
@@ -123,7 +123,7 @@ def _check_behaviour(method: Method, optimizer: Optimizer, behaviour: Behaviour)
         if not behaviour.may_be_constraint:
             raise with_own_weights(optimizer, "rebuilds")
         warning = with_own_weights(optimizer, "may rebuild")
-        warnings.warn(f"{warning}. If it only clips or projects the weights, ignore this warning", stacklevel=4)
+        warn(f"{warning}. If it only clips or projects the weights, ignore this warning")
     if behaviour.calls_closure and method.reads_gradients:
         problem = f"needs several gradients per step, and {method.name} gives it one"
         remedy = "use allreduce without compression, local_sgd, diloco or sgp"
@@ -141,10 +141,9 @@ def warn_of_wide_messages(method: Method, named: dict[str, Tensor], dtype: torch
         name = next((name for name, each in named.items() if each.dtype == dtype), "a mix of dtypes")
         can_compress = "parameters" not in getattr(method.algorithm, "sends", {"parameters"})
         remedy = "give all parameters one dtype" + (', or pass compression="bfloat16"' if can_compress else "")
-        warnings.warn(
+        warn(
             f"{name} makes {method.name} send all weights as {dtype}, which takes {factor:.1f} times their bytes; "
-            f"to avoid that, {remedy}",
-            stacklevel=3,
+            f"to avoid that, {remedy}"
         )
 
 

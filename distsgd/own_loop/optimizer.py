@@ -2,11 +2,10 @@
 
 import os
 import sys
-import warnings
-import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
-from contextlib import ExitStack, contextmanager, nullcontext
-from functools import partial
+from contextlib import contextmanager
+from multiprocessing.reduction import ForkingPickler
+from operator import getitem
 from typing import TYPE_CHECKING, Any
 
 import torch
@@ -17,34 +16,17 @@ from distsgd.algorithms.compression.encoding import Compression
 from distsgd.algorithms.topology import Topology
 from distsgd.algorithms.worker import Algorithm
 from distsgd.core import torch_names
-from distsgd.core.accounting import all_reduce_bytes
-from distsgd.core.conf.checks import check_offload
-from distsgd.core.joined import joined
-from distsgd.core.survival import may_grow
-from distsgd.errors import LoopError, require
-from distsgd.own_loop import checkpoints, checks, passing_on, saving, wrappers
-from distsgd.own_loop.auto.chooser import Auto, Chooser
-from distsgd.own_loop.auto.report import other_arguments
-from distsgd.own_loop.averaging import Copy, Weights, average_copies
-from distsgd.own_loop.by_speed.pacing import NoPacing, Pacing
-from distsgd.own_loop.elastic import checks as elastic_checks
+from distsgd.errors import LoopError
+from distsgd.own_loop import checkpoints, passing_on
+from distsgd.own_loop.averaging import Copy
 from distsgd.own_loop.elastic.handover import Stateful
-from distsgd.own_loop.elastic.membership import ElasticLoop
-from distsgd.own_loop.elastic.place import Place
-from distsgd.own_loop.finishing import finish_together
-from distsgd.own_loop.flat_model import NEW_OPTIMIZER, FlatModel, is_sharded, reshard
-from distsgd.own_loop.inner import Inner
-from distsgd.own_loop.joined.arguments import with_flags
-from distsgd.own_loop.joined.loop import Calls, JoinedLoop
-from distsgd.own_loop.layout import Layout, Processes, Solo
-from distsgd.own_loop.method import AUTO, Option, make_method
-from distsgd.own_loop.probe import holds_a_copy
+from distsgd.own_loop.flat_model import NEW_OPTIMIZER
+from distsgd.own_loop.layout import Processes
+from distsgd.own_loop.method import Option
+from distsgd.own_loop.participant.building import Arguments, build
+from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.sampler import SharedSampler
-from distsgd.own_loop.short_runs import warn_if_too_short
-from distsgd.own_loop.showing import averaged_copies, averaged_model
-from distsgd.own_loop.stepper import STEPPERS, Boundary, Stepper
-from distsgd.own_loop.steps import Scaling, Steps, plain_arithmetic
-from distsgd.own_loop.worker import LoopWorker
+from distsgd.own_loop.steps import Scaling
 
 
 class DistributedOptimizer(Optimizer):
@@ -104,99 +86,31 @@ class DistributedOptimizer(Optimizer):
         **settings: Any,
     ) -> None:
         self.optimizers = [*optimizer] if isinstance(optimizer, Sequence) else [optimizer]
-        checks.check_arguments(self.optimizers, model, steps_per_epoch, seed, timeout_s)
-        auto = None
-        if launcher := joined():
-            flags: dict[str, Any] = {"topology": topology, "compression": compression, "offload": offload}
-            flags |= {"detection_s": detection_s, "timeout_s": timeout_s}
-            settings, topology, compression, offload, detection_s, timeout_s = with_flags(
-                launcher, method, settings, **flags
-            )
-            worker = "node" if worker is None else worker
-        if isinstance(method, str) and method == AUTO:
-            auto = Auto.checked(settings, topology=topology, compression=compression, offload=offload)
-            method, settings = "allreduce", {}
-        reshard(model)
-        ddps = wrappers.around([*model.parameters()])
-        private = wrappers.ignored_by_ddp(model, *ddps)
-        named = checks.trained_parameters(self.optimizers, model, private)
-        first, *_ = parameters = [*named.values()]
-        place = None
-        if launcher or elastic not in (False, None):
-            given = None if worker in (None, "gpu") and not launcher else _layout(worker, first, timeout_s)
-            given = None if isinstance(given, Solo) else given
-            if launcher:
-                tried = make_method(method, settings, topology, compression, launcher.shares, steps_per_epoch)
-                place = Place.of(launcher, may_grow(tried.algorithm), detection_s, timeout_s, given)
-            else:
-                place = Place(elastic, rank, workers, detection_s, timeout_s, given)
-        require(isinstance(full_handover, bool), "full_handover", full_handover, "must be True or False")
-        only_elastic = {
-            "rank": rank,
-            "workers": workers,
-            "detection_s": detection_s,
-            "full_handover": full_handover or None,
-        }
-        for key, value in only_elastic.items():
-            require(place or value is None, key, value, "only works with elastic=True")
-        layout = place or _layout(worker, first, timeout_s)
-        self.rank, present = layout.worker, layout.first_workers
-        self.workers = max(present, self.rank + 1)
-        built = make_method(method, settings, topology, compression, layout.workers, steps_per_epoch, present)
-        if place:
-            elastic_checks.check_fit(built)
-        require(isinstance(offload, bool), "offload", offload, "must be True or False")
-        if offload:
-            check_offload(built.algorithm, built.name)
-        checks.check_fit(built, self.optimizers, named, layout)
-        same: dict[str, object] = {"method": str(auto or built.description)}
-        same["dtype"] = ", ".join(sorted({str(each.dtype) for each in parameters}))
-        same |= {"model": checks.describe(parameters), "memory_format": checks.memory_format(parameters), "seed": seed}
-        same["steps_per_epoch"] = steps_per_epoch if built.synchronous else None
-        checks.check_agreement(layout, **same)
-        behaviours = checks.checked_behaviours(built, self.optimizers, layout, first.device)
-        has_copy = any(b.undoes_moves and holds_a_copy(o) for o, b in zip(self.optimizers, behaviours, strict=True))
-        for earlier in [each for each in STEPPERS if not {*parameters}.isdisjoint(each.flat.parameters)]:
-            earlier.close()
-
-        self.defaults = self.optimizers[0].defaults
-        Optimizer.__setstate__(self, {})  # sets up torch's hooks; the constructor would also copy the groups
+        given = Arguments(
+            method=method,
+            settings=settings,
+            topology=topology,
+            compression=compression,
+            worker=worker,
+            steps_per_epoch=steps_per_epoch,
+            seed=seed,
+            timeout_s=timeout_s,
+            elastic=elastic,
+            rank=rank,
+            workers=workers,
+            detection_s=detection_s,
+            full_handover=full_handover,
+            offload=offload,
+        )
+        Optimizer.__setstate__(self, {"defaults": {}})  # sets up torch's hooks; the constructor would copy the groups
         torch_names.check("the optimizer's state_dict", optimizer=self)
+        participant = build(self, self.optimizers, model, given)
+        self.defaults = self.optimizers[0].defaults
+        self.defaults.setdefault("differentiable", False)  # as torch does, whose hooks read it
+        self.rank = participant.rank
+        self.workers = participant.workers
         self._uncompiled_step = torch.compiler.disable(DistributedOptimizer._step)
-        self._hidden: list[Weights] = []  # this worker's weights during `averaged()`
-        self._total: int | None = None  # of the last `steps()`, until `finish()` or a load
-        self._loaded_step = 0
-        self._frozen: dict[str, str] | None = None  # the checksums of the weights that save(frozen=False) leaves out
-        with plain_arithmetic(first.device), ExitStack() as on_error:
-            entries = (*model.named_parameters(), *model.named_buffers())
-            flat = FlatModel(model, named, {name for name, each in entries if each in private})
-            if layout.workers > 1:
-                checks.warn_of_wide_messages(built, named, flat.dtype)
-            stay_inside = None if built.shares_gradients else layout.row
-            inner = Inner(self.optimizers, flat, built.steps_in_place, behaviours, stay_inside)
-            self._membership: ElasticLoop | None = None
-            if not place:
-                is_stale = checks.copy_first_model(flat, layout) and any(layout.gather(has_copy))
-                problem = "differs between ranks, and the optimizer has already copied each rank's weights"
-                require(not is_stale, "model", ..., problem, "build the model with the same seed on all ranks")
-            self._stepper = Stepper(built, LoopWorker(layout, inner, built, steps_per_epoch, seed, offload), ddps)
-            on_error.callback(self._stepper.close)
-            together = None if launcher else other_arguments(worker, elastic, rank, workers)
-            self._chooser = self._stepper.chooser = Chooser(self._stepper, auto, together) if auto else None
-            if place:
-                same |= elastic_checks.not_handed_over(flat, self.optimizers) | {"workers": place.workers}
-                same["worker"] = f"{place.local.size} {'shards' if place.local.is_sharded else 'processes'}"
-                self._membership = ElasticLoop(self._stepper, place, same, full_handover)
-            self._joined = None
-            if launcher and self._membership:
-                self._joined = JoinedLoop(self._membership, launcher, _calls_of(weakref.proxy(self)))
-            self._steps = Steps(self._stepper, is_audited=place is None)
-            self._pacing = Pacing(self._steps, loop) if (loop := self._stepper.worker.loop) else NoPacing()
-            self._stepper.prepare(Boundary())
-            if self._chooser and not place:
-                self._chooser.advance()
-            on_error.pop_all()
-        weakref.finalize(self, _close, self._stepper)
+        self._participant = participant  # last: from now on, new attributes go to the inner optimizers
 
     @property
     def param_groups(self) -> list[dict[str, Any]]:
@@ -224,24 +138,23 @@ class DistributedOptimizer(Optimizer):
     @property
     def choice(self) -> dict[str, Any] | None:
         """What "auto" has chosen, as arguments of this class. It is None before that, and with other methods."""
-        chosen = self._chooser.choice if self._chooser else None
-        return None if chosen is None else {"method": chosen.method, **chosen.arguments}
+        return self._participant.choice
 
     if not TYPE_CHECKING:  # type checkers would accept any name
 
         def __getattr__(self, name: str) -> Any:
             found = passing_on.attribute(vars(self).get("optimizers", ()), name)
-            if name not in ("train", "eval") or not self._hidden or not self._stepper.method.shares_gradients:
+            if name not in ("train", "eval") or not self._participant.shows_average:
                 return found
 
             def switch(*arguments: Any) -> None:  # it changes the weights, and that must outlast `averaged()`
                 found(*arguments)
-                self._hidden[0].x.data.copy_(self._stepper.flat.read())
+                self._participant.keep_edit()
 
             return switch
 
         def __setattr__(self, name: str, value: Any) -> None:
-            is_ours = "_pacing" not in vars(self) or name in vars(self) or hasattr(type(self), name)
+            is_ours = "_participant" not in vars(self) or name in vars(self) or hasattr(type(self), name)
             owners = [] if is_ours else passing_on.owners(self.optimizers, name)
             for owner in owners:
                 setattr(owner, name, value)
@@ -265,33 +178,12 @@ class DistributedOptimizer(Optimizer):
         their `shared` objects, such as a scheduler and a GradScaler. With `by_speed`, a slow worker's count has gaps,
         in which its schedulers are stepped for it.
         """
-        worker, membership = self._stepper.worker, self._membership
-        require(isinstance(total, int), "total", total, "must be a whole number of steps")
-        self._pacing.begin(self, total, shared)
-        warn_if_too_short(self._stepper, total)
-        self._total = None if self._stepper.is_closed else total
-        if membership:
-            elastic_checks.check_shared(shared, [self, *self.optimizers])
-            membership.share(shared)
-        if self._joined and not worker.is_over:
-            self._joined.begin(total)
-            self._total = total  # a load has reset it
-        with membership.notices.holding(self._save_alone) if membership else nullcontext():
-            while not (membership and worker.is_over):
-                stepper = self._training("steps()")
-                if membership:
-                    membership.obey_signals(self._save_alone)
-                    if self._joined and worker.step < total:
-                        self._joined.obey()
-                    with plain_arithmetic(stepper.flat.device), stepper.watch:
-                        membership.between_steps(total)
-                if (step := worker.step) >= total or worker.is_over:
-                    return
-                if self._joined:
-                    self._joined.before_step()
-                yield from self._pacing.offer(step)
-                if worker.step == step:
-                    raise LoopError("the loop over steps() did not call step(); call it once for each step")
+        self._participant.draw_alike(False)  # at once, because a loader's workers are seeded before the first step
+        return self._steps(total, shared)
+
+    def _steps(self, total: int, shared: Sequence[Stateful]) -> Iterator[int]:
+        """The running loop keeps this optimizer alive."""
+        yield from self._participant.steps(total, shared)
 
     def sampler(
         self, data: Sized | int, batch_size: int, *, batches_per_step: int = 1, shuffle: bool = True
@@ -303,23 +195,7 @@ class DistributedOptimizer(Optimizer):
 
         `batch_size` is that of this process. Checkpoints and returning workers get their place in the data.
         """
-        stepper, seed = self._training("sampler()"), self._stepper.worker.seed if shuffle else None
-        if self._membership and self._membership.has_begun and not stepper.shares.is_used:
-            raise LoopError("sampler() was called after this worker has joined the others; call it before steps()")
-        sampler = SharedSampler(stepper.shares, stepper.worker.mesh, data, batch_size, batches_per_step, seed)
-        if self._membership and not (self._membership.has_begun or self._membership.has_own_data):
-            self._membership.settings["data"] = f"{sampler}"
-        if self._joined:
-            self._joined.note_data(sampler, data)
-        return sampler
-
-    def _save_alone(self, *arguments: Any) -> bool:
-        assert self._membership is not None
-        if self._joined:
-            return self._joined.save_to_leave()
-        with self._membership.alone():
-            checkpoints.save(self, *arguments)
-        return True
+        return self._participant.sampler(data, batch_size, batches_per_step, shuffle)
 
     def step(self, closure: Callable[[], Any] | None = None, *, loss: Tensor | float | None = None) -> Any:
         """Take one step of the method with the model's gradients. Only LSGD needs the `loss`, to choose its leader."""
@@ -327,13 +203,9 @@ class DistributedOptimizer(Optimizer):
         return step(self, closure, loss)
 
     def _step(self, closure: Callable[[], Any] | None, loss: Tensor | float | None) -> Any:
-        self._training("step()")
-        self._pacing.check_step()
         given = vars(self)
         scaling = Scaling(given.get("grad_scale"), given["found_inf"]) if "found_inf" in given else None
-        if self._membership:
-            elastic_checks.check_step(self._membership, has_scaler=scaling is not None)
-        return self._steps.step(closure, loss, scaling)
+        return self._participant.step(closure, loss, scaling)
 
     def skip(self, clip: Callable[[], Any] | None = None) -> None:
         """Drop this worker's batch. Call this instead of `step()`, so that the workers stay in step.
@@ -341,11 +213,7 @@ class DistributedOptimizer(Optimizer):
         If the method averages every gradient, a rank that has run no backward pass still takes the step of the others.
         It then needs the function with which your loop would `clip` their gradient.
         """
-        self._training("skip()")
-        self._pacing.check_step()
-        if self._membership:
-            elastic_checks.check_step(self._membership, has_scaler=False)
-        self._steps.skip(clip)
+        self._participant.skip(clip)
 
     def zero_grad(self, set_to_none: bool = True) -> None:
         for optimizer in self.optimizers:
@@ -354,12 +222,8 @@ class DistributedOptimizer(Optimizer):
     @contextmanager
     def no_sync(self) -> Iterator[None]:
         """Accumulate gradients without averaging them, like DDP's `no_sync`. Run the last backward pass outside."""
-        reduction = self._stepper.reduction
-        before, reduction.accumulates = reduction.accumulates, True
-        try:
+        with self._participant.accumulating():
             yield
-        finally:
-            reduction.accumulates = before
 
     @contextmanager
     def averaged(self, *copies: Copy) -> Iterator[None]:
@@ -367,15 +231,7 @@ class DistributedOptimizer(Optimizer):
 
         `copies` of the model are averaged too, such as a moving average. Each is a module or a list of tensors.
         """
-        with self._pacing.meeting("averaged()"), self._averaged(*copies, only_reads=False):
-            yield
-
-    @contextmanager
-    def _averaged(self, *copies: Copy, only_reads: bool) -> Iterator[None]:
-        is_average = self._stepper.worker.is_over or self._hidden
-        model = nullcontext() if is_average else averaged_model(self._training("averaged()"), self._hidden, only_reads)
-        meeting = self._membership.meeting(may_be_alone=only_reads) if self._membership and not is_average else None
-        with meeting or nullcontext(), model, averaged_copies(self._stepper, copies):
+        with self._participant.averaged(*copies):
             yield
 
     def finish(self, *copies: Copy) -> None:
@@ -383,31 +239,7 @@ class DistributedOptimizer(Optimizer):
 
         `copies` of the model get their average too, as in `averaged()`.
         """
-        self._total = None
-        if self._stepper.worker.is_over:
-            self._close_finished()
-            return
-        stepper = self._training("finish()")
-        with self._pacing.meeting("finish()"):
-            stepper.watch.meet("finish()")
-        if self._membership:
-            with self._membership.notices.postponing():
-                with plain_arithmetic(stepper.flat.device), stepper.watch:
-                    self._membership.announce_end()
-                    average_copies(stepper, copies)
-                    self._membership.finish()
-                self._close_finished()
-            return
-        if stepper.worker.step == 0:
-            warnings.warn(
-                "finish() found no steps; call step() on DistributedOptimizer, not the inner one", stacklevel=2
-            )
-        finish_together(stepper, copies)
-
-    def _close_finished(self) -> None:
-        self._stepper.close()
-        if self._joined:
-            self._joined.finish()
+        self._participant.finish(*copies)
 
     def stats(self) -> dict[str, float]:
         """Return this process's totals, without evaluation and checkpoints.
@@ -418,17 +250,7 @@ class DistributedOptimizer(Optimizer):
         Once "auto" has chosen, it adds `expected_step_s`, `measuring_s`, and the range of the speed-up over one
         machine from `least_speedup` to `most_speedup`. Later it may add the measured `machines_worth`.
         """
-        worker = self._stepper.worker
-        workers = self._membership.workers if self._membership else worker.size
-        worker.clock.now()  # counts the waits that a GPU has not reached yet
-        return {
-            "steps": worker.step,
-            **({"steps_taken": worker.steps_taken} if worker.loop else {}),
-            "bytes_sent": worker.breakdown.bytes_sent,
-            "allreduce_bytes": worker.step * all_reduce_bytes(self._stepper.reduction.nbytes, workers),
-            "wait_s": worker.breakdown.wait_s,
-            **(self._chooser.stats() if self._chooser else {}),
-        } | (worker.missed.summary(workers) if self._membership else {})
+        return self._participant.stats()
 
     def state_dict(self, *, all_ranks: bool = False) -> dict[str, Any]:
         """Return this process's state, including its weights and the method's memory.
@@ -436,34 +258,25 @@ class DistributedOptimizer(Optimizer):
         With `all_ranks`, all processes must call this, and rank 0 gets the states of all of them.
         With `elastic` that changes nothing, because one worker's state stands for all.
         """
-        stepper = self._stepper
-        if all_ranks:
-            self._pacing.check_place("state_dict(all_ranks=True)")
-            stepper.watch.meet("state_dict(all_ranks=True)")
+
+        def edit(state: dict[str, Any]) -> dict[str, Any]:
+            for after in self._optimizer_state_dict_post_hooks.values():
+                state = after(self, state) or state
+            return state
+
         for before in self._optimizer_state_dict_pre_hooks.values():
             before(self)
-        with plain_arithmetic(stepper.flat.device):
-            saved = saving.save(stepper, self._hidden[0] if self._hidden else None)
-        for after in self._optimizer_state_dict_post_hooks.values():
-            saved = after(self, saved) or saved
-        return saving.gather(stepper, saved) if all_ranks and not self._membership else saved
+        return self._participant.state(all_ranks, edit)
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
         """Resume from a state, which also sets the model's weights. All processes must call this.
 
         With `elastic`, any worker may call it before `steps()`. The state is only used if no living worker has one.
         """
-        stepper = self._training("load_state_dict()")
-        if self._membership and self._membership.has_begun:
-            raise LoopError("load_state_dict() would override the state of the living workers; call it before steps()")
-        self._pacing.check_place("load_state_dict()")
-        stepper.watch.meet("load_state_dict()")
         state_dict = dict(state_dict)
         for before in self._optimizer_load_state_dict_pre_hooks.values():
             state_dict = before(self, state_dict) or state_dict
-        with plain_arithmetic(stepper.flat.device):
-            saving.load(stepper, state_dict, stands_for_all=self._membership is not None)
-        self._total, self._loaded_step = None, stepper.worker.step
+        self._participant.restore(state_dict)
         for after in self._optimizer_load_state_dict_post_hooks.values():
             after(self)
 
@@ -473,14 +286,11 @@ class DistributedOptimizer(Optimizer):
         `objects` are saved too: a scheduler, a GradScaler, a `torch.Generator`, or anything with a `state_dict`.
         `frozen=False` saves only a checksum of frozen weights, so your script must load them before `load()`.
         """
-        with self._pacing.meeting("save()"):
-            checkpoints.save(self, folder, objects, frozen)
+        self._participant.save(folder, objects, frozen)
 
     def load(self, folder: checkpoints.Folder, *objects: checkpoints.Saveable) -> bool:
         """Resume from what `save` has written, or return False if there is nothing. All processes must call this."""
-        self._training("load()")
-        self._pacing.check_place("load()")
-        return checkpoints.load(self, folder, objects)
+        return self._participant.load(folder, objects)
 
     def add_param_group(self, param_group: dict[str, Any]) -> None:
         raise LoopError(f"a running method cannot take more parameters; {NEW_OPTIMIZER}")
@@ -489,31 +299,13 @@ class DistributedOptimizer(Optimizer):
         raise LoopError("DistributedOptimizer cannot be copied or pickled; save its state_dict() instead")
 
     def __repr__(self) -> str:
-        return f"DistributedOptimizer({self._stepper.method.description}, workers={self.workers})"
-
-    def _training(self, call: str) -> Stepper:
-        if self._stepper.is_closed:
-            raise LoopError(
-                f"{call} was called on a finished or replaced optimizer; use a new DistributedOptimizer. "
-                "Optimizers that share parameters go into the same one, as a list"
-            )
-        if self._hidden:
-            raise LoopError(f"{call} was called inside averaged(); call it after the with block")
-        return self._stepper
+        return f"DistributedOptimizer({self._participant})"
 
 
-def _layout(worker: Processes, first: Tensor, timeout_s: float) -> Layout:
-    if not torch.distributed.is_initialized():
-        return Solo(worker, timeout_s)
-    torch_names.check("a process group", "DistributedOptimizer in a process group")
-    with plain_arithmetic(first.device):
-        return Layout(worker, is_sharded(first), first.device, timeout_s)
+def participant_of(optimizer: DistributedOptimizer) -> Participant:
+    """An adapter drives the participant, and gives the optimizer to its framework."""
+    return optimizer._participant
 
 
-def _calls_of(optimizer: DistributedOptimizer) -> Calls:
-    save, load = partial(checkpoints.save, optimizer), partial(checkpoints.load, optimizer)
-    return Calls(save, load, partial(DistributedOptimizer._averaged, optimizer, only_reads=True))
-
-
-def _close(stepper: Stepper) -> None:
-    stepper.close(drain=not hasattr(sys, "last_value"))  # a script that has crashed must not wait for the others
+# A loader's spawned worker may get the whole trainer with its collate_fn. It takes no steps.
+ForkingPickler.register(DistributedOptimizer, lambda optimizer: (getitem, (optimizer.optimizers, 0)))

@@ -28,3 +28,12 @@ def restore(states: dict[str, Any], device: torch.device) -> None:
     torch.set_rng_state(states["cpu"])
     if is_accelerator(device) and device.type in states:
         torch.get_device_module(device).set_rng_state(states[device.type], device)
+
+
+def seed(number: int, device: torch.device) -> None:
+    random.seed(number)
+    np.random.seed(number % 2**32)
+    torch.default_generator.manual_seed(number)
+    if is_accelerator(device):
+        state = torch.Generator(device).manual_seed(number).get_state()
+        torch.get_device_module(device).set_rng_state(state, device)

@@ -19,7 +19,7 @@ from distsgd.algorithms.worker import Group
 from distsgd.core.accounting import all_reduce_bytes
 from distsgd.core.elastic.buckets import SurvivingBuckets
 from distsgd.core.elastic.peers import PresentPeers
-from distsgd.core.elastic.soundness import BUFFERS
+from distsgd.core.elastic.soundness import BUFFERS, size_of
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.real.exchange import wait_for
 from distsgd.core.real.means import piece_of
@@ -172,6 +172,7 @@ class Reduction:
         self.accumulates = False  # inside `no_sync()`
         self.is_paused = False  # inside `averaged()`, where not all ranks run the same forward passes
         self.is_done = False  # the gradients are means
+        self.has_overflowed = False  # the mean, under the GradScaler of another worker
         self.first_order: list[int] = []  # DDP arranges its buckets by the order of the first gradients
         self.ranks: list[int] = []
         self._workers: tuple[int, ...] = ()
@@ -186,6 +187,7 @@ class Reduction:
     def expect(self, group: Group | None) -> None:
         """Prepare to average the next gradient over these workers."""
         self.is_done, self._mean, self.means, self.broadcasts = False, (None, 0), 0, 0
+        self.has_overflowed = False
         workers = (self.layout.worker,) if group is None else group.ranks
         if workers != self._workers or (self._reducer is None and self._is_needed):
             self._prepare(workers)
@@ -313,6 +315,9 @@ class Reduction:
                 self._leave_without_gradient(unused)
         if self.transport is None:  # it counts its own bytes
             self.wire.breakdown.bytes_sent += all_reduce_bytes(self.nbytes, len(self._workers))
+        elif not self.transport.guard.has_scaler and self.transport.membership.has_any_scaler:
+            means = [local(each.grad) for each in self.parameters if each.grad is not None]
+            self.has_overflowed = bool(size_of(means).flaws)
         self.first_order = self.first_order or [*ready]
         self._ready, self.is_done, self.means = None, True, self.means + 1
         self._mean = (mean := self.parameters[0].grad), version(mean)

@@ -1,7 +1,8 @@
-"""`optimizer.sampler()`: the batches of one process, for a `DataLoader`."""
+"""Turns a worker's `Shares` into the batches of one process, for `optimizer.sampler()` and the frameworks' loaders."""
 
 import math
-from collections.abc import Iterator, Sized
+from collections.abc import Callable, Iterator, Sized
+from typing import Any
 
 import torch
 
@@ -9,6 +10,29 @@ from distsgd.core.seeds import stream_seed
 from distsgd.errors import require
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.shares import Shares
+
+
+class NumberedBatches:
+    """The batches of all epochs in one row, as `Shares` numbers them. `order` returns those of one epoch.
+
+    An epoch has `per_epoch` batches. If `order` returns fewer, the first ones come again, as with DDP.
+    """
+
+    def __init__(self, order: Callable[[int], Any], per_epoch: int) -> None:
+        self.order = order
+        self.per_epoch = per_epoch
+        self._epochs: dict[int, Any] = {}
+
+    def __getitem__(self, number: int) -> Any:
+        epoch, place = divmod(number, self.per_epoch)
+        if epoch not in self._epochs:
+            self._epochs = {each: order for each, order in self._epochs.items() if each == epoch - 1}
+            self._epochs[epoch] = self.order(epoch)
+        return self._epochs[epoch][place % len(self._epochs[epoch])]
+
+    def drawn_by(self, shares: Shares) -> Iterator[Any]:
+        while True:
+            yield self[shares.draw()]
 
 
 class SharedSampler:
@@ -38,14 +62,14 @@ class SharedSampler:
 
     def __iter__(self) -> Iterator[list[int]]:
         self._shares.put_back()
-        epoch, order = None, torch.empty(0)
-        while True:
-            due, batch = divmod(self._shares.draw(), self._per_epoch)
-            if due != epoch:
-                epoch, order = due, self._order(due)
-            first = (batch * self._processes + self._process) * self._batch_size
-            places = torch.arange(first, first + self._batch_size, device="cpu")
-            yield order[places % self._samples].tolist()  # an epoch's last step is filled up with its first samples
+        for batch in NumberedBatches(self._batches, self._per_epoch).drawn_by(self._shares):
+            yield batch.tolist()
+
+    def _batches(self, epoch: int) -> torch.Tensor:
+        """An epoch's last step is filled up with its first samples."""
+        firsts = (torch.arange(self._per_epoch, device="cpu") * self._processes + self._process) * self._batch_size
+        places = firsts[:, None] + torch.arange(self._batch_size, device="cpu")
+        return self._order(epoch)[places.remainder_(self._samples)]
 
     def _order(self, epoch: int) -> torch.Tensor:
         if self._seed is None:

@@ -4,7 +4,6 @@ The result is the first optimizer's own `state_dict` with one more key, so a pla
 `torch.load(weights_only=True)` reads it.
 """
 
-import warnings
 from typing import Any
 
 import torch
@@ -28,6 +27,7 @@ from distsgd.own_loop.new_settings import described_like
 from distsgd.own_loop.placing import placed, with_own_switches
 from distsgd.own_loop.sharded_states import to_own_mesh
 from distsgd.own_loop.stepper import Boundary, Stepper
+from distsgd.own_loop.warning import warn
 
 KEY, FORMAT = "distsgd", 1
 MARK = "from_distsgd"  # in the first parameter group, where it outlasts loading by a plain optimizer
@@ -43,7 +43,10 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
     worker, flat, layout = stepper.worker, stepper.flat, stepper.worker.mesh
     boundary = stepper.boundary("state_dict()")
     if layout.per_worker > 1 and instances_in(boundary.state, Request | Composed):
-        stepper.watch.meet("state_dict()", layout.row)  # each process receives a share of the messages in flight
+        if stepper.watch.is_alone:  # each process receives only a share of the messages in flight
+            boundary = Boundary(steps=boundary.steps)
+        else:
+            stepper.watch.meet("state_dict()", layout.row)
     worker.clock.now()  # counts the waits that a GPU has not reached yet
     counted = worker.breakdown.state()
     with stepper.watch:
@@ -267,7 +270,7 @@ def _shard(stepper: Stepper) -> str | None:
 
 def _warn(stepper: Stepper, text: str) -> None:
     if stepper.worker.mesh.rank == 0:
-        warnings.warn(text, stacklevel=4)
+        warn(text)
 
 
 def _copied(value: Any, device: torch.device | str, copies: dict[int, Tensor]) -> Any:

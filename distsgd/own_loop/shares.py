@@ -34,6 +34,11 @@ class Shares:
         """About how many batches the workers have gone through together."""
         return self._trained - self._trained % len(self.members)
 
+    def make_own(self) -> None:
+        """Give this worker all batches, because each has its own data."""
+        self.rank = 0
+        self.members = [0]
+
     def draw(self) -> int:
         position = self.members.index(self.rank) if self.rank in self.members else self.rank
         number = self._next + (position - self._next) % len(self.members)

@@ -1,7 +1,6 @@
 """One call of `step()` or `skip()`: completes the gradient, checks the script, and hands over to the method."""
 
 import math
-import warnings
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any, NamedTuple
@@ -19,6 +18,7 @@ from distsgd.own_loop.flat_model import local
 from distsgd.own_loop.parameters import Roster
 from distsgd.own_loop.stepper import Stepper
 from distsgd.own_loop.uneven import Event
+from distsgd.own_loop.warning import warn
 
 CLIPS = (
     "skip() came before the backward pass, so that rank takes the step of the others, but your loop clips their "
@@ -92,6 +92,7 @@ class Steps:
                     raise LoopError(problem)
                 is_empty &= not is_late and not leaves_closure
                 is_empty |= scaling is not None and self._unscale(scaling)
+                is_empty |= reduction.has_overflowed
                 stepper.worker.given_loss = closure.result if loss is None and closure is not None else loss
                 self._take(is_empty)
         finally:
@@ -142,10 +143,9 @@ class Steps:
         if not stepper.watch.done:
             saving.warn_of_plain_loading(stepper)
         if stepper.worker.step and stepper.was_loaded and not stepper.method.keeps_workers_equal:
-            warnings.warn(
+            warn(
                 f"other weights were loaded during training, and {stepper.method.name} takes that change for "
-                "progress; to go back to a checkpoint, load the optimizer's state after the model's",
-                stacklevel=6,
+                "progress; to go back to a checkpoint, load the optimizer's state after the model's"
             )
 
     def _take(self, is_empty: bool, is_unclipped: bool = False) -> None:

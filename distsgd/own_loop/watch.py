@@ -21,6 +21,7 @@ from distsgd.own_loop.layout import Layout
 
 BEAT_S = 1.0
 PATIENCE_S = 20.0  # a longer wait for another process is reported
+GRACE_S = 5.0  # the wait for the other processes, in a call that they need not make
 EXITED = "exited"
 SAME_STEPS = "all workers must call step() equally often, so give each the same number of batches"
 ONE_WORKER = "the processes of a worker must take the same steps. If one is frozen, kill it, and the worker can return"
@@ -37,6 +38,7 @@ class Watch:
     """As a context manager, it turns a broken connection into an error that says which process is behind."""
 
     is_elastic = False  # then it only watches the processes of one worker
+    is_alone = False  # this process saves without the others of its worker
 
     def __init__(self, layout: Layout, synchronous: bool) -> None:
         self.rank, self.everybody, self.synchronous = layout.rank, range(layout.ranks), synchronous
@@ -47,6 +49,7 @@ class Watch:
         self.done = self.step = 0
         self.place = ""
         self._passed: set[str] = set()  # the meetings since the last step
+        self._missed: set[str] = set()  # the calls that this process has once made without the others
         self._lock, self._closed = threading.RLock(), threading.Event()
         self._thread = threading.Thread(target=self._run, name="distsgd watch", daemon=True)
         self._publish()
@@ -120,6 +123,22 @@ class Watch:
         finally:
             self.place = ""
 
+    def do_all_call(self, call: str) -> bool:
+        """Return whether all processes make this call at about the same time. All who ask get the same answer."""
+        prefix = f"{call} after {self.done}, "
+        key = f"{prefix}{sum(each.startswith(prefix) for each in self._passed)} times"
+        self._passed.add(key)
+        deadline_s = time.monotonic() + (GRACE_S / 10 if call in self._missed else GRACE_S)
+        with self:
+            arrived = self.store.add(key, 1)
+            while arrived < len(self.everybody) and time.monotonic() < deadline_s:
+                time.sleep(0.005)
+                arrived = self.store.add(key, 0)
+            verdict = self.store.compare_set(f"{key}?", "", "all" if arrived == len(self.everybody) else "some")
+        if verdict != b"all":
+            self._missed.add(call)
+        return bool(verdict == b"all")
+
     def _who_never_comes(self, ranks: Sequence[int], scope: str) -> str | None:
         for rank, other in self._statuses(ranks).items():
             if other.place == EXITED:
@@ -165,6 +184,9 @@ class NoWatch(Watch):
 
     def meet(self, call: str, ranks: Sequence[int] | None = None, why: str = "") -> None:
         pass
+
+    def do_all_call(self, call: str) -> bool:
+        return True
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if self.is_elastic and isinstance(error, RunFailedError):

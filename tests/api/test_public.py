@@ -47,7 +47,8 @@ def test_the_listed_integrations_have_docstrings():
     names = [name.split(".") for name in listed("distsgd.integrations")]
     assert names
     for module, name in names:  # parsed, because the frameworks are slow to import and may be missing
-        definitions = ast.parse((ROOT / f"distsgd/integrations/{module}.py").read_text()).body
+        files = (ROOT / "distsgd/integrations" / module).glob("*.py")
+        definitions = [each for file in files for each in ast.parse(file.read_text()).body]
         assert [ast.get_docstring(each) is not None for each in definitions if getattr(each, "name", "") == name] == [
             True
         ]

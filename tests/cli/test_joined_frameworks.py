@@ -1,8 +1,7 @@
-"""Scripts that know nothing of distsgd train together under `distsgd join`, and survive failures."""
+"""What only one framework does under `distsgd join`. test_adapters_by_events.py has what holds for all."""
 
 import json
 import shutil
-import signal
 import sys
 from collections import Counter
 
@@ -13,25 +12,12 @@ from networks.reserved_port import reserved_port
 from safetensors.torch import load_file, save_file
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
-FRAMEWORKS = ["with_trainer", "with_accelerate", "with_lightning"]
-SAMPLES, EPOCHS, WEIGHTS = 96, 20, "model.safetensors"
+EPOCHS, WEIGHTS = 20, "model.safetensors"
 SPARSE = "--method", "sparseloco", "--set", "period=5"
 
 
 def command(name, launcher=(sys.executable,), **options):
     return script(name, json.dumps(options), launcher=launcher)
-
-
-@pytest.mark.parametrize("name", FRAMEWORKS)
-def test_auto_chooses_and_each_sample_is_used_once_per_epoch(machines, name):
-    a, b = machines.pair(command(name))
-    machines.one_result(a, b)
-    assert '"auto" measured' in a.output
-    for epoch in range(EPOCHS):
-        used = [sample for each in (a, b) for batch in each.batches[12 * epoch :][:12] for sample in batch]
-        assert sorted(used) == [*range(SAMPLES)]
-    assert len(a.batches) == len(b.batches) == 12 * EPOCHS
-    assert name != "with_accelerate" or "the last learning rate is 0.0\n" in a.output
 
 
 def test_a_script_that_counts_on_after_its_shortened_schedule_trains_no_more_and_is_told(machines):
@@ -55,40 +41,11 @@ def test_trainers_that_share_their_output_folder_keep_their_checkpoints_apart(ma
     assert "starts again" not in a.output + b.output
 
 
-@pytest.mark.parametrize("name", [pytest.param(FRAMEWORKS[0], marks=pytest.mark.gate), *FRAMEWORKS[1:]])
-def test_each_machine_is_killed_once_and_both_end_with_one_model(machines, name):
-    options = {"epochs": 40, "arguments": {"max_epochs" if name == "with_lightning" else "num_train_epochs": 40}}
-    with machines.slowly():
-        a, b = machines.pair(command(name, **options), *SPARSE)
-        for each in (b, a):
-            machines.until_batches(each, 14)
-            each.signal_command()
-            machines.until_said(each, "has joined")
-        machines.until_batches(a, 6)
-    assert machines.one_result(a, b).get("step", 480) == 480
-    assert max(len(a.batches), len(b.batches)) < 480
-    assert name != "with_accelerate" or all("the last learning rate is 0.0\n" in each.output for each in (a, b))
-
-
-@pytest.mark.parametrize("name", FRAMEWORKS)
-def test_a_frozen_machine_jumps_ahead_in_its_process_and_stop_continues(machines, name):
-    flags = *SPARSE, "--set", "detection_s=3"
-    with machines.slowly():
-        a, b = machines.pair(command(name), *flags)
-        machines.until_batches(b, 6)
-        b.signal_command(signal.SIGSTOP)
-        machines.until_batches(a, 20)
-        b.signal_command(signal.SIGCONT)
-        machines.until_said(b, "has joined")
-        machines.until_batches(b, 6)
-        assert machines.type_in("stop").returncode == 0
-    assert (machines.ends(a, b), (a.folder / "result.pt").exists()) == ([0, 0], False), machines.outputs
-    idle = len(a.batches) // 12 if name == "with_accelerate" else 0  # one batch in each completed epoch
-    for each in (a, b):
-        machines.join(command(name), *flags, on=each)
-    machines.one_result(a, b)
-    assert len(a.batches) == 12 * EPOCHS + idle
-    assert "starts again" not in b.output
+@pytest.mark.parametrize("name", ["with_trainer", "with_accelerate", "with_lightning"])
+def test_accumulated_batches_are_not_sent(machines, name):
+    key = "accumulate_grad_batches" if name == "with_lightning" else "gradient_accumulation_steps"
+    words = command(name, counts_bytes=True, epochs=2, accumulation=4, arguments={key: 4, "max_steps": 6})
+    assert machines.one_result(*machines.pair(words, "--method", "allreduce"))["gradients_per_step"] == 1
 
 
 def test_allreduce_under_trainer_equals_ddp_up_to_rounding(machines):
@@ -144,6 +101,17 @@ def test_a_script_of_accelerate_that_counts_its_steps_ends_with_the_others_after
     assert len(a.batches) == 2 * 175
 
 
+def test_a_trainer_that_resumes_by_itself_returns_even_if_its_loop_was_compiled_anew(machines):
+    options = {"copies_loop": True, "arguments": {"num_train_epochs": 40, "save_total_limit": None}}
+    with machines.slowly():
+        a, b = machines.pair(command("with_trainer", **options, saves_at=7))
+        machines.until_batches(b, 9)
+        b.power_off()
+        machines.join(command("with_trainer", **options, resumes=7), on=b)
+        machines.until_said(b, "has joined")
+    assert machines.one_result(a, b)["step"] == 480
+
+
 def test_lightnings_tuner_is_refused_by_name(machines):
     a = machines.join(command("with_lightning", tunes=True), "--machines", "1")
     assert machines.ends(a) == [2]
@@ -175,20 +143,6 @@ def test_other_data_is_refused_unless_each_machine_has_its_own(machines):
         machines.join(command("with_trainer", **options), "--machines", "2", "--own-data", on=each)
     assert machines.one_result(a, odd)["step"] == EPOCHS * 18
     assert ({*a.samples}, {*odd.samples}) == ({*range(96)}, {*range(100, 148)})
-
-
-@pytest.mark.parametrize("name", FRAMEWORKS)
-def test_two_processes_on_each_machine_use_ddp_inside_it_and_survive(machines, name):
-    is_lightning = name == "with_lightning"
-    arguments = {"devices": 2, "max_epochs": 60} if is_lightning else {"num_train_epochs": 60}
-    words = command(name, (sys.executable,) if is_lightning else TORCHRUN, arguments=arguments, epochs=60)
-    with machines.slowly():
-        a, b = machines.pair(words, *SPARSE)
-        machines.until_batches(b, 30)
-        b.signal_command()
-        machines.until_said(b, "has joined")
-    machines.one_result(a, b)
-    assert sorted(sample for each in (a, b) for batch in each.batches[:12] for sample in batch) == [*range(SAMPLES)]
 
 
 def test_trainer_shards_inside_each_machine_with_fsdp2_and_survives_a_crash_and_a_stop(machines):

@@ -170,7 +170,9 @@ class Process:
             return torch.cat([local(each).flatten() for each in model.parameters()])
 
         for step in optimizer.steps(NEVER):
-            if step and not self.note(name, step, weights(), optimizer._stepper.boundary("the test").state):
+            if step and not self.note(
+                name, step, weights(), optimizer._participant._stepper.boundary("the test").state
+            ):
                 break
             x = torch.randn(8, 6, generator=torch.Generator().manual_seed(100 * step + self.rank))
             (model(x) - x[:, :2].sin()).square().mean().backward()

@@ -23,6 +23,7 @@ import distsgd
 from distsgd.core import torch_names
 from distsgd.core.real.interfaces import LOOPBACK
 from distsgd.core.torch_names import NEEDED
+from distsgd.integrations.supported import SUPPORTED
 from distsgd.own_loop.wrappers import ignored_by_ddp
 
 ROOT = Path(__file__).parents[2]
@@ -40,7 +41,7 @@ OPTIONAL = {  # the code has a fallback for these, or only recognizes them. An o
     "torch.amp.GradScaler": "_step_supports_amp_scaling",
     "torch.nn.Module": "_buffers _metadata",
     "torch.optim.Optimizer": "_optimizer_step_pre_hooks _optimizer_step_post_hooks",
-    "torch.optim.lr_scheduler": "_wrapped_by_lr_sched",
+    "torch.optim.lr_scheduler": "_wrapped_by_lr_sched _milestones",
     "torch.nn.parallel.DistributedDataParallel": """
         _ddp_params_and_buffers_to_ignore _has_rebuilt_buckets _lazy_init_ran""",
     "torch.distributed.Reducer": """
@@ -55,12 +56,9 @@ NOT_IN_2_8 = {"_fsdp_param_groups"}
 UNSEEN = {"_optimizer_step_pre_hooks", "_optimizer_step_post_hooks"}  # the code builds these names from parts
 NOT_TORCHS = """
     _asdict _replace _fields _exit _getframe _forkserver _resource_tracker _reconstruct _target_ _hooks _optimizer_step_
-    _from_model_config _save_optimizer_and_scheduler _load_optimizer_and_scheduler _processes _commit_hash _Written
-    _inner_training_loop _maybe_log_save_evaluate _load_from_checkpoint _save_checkpoint _created_lr_scheduler
-    _save _get_output_dir _keys_to_ignore_on_save
-    _drop_last _schedulers _models _custom_objects
-    _batches_that_stepped _data_fetcher _checkpoint_connector _logger_connector _combined_loader _can_stop_early
+    _from_model_config _processes _commit_hash _Written _keys_to_ignore_on_save _drop_last _current_frames
 """
+NOT_TORCHS += " ".join(f"{each.needed} {each.needed_for_elastic}".replace(".", " ") for each in SUPPORTED.values())
 ENTRIES = [
     (feature, owner, name) for feature in NEEDED for owner, row in NEEDED[feature].items() for name in row.split()
 ]

@@ -55,7 +55,7 @@ def expected_over_real(machine):
     """Return what "auto" expects of int4, divided by what a real mean takes, both on the stand-in's modelled clock."""
     model = torch.nn.ParameterList(torch.zeros(1 << 21) for _ in range(16)).to(machine.device)
     optimizer = DistributedOptimizer(torch.optim.SGD(model.parameters(), 0.1), model, "local_sgd", compression="int4")
-    costs = Costs(worker := optimizer._stepper.worker)
+    costs = Costs(worker := optimizer._participant._stepper.worker)
     costs.clock = SimpleNamespace(now=lambda: stand_in.counts()["modelled_ns"] / 1e9)
     expected_s, x, start_s = costs.codec_s(Quantized(4)), torch.ones(1 << 25, device=machine.device), costs.clock.now()
     drive(worker.all_reduce(x, worker.everyone, since=0.0))

@@ -34,10 +34,9 @@ def test_each_worker_keeps_its_kernels_and_its_scaler(machines, devices):
     assert found["mps"][:2] == (None, False)
 
 
-def test_a_scaled_gradient_is_not_averaged_with_a_plain_one(machines):
-    _, refusal = machines.run(tuned_for_cuda, ["cuda", "mps"], "allreduce")
-    assert "GradScaler" in refusal
-    assert "rank 1 has none that is enabled" in refusal
+def test_a_scaled_gradient_is_unscaled_before_it_is_averaged_with_a_plain_one(machines):
+    scaled, plain = machines.run(tuned_for_cuda, ["cuda", "mps"], "allreduce")
+    assert scaled[2] == plain[2]
 
 
 def wrapped(device, team, **conversion):

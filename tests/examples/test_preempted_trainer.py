@@ -11,25 +11,30 @@ import torch
 import torch.distributed as dist
 from rank_pool import run_processes
 
-from distsgd.integrations.preemption import LastStep
+from distsgd.core.real.last_step import LastStep
+
+
+class Wish(threading.Event):
+    number = 0
 
 
 def test_ranks_agree_on_the_next_step_of_the_fastest_even_while_it_waits():
-    store, wanted = dist.HashStore(), threading.Event()
-    slow, fast = LastStep(store, 0, 2, 0, wanted.is_set), LastStep(store, 1, 2, 0, bool)
-    assert not any([slow.is_reached(3), fast.is_reached(9)])
+    store, wanted = dist.HashStore(), Wish()
+    slow, fast = LastStep(store, 0, 2, lambda: 3, wanted), LastStep(store, 1, 2, lambda: 9, Wish())
+    assert not any([slow.is_at(3), fast.is_at(9)])
     wanted.set()
-    store.wait([f"the last step, offered by {rank}" for rank in range(2)])
-    assert [step for step in range(4, 12) if slow.is_reached(step)] == [10]
-    assert fast.is_reached(10)
+    store.wait([f"halt promise {rank}" for rank in range(2)])
+    assert [step for step in range(4, 12) if slow.is_at(step)] == [10]
+    assert fast.is_at(10)
     slow.close(), fast.close()
 
 
 def test_a_rank_that_never_answers_does_not_block_the_end():
-    alone = LastStep(store := dist.HashStore(), 0, 2, 0, lambda: True)
-    store.wait(["the last step, offered by 0"])
+    alone = LastStep(store := dist.HashStore(), 0, 2, lambda: 0, wanted := Wish())
+    wanted.set()
+    store.wait(["halt promise 0"])
     with ThreadPoolExecutor() as pool:
-        answer = pool.submit(alone.is_reached, 1)
+        answer = pool.submit(alone.is_at, 1)
         alone.close()
         assert not answer.result()
 

@@ -152,7 +152,8 @@ def test_rounds_end_at_the_multiples_of_the_period(choice):
         model, optimizer = auto()
         train(model, optimizer, TRIAL)
         met = [
-            train(model, optimizer, [step]).numel() and optimizer._stepper.worker.met_at for step in range(TRIAL, 40)
+            train(model, optimizer, [step]).numel() and optimizer._participant._stepper.worker.met_at
+            for step in range(TRIAL, 40)
         ]
     assert sorted({*met} - {0}) == [step for step in range(TRIAL + 1, 41) if step % choice.period == 0]
 
@@ -301,7 +302,7 @@ def test_a_worker_that_returns_has_the_same_choice(tmp_path, leaves_at):
                 optimizer.finish()
                 break
             train(model, optimizer, [step], [rank])
-        optimizer._stepper.close()
+        optimizer._participant._stepper.close()
         return optimizer.choice, vector(model).tolist()
 
     with measuring(SLOW), ThreadPoolExecutor() as pool:

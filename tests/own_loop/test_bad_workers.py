@@ -78,7 +78,7 @@ def until_return(optimizer, folder, is_culprit, *shared):
     end, deadline_s, life = folder / "end", time.monotonic() + 120, None
     for step in optimizer.steps(10**6, *shared):
         assert time.monotonic() < deadline_s
-        transport = optimizer._membership.transport
+        transport = optimizer._participant._company.loop.transport
         if is_culprit and transport is not (life := life or transport) and not end.is_symlink():
             end.symlink_to(str(step + 12))
         if end.is_symlink() and step >= int(end.readlink().name):
@@ -103,7 +103,7 @@ def survive(folder, method, settings, culprit, bad_step, factor, model=None):
     assert len(of_all(vector(model)).unique(dim=0)) == 1
     what = "had NaN" if math.isnan(factor) else "had a value"
     assert any((what if optimizer.rank == worker else f"worker {worker} {what}") in each for each in said), said
-    assert {rank for rank, *_ in optimizer._stepper.worker.missed.absences} <= {worker}
+    assert {rank for rank, *_ in optimizer._participant._stepper.worker.missed.absences} <= {worker}
     assert optimizer.stats()["steps_lost"] or (method in ("osgp", "dpsgd", "noloco") and optimizer.workers > 2)
 
 

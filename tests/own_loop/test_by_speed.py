@@ -33,7 +33,7 @@ QUICK_BEATS = mock.patch.object(timing, "LONGEST_BEAT_S", 0.02)
 class Clock:
     def __init__(self, optimizer):
         self.seconds = 1000.0 * os.getpid()
-        optimizer._stepper.worker.clock.host_s = lambda: self.seconds
+        optimizer._participant._stepper.worker.clock.host_s = lambda: self.seconds
 
 
 def paced(method="diloco", model=None, **settings):
@@ -62,7 +62,9 @@ def own_loop_of(config):
         clock.seconds += 1 + 2 * optimizer.rank
         optimizer.step()
         optimizer.zero_grad()
-        iterates[step] = own_weights(optimizer._stepper).x.clone()  # after a round, sparseloco's model looks ahead
+        iterates[step] = own_weights(
+            optimizer._participant._stepper
+        ).x.clone()  # after a round, sparseloco's model looks ahead
     optimizer.finish()
     parts.worker.close()
     return iterates

@@ -304,7 +304,7 @@ def elastic_training(folder, name, stop, is_absent=False):
     optimizer.load(folder / "checkpoint")
     for step in optimizer.steps(stop):
         if is_absent and step == 3:
-            return optimizer._stepper.close()
+            return optimizer._participant._stepper.close()
         loss_of(model, step).backward()
         optimizer.step()
         optimizer.zero_grad()

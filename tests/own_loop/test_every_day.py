@@ -96,7 +96,7 @@ def test_one_rank_cannot_take_its_gradient_out_of_a_mean():
     model, optimizer = wrapped("allreduce")
     loss_of(model, 0).backward()
     if dist.get_rank() == 0:
-        impatient = mock.patch.object(optimizer._stepper.watch, "timeout_s", 0.2)
+        impatient = mock.patch.object(optimizer._participant._stepper.watch, "timeout_s", 0.2)
         with impatient, pytest.raises(LoopError, match=r"skip\(\) after step 0, .* instead of backward\(\)"):
             optimizer.skip()
     optimizer.step()

@@ -41,7 +41,7 @@ def test_the_method_runs_with_the_models_gpu_as_the_current_one():
 @on_ranks(2)
 def test_the_host_waits_only_for_means():
     model, optimizer = wrapped("diloco", period=4)
-    optimizer._stepper.worker.mesh.host_staged = False
+    optimizer._participant._stepper.worker.mesh.host_staged = False
     with mock.patch.object(torch.cuda, "current_stream") as stream:
         train(model, optimizer, 9)
     assert stream().synchronize.call_count == 2

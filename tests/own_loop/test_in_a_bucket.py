@@ -211,12 +211,12 @@ def test_a_worker_that_has_left_after_a_signal_still_uploads(url):
     with pytest.raises(InterruptedError):  # noqa: PT012
         for step in optimizer.steps(5):
             signal.raise_signal(signal.SIGINT)
-            team = optimizer._membership.transport.membership
+            team = optimizer._participant._company.loop.transport.membership
             team._check_wait(timing.HURRIED_S + 1, "a mean")
             assert not team.is_member
             train(model, optimizer, [step], [0])
     signal.signal(signal.SIGINT, before)
-    optimizer._stepper.close()
+    optimizer._participant._stepper.close()
     assert BucketSaves(Bucket(f"{url}/saved")).newest().number == 1
 
 
@@ -228,7 +228,7 @@ def test_a_worker_downloads_the_checkpoint_only_if_the_living_cannot_replace_it(
             time.sleep(0.01)
             if must_stop.is_set():
                 break
-        first._stepper.close()
+        first._participant._stepper.close()
 
     monkeypatch.setattr(timing, "SHORTEST_DEATH_S", 0.5)
     (model, first), must_stop = diloco(elastic=url, rank=0, workers=2, detection_s=3), threading.Event()
@@ -251,7 +251,7 @@ def test_a_worker_downloads_the_checkpoint_only_if_the_living_cannot_replace_it(
                 running.result()
                 monkeypatch.setattr(timing, "START_S", 0)
             step = next(second.steps(NEVER))
-            second._stepper.close()
+            second._participant._stepper.close()
         finally:
             must_stop.set()
     assert (read.call_count, step == 3) == (case != "they live", case == "they die")

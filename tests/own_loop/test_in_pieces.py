@@ -166,7 +166,7 @@ def test_parameters_that_were_converted_and_back_return_to_the_flat_vector():
     train(model, optimizer, 1)
     model.double().float()
     assert torch.equal(train(model, optimizer, range(1, 5)), expected)
-    assert model[0].weight.data_ptr() == optimizer._stepper.flat.home.data_ptr()
+    assert model[0].weight.data_ptr() == optimizer._participant._stepper.flat.home.data_ptr()
 
 
 class SharesGradients(nn.Module):
@@ -300,7 +300,9 @@ def test_unpadded_shards_live_in_the_flat_vector_unless_a_state_dict_refers_to_t
         model = fully_shard(nn.Sequential(nn.Linear(6, 8), nn.Tanh(), nn.Linear(8, 1)))
         earlier = model.state_dict() if holds_state else None
         model, optimizer = wrapped("diloco", model, period=2, worker=dist.group.WORLD)
-        assert optimizer._stepper.flat._addresses.count(None) == (4 if holds_state else 2 * dist.get_rank())
+        assert optimizer._participant._stepper.flat._addresses.count(None) == (
+            4 if holds_state else 2 * dist.get_rank()
+        )
         losses = [loss_of(model, 0).item()]
         train(model, optimizer, [0] * 4)
         assert loss_of(model, 0).item() < losses[0], "FSDP2 gathers the shards that the optimizer changes"
@@ -311,7 +313,7 @@ def test_unpadded_shards_live_in_the_flat_vector_unless_a_state_dict_refers_to_t
 
 @on_ranks(2)
 def test_a_worker_that_only_sends_and_never_awaits_holds_few_messages():
-    worker, x = wrapped("sgp")[1]._stepper.worker, torch.ones(3)
+    worker, x = wrapped("sgp")[1]._participant._stepper.worker, torch.ones(3)
     for _ in range(20):
         if worker.rank == 0:
             worker.exchange({1: (x,)}, [])

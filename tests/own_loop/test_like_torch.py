@@ -145,7 +145,7 @@ def test_allreduce_handles_unused_parameters_and_gradients_that_are_set_by_hand(
 def test_allreduce_sends_before_the_backward_pass_ends():
     model, optimizer = wrapped("allreduce", network(nn.Linear(9, 40_000), nn.Linear(40_000, 9)))
     train(model, optimizer, 2)  # the second backward pass rearranges the buckets
-    group, started = optimizer._stepper.worker.mesh.neighbours, []
+    group, started = optimizer._participant._stepper.worker.mesh.neighbours, []
     before = group._get_sequence_number_for_group()
     model[0].weight.register_hook(lambda _: started.append(group._get_sequence_number_for_group() - before))
     train(model, optimizer, 1)
@@ -276,7 +276,7 @@ def test_models_that_are_equal_are_not_sent_to_average_them():
     for method, settings in (("diloco", {}), ("sparseloco", {}), ("allreduce", {"compression": "int8"})):
         model, optimizer = wrapped(method, **settings)
         train(model, optimizer, 16)
-        x = own_weights(optimizer._stepper).x.clone()  # after a round, sparseloco's model looks ahead
+        x = own_weights(optimizer._participant._stepper).x.clone()  # after a round, sparseloco's model looks ahead
         with mock.patch("distsgd.own_loop.peers.AllPeers.mean", side_effect=AssertionError):
             with optimizer.averaged():
                 assert torch.equal(vector(model), (x + x + x) / 3)

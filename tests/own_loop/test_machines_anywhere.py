@@ -62,7 +62,7 @@ class Team:
             self.running[rank] = self.pool.submit(self._train, model, optimizer)
 
     def _train(self, model, optimizer):
-        with contextlib.closing(optimizer._stepper):
+        with contextlib.closing(optimizer._participant._stepper):
             for step in optimizer.steps(NEVER):
                 if optimizer.rank in self.doomed:
                     return None

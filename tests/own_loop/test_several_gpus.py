@@ -114,7 +114,7 @@ def test_muon_is_refused_on_shards():
 @on_ranks(2)
 def test_the_batched_exchange_for_gpus_equals_the_direct_one():
     model, optimizer = wrapped("sgp")
-    optimizer._stepper.worker.mesh.host_staged = False
+    optimizer._participant._stepper.worker.mesh.host_staged = False
     assert torch.equal(train(model, optimizer, 3), train(*wrapped("sgp"), 3))
 
 

@@ -20,8 +20,8 @@ from distsgd.own_loop.watch import log
 def test_workers_look_ahead_before_their_next_gradient_and_still_share_a_model_for_free(tmp_path):
     model, optimizer = wrapped("sparseloco")
     own = train(model, optimizer, 8)
-    unsent = optimizer._stepper.worker.unsent(own)
-    with mock.patch.object(optimizer._stepper.worker.peers, "mean", side_effect=AssertionError):
+    unsent = optimizer._participant._stepper.worker.unsent(own)
+    with mock.patch.object(optimizer._participant._stepper.worker.peers, "mean", side_effect=AssertionError):
         optimizer.save(tmp_path)
         with optimizer.averaged():
             shared = vector(model)
@@ -54,7 +54,7 @@ def test_only_a_short_run_adds_rounds_at_its_end(steps, settings, rounds):
     model, optimizer = wrapped("sparseloco", **settings)
     train(model, optimizer, steps)
     optimizer.finish()
-    assert optimizer._stepper.worker.means == rounds
+    assert optimizer._participant._stepper.worker.means == rounds
 
 
 @on_ranks(2)

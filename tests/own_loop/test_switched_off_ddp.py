@@ -120,7 +120,7 @@ def test_a_wrapper_gets_its_buckets_back_when_it_trains_again(before):
             if "forward" not in before:
                 train(ddp, optimizer, 3)
                 optimizer.finish()
-        optimizer._stepper.close()
+        optimizer._participant._stepper.close()
         twin, reference = copy.deepcopy(ddp), DistributedDataParallel(copy.deepcopy(model))
         ddp.register_comm_hook(None, allreduce_hook)
         expected = train(reference, sgd(reference), 3)

@@ -22,7 +22,12 @@ import distsgd
 INTERNAL = ("runner/", "distsgd/")
 FRAMEWORKS = ("accelerate", "lightning", "transformers")  # they are slow to import
 # The only exceptions: parts of a running worker whose design has changed.
-REPLACED = {FOURTH: {}, FIFTH: {}}
+REPLACED = {FOURTH: {"own_loop.checkpoints": "save load"}}
+REPLACED[FIFTH] = REPLACED[FOURTH] | {
+    "integrations.elastic.best_files": "share_files",
+    "integrations.elastic.driver": "Driver",
+    "integrations.preemption": "LastStep",
+}
 REPLACED[SECOND] = {
     "runner.data.loading": "Stream.__init__",
     "runner.emulation.cabling": "End.__init__",

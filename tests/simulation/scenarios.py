@@ -181,7 +181,7 @@ class Training:
         try:
             yield optimizer, model[0]
         finally:
-            optimizer._stepper.close(drain=False)
+            optimizer._participant._stepper.close(drain=False)
 
     def steps(self, optimizer):
         before = 0
@@ -200,17 +200,17 @@ class Training:
                 self.world.sleep(lasts_s)
             case Fault("NaN"):
                 weights.grad[0] = torch.nan
-        membership, was_sound = optimizer._membership.transport.membership, weights.grad.isfinite().all()
+        membership, was_sound = optimizer._participant._company.loop.transport.membership, weights.grad.isfinite().all()
         optimizer.step()
         optimizer.zero_grad()
         assert weights.isfinite().all() or not was_sound, "it has got another worker's NaN"
         if self.scenario.method != "sgp" and (step + 1) % PERIOD == 0 and membership.is_member:
-            self.averages[membership.view.label, step].add(checksum(own_weights(optimizer._stepper).x))
+            self.averages[membership.view.label, step].add(checksum(own_weights(optimizer._participant._stepper).x))
 
     def finish(self, optimizer, weights):
         optimizer.finish()
         self.models[optimizer.rank] = checksum(weights.detach())
-        self.leaders += [optimizer.rank] * optimizer._membership.has_led
+        self.leaders += [optimizer.rank] * optimizer._participant._company.loop.has_led
         self.world.note(f"worker {optimizer.rank} ends with the model {self.models[optimizer.rank]}")
 
     def _suffer(self, fault):

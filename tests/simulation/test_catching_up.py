@@ -208,7 +208,7 @@ def test_the_log_stays_smaller_than_the_vectors():
         with training.optimizer(rank, start=0) as (optimizer, weights):
             for step in training.steps(optimizer):
                 training.step(optimizer, weights, step)
-                shelves = {each.content.shelf for each in optimizer._stepper.worker.round_log._rounds}
+                shelves = {each.content.shelf for each in optimizer._participant._stepper.worker.round_log._rounds}
                 sizes.append(sum(each.nbytes for each in shelves) / weights.nbytes)
             training.finish(optimizer, weights)
 

@@ -41,7 +41,7 @@ def run(scenario, stop_s=None):
             for step, [batch] in zip(training.steps(optimizer), batches, strict=False):
                 training.step(optimizer, weights, step)
                 used[rank].append(batch)
-            floors.append(optimizer._stepper.shares.floor)
+            floors.append(optimizer._participant._stepper.shares.floor)
             training.finish(optimizer, weights)
         except SystemExit:
             training.models[rank], stops[rank] = None, launcher.reported["step"]

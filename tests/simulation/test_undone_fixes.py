@@ -69,7 +69,7 @@ def undone(owner, name, now, before):
     function, made = getattr(owner, name), {}
     source = textwrap.dedent(inspect.getsource(function))
     assert source.count(now) == 1, f"{name} has changed"
-    exec(source.replace(now, before), function.__globals__, made)
+    exec(source.replace(now, before), inspect.unwrap(function).__globals__, made)
     return mock.patch.object(owner, name, made[name])
 
 

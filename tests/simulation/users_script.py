@@ -62,8 +62,8 @@ def _train(system, rules, script, training, losses):
     model = torch.nn.ParameterList([torch.zeros(8)])
     inner = torch.optim.SGD(model.parameters(), script.lr)
     optimizer = DistributedOptimizer(inner, model, script.method, **METHODS[script.method])
-    system.on_cleanup(partial(optimizer._stepper.close, drain=False))
     first = len(losses)
+    system.on_cleanup(partial(optimizer._participant._stepper.close, drain=False))
     for step in optimizer.steps(STEPS):
         system.sleep(STEP_S)
         if step == script.bug:

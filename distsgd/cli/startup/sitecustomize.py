@@ -17,6 +17,8 @@ from typing import Any
 
 WATCHED = {
     "torch.optim",
+    "torch.utils.data.distributed",
+    "transformers.modeling_utils",
     "transformers.trainer",
     "accelerate.accelerator",
     "lightning.pytorch.trainer.trainer",

@@ -45,6 +45,7 @@ class SurvivingBuckets:
         order = self.transport.gradient_order
         if order is not None and order is not self._order and len(order) == len(self.parameters):
             self._order, self._buckets = order, _buckets_of([self.parameters[i] for i in order], FIRST_BUCKET_BYTES)
+        self._scale = self.transport.loss_scale()  # gradients travel without it, since others may have none
         self._ready: dict[Tensor, None] = {}
         self._started, wire = 0, self.transport.wire
         length = sum(self.local(each).numel() for each in self.parameters)
@@ -66,6 +67,8 @@ class SurvivingBuckets:
         while self._started < len(self._buckets):
             self._start_next()
         self._means.end()
+        for gradient in map(self._gradient, self.parameters) if self._scale != 1 else ():
+            gradient.mul_(self._scale)
         if self._order is None and self.group == self.transport.worker.everyone:
             indices = {parameter: index for index, parameter in enumerate(self.parameters)}
             orders = PresentPeers(self.transport).table([*map(indices.__getitem__, self._ready | indices)], torch.int64)
@@ -74,6 +77,8 @@ class SurvivingBuckets:
     @torch.no_grad()
     def _start_next(self) -> None:
         gradients, step = [*map(self._gradient, self._buckets[self._started])], self.transport.worker.step + self.ahead
+        for gradient in gradients if self._scale != 1 else ():
+            gradient.div_(self._scale)
         weights = map(self.local, self.parameters)
         self.transport.guard.check_gradient(f"bucket {self._started}", gradients, step, self.group.ranks, weights)
         self._means.add(Scattered(gradients))

@@ -31,7 +31,7 @@ class Directory:
         self.entries: dict[int, Entry] = {}  # replaced as a whole, so that any thread may read it
         self._due_s = 0.0
         self._record = endpoint.announced(links.port) | {"size": settings.size, "processes": settings.local.size}
-        self._record |= {"name": links.name, "compared": dict(settings.compared)}
+        self._record |= {"name": links.name, "compared": dict(settings.compared), "has_scaler": settings.has_scaler}
 
     def announce(self, step: int, **more: Row) -> None:
         if env.now() >= self._due_s:

@@ -98,13 +98,13 @@ class Guard:
         self._hard_steps = range(first, step + 1)
         return self.local.all(self.faults.may_clip and len(self._hard_steps) <= soundness.MOST_HARD_STEPS)
 
-    def may_hand_over(self, model: Callable[[], Model] | None, step: int, saves: bool = False) -> bool:
-        """Check the model if a worker may be waiting for it, or the first one `saves` it.
+    def may_hand_over(self, model: Callable[[], Model] | None, step: int) -> bool:
+        """Check the model before it is handed over or saved.
 
-        Call this between any two steps, with None if no handover is possible. Another worker may see that differently.
+        Call this between any two steps, with None if neither is due. Another worker may see that differently.
         """
         team, unanswered = self.membership, self._unanswered
-        if model is None or self.local.all(not saves and team.misses_nobody):
+        if model is None:
             for values in (WEIGHTS, BUFFERS):
                 self._publish(f"{values.name} {HANDOVER}", step, None)
             return False

@@ -6,7 +6,7 @@ They differ in what a state holds, and in who may begin. `Stage` names the stage
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from distsgd.algorithms.compression.encoding import Compression
 from distsgd.core.elastic import timing
@@ -42,6 +42,13 @@ class CatchingUp(Protocol):
 
     def own_vectors(self) -> Vectors:
         """Return the vectors from which this worker could replay rounds. They may be none."""
+
+
+class Readiness(NamedTuple):
+    """Two flags that decide on a handover. Each holds for a worker if it holds in any of its processes."""
+
+    is_inside_round: int  # so its state does not stand for all
+    is_wanted: int  # a worker is missing, or a checkpoint is due
 
 
 @dataclass
@@ -101,19 +108,23 @@ class Lifecycle:
         assert self.transport is not None
         return newest_of_all(self.transport, state, make_room, saved_with)
 
-    def between_steps(self, is_settled: bool = True, saves: bool = False) -> bool:
-        """Return whether this worker may `admit` others, and save for all.
+    def readiness(self, is_settled: bool = True, saves: bool = False) -> Readiness:
+        """Return what this process sees. It `is_settled` unless the method has begun a mean for the next step."""
+        assert self.transport is not None
+        has_met = gossips(self.worker.algorithm) or (self.transport.has_synchronized and is_settled)
+        return Readiness(not (has_met and self.worker.step > 0), saves or not self.membership.misses_nobody)
 
-        It `is_settled` unless the method has begun a mean for the next step, which a newcomer could not repeat.
-        """
+    def between_steps(self, agreed: Readiness | None = None, saves: bool = False) -> bool:
+        """Return whether this worker may `admit` others, and save for all. Its processes may have `agreed` already."""
         transport, worker = self.transport, self.worker
         assert transport is not None
         self.membership.step = worker.step
         if self._feeds is not None and worker.step > 0:
             self._feeds.serve()
-        has_met = gossips(worker.algorithm) or (transport.has_synchronized and is_settled)
-        transport.has_synchronized, self.has_met = False, transport.local.all(worker.step > 0 and has_met)
-        return transport.guard.may_hand_over(self.model if self.has_met else None, worker.step, saves)
+        agreed = agreed or Readiness(*transport.local.largest(*self.readiness(saves=saves)))
+        transport.has_synchronized = False
+        self.has_met = not agreed.is_inside_round
+        return transport.guard.may_hand_over(self.model if self.has_met and agreed.is_wanted else None, worker.step)
 
     def admit(self) -> float | None:
         """Let waiting workers in. Return how long that has taken, or None if there were none."""

@@ -1,6 +1,9 @@
 """Evaluations and comparisons among the workers that are present. They do not count as training."""
 
+import json
+import zlib
 from collections.abc import Iterable, Sequence
+from typing import Any
 
 import torch
 from torch import Tensor
@@ -13,16 +16,17 @@ from distsgd.core.handles import then
 
 
 class PresentPeers:
-    """All processes of these workers must call each method together."""
+    """The members, or those of them with these `ranks`. All their processes must call each method together."""
 
     counted = None  # in an evaluation, all who are present count
 
-    def __init__(self, transport: ElasticTransport) -> None:
+    def __init__(self, transport: ElasticTransport, ranks: Sequence[int] = ()) -> None:
         self.transport, self.local = transport, transport.local
+        self.ranks = ranks
 
     def check(self, values: Values, part: str, tensors: Iterable[Tensor]) -> None:
         """Leave the training if these values would ruin a mean, and the others can go on alone."""
-        self.transport.guard.check(values, part, tensors, self.transport.worker.step)
+        self.transport.guard.check(values, part, tensors, self.transport.worker.step, self.ranks)
 
     def processes(self) -> list[int]:
         """Return the ranks of the processes that are present."""
@@ -30,9 +34,19 @@ class PresentPeers:
 
     def table(self, row: Sequence[float], dtype: torch.dtype = torch.float64) -> dict[int, Tensor]:
         """Return the row of each process, by its rank."""
-        found = self.transport.sum_now(self.local.rows(torch.tensor(row, dtype=dtype, device="cpu")), "gather").rows()
+        own = self.local.rows(torch.tensor(row, dtype=dtype, device="cpu"))
+        found = self.transport.sum_now(own, "gather", ranks=self.ranks).rows()
         size, workers = self.local.size, self.local.common(found, self.transport.worker.everyone.ranks)
         return {rank * size + i: each for rank in workers for i, each in enumerate(found[rank].view(size, -1))}
+
+    def gather(self, value: Any) -> dict[int, Any]:
+        """Return the JSON value of each process, by its rank."""
+        text = json.dumps(value).encode()
+        marks = self.table([len(text), zlib.crc32(text)], torch.int64)
+        if len({tuple(row.tolist()) for row in marks.values()}) == 1:
+            return dict.fromkeys(marks, json.loads(text))
+        rows = self.table([*text.ljust(max(int(length) for length, _ in marks.values()))], torch.uint8)
+        return {rank: json.loads(bytes(row.tolist())) for rank, row in rows.items()}
 
     def checksums(self, own: dict[str, tuple[int, int]]) -> dict[int, dict[str, tuple[int, int]]]:
         """Return the pairs of numbers of each process, by its rank. All must have the same names."""
@@ -45,12 +59,12 @@ class PresentPeers:
         x = x.to(torch.promote_types(x.dtype, torch.float32), copy=of_processes)
         if of_processes:
             self.local.average(x)
-        _, total, present = self.transport.sum_now(x, kind)
+        _, total, present = self.transport.sum_now(x, kind, ranks=self.ranks)
         return total.to(x.device) / len(present)
 
     def start_mean(self, x: Tensor) -> Handle[Tensor]:
         """Start the mean over this process's counterparts. x must never change."""
-        started = self.transport.start_sum(x.to("cpu", torch.promote_types(x.dtype, torch.float32)))
+        started = self.transport.start_sum(x.to("cpu", torch.promote_types(x.dtype, torch.float32)), ranks=self.ranks)
         return then(started, lambda found: found.total.to(x.device) / len(found.present))
 
     def exact_mean(self, x: Tensor, of_processes: bool = False) -> Tensor:
@@ -66,6 +80,6 @@ class PresentPeers:
         own = (self.local.of_first(x.cpu()) if of_processes else x).view(torch.uint8)
         while True:
             first = self.processes()[0] // self.local.size
-            _, total, present = self.transport.sum_now(own * (self.transport.worker.rank == first))
+            _, total, present = self.transport.sum_now(own * (self.transport.worker.rank == first), ranks=self.ranks)
             if self.local.all(first in present):
                 return total.to(x.device).view(x.dtype)

@@ -90,6 +90,12 @@ class Roster:
     def misses_nobody(self) -> bool:
         return all(rank in self.view.members for rank in self.settings.expected)
 
+    @property
+    def has_any_scaler(self) -> bool:
+        """Whether some worker has a GradScaler, so that a mean gradient may overflow."""
+        records = [each.record for each in self.directory.entries.values()]
+        return self.settings.has_scaler or any(each.get("has_scaler") for each in records)
+
     def count_of(self, members: Collection[int]) -> str:
         return f"{len(members)} of {len({*members, *self.settings.expected})} workers"
 

@@ -24,6 +24,7 @@ class PeerSettings(NamedTuple):
     local: LocalGroup = LocalGroup()
     compared: Mapping[str, object] = {}  # what must be the same on all workers. It goes into the record
     seats: Seats | None = None  # if `distsgd join` hands out the ranks
+    has_scaler: bool = False  # this worker scales its loss, as it must with fp16
 
     @property
     def expected(self) -> Sequence[int]:

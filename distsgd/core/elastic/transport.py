@@ -67,6 +67,7 @@ class ElasticTransport:
         self.sums, self._exchanges = Sums(membership, self.wire.padding), Exchanges(membership, self.wire)
         self.has_synchronized = False  # a mean over all workers has ended; whoever reads this resets it
         self.gradient_order: list[int] | None = None  # see `SurvivingBuckets`
+        self.loss_scale: Callable[[], float] = lambda: 1.0  # a power of 2, by which the gradients are too large
         self._replicas = LocalGroup() if self.local.is_sharded else self.local  # these must get the same results
         self._in_order, self._view = InOrder(), membership.view.label
         self._is_whole: bool | None = None  # during a compressed mean: no message was missing so far
@@ -176,13 +177,15 @@ class ElasticTransport:
             memory.update(before)
             memory.pop(MEMBERS, None)  # so that the compression drops what it may have overwritten
 
-    def sum_now(self, x: Tensor, kind: Kind = "vector", step: int | None = None) -> Sum:
+    def sum_now(self, x: Tensor, kind: Kind = "vector", step: int | None = None, ranks: Sequence[int] = ()) -> Sum:
         """Return a sum over all counterparts. It does not count as training. Pass a `step` if the workers' differ."""
-        return self.start_sum(x.to("cpu", copy=True), kind, step).wait()
+        return self.start_sum(x.to("cpu", copy=True), kind, step, ranks).wait()
 
-    def start_sum(self, x: Tensor, kind: Kind = "vector", step: int | None = None) -> Request[Sum]:
-        """Start what `sum_now` does. x must be on the CPU, and never change."""
-        future = self._start(x, self.worker.everyone.ranks, kind, step)
+    def start_sum(
+        self, x: Tensor, kind: Kind = "vector", step: int | None = None, ranks: Sequence[int] = ()
+    ) -> Request[Sum]:
+        """Start what `sum_now` does, among all workers or these `ranks`. x must be on the CPU, and never change."""
+        future = self._start(x, ranks or self.worker.everyone.ranks, kind, step)
         return Request(lambda: self._in_order.result(future)[0])
 
     def drain(self) -> None:

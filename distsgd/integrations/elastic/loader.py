@@ -1,7 +1,8 @@
 """Takes the place of a framework's training loader, and yields this machine's share of it."""
 
 import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -9,25 +10,32 @@ import torch
 
 from distsgd.integrations.elastic.sources import Indexed, Streamed, length_of
 from distsgd.integrations.elastic.team import Team
+from distsgd.integrations.patching import pickled_as
+from distsgd.integrations.schedule_lengths import check_ends
 from distsgd.integrations.seeding import seeded
 from distsgd.own_loop.joined.description import sample_of
+from distsgd.own_loop.participant.participant import Participant
+from distsgd.own_loop.participant.terms import Plan
 from distsgd.own_loop.shares import Shares
 
 COMPARED_SAMPLES = 64
+DATA_PARALLEL = "DataParallel"
 HIDDEN = "sampler", "batch_sampler", "set_epoch", "state_dict", "load_state_dict"  # the shares decide all that
 
 
 class SharedLoader:
-    """Its length is that of an epoch on this machine. A loader without a length has one epoch that never ends."""
+    """This machine's batches, with the length of its epochs. Without a length, it has one epoch that never ends."""
 
     def __init__(self, loader: Any, team: Team, seed: int) -> None:
         self.loader, self.has_own_data = loader, team.has_own_data
-        self.shares = Shares(0, 1)  # the `Driver` sets those of the training
+        self.shares = Shares(0, 1)  # until `serve`
+        self._participant: Participant | None = None
+        self._skipped = 0  # of the next epoch's batches
         self.is_over = False
         self.is_endless = False  # the framework counts the batches of an epoch
         batches, drops_last = length_of(loader), _drops_last(loader)
         self.length = team.epoch_length(batches, drops_last) if batches else batches
-        self._source: Indexed | Streamed = Streamed(loader)
+        self._source: Indexed | Streamed = Streamed(loader, is_shared=not self.has_own_data)
         if batches and self.length and Indexed.fits(loader):
             self._source = Indexed(loader, seed, batches if self.has_own_data else self.length * team.machines)
 
@@ -45,14 +53,49 @@ class SharedLoader:
         return getattr(self.loader, name)
 
     def __iter__(self) -> Iterator[Any]:
-        return self.take(None if self.is_endless else self.length)
+        count = None if self.is_endless or self.length is None else self.length - self._skipped
+        self._skipped = 0
+        return _Batches(self.take(count))
+
+    def __reduce__(self) -> Any:
+        return pickled_as(self.loader)
+
+    def begin(self, participant: Participant, plan: Plan) -> None:
+        """Begin the participant's training with this data."""
+        processes = participant.processes
+        described = processes.of_first(self.described() if processes.rank == 0 else {})
+        own_data = processes.of_first(self.own_data() if processes.rank == 0 and self.has_own_data else None)
+        compared = {DATA_PARALLEL: "one GPU in each process", **described, **plan.compared}  # likely causes come first
+        participant.begin(replace(plan, compared=compared, own_data=own_data))
+        self.serve(participant)
+
+    def check_schedules(self, schedulers: Iterable[Any], total: int | None, accumulation: int, remedy: str) -> None:
+        """Warn of a schedule that the script may have measured on the whole loader."""
+        if (whole := length_of(self.loader)) and whole != self.length:
+            check_ends(schedulers, total, -(-whole // accumulation), remedy)
+
+    def serve(self, participant: Participant) -> None:
+        self._participant = participant
+        self.shares = participant.shares
+
+    def without_first(self, count: int) -> "SharedLoader":
+        """Shorten the next epoch of a framework that resumes. The shares know the place in the data."""
+        self._skipped = count
+        return self
 
     def take(self, count: int | None) -> Iterator[Any]:
         """Yield the next batches. Each counts as used once a step has ended."""
         self.shares.put_back()
+        self._separate()
         for place, batch in enumerate(() if self.is_over else self._source.take(self.shares, count)):
             self.shares.taken += place % self._source.repeats == 0
             yield batch
+            self._separate()
+
+    def _separate(self) -> None:
+        """A framework may fetch its batches before their step begins."""
+        if self._participant is not None and not self._participant.is_over:
+            self._participant.draw_alike(False)
 
     def first_batch(self) -> Iterator[Any]:
         """Yield it without counting it as used."""
@@ -65,7 +108,7 @@ class SharedLoader:
             return {"data": "data of its own"} | epoch
         if not isinstance(self._source, Indexed):
             return {"data": "a stream"} | epoch
-        dataset, order = self.loader.dataset, zlib.crc32(repr(self._source.indices(0)).encode())
+        dataset, order = self.loader.dataset, zlib.crc32(repr(self._source.numbered[0]).encode())
         return {"data": _described(dataset), "order of the data": f"an order with the checksum {order:08x}"} | epoch
 
     def own_data(self) -> str:
@@ -73,6 +116,19 @@ class SharedLoader:
         if not isinstance(self._source, Indexed):
             return "a stream"
         return _described(self.loader.dataset) + sample_of(self.loader.dataset)
+
+
+class _Batches(Iterator[Any]):
+    """A running loader that can be pickled with the trainer that holds it."""
+
+    def __init__(self, batches: Iterator[Any]) -> None:
+        self._batches = batches
+
+    def __next__(self) -> Any:
+        return next(self._batches)
+
+    def __reduce__(self) -> Any:
+        return pickled_as(None)
 
 
 def _drops_last(loader: Any) -> bool:

@@ -7,15 +7,17 @@ import copy
 import itertools
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Sized
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any
 
 import torch
 from torch.utils._pytree import tree_leaves
 from torch.utils.data import DataLoader, IterableDataset
 
+from distsgd.core.seeds import stream_seed
 from distsgd.errors import require
 from distsgd.integrations.seeding import seeded
+from distsgd.own_loop.sampler import NumberedBatches
 from distsgd.own_loop.shares import Shares
 
 KEPT_BYTES = 256 << 20  # of a stream's batches, to which the machines may go back
@@ -38,18 +40,17 @@ def _parts_of(sampler: Any) -> Iterator[Any]:
 class Indexed:
     """A `DataLoader` whose sampler names the samples of each batch. It reads only those of this machine.
 
-    An epoch has `per_epoch` batches. If the loader has fewer, the epoch's first ones come again, as with DDP.
     TRL's samplers for reinforcement learning yield each batch several times in a row. Those count as one.
     """
 
     def __init__(self, loader: Any, seed: int, per_epoch: int) -> None:
         inner = getattr(loader, "base_dataloader", loader)  # Accelerate's wraps one
         self.repeats: int = max(getattr(part, "repeat_count", 1) for part in _parts_of(inner.batch_sampler))
-        self.seed, self.per_epoch = seed, -(-per_epoch // self.repeats)
+        self.seed = seed
+        self.numbered = NumberedBatches(self._order, -(-per_epoch // self.repeats))
         self._sampler, self._batches = inner.batch_sampler, _Batches(inner.batch_sampler)
-        self._orders: dict[int, list[Any]] = {}
         self.loader = own = _shallow_copy(inner)
-        vars(own).update(batch_sampler=self._batches, _iterator=None)
+        vars(own).update(batch_sampler=self._batches, _iterator=None, generator=None)  # it would seed all workers alike
         if inner is not loader:
             self.loader = _shallow_copy(loader)
             self.loader.base_dataloader = own
@@ -62,16 +63,9 @@ class Indexed:
         return has_indices and not is_dispatched and length_of(inner.batch_sampler) is not None
 
     def take(self, shares: Shares, count: int | None) -> Iterator[Any]:
-        batches = (each for _ in itertools.count() for each in [self.indices(shares.draw())] * self.repeats)
+        batches = (each for each in self.numbered.drawn_by(shares) for _ in range(self.repeats))
         self._batches.due = itertools.islice(batches, count)
         return iter(self.loader)
-
-    def indices(self, number: int) -> Any:
-        epoch, place = divmod(number, self.per_epoch)
-        if epoch not in self._orders:
-            self._orders = {each: order for each, order in self._orders.items() if each == epoch - 1}
-            self._orders[epoch] = self._order(epoch)
-        return self._orders[epoch][place % len(self._orders[epoch])]
 
     def _order(self, epoch: int) -> list[Any]:
         """All machines must shuffle alike, whatever random numbers they have drawn so far."""
@@ -115,8 +109,9 @@ class Streamed:
 
     repeats = 1
 
-    def __init__(self, loader: Any) -> None:
+    def __init__(self, loader: Any, is_shared: bool = True) -> None:
         self.loader = loader
+        self._seed = torch.initial_seed() if is_shared else None
         self._stream: Iterator[Any] | None = None
         self._next = self._nbytes = 0
         self._kept: OrderedDict[int, tuple[Any, int]] = OrderedDict()
@@ -130,7 +125,8 @@ class Streamed:
             self._stream, self._next, self._nbytes, self._kept = self._epochs(), 0, 0, OrderedDict()
         while number not in self._kept:
             assert self._stream is not None
-            batch = next(self._stream)
+            with nullcontext() if self._seed is None else seeded(stream_seed(self._seed, "stream", self._next)):
+                batch = next(self._stream)  # a stream that shuffles must do so alike on all machines
             while self._kept and (next(iter(self._kept)) < floor or self._nbytes > KEPT_BYTES):
                 self._nbytes -= self._kept.popitem(last=False)[1][1]
             leaves = tree_leaves(dict(batch) if hasattr(batch, "keys") else batch)

@@ -19,9 +19,10 @@ from distsgd.core.meeting.places import store_at
 from distsgd.core.meeting.store import Store, as_json, get_json, patiently
 from distsgd.core.script_process import training_number
 from distsgd.errors import require
+from distsgd.integrations import own_order
 from distsgd.integrations.elastic.output_folder import own_folder
-from distsgd.integrations.parts import with_length
-from distsgd.own_loop.optimizer import DistributedOptimizer
+from distsgd.integrations.parts import with_length, with_outside
+from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
 from distsgd.own_loop.watch import log
 
 ONLY_ONE = "with elastic, only one can train", "join them into one, or write your own loop"
@@ -33,10 +34,11 @@ def is_elastic(settings: Mapping[str, Any]) -> bool:
 
 
 class Team:
-    """`settings` are those of `DistributedOptimizer`, and `own_data`."""
+    """The machines of a training, before it begins. `settings` are those of `DistributedOptimizer`, and `own_data`."""
 
     def __init__(self, method: str | Algorithm, settings: Mapping[str, Any]) -> None:
         self.method, self.settings, self.joined = method, dict(settings), joined()
+        own_order.switch_off()
         own_data = self.settings.pop("own_data", False)
         require(isinstance(own_data, bool), "own_data", own_data, "must be True or False")
         self.has_own_data = own_data or bool(self.joined and self.joined.own_data)
@@ -73,10 +75,11 @@ class Team:
         if self.method != "auto":
             settings.pop("total_steps", None)
         worker: Any = dist.group.WORLD if dist.is_initialized() and dist.get_world_size() > 1 else "gpu"
-        wrapped = DistributedOptimizer(optimizer, model, self.method, worker=worker, **settings)
-        assert wrapped._membership is not None
+        wrapped = DistributedOptimizer(
+            optimizer, with_outside(model, optimizer), self.method, worker=worker, **settings
+        )
         if self.has_own_data:
-            wrapped._membership.use_own_data()
+            participant_of(wrapped).shares.make_own()
         return wrapped
 
     def _given_machines(self) -> int:

@@ -68,6 +68,8 @@ def measure_link(worker: LoopWorker, nbytes: int, enough_s: float) -> Link | Non
         length = min(most, round(length * min(GROWTH, 1.5 * enough_s / max(seconds - latency_s, 1e-9))))
     if timer.spent_s < DEADLINE_S:
         seconds = min(seconds, *timer.repeated_s(length, enough_s))
+    if timer.is_disturbed:
+        return None
     sent = all_reduce_bytes(4 * length * processes, workers)
     bytes_per_s = sent / max(seconds - latency_s, seconds / LATENCIES)
-    return None if timer.is_disturbed else Link(latency_s, bytes_per_s, workers)
+    return Link(latency_s, bytes_per_s, workers)

@@ -1,7 +1,6 @@
 """Refuses what cannot go on without a worker, and what a returning worker would not get."""
 
 import re
-import warnings
 import zlib
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -19,6 +18,7 @@ from distsgd.own_loop.flat_model import FlatModel, local
 from distsgd.own_loop.method import Method
 from distsgd.own_loop.model_state import plain_names
 from distsgd.own_loop.placing import KERNEL_SWITCHES as KERNEL_SWITCHES
+from distsgd.own_loop.warning import warn
 
 MOST_GROUPS = 10  # of frozen parameters with a checksum of their own. Every record of a worker holds them
 
@@ -89,7 +89,7 @@ def check_shared(shared: Sequence[Any], optimizers: Sequence[Optimizer]) -> None
         require(has_state, "shared", type(each).__name__, "needs the methods state_dict and load_state_dict")
     has_scheduler = any(hasattr(each.step, "_wrapped_by_lr_sched") for each in optimizers)
     if has_scheduler and not any(hasattr(each, "optimizer") for each in shared):
-        warnings.warn("a returning worker would restart its schedule; write steps(total, scheduler)", stacklevel=3)
+        warn("a returning worker would restart its schedule; write steps(total, scheduler)")
 
 
 def check_step(membership: ElasticLoop, has_scaler: bool) -> None:

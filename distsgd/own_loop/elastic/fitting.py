@@ -24,6 +24,9 @@ def check_member(own: PeerSettings, record: Row) -> None:
 
 def check_settings(own: PeerSettings, theirs: Mapping[str, object]) -> None:
     known = {key: value for key, value in theirs.items() if key in own.compared}
+    if "shared" in known:  # the final models of commit 885c5dc4 list their GradScaler
+        names = [name for name in str(known["shared"]).split(", ") if not name.endswith("GradScaler")]
+        known["shared"] = ", ".join(names) or "nothing"
     check_same(f"the training in {own.rendezvous}", known, own.title, own.compared)
 
 

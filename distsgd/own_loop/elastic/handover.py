@@ -20,6 +20,8 @@ from distsgd.core.survival import replays
 from distsgd.core.torch_shortcuts import is_torchs
 from distsgd.own_loop.averaging import Weights, own_weights
 from distsgd.own_loop.earlier_rule import continuing
+from distsgd.own_loop.elastic import scalers
+from distsgd.own_loop.elastic.side_state import SideState
 from distsgd.own_loop.method import AUTO
 from distsgd.own_loop.placing import on_gpu, placed, with_own_switches
 from distsgd.own_loop.sharded_states import with_mesh, without_mesh
@@ -44,7 +46,7 @@ def pack(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statefu
     boundary, algorithm = stepper.boundary("steps()"), stepper.method.algorithm
     state = snapshot.capture(transport, algorithm, boundary.state, boundary.steps, stepper.exchanges, is_light)
     x = None if "vectors" in state else boundary.equal_to(own_weights(stepper).x)
-    objects = *stepper.inner.optimizers, *shared
+    objects = *stepper.inner.optimizers, *scalers.without(shared)
     states = [each.state_dict() for each in objects]
     states = [
         own | {"state": {}} if _stays(stepper, each, is_light) else own
@@ -58,6 +60,7 @@ def pack(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statefu
             "weights": (x, stepper.flat.statistics()),
             "states": without_mesh(plain_numbers(states)),
             "on_gpu": [*map(on_gpu, objects, states)],
+            "scalers": [each.state_dict() for each in scalers.enabled(shared)],
             "strays": [each.detach() for each in stepper.reduction.wrappers.strays()],  # DDP would keep them equal
             "buffers_are_due": stepper.reduction.buffers.are_due,
             ORIGIN: stepper.worker.origin,
@@ -72,11 +75,14 @@ class Handover:
     def __init__(self, stepper: Stepper, settings: dict[str, object]) -> None:
         self.stepper, self.settings = stepper, settings
         self.shared: Sequence[Stateful] = ()
+        self.side = SideState(stepper)
 
     def state(self, is_light: bool = False) -> State:
         transport = self.stepper.reduction.transport
         assert transport is not None
-        return pack(self.stepper, transport, self.shared, is_light) | {"settings": self.settings}
+        state = pack(self.stepper, transport, self.shared, is_light)
+        weights = *state["weights"], self.side.changed_frozen()
+        return state | {"weights": weights, "side": self.side.state_dict(), "settings": self.settings}
 
     def light_state(self) -> State:
         return self.state(is_light=True)
@@ -143,7 +149,9 @@ def adopt(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statef
     for stray, value in zip(stepper.reduction.wrappers.strays(), saved.pop("strays"), strict=True):
         stray.copy_(value)
     stepper.reduction.buffers.are_due = saved["buffers_are_due"]
-    objects = *stepper.inner.optimizers, *shared
+    for scaler, scale in zip(scalers.enabled(shared), saved["scalers"], strict=False):
+        scaler.load_state_dict(scale)
+    objects = *stepper.inner.optimizers, *scalers.without(shared)
     states = with_mesh(saved.pop("states"), stepper.flat.parameters[0])
     for each, own, paths in zip(objects, states, saved.get("on_gpu", [()] * len(objects)), strict=True):
         kept = dict(each.state) if isinstance(each, Optimizer) and _stays(stepper, each, is_light) else {}

@@ -7,13 +7,12 @@ same line as the others, after their scheduler's step, evaluation and checkpoint
 import contextlib
 import math
 import sys
-import warnings
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import asdict
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 import torch
+from torch import Tensor
 
 from distsgd.core.elastic import timing
 from distsgd.core.elastic.lifecycle import Lifecycle
@@ -28,24 +27,23 @@ from distsgd.core.meeting import places
 from distsgd.core.meeting.bucket import Bucket
 from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.store import patiently
-from distsgd.core.missed import Missed
 from distsgd.core.script_process import FINISHED, training_number
 from distsgd.errors import ConfigError
-from distsgd.own_loop import pretrained
-from distsgd.own_loop.averaging import Weights, put_average
+from distsgd.own_loop.averaging import Weights
 from distsgd.own_loop.earlier_rule import comparable
-from distsgd.own_loop.elastic import fitting, handover, meetings, sharing, starts
+from distsgd.own_loop.elastic import final_state, fitting, handover, meetings, scalers, sharing, starts
+from distsgd.own_loop.elastic.flags import Flags
 from distsgd.own_loop.elastic.kept_final import KeptFinal
-from distsgd.own_loop.elastic.notices import Notices, Save
+from distsgd.own_loop.elastic.notices import Notices
 from distsgd.own_loop.elastic.place import Place
 from distsgd.own_loop.elastic.quorum import Quorum
 from distsgd.own_loop.elastic.trainings import FINAL as FINAL
-from distsgd.own_loop.elastic.trainings import Training, entries_of, last_training, open_training
+from distsgd.own_loop.elastic.trainings import Training, last_training, open_training
 from distsgd.own_loop.peers import NoPeers
-from distsgd.own_loop.shares import Shares
-from distsgd.own_loop.stepper import Boundary, Stepper
+from distsgd.own_loop.stepper import Stepper
 from distsgd.own_loop.together import say
 from distsgd.own_loop.uploads import Uploads
+from distsgd.own_loop.warning import warn
 from distsgd.own_loop.watch import log
 
 T = TypeVar("T")
@@ -64,7 +62,7 @@ class Postponed(NamedTuple):
 
 
 class ElasticLoop:
-    """`settings` must be the same on all workers. `shared` holds the script's objects that are handed over too."""
+    """A worker's membership in one training, across all its returns. `settings` must be the same on all workers."""
 
     def __init__(self, stepper: Stepper, place: Place, settings: dict[str, object], is_full: bool = False) -> None:
         self.stepper, self.worker, self.place, self.settings = stepper, stepper.worker, place, settings
@@ -81,6 +79,8 @@ class ElasticLoop:
         self._is_alone = False  # in a save
         self.has_led = False  # at the end of the training
         self.has_own_data = False
+        self.meets_any = False  # it averages with those who come, even if others do not
+        self.final_copies: list[Tensor] | None = None  # those of `finish()`, if it has taken the others' final model
         if place.joined and place.joined.own_data:
             self.use_own_data()
         self.save_by_s = env.now() + timing.UNSAVED_S if isinstance(place.store, Bucket) else None
@@ -105,7 +105,7 @@ class ElasticLoop:
 
     @property
     def peer(self) -> PeerSettings:
-        return self.place.seat(self.training.folder)._replace(compared=self.settings)
+        return self.place.seat(self.training.folder)._replace(compared=self.settings, has_scaler=self._has_scaler)
 
     @property
     def takes_part(self) -> bool:
@@ -145,15 +145,25 @@ class ElasticLoop:
         return contextlib.nullcontext() if self.transport is None else self.transport.membership.activity.uploading()
 
     @contextlib.contextmanager
-    def meeting(self, may_be_alone: bool) -> Iterator[None]:
-        """Surrounds an average of the model. If it `may_be_alone` and the others do not come, it has no peers."""
-        is_alone = False
+    def meeting(self, may_be_alone: bool, purpose: meetings.Purpose = meetings.Purpose.AVERAGE) -> Iterator[None]:
+        """Enclose an exchange between two steps. If it `may_be_alone`, the worker's peers are only those who come."""
+        worker, ranks = self.worker, None
         if self.transport is not None and self.takes_part:
-            meetings.announce(membership := self.transport.membership, self.worker.step)
+            meetings.announce(membership := self.transport.membership, worker.step, purpose)
             with self.stepper.watch:
-                if is_alone := may_be_alone and not meetings.do_all_come(membership):
-                    self.peer.say(f"saves its own state of step {self.worker.step}, because the others train on")
-        with self.alone() if is_alone else contextlib.nullcontext():
+                if may_be_alone and self.meets_any:
+                    ranks = meetings.who_comes(membership)
+                elif may_be_alone and not meetings.do_all_come(membership):
+                    ranks = [worker.rank]
+        is_harmless = self.meets_any and self.stepper.method.shares_gradients
+        if ranks and purpose is meetings.Purpose.AVERAGE and not is_harmless:
+            does = f"has only the model of {named(ranks)} at" if self.meets_any else "saves its own state of"
+            self.peer.say(f"{does} step {worker.step}, because the others train on")
+        with contextlib.ExitStack() as stack:
+            if ranks:
+                stack.enter_context(self.alone())
+            if ranks and len(ranks) > 1 and self.transport:
+                worker.peers = PresentPeers(self.transport, ranks)
             yield
 
     @contextlib.contextmanager
@@ -166,7 +176,8 @@ class ElasticLoop:
 
     def use_own_data(self) -> None:
         """Let this worker go through all its batches, whoever else is present."""
-        self.has_own_data, self.stepper.shares = True, Shares(0, 1)
+        self.has_own_data = True
+        self.stepper.shares.make_own()
 
     def share(self, objects: Sequence[handover.Stateful]) -> None:
         if self.has_begun and [*map(id, objects)] != [*map(id, self.shared)]:
@@ -175,56 +186,64 @@ class ElasticLoop:
         self.handover.shared = objects
         if self.postponed and not self.postponed.is_covered_by(objects):
             self._load_postponed()
-        self.settings["shared"] = ", ".join(type(each).__name__ for each in objects) or "nothing"
-        if self.stepper.method.shares_gradients:  # a scaled gradient must not be averaged with a plain one
-            self.settings["GradScaler"] = "one that is enabled" if self._has_scaler else "none that is enabled"
+        self.settings["shared"] = ", ".join(type(each).__name__ for each in scalers.without(objects)) or "nothing"
+        if self.stepper.method.shares_gradients:
+            self.settings["precision"] = scalers.described(objects, self.local.is_sharded)
 
     @property
     def _has_scaler(self) -> bool:
-        return any(isinstance(each, torch.GradScaler) and each.is_enabled() for each in self.shared)
+        return bool(scalers.enabled(self.shared))
 
     def undo_skipped_epoch(self) -> None:
         """Restore the shared objects, because the script may have stepped its scheduler in an epoch that it skipped."""
         if self._received is not None:
             handover.load_states(self.stepper, self.shared, self._received)
 
-    def obey_signals(self, save: Save) -> None:
-        with self.stepper.watch:
-            number = self.notices.agreed() if self.has_begun else 0
-        if number:
-            self.notices.deliver(number, save, self.stepper.close)
+    def flags(self) -> Flags:
+        """Return what this process sees, once it has joined."""
+        membership = self.lifecycle.membership
+        return Flags(
+            *self.lifecycle.readiness(is_settled=self.stepper.means == self.worker.means),
+            is_left_out=not membership.is_member,
+            has_other_members=self._shares_data and sharing.is_outdated(self.stepper.shares, membership),
+            signal=self.notices.held,
+        )
 
-    def between_steps(self, until: int) -> None:
-        """Join if this worker is not a member. If another step follows, let waiting workers in."""
-        stepper, worker, self._total = self.stepper, self.worker, until
+    @property
+    def _shares_data(self) -> bool:
+        return self.stepper.shares.is_used and not self.has_own_data
+
+    def enter(self, until: int, is_member: bool) -> None:
+        """Join, unless this worker `is_member`. The script's loop counts `until` that step."""
+        self._total = until
         self.undo_skipped_epoch()
-        before, transport = self.transport, self._enter()
-        if transport is None or worker.step >= until:
-            if transport is not before:
-                self._received = None if transport is None else handover.states_of(stepper, self.shared)
+        if is_member:
+            self._raise_failure()
             return
+        skips_epoch = self._enter() is not None and self.worker.step >= until
+        self._received = handover.states_of(self.stepper, self.shared) if skips_epoch else None
+
+    def begin_step(self, flags: Flags) -> None:
+        """Let waiting workers in, and share out the data among the members."""
+        stepper, worker, transport = self.stepper, self.worker, self.transport
+        assert transport is not None
         worker.peers, self._received, self._last_step = PresentPeers(transport), None, worker.step
         if self.save_by_s is not None and env.now() > self.save_by_s:
             self.save_by_s = None
             self.peer.say(UNSAVED)
-        may_admit = self.lifecycle.between_steps(is_settled=stepper.means == worker.means)
-        if is_shared := stepper.shares.is_used:
+        may_admit = self.lifecycle.between_steps(flags.readiness)
+        if stepper.shares.is_used:
             sharing.compare(stepper.shares, transport.membership, self.lifecycle.has_met, self.has_own_data)
         if may_admit:
             self.lifecycle.admit()
-        if is_shared and not self.has_own_data:
+        if self._shares_data and (may_admit or flags.has_other_members):
             sharing.follow(stepper.shares, transport.membership)
         if stepper.chooser:
             if stepper.chooser.may_communicate and len(transport.membership.view.members) > 1:
-                meetings.announce(transport.membership, worker.step)  # releases a worker that waits in a lone save
+                meetings.announce(transport.membership, worker.step, meetings.Purpose.CHOOSE)  # ends a lone save's wait
             stepper.chooser.advance()
 
-    def announce_end(self) -> None:
-        """Tell a worker that saves alone not to wait for this one."""
-        if self.transport is not None:
-            self.transport.membership.activity.meeting = [self.worker.step + 1]
-
-    def finish(self) -> None:
+    def finish(self, copies: Sequence[Tensor] = (), sent_away: Sequence[int] = ()) -> None:
         """Complete the last block among those who are present. All take the model that the first of them writes."""
         stepper, worker = self.stepper, self.worker
         loaded = Weights.of(stepper.flat) if stepper.was_loaded else None  # such as those of the best checkpoint
@@ -232,17 +251,9 @@ class ElasticLoop:
             return
         worker.peers, self._received = PresentPeers(transport), None
         self.lifecycle.end()
-        self.announce_end()
-        stepper.finish()
-        mean = put_average(stepper)
-        x, statistics, others = loaded or mean
-        weights = (x, statistics, others) if others else (x, statistics)
-        final = {"weights": weights, "steps": worker.step, "missed": asdict(worker.missed), "settings": self.settings}
-        final |= {"total": self._total, ORIGIN: worker.origin}
-        if self.place.joined and not self.local.is_sharded:
-            if loaded:  # a prompt is computed from the weights that the model shows
-                loaded.put_into(stepper.flat, with_loan=True)
-            final |= {"entries": entries_of(stepper.flat), "pretrained": pretrained.described(stepper.flat)}
+        meetings.announce_end(transport.membership, worker.step)
+        final = final_state.complete(stepper, self.handover.side, loaded, names_weights=self.place.joined is not None)
+        final |= {"settings": self.settings, "total": self._total, "copies": [*copies]}
         members = transport.membership.view.members
         self.has_led = self.leads  # any later, the first worker may have ended, and the next would lead too
         PresentPeers(transport).processes()  # nobody hangs up while its part of the last mean is on the way
@@ -250,7 +261,7 @@ class ElasticLoop:
             with self.uploading():
                 self.kept.write(final)
         self.training.publish(transport.membership, final, self._shard)
-        if missing := [rank for rank in self.peer.expected if rank not in members and worker.rank in members]:
+        if worker.rank in members and (missing := sorted({*self.peer.expected} - {*members, *sent_away})):
             share = worker.missed.summary(self.workers)["present_share"]
             self.peer.say(f"ENDS WITHOUT {named(missing)}. The model has {int(100 * share)} % of all workers' steps")
         self._end_with(self.training, final)
@@ -279,9 +290,12 @@ class ElasticLoop:
             self._leave()
             self._join()
         self.has_begun, self.postponed = True, None
+        self._raise_failure()
+        return self.transport
+
+    def _raise_failure(self) -> None:
         if self.transport is not None and self.transport.membership.failure is not None:
             raise self.transport.membership.failure
-        return self.transport
 
     def _leave(self) -> None:
         if self.transport is not None:
@@ -347,6 +361,7 @@ class ElasticLoop:
         membership, state = joined
         stepper.reduction.transport = transport = self.lifecycle.enter(membership)
         transport.guard.has_scaler = self._has_scaler
+        transport.loss_scale = partial(scalers.loss_scale, self.shared)
         if begins_together := isinstance(state, int):
             state = self.lifecycle.newest(self.handover.state, make_room, saved_with)
             if not state["counters"][0] and self.local.of_first(starts.has_restarted(membership)):
@@ -363,6 +378,7 @@ class ElasticLoop:
         if not (begins_together and state["counters"][0] == worker.step):  # or it keeps its own place in the data
             stepper.shares.take_over(state.get("floor", 0))
         stepper.reduction.reset()
+        self.handover.side.load_state_dict(state.pop("side"))
         handover.adopt(stepper, transport, self.shared, state)
 
     def _load_postponed(self) -> None:
@@ -395,13 +411,12 @@ class ElasticLoop:
             )
             self._warn(
                 f"the training in {training} has finished, so {self.peer.title} only takes its final model. "
-                f"To train again, {again}",
-                depth=8,
+                f"To train again, {again}"
             )
 
     def _end_with(self, training: Training, own: State | None = None) -> None:
         """Take a training's final model. A member keeps its `own` if the meeting place has none."""
-        stepper, worker = self.stepper, self.worker
+        stepper = self.stepper
         fallback = own if self.transport and self.transport.membership.is_member else None
         self._leave()
         handover.drop_gradients(stepper)  # the final model needs their room
@@ -420,12 +435,10 @@ class ElasticLoop:
                 self.kept.insist(final, self.peer.say)
         places.leave(self.place.store, f"{training.folder}/")
         self._check(comparable(final["settings"], stepper.method))
-        Weights(*final["weights"]).put_into(stepper.flat, with_loan=stepper.method.reuses_memory)
-        if not worker.is_over or worker.step != final["steps"]:  # the method's memory is out of date
-            stepper.release()
-            stepper.prepare(Boundary(steps=final["steps"]))
-        worker.faults.is_spoiled = False
-        worker.is_over, worker.missed, stepper.iterate = True, Missed(**final["missed"]), None
+        final_state.adopt(stepper, final)
+        if fallback is None:
+            self.handover.side.load_state_dict(final.get("side", {}))
+            self.final_copies = final.get("copies", [])
         if self.place.joined:
             FINISHED[self.place.joined.folder] = training.number + 1
 
@@ -436,9 +449,9 @@ class ElasticLoop:
             self.stepper.close()  # otherwise the others would wait for this worker
             raise
 
-    def _warn(self, text: str, depth: int = 6) -> None:
+    def _warn(self, text: str) -> None:
         if not self.place.joined:
-            warnings.warn(text, stacklevel=depth)
+            warn(text)
         elif self.local.rank == 0:
             log.warning("distsgd: %s", text)
 

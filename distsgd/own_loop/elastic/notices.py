@@ -32,8 +32,9 @@ class Notices:
         self._holds_in: int | None = None  # a forked child has another pid
 
     @property
-    def is_holding(self) -> bool:
-        return self._number != 0
+    def held(self) -> int:
+        """The signal that this process holds, or 0."""
+        return self._number
 
     def is_resumed_from(self, folder: str | os.PathLike[str]) -> bool:
         return self.resumes_from is not None and Path(folder) == Path(self.resumes_from)
@@ -85,10 +86,6 @@ class Notices:
         self._release()
         for number in NUMBERS:
             self._put_back(number, self._receive)
-
-    def agreed(self) -> int:
-        """Return the signal that any process of this worker holds, or 0. All of them must call this."""
-        return self.lifecycle.membership.local.largest(self._number)[0] if self.lifecycle.transport else 0
 
     def deliver(self, number: int, save: Save, leave: Callable[[], None]) -> None:
         if not self._save_by_default(number, save):

@@ -15,8 +15,13 @@ def compare(shares: Shares, membership: Membership, has_met: bool, is_own: bool)
     shares.hear([membership.notes_of(name).get(NOTE) for name in others])
 
 
+def is_outdated(shares: Shares, membership: Membership) -> bool:
+    """Return whether this is the first process, and the members have changed. It does not communicate."""
+    return membership.local.rank == 0 and [*membership.current().members] != shares.members
+
+
 def follow(shares: Shares, membership: Membership) -> None:
     """Share out the data again if the members have changed. The first process may learn of that before the others."""
-    local, members = membership.local, [*membership.current().members]
-    if not local.all(local.rank > 0 or members == shares.members):
-        shares.go_back(*local.of_first((members, shares.floor)))
+    members, floor = membership.local.of_first(([*membership.current().members], shares.floor))
+    if members != shares.members:
+        shares.go_back(members, floor)

@@ -32,7 +32,7 @@ from distsgd.own_loop.model_state import plain_names
 from distsgd.own_loop.pretrained import named_tensors
 
 FINAL = "final.pt"
-WITH_TENSORS = "weights", "pretrained"  # keys of a final model
+WITH_TENSORS = "weights", "pretrained", "side", "copies"  # keys of a final model
 
 
 class Training(NamedTuple):

@@ -18,6 +18,7 @@ from distsgd.core.joined import LONGEST_ERROR, Joined, Outcome, noting_refusals
 from distsgd.core.script_process import exit_unfinished
 from distsgd.errors import ConfigError, LoopError
 from distsgd.own_loop.checkpoints import newest_step
+from distsgd.own_loop.elastic.flags import Flags
 from distsgd.own_loop.elastic.handover import Stateful
 from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.joined import description, saved_model
@@ -39,7 +40,7 @@ class Order(IntEnum):
 
 
 class Calls(NamedTuple):
-    """Those of the `DistributedOptimizer`."""
+    """The ways to save, load and average the training."""
 
     save: Callable[[Path, Sequence[Stateful], bool], str | None]
     load: Callable[[Path, Sequence[Stateful]], bool]
@@ -115,18 +116,23 @@ class JoinedLoop:
         self.reporter.send(Outcome.FINISHED, final=final, ended_at=env.unix_time(), problem=None, is_held=False)
         env.sleep(CLOCK_TICK_S)
 
-    def obey(self) -> None:
+    def with_wishes(self, flags: Flags, has_next_step: bool) -> Flags:
+        """Add what the launcher and the other commands ask for. Only the first process calls this."""
+        loop = self.loop
+        membership = loop.lifecycle.membership
+        order = Order.GO_ON
+        if has_next_step and loop.takes_part:
+            must_stop = loop.place.seats is not None and loop.place.seats.must_stop
+            is_agreed = is_last(membership, seats.STOP, self.worker.step, must_stop)
+            order = Order.STOP if is_agreed else Order.LEAVE if self.joined.must_leave else order
+        must_send = bool(self._sender.requests) and membership.leads
+        must_save = self.reporter.steps > 0 and env.now() > self._save_at_s
+        return flags._replace(order=order, must_send=must_send, must_save=must_save)
+
+    def obey(self, flags: Flags) -> None:
         """Save and exit if that is asked for. Call this before each step, before other workers are let in."""
-        loop, order = self.loop, Order.GO_ON
         self.reporter.count_wait()
-        if loop.transport is None or not loop.takes_part:
-            return
-        with loop.stepper.watch:
-            if loop.local.rank == 0:
-                must_stop = loop.place.seats is not None and loop.place.seats.must_stop
-                is_agreed = is_last(loop.transport.membership, seats.STOP, self.worker.step, must_stop)
-                order = Order.STOP if is_agreed else Order.LEAVE if self.joined.must_leave else order
-            order = Order(loop.local.largest(order)[0])
+        order = Order(flags.order)
         if order is Order.STOP:
             self._stop()
         if order is Order.LEAVE and self.save_to_leave():
@@ -196,7 +202,7 @@ class JoinedLoop:
         self.loop.stepper.close()
         exit_unfinished()
 
-    def before_step(self) -> None:
+    def before_step(self, flags: Flags) -> None:
         """Call this once the worker is a member. Right after a round, its state stands for all."""
         loop, membership, reporter = self.loop, self.loop.lifecycle.membership, self.reporter
         if not reporter.steps:
@@ -206,15 +212,9 @@ class JoinedLoop:
         if (report := self.progress.report()) or reporter.steps == 2 or self.is_leaving:
             membership.report = report or membership.report
             reporter.send(Outcome.TRAINING, is_saved=False)
-        if not loop.lifecycle.has_met:
-            return
-        asked = self._sender.requests
-        wishes = bool(asked) and membership.leads, env.now() > self._save_at_s
-        with loop.stepper.watch:
-            must_send, must_save = loop.local.largest(*(each and loop.local.rank == 0 for each in wishes))
-        if must_send:
-            self._sender.send(asked)
-        if must_save:
+        if loop.lifecycle.has_met and flags.must_send:
+            self._sender.send(self._sender.requests)
+        if loop.lifecycle.has_met and flags.must_save:
             self._save_alone()
 
     def _save_alone(self) -> bool:

@@ -2,11 +2,11 @@ import math
 
 import torch
 from accelerate import Accelerator
-from task import BATCH, OPTIONS, Data, Net, save_result
+from task import BATCH, OPTIONS, Data, MovingAverage, Net, save_result
 from torch.utils.data import DataLoader
 from transformers.optimization import get_linear_schedule_with_warmup
 
-EPOCHS, ACCUMULATION = OPTIONS.get("epochs", 20), 2
+EPOCHS, ACCUMULATION = OPTIONS.get("epochs", 20), OPTIONS.get("accumulation", 2)
 accelerator = Accelerator(cpu=True, gradient_accumulation_steps=ACCUMULATION)
 model, training, held_out = Net(), DataLoader(Data(), BATCH, shuffle=True), DataLoader(Data(8, first=1000), 8)
 optimizer = torch.optim.AdamW(model.layers.parameters(), 0.01)
@@ -16,16 +16,28 @@ scheduler = get_linear_schedule_with_warmup(optimizer, 0, length)
 objects = model, optimizer, held_out, training, scheduler
 model, optimizer, held_out, training, scheduler = accelerator.prepare(*objects)
 
-steps = 0
-for epoch in range(EPOCHS):
+average = MovingAverage(model)
+last_step = OPTIONS.get("ends_at", last_step)
+if steps := OPTIONS.get("resumes", 0):
+    accelerator.load_state("own")
+first, used = divmod(steps * ACCUMULATION, len(training))
+for epoch in range(first, EPOCHS):
     model.train()
-    for batch in training:
+    for number, batch in enumerate(training):
+        if epoch == first and number < used:
+            continue
         with accelerator.accumulate(model):
             accelerator.backward(model(**batch)["loss"])
             optimizer.step()
             scheduler.step()
             optimizer.zero_grad()
-        if (steps := steps + accelerator.sync_gradients) >= last_step:
+        if not accelerator.sync_gradients:
+            continue
+        steps += 1
+        average.update(model)
+        if steps == OPTIONS.get("saves_at") and accelerator.is_main_process:
+            accelerator.save_state("own")
+        if steps >= last_step:
             break
     model.eval()
     with torch.no_grad():
@@ -34,5 +46,5 @@ for epoch in range(EPOCHS):
         break
 
 accelerator.wait_for_everyone()
-save_result(accelerator.unwrap_model(model))
+save_result(accelerator.unwrap_model(model), step=optimizer.stats()["steps"], average=average.shadow)
 print(f"the last learning rate is {scheduler.get_last_lr()[0]}")

@@ -1,7 +1,7 @@
 from importlib import import_module
 
 import torch
-from task import BATCH, OPTIONS, Data, Net, save_result
+from task import BATCH, OPTIONS, Data, MovingAverage, Net, save_result
 from torch.utils.data import DataLoader
 
 lightning = import_module(OPTIONS.get("package", "lightning.pytorch"))
@@ -11,9 +11,16 @@ class Module(lightning.LightningModule):
     def __init__(self):
         super().__init__()
         self.net = Net()
+        self.average = MovingAverage(self)
 
     def training_step(self, batch):
         return self.net(**batch)["loss"]
+
+    def on_train_batch_end(self, *_):
+        self.average.update(self)
+        self.trainer.should_stop |= self.global_step == OPTIONS.get("ends_at")
+        if self.global_step == OPTIONS.get("saves_at"):
+            self.trainer.save_checkpoint("own")
 
     def validation_step(self, batch):
         worse = OPTIONS.get("worse_each_epoch", 0) * self.current_epoch
@@ -33,7 +40,10 @@ module = Module()
 if OPTIONS.get("tunes"):
     module.lr = 0.01
     import_module(f"{lightning.__name__}.tuner").Tuner(trainer).lr_find(module, DataLoader(Data(), BATCH), held_out)
-trainer.fit(module, DataLoader(Data(), BATCH, shuffle=True), held_out)
+trainer.fit(
+    module, DataLoader(Data(), BATCH, shuffle=True), held_out, ckpt_path="own" if OPTIONS.get("resumes") else None
+)
 best_weights = torch.load(best.best_model_path, weights_only=False)["state_dict"] if trainer.is_global_zero else {}
 if trainer.is_global_zero:
-    save_result(module, step=trainer.global_step, best=best_weights, lr=trainer.optimizers[0].param_groups[0]["lr"])
+    rate = trainer.optimizers[0].param_groups[0]["lr"]
+    save_result(module, step=trainer.global_step, best=best_weights, lr=rate, average=module.average.shadow)

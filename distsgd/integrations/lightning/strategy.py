@@ -1,4 +1,4 @@
-"""Any method under Lightning's `Trainer`.
+"""`DistributedStrategy`: makes Lightning validate, save and resume the workers' average.
 
 A checkpoint `out/last.ckpt` holds the workers' average and the optimizer of rank 0. It names the folder with each
 rank's own state, `out/distsgd_ranks/last.ckpt.<random label>`. So a killed save never mixes old and new files.
@@ -21,12 +21,12 @@ from lightning.pytorch.strategies import DDPStrategy
 
 from distsgd.algorithms.worker import Algorithm
 from distsgd.core.files import replacing
-from distsgd.integrations import checks, one_world, rank_files
-from distsgd.integrations.elastic.fit import attach
+from distsgd.integrations import checks, one_world, rank_files, supported
 from distsgd.integrations.elastic.team import Team, is_elastic
+from distsgd.integrations.lightning.elastic import attach
 from distsgd.integrations.parts import all_averaged, copies_in, trained_by, with_length
-from distsgd.own_loop.optimizer import DistributedOptimizer
-from distsgd.own_loop.short_runs import warn_if_too_short
+from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
+from distsgd.own_loop.participant.terms import Plan
 
 FOLDER, KEY = "distsgd_ranks", "distsgd_folder"
 
@@ -53,7 +53,9 @@ class DistributedStrategy(DDPStrategy):
         self._writes_at_once = False  # the model shows the average until its checkpoint is written
 
     def setup(self, trainer: Trainer) -> None:
-        if self.team is not None and trainer.state.fn == "fit":
+        if self.team is None:
+            supported.check("lightning", trainer, is_elastic=False)
+        elif trainer.state.fn == "fit":
             attach(trainer, self.team)
         with one_world.sending_only_differences():
             super().setup(trainer)
@@ -163,7 +165,7 @@ class _Hooks(Callback):
 
     def on_train_start(self, trainer: Trainer, pl_module: LightningModule) -> None:
         if self.optimizers and (steps := trainer.estimated_stepping_batches) < math.inf:
-            warn_if_too_short(self.optimizers[0]._stepper, int(steps))
+            participant_of(self.optimizers[0]).begin(Plan(total=int(steps)))
 
     def on_validation_start(self, trainer: Trainer, pl_module: LightningModule) -> None:
         if trainer.state.fn == "fit":

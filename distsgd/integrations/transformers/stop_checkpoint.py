@@ -10,20 +10,19 @@ from pathlib import Path
 from typing import Any
 
 from distsgd.integrations.elastic.team import Team
-from distsgd.integrations.parts import patched
-from distsgd.own_loop.elastic.membership import ElasticLoop
-from distsgd.own_loop.together import gather
+from distsgd.integrations.patching import patched
+from distsgd.own_loop.participant.participant import Participant
 
 RESUMABLE = {"save_only_model": False, "push_to_hub": False, "save_strategy": "no"}  # "no" keeps the best one's path
 
 
-def save_at_stop(trainer: Any, team: Team, loop: ElasticLoop) -> None:
+def save_at_stop(trainer: Any, team: Team, participant: Participant) -> None:
     """All processes of a machine call this together, while the model shows the average."""
     output = Path(trainer.args.output_dir)
-    draft = output / f".distsgd-draft-{loop.worker.rank}"
+    draft = output / f".distsgd-draft-{participant.rank}"
     name = f"checkpoint-{trainer.state.global_step}"
-    problems = [problem for each in gather(loop.stepper, _write(trainer, draft)) for problem in each]
-    if loop.local.rank != 0:
+    problems = [problem for each in participant.processes.gather(_write(trainer, draft)) for problem in each]
+    if participant.processes.rank != 0:
         return
     if not problems:
         with _noting(problems):
@@ -31,9 +30,11 @@ def save_at_stop(trainer: Any, team: Team, loop: ElasticLoop) -> None:
             _move(draft / name, output / name)
     shutil.rmtree(draft, ignore_errors=True)
     if problems:
-        loop.peer.say(f"COULD NOT WRITE Trainer's {output / name} ({problems[0]}). The same join continues without it")
+        participant.say(
+            f"COULD NOT WRITE Trainer's {output / name} ({problems[0]}). The same join continues without it"
+        )
     else:
-        loop.peer.say(f"has written {output / name}, from which Trainer also resumes without distsgd")
+        participant.say(f"has written {output / name}, from which Trainer also resumes without distsgd")
 
 
 def _write(trainer: Any, folder: Path) -> list[str]:

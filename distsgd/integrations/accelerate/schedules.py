@@ -1,0 +1,97 @@
+"""Finds the schedules of a loop that uses Accelerate, and fits them to the epochs that the machines share."""
+
+import math
+import re
+import sys
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+from torch.optim.lr_scheduler import LRScheduler
+
+from distsgd.integrations.elastic.team import Team
+from distsgd.integrations.patching import surround
+from distsgd.integrations.schedule_lengths import check_ends, likely_length, stated_length
+from distsgd.integrations.script_loop.loop import TOTAL, Length
+from distsgd.integrations.script_loop.variables import number_named
+from distsgd.own_loop.watch import log
+
+STEPS = "max_train_steps", "max_training_steps"  # the usual names in a script
+EPOCHS = "num_train_epochs", "num_epochs"
+UNFITTED = f"If it counts steps, pass it to prepare() and {TOTAL}"
+
+
+def schedulers_of(outer: Any, objects: Iterable[Any]) -> list[Any]:
+    """A script need not prepare its scheduler. One that is part of another is saved by that."""
+    found = [each for each in objects if isinstance(each, LRScheduler)]
+    found = [each for each in found if any(getattr(each, "optimizer", None) is own for own in (outer, outer.optimizer))]
+    parts = {id(part) for each in found for part in getattr(each, "_schedulers", ())}
+    return sorted((each for each in found if id(each) not in parts), key=lambda each: type(each).__name__)
+
+
+def fit_schedules(accelerator: Any, team: Team, schedulers: Sequence[Any], whole: int, share: int | None) -> Length:
+    """Return the number of steps, if the user, the script or a schedule tells it.
+
+    `whole` counts the batches of the loader on which the script has measured its schedule, and `share` this machine's.
+    Accelerate steps a schedule once for each process. One that counts whole epochs needs that for each machine too.
+    """
+    accumulation = accelerator.gradient_accumulation_steps
+    whole_epoch = math.ceil(whole / accumulation)
+    own_epoch = math.ceil((share or 0) / accumulation)
+    are_shorter = team.machines > 1 and not team.has_own_data and share != whole > 0
+    total = team.total_steps or _steps_of_script(own_epoch)
+    is_guess = False
+    unfitted = [*schedulers]
+    for wrapper in (each for each in accelerator._schedulers if each.scheduler in schedulers):
+        if not (length := likely_length(wrapper.scheduler, whole_epoch)):
+            continue
+        is_stated = stated_length(wrapper.scheduler) is not None
+        is_repeated = wrapper.step_with_optimizer and not wrapper.split_batches
+        steps = length // (accelerator.num_processes if is_repeated else 1)
+        epochs = _epochs_in(length, whole, accumulation) if are_shorter else 0
+        times = 1
+        if total and (team.total_steps or epochs):
+            times = max(1, round(steps / total) if team.total_steps else min(team.machines, round(steps / total)))
+        elif epochs:
+            times = team.machines
+            text = "distsgd: takes the schedule of %d steps for %d epochs, which are %d steps now. If not, %s"
+            log.warning(text, length, epochs, epochs * own_epoch, TOTAL)
+            total = epochs * own_epoch if is_stated else None
+            is_guess = is_stated
+        elif is_stated:
+            total = total or steps
+        _repeat(wrapper, times)
+        if epochs or is_stated or team.total_steps:
+            unfitted.remove(wrapper.scheduler)
+    if are_shorter:
+        check_ends(unfitted, total, whole_epoch, UNFITTED)
+    return Length(total or next(filter(None, map(stated_length, schedulers)), None), is_guess)
+
+
+def _steps_of_script(own_epoch: int) -> int | None:
+    """A script may have computed its number from the whole loader. Then it has too few epochs to reach it."""
+    steps = number_named(STEPS)
+    is_typed = re.search(rf"steps[= ]{steps}\b", " ".join(sys.argv))
+    epochs = number_named(EPOCHS)
+    return steps if steps and (steps <= epochs * own_epoch if epochs and own_epoch else is_typed) else None
+
+
+def _epochs_in(length: int, batches: int, accumulation: int) -> int:
+    """Return the whole number of epochs that has so many steps, or 0. Scripts round in one of three ways."""
+    for per_epoch in (math.ceil(batches / accumulation), batches // accumulation, batches / accumulation):
+        epochs = round(length / per_epoch) if per_epoch else 0
+        if abs(epochs * per_epoch - length) < 1:
+            return epochs
+    return 0
+
+
+def _repeat(wrapper: Any, times: int) -> None:
+    """A schedule that is stepped between two epochs counts those, and stays as it is."""
+
+    def step(once: Callable[..., None], *arguments: Any, **options: Any) -> None:
+        state = wrapper.gradient_state
+        once(*arguments, **options)
+        for _ in range(times - 1 if state.sync_gradients and state.in_dataloader else 0):
+            if wrapper.scheduler.last_epoch + 1 < getattr(wrapper.scheduler, "total_steps", math.inf):  # or it raises
+                once(*arguments, **options)
+
+    surround(wrapper, "step", step)

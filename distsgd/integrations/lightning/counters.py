@@ -1,0 +1,58 @@
+"""What a returning machine needs of Lightning's loops and callbacks."""
+
+import os
+from typing import Any
+
+import torch
+from torch.utils._pytree import tree_map_only
+
+FOLDER = "<folder>"  # stands for a callback's `dirpath`, which differs between machines
+
+
+class Counters:
+    """The loops' progress and the callbacks' states, such as the patience of early stopping."""
+
+    def __init__(self, trainer: Any) -> None:
+        self.trainer = trainer
+
+    def state_dict(self) -> dict[str, Any]:
+        epochs = self.trainer.fit_loop.epoch_loop
+        callbacks = {each.state_key: _moved(each.state_dict(), _folder(each), FOLDER) for each in self._callbacks()}
+        progress = [each.state_dict() for each in self._progress()]
+        return {"progress": progress, "stepped": epochs._batches_that_stepped, "callbacks": callbacks}
+
+    def load_state_dict(self, state: dict[str, Any]) -> None:
+        loop, device = self.trainer.fit_loop, self.trainer.strategy.root_device
+        for each, saved in zip(self._progress(), state["progress"], strict=True):
+            each.load_state_dict(saved)
+        loop.epoch_loop._batches_that_stepped = state["stepped"]
+        fetcher, batches = loop._data_fetcher, loop.epoch_loop.batch_progress
+        if batches.current.ready == batches.current.completed and not batches.is_last_batch:
+            batches.increment_ready()  # it was saved between two batches, and Lightning has fetched the next one
+            batches.is_last_batch = batches.current.ready == fetcher.length
+        if fetcher.length is not None:
+            fetcher.fetched, fetcher.done = batches.current.ready, batches.is_last_batch
+        for each in self._callbacks():
+            if saved := state["callbacks"].get(each.state_key):
+                saved = tree_map_only(torch.Tensor, lambda x: x if x.dim() else x.to(device), saved)
+                each.load_state_dict(_moved(saved, FOLDER, _folder(each)))
+
+    def _callbacks(self) -> list[Any]:
+        """A timer is left out, because it never has the same state on two machines."""
+        return [each for each in self.trainer.callbacks if type(each).__name__ != "Timer"]
+
+    def _progress(self) -> list[Any]:
+        loop = self.trainer.fit_loop
+        epochs = loop.epoch_loop
+        steps = epochs.automatic_optimization.optim_progress, epochs.manual_optimization.optim_step_progress
+        return [loop.epoch_progress, epochs.batch_progress, epochs.scheduler_progress, *steps]
+
+
+def _folder(callback: Any) -> str:
+    return os.fspath(getattr(callback, "dirpath", None) or FOLDER)
+
+
+def _moved(state: Any, old: str, new: str) -> Any:
+    if isinstance(state, dict):
+        return type(state)({_moved(key, old, new): _moved(each, old, new) for key, each in state.items()})
+    return new + state.removeprefix(old) if isinstance(state, str) and state.startswith(old) else state

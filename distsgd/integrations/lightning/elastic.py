@@ -1,0 +1,250 @@
+"""Lets Lightning's `Trainer.fit` survive failures, with any strategy inside the machine.
+
+All machines hand over at the start of a batch. So a returning one takes the others' counters there, and goes on.
+The packages `lightning` and `pytorch_lightning` have classes of their own, so this file imports neither.
+"""
+
+import math
+import os
+from collections.abc import Callable
+from contextlib import nullcontext
+from enum import Enum, auto
+from importlib import import_module
+from typing import Any
+
+import torch
+
+from distsgd.errors import ConfigError, require
+from distsgd.integrations import checks, supported
+from distsgd.integrations.elastic.loader import SharedLoader
+from distsgd.integrations.elastic.team import ONLY_ONE, Team
+from distsgd.integrations.lightning.best_checkpoint import name_of, save_final_model, share_best
+from distsgd.integrations.lightning.counters import Counters
+from distsgd.integrations.parts import by_class, copies_in, mean_of
+from distsgd.integrations.patching import patched, surround
+from distsgd.own_loop.optimizer import participant_of
+from distsgd.own_loop.participant.participant import Participant
+from distsgd.own_loop.participant.terms import Phase, Plan, Turn
+
+COMPARED = (
+    *("max_epochs", "max_steps", "accumulate_grad_batches", "gradient_clip_val", "limit_train_batches"),
+    *("val_check_interval", "check_val_every_n_epoch"),
+)
+STRATEGIES = {"DeepSpeedStrategy": "DEEPSPEED", "FSDPStrategy": "FSDP1", "XLAStrategy": "XLA"}
+OWN_SCHEDULE = "Measure it with trainer.estimated_stepping_batches, or set max_steps"
+TUNERS = "LearningRateFinder", "BatchSizeFinder"
+
+
+class IsOverError(Exception):
+    """The others have finished."""
+
+
+def attach(trainer: Any, team: Team) -> None:
+    """Make the trainer's next `fit()` that of one of several machines."""
+    package = type(trainer.fit_loop).__module__.partition(".loops.")[0]
+    supported.check(package.partition(".")[0], trainer, is_elastic=True)
+    for kind in type(trainer.strategy).__mro__:
+        checks.check_backend("strategy", type(trainer.strategy).__name__, STRATEGIES.get(kind.__name__, ""))
+    problem = "makes a process group that spans the machines, and cannot lose one"
+    require(trainer.num_nodes == 1, "num_nodes", trainer.num_nodes, problem, "leave it out")
+    for name in {kind.__name__ for each in trainer.callbacks for kind in type(each).__mro__} & {*TUNERS}:
+        remedy = "run the Tuner once without distsgd, and put its result into the script"
+        raise ConfigError("callbacks", name, "would find another value on each machine", remedy)
+    if not any(isinstance(each, ElasticFit) for each in trainer.callbacks):
+        base = import_module(package).Callback
+        trainer.callbacks.insert(0, type("ElasticFit", (ElasticFit, base), {})(trainer, team))
+
+
+class Stage(Enum):
+    """Where the trainer is in its `fit()`."""
+
+    PREPARING = auto()
+    TRAINING = auto()
+    ENDING = auto()  # all machines have agreed to stop early
+
+
+class ElasticFit:
+    """A callback. It comes first, so that the others see the average and the same metrics on all machines."""
+
+    def __init__(self, trainer: Any, team: Team) -> None:
+        self.trainer = trainer
+        self.team = team
+        self._stage = Stage.PREPARING
+        self._loader: SharedLoader | None = None
+        self._agreed: dict[str, torch.Tensor] = {}  # metrics, until the next batch
+        self._optimizer: Any = None
+        self._resumed_best: list[str] = []  # what the script's own checkpoint names
+        surround(trainer.strategy, "process_dataloader", self._share_data)
+        surround(trainer.precision_plugin, "backward", self._backward)
+        surround(trainer.precision_plugin, "optimizer_step", self._step_in_any_case)
+        surround(trainer, "save_checkpoint", self._save_the_average)
+        surround(trainer._checkpoint_connector, "dump_checkpoint", self._with_name)
+        surround(trainer.fit_loop, "advance", self._until_over)
+        surround(trainer.fit_loop, "on_advance_end", self._agree_on_end)
+        surround(trainer.fit_loop.epoch_loop, "on_advance_end", self._agree_on_end)
+        _overlay_metrics(trainer._logger_connector, self._agreed)
+
+    def __reduce__(self) -> Any:
+        """A loader's spawned worker gets a callback that does nothing."""
+        return type(self).__bases__[-1], ()
+
+    @property
+    def participant(self) -> Participant:
+        return participant_of(self._optimizer)
+
+    def on_fit_start(self, trainer: Any, module: Any) -> None:
+        """The optimizer is wrapped before Lightning loads a checkpoint into it."""
+        require(len(trainer.optimizers) == 1, "optimizers", len(trainer.optimizers), *ONLY_ONE)
+        self._stage = Stage.PREPARING
+        self._optimizer = self.team.wrap(trainer.optimizers[0], module, self._total(is_loaded=False))
+        trainer.strategy.optimizers = [self._optimizer]
+
+    def on_train_start(self, trainer: Any, module: Any) -> None:
+        loaders = trainer.fit_loop._combined_loader.flattened
+        problem, remedy = "only one can be shared out among the machines", "join the datasets with ConcatDataset"
+        require(len(loaders) == 1 and self._loader, "train_dataloaders", len(loaders), problem, remedy)
+        assert self._loader is not None
+        has_end = self._loader.length or trainer.max_steps > 0 or isinstance(trainer.limit_train_batches, int)
+        require(has_end, "the training data", ..., "has no length, so it would never end", "set max_steps")
+        schedules = trainer.lr_scheduler_configs
+        scalers = filter(None, [getattr(trainer.precision_plugin, "scaler", None)])
+        plan = Plan(
+            total=self._total(is_loaded=True),
+            shared=[*(each.scheduler for each in schedules), Counters(trainer), *scalers],
+            compared={name: getattr(trainer, name) for name in COMPARED},
+            variables=lambda: by_class(trainer.callbacks) | vars(module),
+            output=getattr(trainer.checkpoint_callback, "dirpath", None),
+        )
+        self._loader.begin(self.participant, plan)
+        if plan.total != trainer.max_steps:
+            stepwise = [each.scheduler for each in schedules if each.interval == "step"]
+            self._loader.check_schedules(stepwise, plan.total, trainer.accumulate_grad_batches, OWN_SCHEDULE)
+        self._resumed_best = [getattr(each, "best_model_path", "") for each in trainer.checkpoint_callbacks]
+        self._stage = Stage.TRAINING
+
+    def on_train_batch_start(self, *_: Any) -> None:
+        self._agreed.clear()
+        while (turn := self.participant.begin_step()) is not Turn.COMPUTE:  # a jump has set the counters already
+            if turn is Turn.END:
+                raise IsOverError
+
+    def on_before_backward(self, _trainer: Any, _module: Any, loss: Any) -> None:
+        self.participant.note_loss(loss)
+
+    def on_validation_start(self, trainer: Any, _: Any) -> None:
+        if self._stage is not Stage.PREPARING and trainer.state.fn == "fit":
+            self.participant.show_average(*copies_in(trainer.callbacks))
+
+    def on_validation_end(self, *_: Any) -> None:
+        if self._stage is not Stage.PREPARING and self.participant.shows_average:
+            self._agree_on_metrics()
+
+    def on_train_epoch_end(self, *_: Any) -> None:
+        """Callbacks may watch the metrics of the training too. This sends no weights."""
+        self._agree_on_metrics()
+        self.participant.draw_alike(True)
+
+    def on_train_end(self, trainer: Any, _: Any) -> None:
+        participant = self.participant
+        participant.hide_average()
+        came_late = participant.is_over
+        for callback in () if came_late else trainer.checkpoint_callbacks:
+            if getattr(callback, "best_model_path", ""):
+                share_best(participant, callback, trusted=self._resumed_best)
+        participant.finish(*copies_in(trainer.callbacks))
+        for callback in trainer.checkpoint_callbacks if came_late else ():
+            save_final_model(trainer, callback)
+
+    def on_exception(self, *_: Any) -> None:
+        if self._stage is not Stage.PREPARING:
+            self.participant.close()
+
+    def _backward(self, backward: Callable[..., None], *arguments: Any, **options: Any) -> None:
+        with self.participant.accumulating() if self.trainer.fit_loop._should_accumulate() else nullcontext():
+            backward(*arguments, **options)
+
+    def _step_in_any_case(
+        self, step: Callable[..., Any], optimizer: Any, model: Any, closure: Callable[[], Any], **options: Any
+    ) -> Any:
+        """`training_step` returns None to drop its batch. With fp16, Lightning would then leave out the step."""
+        participant = self.participant
+        scaler = getattr(self.trainer.precision_plugin, "scaler", None)
+
+        def with_others_gradient() -> Any:
+            if (loss := closure()) is not None or not model.automatic_optimization:
+                return loss
+            participant.drop_batch()
+            return scaler.scale(torch.zeros((), device=model.device)) if scaler and participant.has_gradient else None
+
+        result = step(optimizer, model=model, closure=with_others_gradient, **options)
+        if participant.phase is Phase.COMPUTING and model.automatic_optimization:
+            self._optimizer.step(lambda: None)
+        return result
+
+    def _with_name(self, dump: Callable[..., dict[str, Any]], *arguments: Any, **options: Any) -> dict[str, Any]:
+        name = {} if self._stage is Stage.PREPARING else {"distsgd": name_of(self.participant)}
+        return dump(*arguments, **options) | name
+
+    def _total(self, is_loaded: bool) -> int | None:
+        """Reading the loader before a checkpoint is loaded is only worth it for "auto"."""
+        if not is_loaded and self.team.method != "auto":
+            return None
+        steps = self.team.total_steps or self.trainer.estimated_stepping_batches
+        return int(steps) if 0 < steps < math.inf else None
+
+    def _share_data(self, process: Callable[[Any], Any], loader: Any) -> Any:
+        if not self.trainer.training:
+            return process(loader)
+        self._loader = SharedLoader(process(loader), self.team, int(os.environ.get("PL_GLOBAL_SEED", 0)))
+        self._loader.is_endless = self._loader.length is not None
+        if self._stage is not Stage.PREPARING and not self.participant.is_over:
+            self._loader.serve(self.participant)
+        return self._loader
+
+    def _save_the_average(self, save: Callable[..., None], *arguments: Any, **options: Any) -> None:
+        """Under FSDP2, Lightning saves with torch's own format, which has no room for the method's state."""
+        if self._stage is Stage.PREPARING:
+            save(*arguments, **options)
+            return
+        inner = patched(self.trainer.strategy, {"_optimizers": self._optimizer.optimizers})
+        with (
+            self.participant.averaged(*copies_in(self.trainer.callbacks)),
+            inner if self.participant.processes.are_sharded else nullcontext(),
+        ):
+            save(*arguments, **options)
+
+    def _agree_on_metrics(self) -> None:
+        self._agreed.clear()
+        own = dict(self.trainer.callback_metrics)
+        means = mean_of(self.participant, own)
+        self._agreed.update({key: torch.full_like(torch.as_tensor(own[key]), mean) for key, mean in means.items()})
+
+    def _until_over(self, advance: Callable[[], None]) -> None:
+        try:
+            advance()
+        except IsOverError:
+            raise StopIteration from None  # Lightning's own way to leave its loop
+
+    def _agree_on_end(self, end: Callable[..., None], *arguments: Any) -> None:
+        trainer = self.trainer
+        end(*arguments)
+        if self._stage is Stage.TRAINING and trainer.fit_loop._can_stop_early:
+            trainer.should_stop = self.participant.request_stop(trainer.should_stop)
+            if trainer.should_stop:
+                self._stage = Stage.ENDING
+
+
+def _overlay_metrics(connector: Any, agreed: dict[str, torch.Tensor]) -> None:
+    """Lightning computes the metrics anew whenever a callback reads them."""
+    kind = type(connector)
+
+    def callback_metrics(self: Any) -> Any:
+        metrics = kind.callback_metrics.fget(self)
+        metrics.update(agreed)
+        return metrics
+
+    def pickled(self: Any) -> Any:
+        return object.__new__, (kind,), vars(self)
+
+    members = {"callback_metrics": property(callback_metrics), "__reduce__": pickled}
+    connector.__class__ = type(kind.__name__, (kind,), members)

@@ -1,0 +1,81 @@
+"""Ends a script's training when the script says so, begins its next one, or exits."""
+
+import sys
+from functools import cache
+
+import torch.distributed as dist
+
+from distsgd.core.script_process import has_ended_on_purpose
+from distsgd.integrations.script_loop.exits import Exit, at_exit
+from distsgd.integrations.script_loop.loop import TOTAL, ScriptLoop
+from distsgd.own_loop.optimizer import DistributedOptimizer
+from distsgd.own_loop.participant.terms import Phase
+
+ENDED_BEHIND = (
+    "DOES NOT END the training, because its script has stopped in an epoch that it only passed through, as early "
+    "stopping does if nothing improves. Let the script resume from its own checkpoint, or start it after the end"
+)
+_RUNNING: dict[ScriptLoop, DistributedOptimizer] = {}  # the script may drop its optimizer before it exits
+
+
+def watch(loop: ScriptLoop, optimizer: DistributedOptimizer) -> None:
+    _RUNNING[loop] = optimizer
+    _listen()
+
+
+def is_running(loop: ScriptLoop) -> bool:
+    return loop in _RUNNING
+
+
+def end_training() -> None:
+    """End the running training, if any. In the handler of an error, the script only cleans up."""
+    for loop in [*_RUNNING] if sys.exc_info()[0] is None else ():
+        participant = loop.participant
+        if loop.has_stepped and participant.takes_local_steps and not participant.shows_average:
+            participant.say(f"has the MEAN MODEL ONLY NOW. If the script has saved it before, {TOTAL}")
+        loop.show_average()
+        _finish(loop)
+
+
+@cache
+def _listen() -> None:
+    at_exit(_exit)
+
+
+def _exit(how: Exit) -> None:
+    for loop in [*_RUNNING]:
+        participant = loop.participant
+        is_one_process = participant.processes.count == 1
+        if not (is_one_process or dist.is_initialized()) or _is_cut_short(loop):
+            continue
+        if how is Exit.FAILURE:
+            if is_one_process:
+                participant.close()  # this saves if a signal has ended the workers of an evaluation's loader
+        elif how is Exit.SUCCESS:
+            end_training()
+        elif participant.is_over or participant.completed_steps >= (loop.length.steps or 0):
+            _finish(loop)
+        elif participant.shows_average:
+            participant.report_end()
+
+
+def _finish(loop: ScriptLoop) -> None:
+    """Finish with the model that the script has seen, and may have saved."""
+    participant = loop.participant
+    loop.stop_keeping_files()
+    if _is_cut_short(loop):
+        return
+    if loop.is_behind and not loop.has_caught_up:
+        participant.say(ENDED_BEHIND)
+        participant.close()
+    elif participant.shows_average or participant.phase in (Phase.BEHIND, Phase.FINISHED):
+        participant.finish(as_it_is=participant.phase is not Phase.BEHIND)
+    if participant.is_over:
+        del _RUNNING[loop]
+
+
+def _is_cut_short(loop: ScriptLoop) -> bool:
+    """Return whether the training was stopped. The script may have caught that, and atexit sees no `SystemExit`."""
+    participant = loop.participant
+    is_leaving = participant.is_leaving and not loop.is_at_total and not participant.is_over
+    return has_ended_on_purpose() or participant.phase is Phase.LEFT or is_leaving

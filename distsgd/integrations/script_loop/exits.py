@@ -1,0 +1,41 @@
+"""Tells a function that runs at exit how the script has ended. Python does not pass it the exit code."""
+
+import atexit
+import dis
+import sys
+import threading
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import Any
+
+from distsgd.integrations.patching import surround
+
+
+class Exit(Enum):
+    """How a script has ended."""
+
+    SUCCESS = auto()
+    FAILURE = auto()
+    UNKNOWN = auto()  # it has raised `SystemExit` by itself
+
+
+def at_exit(call: Callable[[Exit], None]) -> None:
+    codes = []
+    frame = sys._current_frames()[threading.main_thread().ident or 0]
+    while frame.f_back is not None:
+        frame = frame.f_back
+
+    def note(leave: Callable[[Any], None], code: Any = None) -> None:
+        """A script may catch its error and exit, as Hydra does."""
+        codes.append(code)
+        leave(code)
+
+    def end() -> None:
+        has_returned = dis.opname[frame.f_code.co_code[frame.f_lasti]].startswith("RETURN")
+        if hasattr(sys, "last_value") or any(codes[-1:]):
+            call(Exit.FAILURE)
+        else:
+            call(Exit.SUCCESS if has_returned or codes else Exit.UNKNOWN)
+
+    surround(sys, "exit", note)
+    atexit.register(end)

@@ -1,0 +1,254 @@
+"""Drives a participant from inside the script's `for batch in loader`.
+
+The script's own loops cannot be moved. So a returning machine passes through the completed epochs, untrained.
+Nothing marks the end of such a script either. So the model shows the average whenever the script leaves its loader.
+"""
+
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from enum import Enum, auto
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from distsgd.core.joined import joined
+from distsgd.errors import LoopError
+from distsgd.integrations.elastic.loader import SharedLoader
+from distsgd.integrations.script_loop import earlier_files
+from distsgd.integrations.script_loop.variables import COUNTERS, set_counter
+from distsgd.own_loop.averaging import Copy
+from distsgd.own_loop.participant.participant import Participant
+from distsgd.own_loop.participant.terms import Phase, Turn
+from distsgd.own_loop.watch import log
+
+MOST_PASSED_EPOCHS = 1000  # after the end of the training
+MOST_EMPTY_EPOCHS = 100_000
+TOTAL = f"give the number of steps as {'--set ' if joined() else ''}total_steps=N"
+OVERRUN = (
+    "distsgd: ENDS THE TRAINING at step %d, where its schedule has ended and the machines together have used all its "
+    "batches. The script counts on, but trains no more. For a longer training, %s"
+)
+
+
+class Length(NamedTuple):
+    """The steps of a training, as far as they are known."""
+
+    steps: int | None
+    is_guess: bool  # the schedule looks like a number of epochs, but the script may count its steps
+
+
+class Position:
+    """The batches that each machine has taken so far."""
+
+    def __init__(self) -> None:
+        self.batches = 0
+
+    def state_dict(self) -> dict[str, int]:
+        return {"batches": self.batches}
+
+    def load_state_dict(self, state: dict[str, int]) -> None:
+        self.batches = state["batches"]
+
+
+class Place(Enum):
+    """Where the script is."""
+
+    BETWEEN_EPOCHS = auto()
+    IN_BATCH = auto()
+    IN_IDLE_BATCH = auto()  # which trains nothing
+    AFTER_BREAK = auto()  # it has left its loader early
+
+
+class ScriptLoop:
+    """One training of a script that owns its loop. Its `position` must be among the plan's shared objects."""
+
+    def __init__(self, participant: Participant, loader: SharedLoader, length: Length, accumulation: int) -> None:
+        self.participant = participant
+        self.loader = loader
+        self.length = length
+        self.position = Position()
+        self.place = Place.BETWEEN_EPOCHS
+        self.on_batch: Callable[[bool], None] = lambda is_last: None
+        self.jumped_to: int | None = None  # the step of its last return
+        self._accumulation = accumulation
+        self._per_epoch = loader.length or sys.maxsize
+        self._epoch = 0  # of the script
+        self._counted = 0  # the steps that the script has seen
+        self._entered_at = 0  # the step of its start, its checkpoint or its last return
+        self._may_skip = 0  # the batches that a script may pass over by itself, after it has resumed
+        self._keeping = ExitStack()
+
+    @property
+    def has_stepped(self) -> bool:
+        """Whether it has taken a step with the others since it entered. Only then is it at their line of the script."""
+        return self.participant.completed_steps > self._entered_at
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the script is in an epoch that a running training has left."""
+        return self.participant.phase is Phase.BEHIND and not self.is_at_total
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether the script has passed through all that the training has done."""
+        return self._epoch * self._per_epoch >= self.position.batches
+
+    @property
+    def is_at_total(self) -> bool:
+        return self.participant.completed_steps == self.length.steps
+
+    def resume(self, batches: int | None) -> None:
+        """Note that the script has loaded a checkpoint. One that distsgd has not written lacks the `batches`."""
+        self._counted = self._entered_at = self.participant.completed_steps
+        self.position.batches = self._usual_batches() if batches is None else batches
+        self._epoch, self._may_skip = divmod(self.position.batches, self._per_epoch)
+
+    def skip_first(self, count: int) -> None:
+        """The position only lacks these batches after a checkpoint that distsgd has not written."""
+        self._may_skip = 0
+        if self.participant.phase is Phase.WAITING and not self.position.batches:
+            self.position.batches = min(count, self._per_epoch - 1)
+
+    def count_step(self) -> None:
+        """Note that the script calls its optimizer."""
+        self._counted += 1
+        if self.place is not Place.IN_IDLE_BATCH and self.participant.shows_average:
+            raise LoopError("the script has evaluated between backward() and step(); evaluate after the step")
+
+    def batches(self) -> Iterator[Any]:
+        """Yield the rest of the script's epoch."""
+        self.stop_keeping_files()
+        if self.place is Place.AFTER_BREAK and self.loader.length:
+            self._epoch += 1
+            self.position.batches = max(self.position.batches, self._epoch * self._per_epoch)
+        counted = self._counted
+        try:
+            yield from self._rest_of_epoch()
+        except GeneratorExit:
+            self._break_off(has_trained=self._counted != counted)
+            raise
+        self._epoch += 1
+        self.place = Place.BETWEEN_EPOCHS
+        if self._epoch > self.position.batches // self._per_epoch + MOST_EMPTY_EPOCHS:
+            raise LoopError("the training is over, but the script has missed some steps, and waits for them")
+        self.show_average()
+
+    def show_average(self) -> None:
+        """A machine that the others have left behind catches up first, because its script may now save its result."""
+        participant = self.participant
+        if participant.shows_average or sys.exc_info()[0] not in (None, GeneratorExit):
+            return
+        if self.has_stepped and not participant.is_over:
+            participant.show_average()
+            if self.place is not Place.IN_BATCH and participant.is_left_out and not participant.is_leaving:
+                self._begin_step()
+        if participant.phase in (Phase.BEHIND, Phase.FINISHED) and self.jumped_to is not None:
+            participant.draw_alike(True)
+
+    def begin_evaluation(self) -> None:
+        """If the first process evaluates alone in the middle of an epoch, it sees this machine's own model."""
+        participant = self.participant
+        is_own = self.has_stepped and not (participant.shows_average or participant.is_over)
+        if is_own and participant.processes.do_all_call("an evaluation"):
+            self.show_average()
+
+    @contextmanager
+    def averaged(self, *copies: Copy) -> Iterator[None]:
+        with ExitStack() as stack:
+            if self.has_stepped:
+                stack.enter_context(self.participant.averaged(*copies, only_reads=True))
+            yield
+
+    def must_keep(self, path: Path) -> bool:
+        """Return whether a file or folder belongs to an epoch that the script only passes through."""
+        epoch = self._epoch - (self.place is Place.BETWEEN_EPOCHS)
+        is_earlier = self.jumped_to is not None and (epoch + 1) * self._per_epoch < self.position.batches
+        return self.is_behind or (is_earlier and not earlier_files.numbers_in(path).isdisjoint({epoch, epoch + 1}))
+
+    def stop_keeping_files(self) -> None:
+        self._keeping.close()
+
+    def _rest_of_epoch(self) -> Iterator[Any]:
+        position = self.position
+        end = (self._epoch + 1) * self._per_epoch
+        self.place = Place.BETWEEN_EPOCHS
+        while self._may_train(end):
+            for batch in self.loader.take(self._per_epoch - position.batches % self._per_epoch):
+                position.batches = expected = position.batches + 1
+                is_last = expected % self._per_epoch == 0
+                yield from self._offer(batch, is_last)
+                if not is_last and not (self._may_train(end) and position.batches == expected):
+                    break
+        if self.jumped_to is not None and not self.has_stepped:
+            self._keeping.enter_context(earlier_files.keeping(self.must_keep))
+        is_near = self._epoch < position.batches // self._per_epoch + MOST_PASSED_EPOCHS
+        if self.place is Place.BETWEEN_EPOCHS and self.loader.length and is_near:
+            yield from self._pass_through()
+
+    def _offer(self, batch: Any, is_last: bool) -> Iterator[Any]:
+        """A script that has resumed may pass over its used batches with `continue`. It gets this one for each."""
+        self.place = Place.IN_BATCH
+        self.on_batch(is_last)
+        yield batch
+        while self._may_skip and not (self.has_stepped or self.participant.has_gradient):
+            self._may_skip -= 1
+            yield batch
+        self._may_skip = 0
+
+    def _pass_through(self) -> Iterator[Any]:
+        """Yield one batch that trains nothing. Most scripts fail on an epoch without any, when they print its loss."""
+        self.place = Place.IN_IDLE_BATCH
+        with self.participant.idle():
+            for batch in self.loader.first_batch():
+                self.on_batch(True)
+                yield batch
+
+    def _break_off(self, has_trained: bool) -> None:
+        """Without a step, the script has only looked at a batch."""
+        if self.place is Place.IN_BATCH and not (has_trained and self.has_stepped):
+            self.position.batches -= 1
+            self.place = Place.BETWEEN_EPOCHS
+            return
+        self.place = Place.AFTER_BREAK if has_trained else Place.BETWEEN_EPOCHS
+        self.show_average()
+
+    def _may_train(self, end: int) -> bool:
+        """Return whether the script gets another batch of the epoch that ends there."""
+        while self.position.batches < end:
+            if self.is_at_total and self.participant.phase is not Phase.WAITING:
+                return self._may_exceed_total()
+            if (turn := self._begin_step()) is not Turn.JUMP:
+                return turn is Turn.COMPUTE
+        return False
+
+    def _may_exceed_total(self) -> bool:
+        """End a script at the total if it has missed steps, or if its schedule was shortened to end there."""
+        if self.jumped_to is not None or self.loader.length is None:
+            return False
+        if self.length.is_guess:
+            if self.position.batches == self._epoch * self._per_epoch:
+                log.warning(OVERRUN, self.length.steps, TOTAL)
+            return False
+        self.participant.hide_average()
+        return not self.participant.is_over
+
+    def _begin_step(self) -> Turn:
+        before = self.participant.phase
+        turn = self.participant.begin_step()
+        steps = self.participant.completed_steps
+        if turn is not Turn.COMPUTE and before not in (Phase.FINISHED, Phase.LEFT):
+            self.jumped_to = self._entered_at = steps
+            if turn is Turn.END:
+                self.position.batches = self._usual_batches()
+        elif before is Phase.BEHIND and self._counted != steps:
+            if name := set_counter(self._counted, steps):
+                self.participant.say(f"has set its script's {name} to {steps}")
+                self._counted = steps
+            else:
+                missed = f"has missed {steps - self._counted} steps, and so have its script's own counters"
+                self.participant.say(f"{missed}. Only one that is named {' or '.join(COUNTERS)} would be set")
+        return turn
+
+    def _usual_batches(self) -> int:
+        epochs, steps = divmod(self.participant.completed_steps, -(-self._per_epoch // self._accumulation))
+        return epochs * self._per_epoch + steps * self._accumulation

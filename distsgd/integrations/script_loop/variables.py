@@ -1,0 +1,69 @@
+"""Reads the variables of the script that is calling, and sets its count of steps after a jump."""
+
+import ctypes
+import inspect
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from types import FrameType
+from typing import Any
+
+LIBRARIES = {"distsgd", "torch", "accelerate", "tqdm", "rich", "contextlib", "runpy"}
+COUNTERS = "global_step", "global_steps", "completed_steps"  # as in the examples of diffusers and transformers
+HOLDERS = "self", "args", "config", "cfg"
+
+
+def variables() -> dict[str, Any]:
+    """Return those of all the script's running functions. Of two with one name, the inner one counts."""
+    found: dict[str, Any] = {}
+    for frame in _frames():
+        with _locals_of(frame) as own:
+            found = dict(own) | found
+    return {name: found[name] for name in sorted(found) if not name.startswith(("__", "."))}
+
+
+def number_named(names: Sequence[str]) -> int | None:
+    """Return the first positive whole number with such a name, as a variable or as one like `args.epochs`."""
+    found = (scope.get(name) for scope in _scopes(variables()) for name in names)
+    return next((each for each in found if type(each) is int and each > 0), None)
+
+
+def set_counter(counted: int, steps: int) -> str | None:
+    """Set the variable that has one of the usual names and has `counted` just so many steps. Return its name."""
+    for frame in _frames():
+        with _locals_of(frame) as own:
+            for scope, name in ((scope, name) for scope in _scopes(own) for name in COUNTERS):
+                if type(scope.get(name)) is int and scope[name] == counted:
+                    scope[name] = steps
+                    if sys.version_info < (3, 13):  # as debuggers do
+                        ctypes.pythonapi.PyFrame_LocalsToFast(ctypes.py_object(frame), ctypes.c_int(0))
+                    return name
+    return None
+
+
+def _scopes(own: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    yield own
+    for name in HOLDERS:
+        with suppress(TypeError, KeyError):
+            yield own[name] if type(own[name]) is dict else vars(own[name])
+
+
+def _frames() -> Iterator[FrameType]:
+    frame: FrameType | None = sys._getframe()
+    frames = []
+    while frame is not None:
+        if str(frame.f_globals.get("__name__")).partition(".")[0] not in LIBRARIES:
+            frames.append(frame)
+        frame = frame.f_back
+    return iter(frames)
+
+
+@contextmanager
+def _locals_of(frame: FrameType) -> Iterator[dict[str, Any]]:
+    """Before Python 3.13, a function keeps this copy of its variables. It would hold on to deleted tensors."""
+    own = frame.f_locals
+    is_copy = type(own) is dict and frame.f_code.co_flags & inspect.CO_OPTIMIZED
+    is_used = "locals" in frame.f_code.co_names or frame.f_trace is not None
+    yield own
+    if is_copy and not is_used:
+        own.clear()

@@ -1,0 +1,230 @@
+"""Lets Hugging Face's `Trainer` survive failures.
+
+A machine that gets the others' state leaves the trainer's loop, and enters it again as if it resumed from a checkpoint.
+That checkpoint holds only the trainer's counters, because the model and the optimizer are already there.
+"""
+
+import inspect
+import os
+import re
+import tempfile
+from collections.abc import Callable
+from contextlib import nullcontext
+from enum import Enum, auto
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import transformers.trainer
+from transformers import TrainerCallback
+from transformers.trainer import TRAINER_STATE_NAME
+
+from distsgd.integrations.elastic.best_files import share_files
+from distsgd.integrations.elastic.loader import SharedLoader
+from distsgd.integrations.elastic.team import Team
+from distsgd.integrations.parts import by_class, mean_of, put_inside
+from distsgd.integrations.patching import patched, surround_all
+from distsgd.integrations.transformers.counters import Counters, best_folder, has_best
+from distsgd.integrations.transformers.settings import check_arguments, compared
+from distsgd.integrations.transformers.stop_checkpoint import save_at_stop
+from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
+from distsgd.own_loop.participant.participant import Participant
+from distsgd.own_loop.participant.terms import Plan, Turn
+from distsgd.own_loop.watch import log
+
+OWN_SCHEDULE = "Let Trainer make the schedule, or set max_steps"
+NOT_WEIGHTS = re.compile(r"optimizer.*|scheduler.*|scaler.*|rng_state.*|distsgd_rank.*|trainer_state.json")
+
+
+class JumpError(Exception):
+    """The other machines are at another step."""
+
+
+class Stage(Enum):
+    """Where the trainer is in its `train()`."""
+
+    OUTSIDE = auto()
+    TRAINING = auto()
+    RESUMING = auto()  # it enters its loop again after a jump
+    ENDING = auto()  # all machines have agreed to stop early
+
+
+class ElasticTrainer(TrainerCallback):
+    """The part of a `Distribution` for machines that may fail. `optimizer` is that of the last `train()`."""
+
+    def __init__(self, trainer: Any, team: Team) -> None:
+        check_arguments(trainer)
+        self.trainer = trainer
+        self.team = team
+        self.optimizer: DistributedOptimizer | None = None
+        self._loader: SharedLoader | None = None
+        self._stage = Stage.OUTSIDE
+        self._copied_best: str | None = None  # a folder that has come from another machine
+        arounds: dict[str, Callable[..., Any]] = {
+            "_inner_training_loop": self._train,
+            "get_train_dataloader": self._share_data,
+            "training_step": self._training_step,
+            "evaluation_loop": self._agree_on_metrics,
+            "_maybe_log_save_evaluate": self._agree_on_end,
+            "_save_checkpoint": self._in_own_folder,
+            "_load_from_checkpoint": self._unless_resuming,
+            "_load_best_model": self._if_it_is_here,
+        }
+        surround_all(trainer, arounds)
+
+    @property
+    def participant(self) -> Participant:
+        assert self.optimizer is not None
+        return participant_of(self.optimizer)
+
+    def start(self, total: int) -> DistributedOptimizer:
+        """Return the optimizer of this training. It is made once the framework has wrapped or sharded the model."""
+        trainer = self.trainer
+        if self.optimizer is None:
+            assert self._loader is not None
+            self.optimizer = self.team.wrap(trainer.optimizer.optimizer, trainer.model, total)
+            put_inside(trainer.optimizer, self.optimizer)
+            plan = Plan(
+                total=total,
+                shared=[trainer.lr_scheduler, Counters(trainer), *filter(None, [trainer.accelerator.scaler])],
+                compared=compared(trainer, self.team.has_own_data) | {"number of steps": total},
+                variables=self._variables,
+                output=trainer.args.output_dir,
+                on_stop=partial(save_at_stop, trainer, self.team, self.participant),
+            )
+            self._loader.begin(self.participant, plan)
+            if not trainer._created_lr_scheduler and trainer.args.max_steps <= 0:
+                self._loader.check_schedules(
+                    [trainer.lr_scheduler], total, trainer.args.gradient_accumulation_steps, OWN_SCHEDULE
+                )
+        return self.optimizer
+
+    def _variables(self) -> dict[str, Any]:
+        return by_class(self.trainer.callback_handler.callbacks) | {"trainer": self.trainer}
+
+    def on_train_begin(self, *_: Any, **__: Any) -> None:
+        """After a jump, other callbacks may still reset their states. `on_step_begin` restores those."""
+        if self._stage is Stage.TRAINING:
+            self._begin_step()
+        self._stage = Stage.TRAINING
+
+    def on_step_begin(self, *_: Any, **__: Any) -> None:
+        self._begin_step()
+
+    def on_epoch_end(self, *_: Any, **__: Any) -> None:
+        self.participant.draw_alike(True)
+
+    def on_train_end(self, *_: Any, **__: Any) -> None:
+        trainer = self.trainer
+        participant = self.participant
+        folder = best_folder(trainer) if trainer.args.load_best_model_at_end and not participant.is_over else None
+        if folder:
+            files = folder.glob("*") if has_best(trainer) else ()
+            own = [each for each in files if each.is_file() and not NOT_WEIGHTS.fullmatch(each.name)]
+            if share_files(participant, folder, own):
+                trainer.state.best_model_checkpoint = self._copied_best = str(folder)
+                trainer._load_best_model()
+        participant.finish(as_it_is=bool(folder and trainer.state.best_model_checkpoint))
+
+    def _begin_step(self) -> None:
+        assert self._loader is not None
+        state = self.trainer.state
+        before = state.global_step
+        turn = self.participant.begin_step()
+        if turn is Turn.END:
+            state.global_step = state.max_steps
+            state.best_model_checkpoint = None
+        self._loader.is_over = state.global_step >= state.max_steps
+        if turn is not Turn.COMPUTE or self._loader.is_over or state.global_step != before:
+            raise JumpError
+
+    def _train(self, train: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        trainer = self.trainer
+        if isinstance(last := getattr(trainer.optimizer, "optimizer", None), DistributedOptimizer):
+            trainer.optimizer = last.optimizers[0]  # a second train() finds Accelerate's wrapper
+        self.optimizer = self._loader = self._copied_best = None
+        self._stage = Stage.TRAINING
+        self._choose_folder(claims=False)
+        skipping = {"skip_first_batches": SharedLoader.without_first}
+        own_names = getattr(inspect.unwrap(train), "__globals__", {})  # Unsloth compiles the loop with its own copy
+        with (
+            patched(transformers.trainer, skipping),
+            patched(own_names, skipping),
+            tempfile.TemporaryDirectory() as folder,
+        ):
+            attempt = train
+            try:
+                while True:
+                    try:
+                        return attempt(*arguments, **options)
+                    except JumpError:
+                        self._stage = Stage.RESUMING
+                        attempt = partial(self._resume, train, folder)
+            finally:
+                self._stage = Stage.OUTSIDE
+                if self.optimizer is not None:
+                    self.participant.close()
+
+    def _resume(self, train: Callable[..., Any], folder: str, *arguments: Any, **options: Any) -> Any:
+        trainer, args = self.trainer, self.trainer.args
+        trainer.state.save_to_json(os.fspath(Path(folder, TRAINER_STATE_NAME)))
+        off = dict.fromkeys(("eval_on_start", "restore_callback_states_from_checkpoint", "ignore_data_skip"), False)
+        with patched(args, off), patched(trainer, {"_created_lr_scheduler": False}):
+            return train(*arguments, **options | {"resume_from_checkpoint": folder})
+
+    def _in_own_folder(self, save: Callable[..., None], *arguments: Any, **options: Any) -> None:
+        self._choose_folder(claims=True)
+        save(*arguments, **options)
+
+    def _choose_folder(self, claims: bool) -> None:
+        args = self.trainer.args
+        if (folder := self.team.own_folder(Path(args.output_dir), claims)) != Path(args.output_dir):
+            if args.should_save:
+                log.warning("distsgd: another machine saves into %s, so this one uses %s", args.output_dir, folder)
+            args.output_dir = os.fspath(folder)
+
+    def _unless_resuming(self, load: Callable[..., None], *arguments: Any, **options: Any) -> None:
+        if self._stage is not Stage.RESUMING:
+            load(*arguments, **options)
+
+    def _if_it_is_here(self, load: Callable[[], None]) -> None:
+        if self._copied_best or self.participant.processes.of_first(has_best(self.trainer)):
+            load()
+        else:
+            self.trainer.state.best_model_checkpoint = None
+
+    def _share_data(self, make_loader: Callable[[], Any]) -> Any:
+        args = self.trainer.args
+        if self._stage is Stage.OUTSIDE or self._loader is None:
+            self._loader = SharedLoader(
+                make_loader(), self.team, args.seed if args.data_seed is None else args.data_seed
+            )
+        return self._loader
+
+    def _training_step(self, training_step: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        if self._stage is Stage.OUTSIDE:
+            return training_step(*arguments, **options)
+        with nullcontext() if self.trainer.accelerator.sync_gradients else self.participant.accumulating():
+            loss = training_step(*arguments, **options)
+        self.participant.note_loss(loss)
+        return loss
+
+    def _agree_on_metrics(self, evaluate: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        output = evaluate(*arguments, **options)
+        if self.optimizer is not None and self.participant.shows_average and output.metrics:
+            output.metrics.update(mean_of(self.participant, output.metrics))
+        return output
+
+    def _agree_on_end(self, log_save_evaluate: Callable[..., None], *arguments: Any, **options: Any) -> None:
+        assert self._loader is not None
+        trainer = self.trainer
+        if self._loader.is_over:  # it has taken no step, and must not save the final model as a checkpoint
+            trainer.control.should_training_stop = True
+            return
+        needs_average = trainer.control.should_evaluate or trainer.control.should_save
+        with self.participant.averaged() if needs_average else nullcontext():
+            log_save_evaluate(*arguments, **options)
+        if trainer.state.global_step < trainer.state.max_steps and self._stage is Stage.TRAINING:
+            trainer.control.should_training_stop = self.participant.request_stop(trainer.control.should_training_stop)
+            if trainer.control.should_training_stop:
+                self._stage = Stage.ENDING

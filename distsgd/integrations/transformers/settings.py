@@ -1,0 +1,43 @@
+"""The settings of a trainer that must be the same on all machines, and those that cannot work."""
+
+import dataclasses
+import re
+from typing import Any
+
+from transformers import TrainingArguments
+
+from distsgd.errors import require
+from distsgd.integrations.elastic.loader import DATA_PARALLEL
+from distsgd.integrations.supported import unsupported
+
+COMPARED = (
+    *("per_device_train_batch_size", "gradient_accumulation_steps", "seed", "data_seed", "max_grad_norm"),
+    *("lr_scheduler_type", "lr_scheduler_kwargs", "warmup_steps", "label_smoothing_factor", "neftune_noise_alpha"),
+    *("eval_strategy", "eval_steps", "eval_delay", "save_strategy", "save_steps"),
+    *("load_best_model_at_end", "metric_for_best_model", "greater_is_better"),
+)
+OF_THE_MACHINE = re.compile(r"dir|path|proc|cache|vllm|offload|worker|host|port$|^ray_|_token$|^fp8")
+
+
+def check_arguments(trainer: Any) -> None:
+    problem = "would change the batch size on one machine only"
+    require(not trainer.args.auto_find_batch_size, "auto_find_batch_size", True, problem, "set the batch size")
+    if trainer.args.load_best_model_at_end and not hasattr(trainer.state, "best_global_step"):
+        raise unsupported("transformers", "does not record the best step, which load_best_model_at_end needs here")
+
+
+def compared(trainer: Any, has_own_data: bool) -> dict[str, object]:
+    """Settings of subclasses count too, such as DPO's beta, unless their names point to the machine."""
+    args = trainer.args
+    plain = {each.name for each in dataclasses.fields(TrainingArguments)}
+    added = [each.name for each in dataclasses.fields(args) if each.name not in plain]
+    values = {name: getattr(args, name, None) for name in added if not OF_THE_MACHINE.search(name)}
+    values = {name: each for name, each in values.items() if isinstance(each, bool | int | float | None)}
+    values |= {name: getattr(args, name, None) for name in COMPARED}
+    values["warmup_ratio"] = getattr(args, "warmup_ratio", None) or 0  # only version 4 has it
+    if has_own_data:
+        del values["per_device_train_batch_size"], values["seed"], values["data_seed"]
+    elif args.n_gpu > 1:
+        values[DATA_PARALLEL] = f"{args.n_gpu} GPUs in one process, and so {args.n_gpu} times the batch"
+    values = {name: getattr(each, "value", each) for name, each in values.items()}
+    return {"trainer": type(trainer).__name__, **values}

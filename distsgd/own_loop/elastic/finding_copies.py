@@ -1,0 +1,92 @@
+"""Searches a script's variables for tensors that its training may change beside the model, such as a moving average."""
+
+import re
+from collections import Counter, deque
+from collections.abc import Mapping
+from contextlib import suppress
+from types import FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+from torch import Tensor, nn
+from torch.optim import Optimizer
+
+from distsgd.own_loop.flat_model import FlatModel, local
+
+DEPTH = 3  # as in self.ema.shadow_params
+AVERAGE = re.compile(r"(?<![a-z])(ema|swa)(?![a-z])|EMA|Ema|SWA|(?i:shadow|averag|polyak|teacher)")
+NOT_SEARCHED = type, ModuleType, FunctionType, Optimizer, Tensor
+
+
+class Found(NamedTuple):
+    """A copy of the model, or else the buffers of another module."""
+
+    tensors: list[Tensor]
+    is_copy: bool
+    is_average: bool  # by its name or its class
+    attributes: dict[str, Any]  # of the moving average that holds it. They may count its updates
+
+
+def search(variables: Mapping[str, Any], flat: FlatModel) -> dict[str, Found]:
+    """Return what is found, by its path from a variable. Of several paths, the shortest and earliest counts."""
+    own = [*flat.model.parameters(), *flat.model.buffers()]
+    addresses = {*map(_address, own)}
+    shapes = Counter(each.shape for each in flat.parameters)
+    seen = {*map(id, flat.model.modules())}
+    queue: deque[tuple[str, Any, dict[str, Any]]] = deque((name, value, {}) for name, value in variables.items())
+    found = {}
+    while queue:
+        path, value, holder = queue.popleft()
+        kind = type(value)
+        if id(value) in seen or issubclass(kind, NOT_SEARCHED) or str(kind.__module__).startswith("distsgd."):
+            continue
+        seen.add(id(value))
+        attributes = _attributes_of(value)
+        is_average = bool(AVERAGE.search(f"{path} {kind.__name__}"))
+        tensors = [each for each in _tensors_in(value, 2 * len(own)) if _address(each) not in addresses]
+        is_copy = bool(tensors) and shapes <= Counter(each.shape for each in tensors)
+        if not is_copy:
+            tensors = [each for each in _buffers_of(value) if _address(each) not in addresses]
+        if tensors:
+            addresses.update(map(_address, tensors))
+            found[path] = Found(tensors, is_copy, is_average or bool(holder), holder or attributes)
+        elif path.count(".") < DEPTH - 1:
+            names = sorted(name for name in attributes if isinstance(name, str))
+            queue.extend((f"{path}.{name}", attributes[name], attributes if is_average else {}) for name in names)
+    return found
+
+
+def _attributes_of(value: Any) -> dict[str, Any]:
+    """This runs none of the object's own code."""
+    with suppress(AttributeError, TypeError):
+        attributes = object.__getattribute__(value, "__dict__")
+        return attributes if type(attributes) is dict else {}
+    return {}
+
+
+def _tensors_in(value: Any, most: int) -> list[Tensor]:
+    """A longer list holds data."""
+    kind = type(value)
+    items = []
+    if issubclass(kind, nn.Module):
+        items = [*value.parameters(), *_buffers_of(value)]
+    elif issubclass(kind, dict) and dict.__len__(value) <= most:
+        items = [*dict.values(value)]
+    elif kind in (list, tuple) and len(value) <= most:
+        items = value
+    return [each for each in items if issubclass(type(each), Tensor) and not nn.parameter.is_lazy(each)]
+
+
+def _buffers_of(value: Any) -> list[Tensor]:
+    """Those that a `state_dict` leaves out are caches."""
+    return [
+        buffer
+        for module in (value.modules() if issubclass(type(value), nn.Module) else ())
+        for name, buffer in module.named_buffers(recurse=False)
+        if name not in getattr(module, "_non_persistent_buffers_set", ())
+    ]
+
+
+def _address(tensor: Tensor) -> int:
+    with suppress(RuntimeError, ValueError):  # sparse, lazy and quantized tensors may have none
+        return local(tensor).data_ptr() or id(tensor)
+    return id(tensor)

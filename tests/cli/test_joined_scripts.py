@@ -1,0 +1,54 @@
+"""Habits of public scripts, and usual setups with GPUs, give the right result under `distsgd join`."""
+
+import json
+
+import pytest
+import torch
+from joined_machines import script
+from safetensors.torch import load_file
+
+pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
+LOCAL = "--method", "local_sgd", "--set", "period=4"
+
+
+def command(name, **options):
+    return script(name, json.dumps(options))
+
+
+def test_a_returned_machine_counts_and_saves_like_the_other_and_keeps_its_earlier_files(machines):
+    with machines.slowly():
+        a, b = machines.pair(command("like_diffusers", steps=240, tests="checkpoint-230"), *LOCAL)  # 10 whole epochs
+        machines.until_batches(b, 15)
+        b.signal_command()
+        machines.until_said(b, "has set its script's global_step")
+    result = machines.one_result(a, b)
+    assert (result["folds"][0]["steps"], result["folds"][0]["rate"]) == (240, 0)
+    assert torch.load(b.folder / "epoch-0.pt") == 12
+    for file in b.folder.glob("checkpoint-*/model.safetensors"):
+        assert file.read_bytes() == (a.folder / file.relative_to(b.folder)).read_bytes()
+    torch.testing.assert_close(result["weights"], load_file(b.folder / "checkpoint-230/model.safetensors"))
+
+
+def test_each_fold_of_a_cross_validation_trains_and_a_trigger_reaches_all_machines(machines):
+    a, b = machines.pair(command("like_diffusers", steps=24, folds=2, triggers_at=5), *LOCAL)
+    first, second = machines.one_result(a, b)["folds"]
+    assert first["steps"] == second["steps"] == 5 + 12  # its break only ends the first epoch
+    assert first["split"] != second["split"]
+    assert second["scale"] < 0.9
+
+
+@pytest.mark.parametrize("flags", [("--method", "allreduce"), LOCAL], ids=["allreduce", "local"])
+def test_lightning_mixes_fp16_and_bf16_drops_batches_and_spawns_workers(machines, flags):
+    a, b = machines.pair(command("mixed_cards", spawns=flags == LOCAL), *flags)
+    assert machines.one_result(a, b)["step"] == 12
+    assert not any(word in a.output + b.output for word in ("drifted", "left out", "train on", "starts again"))
+
+
+def test_an_unseeded_frozen_layer_and_a_weight_outside_the_model_are_the_same_on_all_machines(machines):
+    assert machines.one_result(*machines.pair(command("new_head"), *LOCAL))["scale"] != 1
+
+
+def test_a_distributed_sampler_in_an_own_loop_gives_each_machine_other_batches(machines):
+    a, b = machines.pair(command("own_sampler"))
+    machines.one_result(a, b)
+    assert sorted(a.samples + b.samples) == [*range(96)]

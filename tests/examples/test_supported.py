@@ -1,0 +1,63 @@
+"""Each adapter states its versions and the private names that it uses, and checks them before training."""
+
+import ast
+import re
+import sys
+import types
+from pathlib import Path
+
+import pytest
+from refusals import refused
+
+from distsgd.integrations import supported
+from distsgd.integrations.supported import SUPPORTED
+from distsgd.own_loop.checks import check_same
+
+ROOT = Path(__file__).parents[2]
+OPTIONAL = "_drop_last _sampler _iterator _milestones"  # the code has a fallback, or they are torch's
+PYTHONS = "_getframe _current_frames"
+
+
+def test_each_private_name_of_a_framework_is_listed():
+    listed = {*re.findall(r"\b_\w+", f"{' '.join(map(str, SUPPORTED.values()))} {OPTIONAL} {PYTHONS}")}
+    used = set()
+    for path in {*(ROOT / "distsgd/integrations").rglob("*.py")} - {Path(supported.__file__)}:
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Attribute) and ast.unparse(node.value) not in ("self", "distribution"):
+                used.add(node.attr)
+            elif isinstance(node, ast.Constant | ast.keyword):
+                used.add(str(getattr(node, "arg", node.value)))
+    assert {name for name in used if re.fullmatch(r"_[a-z]\w+", name)} - {"_loader"} == listed
+
+
+@pytest.mark.parametrize("package", ["transformers", "accelerate", "lightning"])
+def test_the_stated_versions_are_those_that_the_tests_run(package):
+    support = SUPPORTED[package]
+    for file, (major, minor) in {"constraints-oldest.txt": support.oldest, "constraints.txt": support.newest}.items():
+        assert f"\n{package}=={major}.{minor}." in (ROOT / file).read_text()
+        assert f" {major}.{minor} " in (ROOT / "docs/frameworks.md").read_text()
+
+
+def test_an_old_version_is_only_refused_if_it_lacks_a_name(monkeypatch, caplog):
+    monkeypatch.setitem(sys.modules, "accelerate", types.SimpleNamespace(__version__="0.34.2"))
+    accelerator = types.SimpleNamespace(_optimizers=[])
+    supported.check("accelerate", accelerator, is_elastic=False)
+    assert "0.34.2" in caplog.text
+    with refused("accelerate", "0.34.2", mentions=["_custom_objects", "accelerate>=1.10"]):
+        supported.check("accelerate", accelerator, is_elastic=True)
+
+
+@pytest.mark.slow
+def test_a_trainer_is_refused_for_a_best_model_that_it_cannot_find_and_for_data_parallel(tmp_path):
+    transformers = pytest.importorskip("transformers")
+    from distsgd.integrations.transformers.settings import check_arguments, compared
+
+    args = transformers.TrainingArguments(str(tmp_path), use_cpu=True, report_to="none")
+    trainer = types.SimpleNamespace(args=args, state=object())
+    check_arguments(trainer)
+    args.load_best_model_at_end = True
+    with refused("transformers", mentions=["load_best_model_at_end", "transformers>=4.57"]):
+        check_arguments(trainer)
+    args._n_gpu = 2
+    with refused("DataParallel", mentions=["CUDA_VISIBLE_DEVICES=0", "2 GPUs"]):
+        check_same("machine 0", {"DataParallel": "one GPU"}, "machine 1", compared(trainer, has_own_data=False))
