@@ -1,0 +1,1 @@
+"""The parts of `check_programs.py`. Start reading at `rows.py`."""

@@ -1,0 +1,131 @@
+"""Judges a run under `distsgd join` by the run with DDP. It reads no files."""
+
+import re
+from dataclasses import dataclass
+from itertools import pairwise
+
+from programs.records import Machine, Step
+
+LR_TOLERANCE = 0.001  # of the highest rate
+NEW_SHARE = 0.6  # of the samples read; a kill and a return each repeat up to two rounds
+STEP_IN_NAME = re.compile(r"(?:checkpoint|steps?)[-_=](\d+)")
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """One cell of the table."""
+
+    is_right: bool
+    text: str
+
+
+def check_ddp(ddp: Machine) -> Finding:
+    weights = [life.weights for life in ddp.lives]
+    if len(weights) != 2 or None in weights or weights[0] != weights[1]:
+        return Finding(False, "not two processes with one model")
+    return Finding(True, str(len(ddp.lives[0].steps)))
+
+
+def compare(ddp: Machine, survivor: Machine, killed: Machine, *, stops_early: bool = False) -> dict[str, Finding]:
+    if (len(survivor.lives), len(killed.lives)) != (1, 2):
+        text = f"the machines trained in {len(survivor.lives)} and {len(killed.lives)} starts, not in 1 and 2"
+        return {"steps with join": Finding(False, text)}
+    comparison = Comparison(ddp, survivor, killed, stops_early)
+    return {
+        "steps with join": comparison.step_counts(),
+        "learning rates": comparison.learning_rates(),
+        "samples": comparison.samples(),
+        "random numbers": comparison.noise(),
+        "final weights": comparison.weights(),
+        "saved files": comparison.files(),
+    }
+
+
+class Comparison:
+    """The three records, lined up. The killed machine's second life must end at the survivor's last step."""
+
+    def __init__(self, ddp: Machine, survivor: Machine, killed: Machine, stops_early: bool) -> None:
+        self.ddp = ddp
+        self.survivor = survivor
+        self.killed = killed
+        self.stops_early = stops_early
+        self.expected = ddp.lives[0].steps
+        self.steps = survivor.lives[0].steps
+        self.before = killed.lives[0].steps
+        self.after = killed.lives[1].steps
+        self.returned_at = len(self.steps) - len(self.after)
+        self.pairs = [*zip(self.steps, self.before, strict=False)]
+        self.pairs += zip(reversed(self.steps), reversed(self.after), strict=False)
+
+    def step_counts(self) -> Finding:
+        is_complete = self.stops_early or len(self.steps) == len(self.expected)
+        text = f"{len(self.steps)}, and {len(self.before)} + {len(self.after)}"
+        return Finding(is_complete and self.returned_at >= len(self.before), text)
+
+    def learning_rates(self) -> Finding:
+        tolerance = LR_TOLERANCE * max(step.lr for step in self.expected)
+        for number, (ours, theirs) in enumerate(zip(self.steps, self.expected, strict=False), 1):
+            if abs(ours.lr - theirs.lr) > tolerance:
+                return Finding(False, f"{ours.lr:.3g} at step {number}, but DDP has {theirs.lr:.3g}")
+        if count := sum(abs(one.lr - other.lr) > tolerance for one, other in self.pairs):
+            return Finding(False, f"the machines differ in {count} steps")
+        return Finding(True, "as DDP")
+
+    def samples(self) -> Finding:
+        same = sum(bool(one.samples) and one.samples == other.samples for one, other in self.pairs)
+        if same > 1:  # one may have been read ahead of a return
+            return Finding(False, f"the same batch in {same} steps")
+        for end in range(1, len(self.before)):
+            if _shared(self.expected[: end + 1], self.ddp.lives[1].steps[: end + 1]):
+                break  # the second epoch begins
+            if _shared(self.steps[:end], self.before[:end]):
+                return Finding(False, f"both machines have used a sample by step {end}")
+        read = _samples(self.steps + self.before + self.after)
+        ours = len({*read})
+        theirs = len({sample for life in self.ddp.lives for sample in _samples(life.steps)})
+        return Finding(ours > 0 and ours >= min(theirs, NEW_SHARE * len(read)), f"{ours:,} (DDP: {theirs:,})")
+
+    def noise(self) -> Finding:
+        draws = sum(one.noise != following.noise for one, following in pairwise(self.expected))
+        if draws < len(self.expected) / 2:  # a loader draws once in each epoch
+            return Finding(True, "none drawn")
+        if same := {step.noise for step in self.steps} & {step.noise for step in self.before + self.after}:
+            return Finding(False, f"the same in {len(same)} steps")
+        return Finding(True, "their own")
+
+    def weights(self) -> Finding:
+        weights = {self.survivor.lives[-1].weights, self.killed.lives[-1].weights}
+        if None in weights:
+            return Finding(False, "missing or not finite")
+        return Finding(True, "equal") if len(weights) == 1 else Finding(False, "differ")
+
+    def files(self) -> Finding:
+        """The killed machine may lack the checkpoints of its absence, and keep those of its first life."""
+        expected = self.ddp.files.keys()
+        first = self.survivor.files
+        second = self.killed.files
+        missed = {name for name in expected if _step_of(name) in range(len(self.before), self.returned_at + 1)}
+        old = {name for name in second if _step_of(name) in range(len(self.before))}
+        models = {name for name in first.keys() & second.keys() if first[name] is not None}
+        problems = {
+            "unequal": {name for name in models if first[name] != second[name]},
+            "missing on machine 0": expected - first.keys(),
+            "missing on machine 1": expected - second.keys() - missed,
+            "that DDP lacks": (first.keys() | (second.keys() - old)) - expected,
+        }
+        if texts := [f"{len(names)} {what} (`{max(names)}`)" for what, names in problems.items() if names]:
+            return Finding(False, "; ".join(texts))
+        return Finding(True, f"as DDP, {len(models)} with equal tensors" if expected else "none")
+
+
+def _samples(steps: list[Step]) -> list[int]:
+    return [sample for step in steps for sample in step.samples]
+
+
+def _shared(one: list[Step], other: list[Step]) -> set[int]:
+    return {*_samples(one)} & {*_samples(other)}
+
+
+def _step_of(name: str) -> int | None:
+    found = STEP_IN_NAME.search(name)
+    return int(found[1]) if found else None

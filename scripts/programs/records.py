@@ -1,0 +1,65 @@
+"""Reads what a run has left in its folder: the recorder's lines and the program's files."""
+
+import json
+import re
+import zlib
+from dataclasses import dataclass
+from pathlib import Path
+
+import torch
+
+OUTPUTS = "out", "output", "lightning_logs"
+PER_PROCESS = re.compile(r"rng_state|random_states|tfevents|hparams\.yml|distsgd")
+PER_START = re.compile(r"version_\d+|\d{4}-\d\d-\d\d_\d\d-\d\d-\d\d")  # parts of folders' names
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """One optimizer step of one process."""
+
+    lr: float
+    samples: list[int]  # read since the last step; Accelerate reads one batch ahead
+    noise: int  # the checksum of the state of torch's random generator
+
+
+@dataclass(frozen=True, slots=True)
+class Life:
+    """The record of one process."""
+
+    steps: list[Step]
+    weights: int | None  # their checksum at its exit; None if it was killed, or if they are not finite
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    """The result of a run on one machine."""
+
+    lives: list[Life]  # by rank, then by starting time
+    files: dict[str, int | None]  # with the checksum of the tensors, if the file holds a model
+
+
+def read_machine(run: Path, machine: int = 0) -> Machine:
+    folder = run / f"machine-{machine}"
+    paths = sorted(path for name in OUTPUTS for path in (folder / name).rglob("*") if path.is_file())
+    named = {PER_START.sub("*", str(path.relative_to(folder))): path for path in paths}
+    files = {name: _checksum(path) for name, path in named.items() if not PER_PROCESS.search(name)}
+    return Machine([_life(file) for file in sorted(run.glob(f"{machine}-*.jsonl"))], files)
+
+
+def _life(file: Path) -> Life:
+    lines = [json.loads(line) for line in file.read_text().splitlines()]
+    return Life([Step(**line) for line in lines if "lr" in line], lines[-1].get("weights"))
+
+
+def _checksum(path: Path) -> int | None:
+    """Optimizers' states do not count: with local steps, each machine has its own."""
+    if path.suffix == ".safetensors":
+        content = path.read_bytes()
+        return zlib.crc32(content[8 + int.from_bytes(content[:8], "little") :])  # the header's order varies
+    if path.suffix == ".ckpt":
+        tensors = torch.load(path, weights_only=False)["state_dict"]
+    elif path.suffix in {".bin", ".pt", ".pth"} and "model" in path.stem:
+        tensors = torch.load(path)
+    else:
+        return None
+    return zlib.crc32(repr({name: each.tolist() for name, each in tensors.items()}).encode())

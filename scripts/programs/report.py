@@ -1,0 +1,33 @@
+"""Writes the findings as Markdown."""
+
+from programs.comparison import Finding
+
+LEGEND = """\
+Under `join`, one of two machines was killed once. Its steps before and after that follow the other machine's steps.
+"samples" counts the different samples. Random numbers, weights and tensors are compared between the two machines."""
+
+
+def is_right(findings: dict[str, Finding]) -> bool:
+    return all(each.is_right for each in findings.values())
+
+
+def report(setup: str, results: dict[str, dict[str, Finding]], versions: dict[str, str]) -> str:
+    columns = [*dict.fromkeys(column for findings in results.values() for column in findings)]
+    rows = [
+        [f"`{name}`", "right" if is_right(findings) else "**wrong**", *(_cell(findings.get(each)) for each in columns)]
+        for name, findings in results.items()
+    ]
+    parts = [setup, _table(["program", "verdict", *columns], rows)]
+    parts.append(LEGEND if "steps with join" in columns else "Nothing ran under `join`.")
+    parts.append(_table(["program", "versions"], [[f"`{name}`", text] for name, text in versions.items()]))
+    return "\n\n".join(parts) + "\n"
+
+
+def _cell(finding: Finding | None) -> str:
+    if finding is None:
+        return ""
+    return finding.text if finding.is_right else f"**{finding.text}**"
+
+
+def _table(header: list[str], rows: list[list[str]]) -> str:
+    return "\n".join(f"| {' | '.join(row)} |" for row in [header, ["---"] * len(header), *rows])
