@@ -39,7 +39,7 @@ def check(runs: Runs, flags: list[str] | None) -> dict[str, Finding]:
         findings[column] = Finding(steps > 0, str(steps))
         column = "steps with DDP"
         ddp = read_machine(runs.ddp())
-        findings[column] = check_ddp(ddp)
+        findings[column] = check_ddp(ddp, ends_equal=runs.program.ddp_ends_equal)
         if flags is not None and is_right(findings):
             column = "steps with join"
             run = runs.join(flags)

@@ -19,9 +19,9 @@ class Finding:
     text: str
 
 
-def check_ddp(ddp: Machine) -> Finding:
+def check_ddp(ddp: Machine, *, ends_equal: bool = True) -> Finding:
     weights = [life.weights for life in ddp.lives]
-    if len(weights) != 2 or None in weights or weights[0] != weights[1]:
+    if len(weights) != 2 or None in weights or (ends_equal and weights[0] != weights[1]):
         return Finding(False, "not two processes with one model")
     return Finding(True, str(len(ddp.lives[0].steps)))
 

@@ -19,6 +19,7 @@ class Program:
     packages: str = ""  # a folder in `packages/` with versions that only this program needs
     kill_at: int = 14  # after the first checkpoint, and between two rounds
     stops_early: bool = False  # its losses decide the number of steps
+    ddp_ends_equal: bool = True  # its two processes end with the same weights
 
 
 TRAINER = (
@@ -138,6 +139,7 @@ PROGRAMS = (
         arguments="model",
         inputs="entailment",
         libraries="sentence-transformers transformers",
-        kill_at=114,  # it always takes 313 steps, and saves every 100
+        kill_at=114,  # it always takes 312 steps, and saves every 100
+        ddp_ends_equal=False,  # the classifier of SoftmaxLoss is outside the model that DDP wraps
     ),
 )
