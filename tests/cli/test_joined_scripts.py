@@ -24,7 +24,7 @@ def test_a_returned_machine_counts_and_saves_like_the_other_and_keeps_its_earlie
     result = machines.one_result(a, b)
     assert (result["folds"][0]["steps"], result["folds"][0]["rate"]) == (240, 0)
     assert torch.load(b.folder / "epoch-0.pt") == 12
-    for file in b.folder.glob("checkpoint-*/model.safetensors"):
+    for file in [*b.folder.glob("checkpoint-*/model.safetensors"), *b.folder.glob("scale-*.pt")]:
         assert file.read_bytes() == (a.folder / file.relative_to(b.folder)).read_bytes()
     torch.testing.assert_close(result["weights"], load_file(b.folder / "checkpoint-230/model.safetensors"))
 

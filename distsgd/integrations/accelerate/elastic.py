@@ -178,11 +178,11 @@ class ElasticAccelerator:
         return None if self._is_idle else call(*arguments, **options)
 
     def _step(self, step: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
-        if self.accelerator.sync_gradients:
-            if self.loop is None or not (self._is_idle or self.loop.participant.shares.taken):
-                raise ConfigError("the training data", ..., "is not shared out among the machines", NO_LOADER)
-            self.loop.count_step()
-        return self._unless_idle(step, *arguments, **options)
+        if not self.accelerator.sync_gradients:
+            return step(*arguments, **options)
+        if self.loop is None or not (self._is_idle or self.loop.participant.shares.taken):
+            raise ConfigError("the training data", ..., "is not shared out among the machines", NO_LOADER)
+        return self.loop.step(partial(step, *arguments, **options))
 
     def _backward(self, backward: Callable[..., None], loss: Any, **options: Any) -> None:
         if self.loop is None:
@@ -212,7 +212,7 @@ class ElasticAccelerator:
 
     def _at_the_end(self, wait: Callable[[], None]) -> None:
         if self.loop is not None and self.loop.is_at_total and self.loop.has_stepped:
-            self.loop.show_average()
+            self.loop.participant.show_average()
         wait()
 
     def _finishing(self, end_training: Callable[[], None]) -> None:

@@ -33,7 +33,8 @@ def end_training() -> None:
         participant = loop.participant
         if loop.has_stepped and participant.takes_local_steps and not participant.shows_average:
             participant.say(f"has the MEAN MODEL ONLY NOW. If the script has saved it before, {TOTAL}")
-        loop.show_average()
+        if not (participant.shows_average or participant.is_over):
+            loop.show_average()
         _finish(loop)
 
 

@@ -15,7 +15,7 @@ from distsgd.core.joined import joined
 from distsgd.errors import LoopError
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.script_loop import earlier_files
-from distsgd.integrations.script_loop.variables import COUNTERS, set_counter
+from distsgd.integrations.script_loop.variables import COUNTERS, number_named, set_counter
 from distsgd.own_loop.averaging import Copy
 from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.participant.terms import Phase, Turn
@@ -23,6 +23,7 @@ from distsgd.own_loop.watch import log
 
 MOST_PASSED_EPOCHS = 1000  # after the end of the training
 MOST_EMPTY_EPOCHS = 100_000
+SAVE_PERIODS = "checkpointing_steps", "save_steps"  # the usual names in a script
 TOTAL = f"give the number of steps as {'--set ' if joined() else ''}total_steps=N"
 OVERRUN = (
     "distsgd: ENDS THE TRAINING at step %d, where its schedule has ended and the machines together have used all its "
@@ -77,6 +78,7 @@ class ScriptLoop:
         self._entered_at = 0  # the step of its start, its checkpoint or its last return
         self._may_skip = 0  # the batches that a script may pass over by itself, after it has resumed
         self._keeping = ExitStack()
+        self._save_periods = [period for name in SAVE_PERIODS if (period := number_named([name]))]
 
     @property
     def has_stepped(self) -> bool:
@@ -109,11 +111,18 @@ class ScriptLoop:
         if self.participant.phase is Phase.WAITING and not self.position.batches:
             self.position.batches = min(count, self._per_epoch - 1)
 
-    def count_step(self) -> None:
-        """Note that the script calls its optimizer."""
+    def step(self, take: Callable[[], Any]) -> Any:
+        """`take` the script's step. Where it will save next, show the average, since it may save in any way."""
         self._counted += 1
-        if self.place is not Place.IN_IDLE_BATCH and self.participant.shows_average:
+        if self.place is Place.IN_IDLE_BATCH:
+            return None
+        if self.participant.shows_average:
             raise LoopError("the script has evaluated between backward() and step(); evaluate after the step")
+        result = take()
+        will_save = any(self.participant.completed_steps % period == 0 for period in self._save_periods)
+        if will_save and self.participant.takes_local_steps:
+            self.participant.show_average()
+        return result
 
     def batches(self) -> Iterator[Any]:
         """Yield the rest of the script's epoch."""
@@ -136,7 +145,7 @@ class ScriptLoop:
     def show_average(self) -> None:
         """A machine that the others have left behind catches up first, because its script may now save its result."""
         participant = self.participant
-        if participant.shows_average or sys.exc_info()[0] not in (None, GeneratorExit):
+        if sys.exc_info()[0] not in (None, GeneratorExit):
             return
         if self.has_stepped and not participant.is_over:
             participant.show_average()

@@ -15,7 +15,7 @@ def cosine(optimizer, num_training_steps):
 
 
 def train(accelerator):
-    args = SimpleNamespace(max_train_steps=OPTIONS["steps"])
+    args = SimpleNamespace(max_train_steps=OPTIONS["steps"], save_steps=10)
     data, _ = random_split(Data(100), [96, 4])
     model = Net()
     scale = torch.nn.Parameter(torch.ones(()))  # outside the model
@@ -27,12 +27,13 @@ def train(accelerator):
     global_step = 0
     for epoch in range(args.num_train_epochs):
         for batch in loader:
-            accelerator.backward(model(**batch)["loss"] + scale**2)
+            accelerator.backward(model(**batch)["loss"] * scale**2)
             optimizer.step()
             scheduler.step()
             optimizer.zero_grad()
             global_step += 1
-            if global_step % 10 == 0:
+            if global_step % args.save_steps == 0:
+                torch.save(scale.item(), f"scale-{global_step}.pt")
                 accelerator.save_state(f"checkpoint-{global_step}")
             if global_step == OPTIONS.get("triggers_at") and Path.cwd().name == "machine-1":
                 accelerator.set_trigger()
