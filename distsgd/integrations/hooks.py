@@ -15,6 +15,7 @@ from distsgd.core.script_process import has_ended_on_purpose
 from distsgd.errors import ConfigError
 from distsgd.integrations import first_seed, own_order
 from distsgd.integrations.patching import surround_in_class
+from distsgd.integrations.script_loop import exits
 
 TORCHRUN = "torch.distributed.elastic.multiprocessing.api"  # it calls a stopped script a failure
 ALONE = (
@@ -86,6 +87,7 @@ def _accelerate(module: Any) -> None:
             return original(accelerator, *objects, **options)
         return _ours("accelerate").make_elastic(accelerator, _method(), {}).prepare(*objects, **options)
 
+    exits.noted_codes()
     _around(module.Accelerator, "prepare", prepare)
 
 

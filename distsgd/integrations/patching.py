@@ -12,6 +12,11 @@ Around = Callable[..., Any]  # it gets the original as its first argument
 class _Surrounded(functools.partial[Any]):
     """A replaced method. A pickled copy of its object, as in a loader's worker, gets the original back."""
 
+    @property
+    def __func__(self) -> Callable[..., Any]:
+        """A scheduler takes its optimizer's `step` apart like this, to see when it is called."""
+        return lambda _, *arguments, **options: self(*arguments, **options)
+
     def __reduce__(self) -> Any:
         return pickled_as(self.args[0])
 

@@ -24,9 +24,9 @@ def stated_length(scheduler: Any) -> int | None:
 
 def likely_length(scheduler: Any, epoch: int) -> int | None:
     """Return a length that may also count epochs, or one cycle. A function is tried at the multiples of `epoch`."""
-    if parts := getattr(scheduler, "_schedulers", None):
-        last = likely_length(parts[-1], epoch)
-        return last and last + max(getattr(scheduler, "_milestones", [0]))
+    if hasattr(scheduler, "_milestones"):  # SequentialLR
+        last = likely_length(scheduler._schedulers[-1], epoch)
+        return last and last + max(scheduler._milestones, default=0)
     if length := stated_length(scheduler) or getattr(scheduler, "T_max", None):
         return int(length)
     if getattr(scheduler, "end_factor", 0) < getattr(scheduler, "start_factor", 1) and hasattr(

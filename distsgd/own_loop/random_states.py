@@ -1,6 +1,7 @@
 """Reads and sets the global random generators of Python, numpy and torch."""
 
 import random
+from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
@@ -30,10 +31,11 @@ def restore(states: dict[str, Any], device: torch.device) -> None:
         torch.get_device_module(device).set_rng_state(states[device.type], device)
 
 
-def seed(number: int, device: torch.device) -> None:
-    random.seed(number)
-    np.random.seed(number % 2**32)
-    torch.default_generator.manual_seed(number)
+def seed(numbers: Mapping[str, int], device: torch.device) -> None:
+    """The numbers have the keys that `read` returns."""
+    random.seed(numbers["python"])
+    np.random.seed(numbers["numpy"] % 2**32)
+    torch.default_generator.manual_seed(numbers["cpu"])
     if is_accelerator(device):
-        state = torch.Generator(device).manual_seed(number).get_state()
+        state = torch.Generator(device).manual_seed(numbers[device.type]).get_state()
         torch.get_device_module(device).set_rng_state(state, device)

@@ -29,6 +29,17 @@ def test_a_returned_machine_counts_and_saves_like_the_other_and_keeps_its_earlie
     torch.testing.assert_close(result["weights"], load_file(b.folder / "checkpoint-230/model.safetensors"))
 
 
+def test_a_failure_ends_no_training_and_a_script_that_accumulates_by_hand_returns_in_phase(machines):
+    with machines.slowly():
+        a, b = machines.pair(command("by_hand"), *LOCAL)
+        machines.until_batches(b, 18)
+        (b.folder / "fails").touch()
+        machines.until_said(b, "has joined")
+    assert machines.one_result(a, b)["step"] == 30 * 3
+    for folder in b.folder.glob("epoch-*"):
+        assert torch.load(folder / "steps.pt") == torch.load(a.folder / folder.name / "steps.pt")
+
+
 def test_each_fold_of_a_cross_validation_trains_and_a_trigger_reaches_all_machines(machines):
     a, b = machines.pair(command("like_diffusers", steps=24, folds=2, triggers_at=5), *LOCAL)
     first, second = machines.one_result(a, b)["folds"]

@@ -3,6 +3,7 @@
 import copy
 import math
 import os
+import shutil
 import subprocess
 import sys
 import weakref
@@ -20,14 +21,15 @@ from torch.optim import lr_scheduler as schedules
 from torch.optim.swa_utils import AveragedModel
 
 from distsgd import DistributedOptimizer
+from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.joined import Joined
 from distsgd.integrations.schedule_lengths import check_ends, likely_length
 from distsgd.integrations.script_loop.earlier_files import keeping
-from distsgd.integrations.script_loop.variables import set_counter, variables
 from distsgd.own_loop.elastic.side_state import SideState
 from distsgd.own_loop.optimizer import participant_of
 from distsgd.own_loop.participant.randomness import Randomness
 from distsgd.own_loop.participant.terms import Plan
+from distsgd.own_loop.variables import set_counter, variables
 
 
 def test_only_a_counter_with_a_usual_name_and_the_expected_value_is_set():
@@ -63,8 +65,9 @@ def test_only_copies_that_change_belong_to_the_state():
     shadow.values = {key: each + 1 for key, each in shadow.values.items()}
     shadow.updates = 5
     script |= {name: [each.detach().clone() for each in model.parameters()] for name in ("gradients", "late_ema")}
+    script["emas"] = [copy.deepcopy(model), copy.deepcopy(model[0])]
     state = copy.deepcopy(side.state_dict())
-    assert state.keys() == {"swa", "self.ema.values", "loss", "late_ema"}
+    assert state.keys() == {"swa", "self.ema.values", "loss", "late_ema", "emas.0", "emas.1"}
 
     shadow.updates = 0
     shadow.values["0.bias"].zero_()
@@ -75,7 +78,7 @@ def test_only_copies_that_change_belong_to_the_state():
 def test_machines_draw_their_own_numbers_after_any_seed_and_the_same_ones_outside_the_training():
     def drawn(rank):
         torch.manual_seed(3)
-        randomness = Randomness(rank, torch.device("cpu"))
+        randomness = Randomness(rank, torch.device("cpu"), LocalGroup())
         numbers = []
         for step in range(3):
             if step == 2:
@@ -117,8 +120,11 @@ def test_a_schedule_that_may_not_end_with_the_training_is_named(make, length, wa
 def test_an_earlier_file_stays_and_a_new_one_is_written(save, load, tmp_path):
     save({"x": torch.zeros(1)}, tmp_path / "old")
     with keeping(lambda _: True):
-        for name in ("old", "new"):
+        for name in ("old", "new", "draft"):
             save({"x": torch.ones(1)}, tmp_path / name)
+        (tmp_path / "draft").replace(tmp_path / "old")
+        (tmp_path / "distsgd_rank0.pt").touch()
+        shutil.rmtree(tmp_path)
     assert [load(tmp_path / name)["x"].item() for name in ("old", "new")] == [0, 1]
 
 
@@ -128,6 +134,7 @@ def test_an_earlier_file_stays_and_a_new_one_is_written(save, load, tmp_path):
         ("pass", "SUCCESS"),
         ("sys.exit()", "SUCCESS"),
         ("sys.exit(3)", "FAILURE"),
+        ("exit(1)", "FAILURE"),
         ("1 / 0", "FAILURE"),
         ("raise SystemExit(3)", "UNKNOWN"),
     ],

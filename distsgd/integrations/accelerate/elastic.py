@@ -24,9 +24,9 @@ from distsgd.integrations.patching import surround, surround_all
 from distsgd.integrations.script_loop import ending
 from distsgd.integrations.script_loop.loaders import ScriptLoader
 from distsgd.integrations.script_loop.loop import TOTAL, Place, ScriptLoop
-from distsgd.integrations.script_loop.variables import variables
 from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
 from distsgd.own_loop.participant.terms import Phase, Plan
+from distsgd.own_loop.variables import variables
 from distsgd.own_loop.watch import log
 
 NO_LOADER = "pass the training DataLoader to prepare() together with the optimizer, and take each batch from it"
@@ -122,6 +122,8 @@ class ElasticAccelerator:
         accumulation = accelerator.gradient_accumulation_steps
         self.loop = loop = ScriptLoop(participant_of(optimizer), loader, length, accumulation)
         loop.on_batch = partial(setattr, loader.loader, "end_of_dataloader")  # a stream ends elsewhere
+        assert self._found.data is not None
+        self._found.data.returned.measure = loop.apparent_length
         plan = Plan(
             total=length.steps,
             shared=[*schedulers, loop.position, *filter(None, [accelerator.scaler]), *accelerator._custom_objects],

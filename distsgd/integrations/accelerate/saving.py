@@ -27,7 +27,7 @@ def replace_saving(accelerator: Accelerator) -> None:
 
 
 def save_model(accelerator: Accelerator, *args: Any, **kwargs: Any) -> Any:
-    if (loop := _loop_of(accelerator)) and _is_behind(loop):
+    if (loop := _loop_of(accelerator)) and _is_behind(loop, args[1] if args[1:] else kwargs["save_directory"]):
         return None
     with _averaged(accelerator, "save_model()"):
         return type(accelerator).save_model(accelerator, *args, **kwargs)
@@ -46,9 +46,10 @@ def save_state(accelerator: Accelerator, *args: Any, **kwargs: Any) -> Any:
             save(optimizers[-1], Path(folder), own | (loop.position.state_dict() if loop else {}))
 
     if loop and loop.jumped_to is not None:
-        if _is_behind(loop) or _would_overwrite(loop, args[0] if args else kwargs.get("output_dir")):
+        folder = args[0] if args else kwargs.get("output_dir")
+        if _is_behind(loop, folder) or _would_overwrite(loop, folder):
             project.iteration += 1  # which numbers the folders
-            return None
+            return folder and Path(folder)
         if project.automatic_checkpoint_naming:
             used = [max(numbers_in(each)) for each in Path(project.project_dir).glob("checkpoints/checkpoint_[0-9]*")]
             project.iteration = loop.participant.processes.of_first(max(project.iteration, max(used, default=-1) + 1))
@@ -117,9 +118,10 @@ def _averaged(accelerator: Accelerator, call: str) -> Iterator[bool]:
             yield False
 
 
-def _is_behind(loop: ScriptLoop) -> bool:
+def _is_behind(loop: ScriptLoop, folder: Any) -> bool:
     if loop.is_behind:
         log.warning("distsgd: saves nothing for an epoch that the training has already left")
+        loop.lend_folder(Path(folder or ""))
     return loop.is_behind
 
 

@@ -10,13 +10,19 @@ from torch.optim.lr_scheduler import LRScheduler
 
 from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.patching import surround
-from distsgd.integrations.schedule_lengths import check_ends, likely_length, stated_length
+from distsgd.integrations.schedule_lengths import SLACK, check_ends, likely_length, stated_length
 from distsgd.integrations.script_loop.loop import TOTAL, Length
-from distsgd.integrations.script_loop.variables import number_named
+from distsgd.own_loop.variables import number_named
 from distsgd.own_loop.watch import log
 
 STEPS = "max_train_steps", "max_training_steps"  # the usual names in a script
 EPOCHS = "num_train_epochs", "num_epochs"
+MOST_BY_HAND = 8  # batches per step that are tried, if a script may accumulate without Accelerate
+COUNTS_EPOCHS = "distsgd: takes the schedule of %d steps for %d epochs, which have fewer steps now. If not, %s"
+COUNTS_STEPS = (
+    "distsgd: takes the schedule's %d steps for the length of the training. If the script counts epochs instead, they "
+    "have fewer steps now, and the schedule WILL NOT REACH ITS END. Then %s"
+)
 UNFITTED = f"If it counts steps, pass it to prepare() and {TOTAL}"
 
 
@@ -48,23 +54,26 @@ def fit_schedules(accelerator: Any, team: Team, schedulers: Sequence[Any], whole
         is_repeated = wrapper.step_with_optimizer and not wrapper.split_batches
         steps = length // (accelerator.num_processes if is_repeated else 1)
         epochs = _epochs_in(length, whole, accumulation) if are_shorter else 0
-        times = 1
         if total and (team.total_steps or epochs):
-            times = max(1, round(steps / total) if team.total_steps else min(team.machines, round(steps / total)))
+            _repeat(wrapper, min(steps / total, math.inf if team.total_steps else team.machines))
         elif epochs:
-            times = team.machines
-            text = "distsgd: takes the schedule of %d steps for %d epochs, which are %d steps now. If not, %s"
-            log.warning(text, length, epochs, epochs * own_epoch, TOTAL)
+            log.warning(COUNTS_EPOCHS, length, epochs, TOTAL)
+            _repeat(wrapper, min(steps / (epochs * own_epoch), team.machines))
             total = epochs * own_epoch if is_stated else None
             is_guess = is_stated
-        elif is_stated:
-            total = total or steps
-        _repeat(wrapper, times)
-        if epochs or is_stated or team.total_steps:
-            unfitted.remove(wrapper.scheduler)
+        elif are_shorter and not total and (epochs := _epochs_of_script(length, whole)):
+            log.warning(COUNTS_EPOCHS, length, epochs, TOTAL)
+            _repeat(wrapper, team.machines)
+        elif is_stated and not total:
+            total = steps
+            if are_shorter:
+                log.warning(COUNTS_STEPS, steps, TOTAL)
+        elif not total or total < (1 - SLACK) * steps:
+            continue
+        unfitted.remove(wrapper.scheduler)
     if are_shorter:
         check_ends(unfitted, total, whole_epoch, UNFITTED)
-    return Length(total or next(filter(None, map(stated_length, schedulers)), None), is_guess)
+    return Length(total or next(filter(None, map(stated_length, unfitted)), None), is_guess)
 
 
 def _steps_of_script(own_epoch: int) -> int | None:
@@ -84,14 +93,27 @@ def _epochs_in(length: int, batches: int, accumulation: int) -> int:
     return 0
 
 
-def _repeat(wrapper: Any, times: int) -> None:
-    """A schedule that is stepped between two epochs counts those, and stays as it is."""
+def _epochs_of_script(length: int, batches: int) -> int:
+    """Return the script's epochs if they explain the length, or 0. It may accumulate by hand, or omit a short batch."""
+    epochs = number_named([*EPOCHS, "epochs", "n_epochs", "EPOCHS", "NUM_EPOCHS"]) or 0
+    per_epoch = [count / each for count in (batches, batches - 1) for each in range(1, MOST_BY_HAND + 1)]
+    lengths = [epochs * rounded for each in per_epoch for rounded in (each, math.floor(each), math.ceil(each))]
+    return epochs if any(abs(each - length) < 1 for each in lengths) else 0
+
+
+def _repeat(wrapper: Any, times: float) -> None:
+    """Advance a schedule so many `times` in each step. One that is stepped between two epochs counts those."""
+    scheduler = wrapper.scheduler
+    times = max(1, round(times) if abs(times - round(times)) < SLACK * times else times)  # near enough, as with DDP
 
     def step(once: Callable[..., None], *arguments: Any, **options: Any) -> None:
-        state = wrapper.gradient_state
+        before = scheduler.last_epoch
         once(*arguments, **options)
-        for _ in range(times - 1 if state.sync_gradients and state.in_dataloader else 0):
-            if wrapper.scheduler.last_epoch + 1 < getattr(wrapper.scheduler, "total_steps", math.inf):  # or it raises
-                once(*arguments, **options)
+        if (stride := scheduler.last_epoch - before) and wrapper.gradient_state.in_dataloader:
+            steps = round(before / stride / times)
+            for _ in range(round((steps + 1) * times) - round(steps * times) - 1):
+                if scheduler.last_epoch + 1 < getattr(scheduler, "total_steps", math.inf):  # or OneCycleLR raises
+                    once(*arguments, **options)
 
-    surround(wrapper, "step", step)
+    if times > 1:
+        surround(wrapper, "step", step)

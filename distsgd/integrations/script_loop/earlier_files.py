@@ -9,27 +9,51 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from distsgd.integrations.patching import patched
+from distsgd.integrations import rank_files
+from distsgd.integrations.patching import Around, patched
 from distsgd.own_loop.watch import log
-
-WRITERS = {"torch": "save", "safetensors.torch": "serialize_file"}  # `save_pretrained` and the like end in these
 
 
 @contextmanager
 def keeping(must_stay: Callable[[Path], bool]) -> Iterator[None]:
+    """`save_pretrained` and the like end in the functions that this replaces."""
+    drafts = set()  # a script may write under another name first
+
+    def stays(target: Any) -> bool:
+        if is_kept := isinstance(target, str | os.PathLike) and _has_content(Path(target)) and must_stay(Path(target)):
+            log.warning("distsgd: keeps the earlier %s, because the training has already left this epoch", target)
+        return is_kept
+
     def write(original: Callable[..., None], *arguments: Any, **options: Any) -> None:
         target = arguments[1] if len(arguments) > 1 else options.get("f")
-        if isinstance(target, str | os.PathLike) and Path(target).is_file() and must_stay(Path(target)):
-            log.warning("distsgd: keeps the earlier %s, because the training has already left this epoch", target)
-        else:
+        drafts.add(str(target))
+        if not stays(target):
             original(*arguments, **options)
 
+    def move(original: Callable[..., None], src: Any, dst: Any, **options: Any) -> None:
+        if str(src) in drafts and stays(dst):
+            Path(src).unlink()
+        else:
+            original(src, dst, **options)
+
+    def delete(original: Callable[..., None], path: Any, *arguments: Any, **options: Any) -> None:
+        if not (Path(os.fsdecode(path), rank_files.NAME.format(0)).exists() and stays(path)):
+            original(path, *arguments, **options)
+
+    arounds: dict[str, Around] = {"torch.save": write, "safetensors.torch.serialize_file": write}
+    arounds |= {"os.replace": move, "os.rename": move, "shutil.rmtree": delete}
     with ExitStack() as stack:
-        for package, name in WRITERS.items():
+        for path, around in arounds.items():
+            package, _, name = path.rpartition(".")
             with suppress(ImportError, AttributeError):
                 module = import_module(package)
-                stack.enter_context(patched(module, {name: partial(write, getattr(module, name))}))
+                stack.enter_context(patched(module, {name: partial(around, getattr(module, name))}))
         yield
+
+
+def _has_content(path: Path) -> bool:
+    """An empty file is only a draft that `tempfile` has made."""
+    return path.is_dir() or (path.is_file() and path.stat().st_size > 0)
 
 
 def numbers_in(path: Path) -> set[int]:

@@ -15,6 +15,7 @@ ENDED_BEHIND = (
     "DOES NOT END the training, because its script has stopped in an epoch that it only passed through, as early "
     "stopping does if nothing improves. Let the script resume from its own checkpoint, or start it after the end"
 )
+UNKNOWN_EXIT = "DOES NOT END the training of the others, because its script may have failed. To end it, use sys.exit(0)"
 _RUNNING: dict[ScriptLoop, DistributedOptimizer] = {}  # the script may drop its optimizer before it exits
 
 
@@ -54,10 +55,22 @@ def _exit(how: Exit) -> None:
                 participant.close()  # this saves if a signal has ended the workers of an evaluation's loader
         elif how is Exit.SUCCESS:
             end_training()
-        elif participant.is_over or participant.completed_steps >= (loop.length.steps or 0):
+        elif participant.is_over or loop.is_at_total:
             _finish(loop)
         elif participant.shows_average:
-            participant.report_end()
+            _exit_in_doubt(loop)
+
+
+def _exit_in_doubt(loop: ScriptLoop) -> None:
+    """Without the exit code, the best sign of a regular end is that all machines exit together."""
+    participant = loop.participant
+    exiting = [*participant.gather("exits").values()].count("exits")
+    if participant.processes.of_first(exiting < participant.present):
+        participant.say(UNKNOWN_EXIT)
+    elif participant.completed_steps >= (loop.length.steps or 0):
+        _finish(loop)
+    else:
+        participant.report_end()
 
 
 def _finish(loop: ScriptLoop) -> None:

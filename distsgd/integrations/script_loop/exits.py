@@ -1,11 +1,13 @@
 """Tells a function that runs at exit how the script has ended. Python does not pass it the exit code."""
 
 import atexit
+import builtins
 import dis
 import sys
 import threading
 from collections.abc import Callable
 from enum import Enum, auto
+from functools import cache
 from typing import Any
 
 from distsgd.integrations.patching import surround
@@ -19,16 +21,27 @@ class Exit(Enum):
     UNKNOWN = auto()  # it has raised `SystemExit` by itself
 
 
+@cache
+def noted_codes() -> list[Any]:
+    """From now on, note the codes of `exit`. Call this early, because `sys.exit(main())` looks it up first."""
+    codes: list[Any] = []
+
+    def note(leave: Callable[[Any], None], code: Any = None) -> None:
+        codes.append(code)
+        leave(code)
+
+    for module, name in ((sys, "exit"), (builtins, "exit"), (builtins, "quit")):
+        if hasattr(module, name):
+            surround(module, name, note)
+    return codes
+
+
 def at_exit(call: Callable[[Exit], None]) -> None:
-    codes = []
+    """A script may catch its error and then exit, as Hydra does."""
+    codes = noted_codes()
     frame = sys._current_frames()[threading.main_thread().ident or 0]
     while frame.f_back is not None:
         frame = frame.f_back
-
-    def note(leave: Callable[[Any], None], code: Any = None) -> None:
-        """A script may catch its error and exit, as Hydra does."""
-        codes.append(code)
-        leave(code)
 
     def end() -> None:
         has_returned = dis.opname[frame.f_code.co_code[frame.f_lasti]].startswith("RETURN")
@@ -37,5 +50,4 @@ def at_exit(call: Callable[[Exit], None]) -> None:
         else:
             call(Exit.SUCCESS if has_returned or codes else Exit.UNKNOWN)
 
-    surround(sys, "exit", note)
     atexit.register(end)

@@ -13,11 +13,12 @@ class ScriptLoader:
     def stand_for(self, loader: Any, batches: Callable[[], Iterator[Any]]) -> None:
         self._loader = loader
         self._batches = batches
+        self.measure: Callable[[], int] = lambda: len(loader)
         self.was_measured = False  # the script has asked for its length
 
     def __len__(self) -> int:
         self.was_measured = True
-        return len(self._loader)
+        return self.measure()
 
     def __iter__(self) -> Iterator[Any]:
         return self._batches()

@@ -4,9 +4,10 @@ The script's own loops cannot be moved. So a returning machine passes through th
 Nothing marks the end of such a script either. So the model shows the average whenever the script leaves its loader.
 """
 
+import shutil
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from enum import Enum, auto
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -15,10 +16,10 @@ from distsgd.core.joined import joined
 from distsgd.errors import LoopError
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.script_loop import earlier_files
-from distsgd.integrations.script_loop.variables import COUNTERS, number_named, set_counter
 from distsgd.own_loop.averaging import Copy
 from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.participant.terms import Phase, Turn
+from distsgd.own_loop.variables import COUNTERS, number_named, set_counter
 from distsgd.own_loop.watch import log
 
 MOST_PASSED_EPOCHS = 1000  # after the end of the training
@@ -76,6 +77,7 @@ class ScriptLoop:
         self._epoch = 0  # of the script
         self._counted = 0  # the steps that the script has seen
         self._entered_at = 0  # the step of its start, its checkpoint or its last return
+        self._yielded = 0  # the batches of the script's current loop
         self._may_skip = 0  # the batches that a script may pass over by itself, after it has resumed
         self._keeping = ExitStack()
         self._save_periods = [period for name in SAVE_PERIODS if (period := number_named([name]))]
@@ -131,8 +133,12 @@ class ScriptLoop:
             self._epoch += 1
             self.position.batches = max(self.position.batches, self._epoch * self._per_epoch)
         counted = self._counted
+        self._yielded = 0
         try:
-            yield from self._rest_of_epoch()
+            with closing(self._rest_of_epoch()) as batches:
+                for batch in batches:
+                    self._yielded += 1
+                    yield batch
         except GeneratorExit:
             self._break_off(has_trained=self._counted != counted)
             raise
@@ -141,6 +147,12 @@ class ScriptLoop:
         if self._epoch > self.position.batches // self._per_epoch + MOST_EMPTY_EPOCHS:
             raise LoopError("the training is over, but the script has missed some steps, and waits for them")
         self.show_average()
+
+    def apparent_length(self) -> int:
+        """A script that accumulates by hand finds an epoch's last batch by `len(loader)`, also in a partial epoch."""
+        is_last = self.place is Place.IN_BATCH and self.position.batches % self._per_epoch == 0
+        is_by_hand = self.position.batches > (self.participant.completed_steps + 1) * self._accumulation
+        return self._yielded if is_last and is_by_hand else len(self.loader)
 
     def show_average(self) -> None:
         """A machine that the others have left behind catches up first, because its script may now save its result."""
@@ -174,10 +186,16 @@ class ScriptLoop:
         is_earlier = self.jumped_to is not None and (epoch + 1) * self._per_epoch < self.position.batches
         return self.is_behind or (is_earlier and not earlier_files.numbers_in(path).isdisjoint({epoch, epoch + 1}))
 
+    def lend_folder(self, folder: Path) -> None:
+        """Make the folder of a save that is left out, until the next epoch. The script may add files of its own."""
+        if self.participant.processes.rank == 0 and not folder.exists():
+            folder.mkdir(parents=True, exist_ok=True)
+            self._keeping.callback(shutil.rmtree, folder, ignore_errors=True)
+
     def stop_keeping_files(self) -> None:
         self._keeping.close()
 
-    def _rest_of_epoch(self) -> Iterator[Any]:
+    def _rest_of_epoch(self) -> Generator[Any, None, None]:
         position = self.position
         end = (self._epoch + 1) * self._per_epoch
         self.place = Place.BETWEEN_EPOCHS

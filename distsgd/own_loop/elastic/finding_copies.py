@@ -13,7 +13,8 @@ from torch.optim import Optimizer
 from distsgd.own_loop.flat_model import FlatModel, local
 
 DEPTH = 3  # as in self.ema.shadow_params
-AVERAGE = re.compile(r"(?<![a-z])(ema|swa)(?![a-z])|EMA|Ema|SWA|(?i:shadow|averag|polyak|teacher)")
+MOST_ITEMS = 16
+AVERAGE = re.compile(r"(?<![a-z])(ema|swa)s?(?![a-z])|EMA|Ema|SWA|(?i:shadow|averag|polyak|teacher)")
 NOT_SEARCHED = type, ModuleType, FunctionType, Optimizer, Tensor
 
 
@@ -43,16 +44,27 @@ def search(variables: Mapping[str, Any], flat: FlatModel) -> dict[str, Found]:
         attributes = _attributes_of(value)
         is_average = bool(AVERAGE.search(f"{path} {kind.__name__}"))
         tensors = [each for each in _tensors_in(value, 2 * len(own)) if _address(each) not in addresses]
-        is_copy = bool(tensors) and shapes <= Counter(each.shape for each in tensors)
+        common = (shapes & Counter(each.shape for each in tensors)).total()
+        is_part = (is_average or bool(holder)) and common > len(tensors) / 4  # the rest may be buffers
+        is_copy = common == shapes.total() or is_part
         if not is_copy:
             tensors = [each for each in _buffers_of(value) if _address(each) not in addresses]
         if tensors:
             addresses.update(map(_address, tensors))
             found[path] = Found(tensors, is_copy, is_average or bool(holder), holder or attributes)
-        elif path.count(".") < DEPTH - 1:
-            names = sorted(name for name in attributes if isinstance(name, str))
-            queue.extend((f"{path}.{name}", attributes[name], attributes if is_average else {}) for name in names)
+        elif path.count(".") < DEPTH - 1 + is_average:
+            parts = {str(name): each for name, each in (attributes or _items_of(value, is_average)).items()}
+            queue.extend((f"{path}.{name}", parts[name], attributes if is_average else {}) for name in sorted(parts))
     return found
+
+
+def _items_of(value: Any, is_average: bool) -> dict[Any, Any]:
+    """Return the moving averages in a short list or dictionary, such as one for each rate."""
+    if type(value) not in (list, tuple, dict) or len(value) > MOST_ITEMS:
+        return {}
+    items = value.items() if type(value) is dict else enumerate(value)
+    named = {key: each for key, each in items if type(key) in (int, float, str)}
+    return {key: each for key, each in named.items() if is_average or AVERAGE.search(f"{key} {type(each).__name__}")}
 
 
 def _attributes_of(value: Any) -> dict[str, Any]:

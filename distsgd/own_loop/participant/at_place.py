@@ -14,14 +14,16 @@ from distsgd.errors import LoopError
 from distsgd.own_loop import checkpoints
 from distsgd.own_loop.averaging import Copy, average_copies, tensors_of
 from distsgd.own_loop.elastic import checks, meetings
+from distsgd.own_loop.elastic.finding_copies import search
 from distsgd.own_loop.elastic.flags import Flags
 from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.flat_model import local
 from distsgd.own_loop.joined.loop import Calls, JoinedLoop
 from distsgd.own_loop.participant.average import Average
-from distsgd.own_loop.participant.randomness import Randomness
+from distsgd.own_loop.participant.randomness import Randomness, own_generators
 from distsgd.own_loop.participant.terms import Plan, Stateful
 from distsgd.own_loop.steps import plain_arithmetic
+from distsgd.own_loop.variables import variables
 
 END = "end"
 NO_SAMPLER = (
@@ -43,7 +45,7 @@ class AtPlace:
         self.side = loop.handover.side
         calls = Calls(partial(checkpoints.save, saved), partial(checkpoints.load, saved), average.block)
         self.joined = JoinedLoop(loop, loop.place.joined, calls) if loop.place.joined else None
-        self._randomness = Randomness(self.worker.rank, self.stepper.flat.device)
+        self._randomness = Randomness(self.worker.rank, self.stepper.flat.device, self.local)
         self._plan: Plan | None = None
         self._total = 0  # of the last `steps()`
         self._next_flags: Flags | None = None  # if the processes have agreed on them since the last step
@@ -87,6 +89,8 @@ class AtPlace:
         if self.joined and not self.worker.is_over:
             if not (loop.has_begun or loop.has_own_data or self.stepper.shares.is_used):
                 loop.peer.say(NO_SAMPLER)
+            for name in () if loop.has_begun else own_generators(variables()):
+                loop.peer.say(f"leaves the generator {name} as it is. With one seed, all workers get THE SAME NUMBERS")
             self.joined.begin(total)
             self.saved.total = total  # a load has reset it
         with loop.notices.holding(self._save_alone):
@@ -187,6 +191,8 @@ class AtPlace:
     def finish(self, copies: Sequence[Copy]) -> None:
         stepper = self.stepper
         tensors = tensors_of(copies, stepper.flat)
+        if self.joined and self._plan is None and not stepper.is_closed:
+            self._name_other_copies(tensors)
         with self.loop.notices.postponing():
             with plain_arithmetic(stepper.flat.device), stepper.watch:
                 if not self.worker.is_over:
@@ -199,6 +205,13 @@ class AtPlace:
             self.side.forget()
             stepper.close()
             self.report_end()
+
+    def _name_other_copies(self, given: Sequence[Tensor]) -> None:
+        for path, found in search(variables(), self.stepper.flat).items():
+            if found.is_copy and found.is_average and {*given}.isdisjoint(found.tensors):
+                self.loop.peer.say(
+                    f"DOES NOT AVERAGE {path}. If it is a moving average, pass it to steps() and finish()"
+                )
 
     def _announce_end(self) -> list[int]:
         """Return the workers that would have trained on. After a signal, only this one's script may want to end."""

@@ -82,6 +82,12 @@ class Participant:
         return self._company.is_leaving
 
     @property
+    def present(self) -> int:
+        """The number of machines that take part now."""
+        transport = self._stepper.reduction.transport
+        return len(transport.membership.view.members) if transport else self.workers
+
+    @property
     def completed_steps(self) -> int:
         return self._worker.step
 

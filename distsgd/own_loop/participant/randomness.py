@@ -4,8 +4,13 @@ To its script, each machine is rank 0, so all get the same seeds. Their noise an
 agree on a random split, a new head or a noisy evaluation, although they have drawn different amounts before.
 """
 
+import random
+from collections.abc import Mapping
+
+import numpy as np
 import torch
 
+from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.seeds import stream_seed
 from distsgd.own_loop import random_states
 from distsgd.own_loop.fingerprints import checksum
@@ -16,18 +21,32 @@ MARK = 0x5D15 << 16  # plus the rank, in the upper half of a seed. Torch saves a
 class Randomness:
     """The global generators of one process. Machine 0 trains with the script's own numbers."""
 
-    def __init__(self, rank: int, device: torch.device) -> None:
+    def __init__(self, rank: int, device: torch.device, local: LocalGroup) -> None:
         self.rank = rank
         self.device = device
         self._scripts_seed = torch.initial_seed()
+        states = random_states.read(device).items()
+        own = {name: checksum(each) if torch.is_tensor(each) else each for name, each in states}
+        first = local.of_first(own)
+        self._offsets = {name: local.rank * (own[name] != first.get(name)) for name in own}
 
     def separate(self, step: int) -> None:
         """Call this before each step, because a script may seed again, or load another machine's generators."""
         upper = torch.initial_seed() >> 32
         owner = upper - MARK if upper >> 16 == MARK >> 16 else 0
         if owner != self.rank:
-            mixed = stream_seed(checksum(torch.get_rng_state()), "machine", self.rank, step) % 2**32
-            random_states.seed((MARK + self.rank) << 32 | mixed, self.device)
+            mixed = stream_seed(checksum(torch.get_rng_state()), "machine", self.rank, step) % 2**31
+            self._seed((MARK + self.rank) << 32 | mixed)
 
     def unite(self, step: int) -> None:
-        random_states.seed(stream_seed(self._scripts_seed, "all machines", step) % 2**32, self.device)
+        self._seed(stream_seed(self._scripts_seed, "all machines", step) % 2**31)
+
+    def _seed(self, number: int) -> None:
+        """A generator that the script has seeded by process stays apart from those of the machine's other processes."""
+        random_states.seed({name: number + offset for name, offset in self._offsets.items()}, self.device)
+
+
+def own_generators(variables: Mapping[str, object]) -> list[str]:
+    """Name those that stay as the script has seeded them."""
+    kinds = torch.Generator, random.Random, np.random.Generator, np.random.RandomState
+    return [name for name, each in variables.items() if type(each) in kinds]
