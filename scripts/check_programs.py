@@ -39,11 +39,14 @@ def check(runs: Runs, flags: list[str] | None) -> dict[str, Finding]:
         findings[column] = Finding(steps > 0, str(steps))
         column = "steps with DDP"
         ddp = read_machine(runs.ddp())
-        findings[column] = check_ddp(ddp, ends_equal=runs.program.ddp_ends_equal)
+        findings[column] = check_ddp(ddp, ends_equal=runs.program.is_like_ddp)
         if flags is not None and is_right(findings):
             column = "steps with join"
             run = runs.join(flags)
-            findings |= compare(ddp, read_machine(run, 0), read_machine(run, 1), stops_early=runs.program.stops_early)
+            machines = read_machine(run, 0), read_machine(run, 1)
+            findings |= compare(
+                ddp, *machines, stops_early=runs.program.stops_early, is_like_ddp=runs.program.is_like_ddp
+            )
     except RunError as error:
         findings[column] = Finding(False, str(error))
     return findings

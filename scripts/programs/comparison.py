@@ -26,11 +26,13 @@ def check_ddp(ddp: Machine, *, ends_equal: bool = True) -> Finding:
     return Finding(True, str(len(ddp.lives[0].steps)))
 
 
-def compare(ddp: Machine, survivor: Machine, killed: Machine, *, stops_early: bool = False) -> dict[str, Finding]:
+def compare(
+    ddp: Machine, survivor: Machine, killed: Machine, *, stops_early: bool = False, is_like_ddp: bool = True
+) -> dict[str, Finding]:
     if (len(survivor.lives), len(killed.lives)) != (1, 2):
         text = f"the machines trained in {len(survivor.lives)} and {len(killed.lives)} starts, not in 1 and 2"
         return {"steps with join": Finding(False, text)}
-    comparison = Comparison(ddp, survivor, killed, stops_early)
+    comparison = Comparison(ddp, survivor, killed, stops_early, is_like_ddp)
     return {
         "steps with join": comparison.step_counts(),
         "learning rates": comparison.learning_rates(),
@@ -44,12 +46,14 @@ def compare(ddp: Machine, survivor: Machine, killed: Machine, *, stops_early: bo
 class Comparison:
     """The three records, lined up. The killed machine's second life must end at the survivor's last step."""
 
-    def __init__(self, ddp: Machine, survivor: Machine, killed: Machine, stops_early: bool) -> None:
+    def __init__(self, ddp: Machine, survivor: Machine, killed: Machine, stops_early: bool, is_like_ddp: bool) -> None:
         self.ddp = ddp
         self.survivor = survivor
         self.killed = killed
         self.stops_early = stops_early
-        self.expected = ddp.lives[0].steps
+        self.reference = ddp if is_like_ddp else survivor
+        self.alike = "as DDP" if is_like_ddp else "alike on both"
+        self.expected = self.reference.lives[0].steps
         self.steps = survivor.lives[0].steps
         self.before = killed.lives[0].steps
         self.after = killed.lives[1].steps
@@ -69,14 +73,14 @@ class Comparison:
                 return Finding(False, f"{ours.lr:.3g} at step {number}, but DDP has {theirs.lr:.3g}")
         if count := sum(abs(one.lr - other.lr) > tolerance for one, other in self.pairs):
             return Finding(False, f"the machines differ in {count} steps")
-        return Finding(True, "as DDP")
+        return Finding(True, self.alike)
 
     def samples(self) -> Finding:
         same = sum(bool(one.samples) and one.samples == other.samples for one, other in self.pairs)
         if same > 1:  # one may have been read ahead of a return
             return Finding(False, f"the same batch in {same} steps")
         for end in range(1, len(self.before)):
-            if _shared(self.expected[: end + 1], self.ddp.lives[1].steps[: end + 1]):
+            if _shared(self.ddp.lives[0].steps[: end + 1], self.ddp.lives[1].steps[: end + 1]):
                 break  # the second epoch begins
             if _shared(self.steps[:end], self.before[:end]):
                 return Finding(False, f"both machines have used a sample by step {end}")
@@ -101,7 +105,7 @@ class Comparison:
 
     def files(self) -> Finding:
         """The killed machine may lack the checkpoints of its absence, and keep those of its first life."""
-        expected = self.ddp.files.keys()
+        expected = self.reference.files.keys()
         first = self.survivor.files
         second = self.killed.files
         missed = {name for name in expected if _step_of(name) in range(len(self.before), self.returned_at + 1)}
@@ -115,7 +119,7 @@ class Comparison:
         }
         if texts := [f"{len(names)} {what} (`{max(names)}`)" for what, names in problems.items() if names]:
             return Finding(False, "; ".join(texts))
-        return Finding(True, f"as DDP, {len(models)} with equal tensors" if expected else "none")
+        return Finding(True, f"{self.alike}, {len(models)} with equal tensors" if expected else "none")
 
 
 def _samples(steps: list[Step]) -> list[int]:

@@ -19,7 +19,7 @@ class Program:
     packages: str = ""  # a folder in `packages/` with versions that only this program needs
     kill_at: int = 14  # after the first checkpoint, and between two rounds
     stops_early: bool = False  # its losses decide the number of steps
-    ddp_ends_equal: bool = True  # its two processes end with the same weights
+    is_like_ddp: bool = True  # otherwise its run with DDP is no reference, and only the machines are compared
 
 
 TRAINER = (
@@ -140,6 +140,6 @@ PROGRAMS = (
         inputs="entailment",
         libraries="sentence-transformers transformers",
         kill_at=114,  # it always takes 312 steps, and saves every 100
-        ddp_ends_equal=False,  # the classifier of SoftmaxLoss is outside the model that DDP wraps
+        is_like_ddp=False,  # with DDP, it drops its last batch, and its processes end with different weights
     ),
 )
