@@ -11,6 +11,7 @@ HABITS = {  # the whole loader's batches, the batches per step, the schedule's l
     "accumulation by hand": (16, 2, 24, {"epochs": 3}),
     "without the short batch": (32, 1, 93, {"epochs": 3}),
     "steps that look like an epoch": (16, 1, 16, {"max_train_steps": 16, "num_train_epochs": 3}),
+    "steps without epochs": (16, 1, 16, {"max_train_steps": 16}),
     "unknown": (16, 2, 24, {}),
 }
 

@@ -1,8 +1,6 @@
 """Finds the schedules of a loop that uses Accelerate, and fits them to the epochs that the machines share."""
 
 import math
-import re
-import sys
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
@@ -15,12 +13,12 @@ from distsgd.integrations.script_loop.loop import TOTAL, Length
 from distsgd.own_loop.variables import number_named
 from distsgd.own_loop.watch import log
 
-STEPS = "max_train_steps", "max_training_steps"  # the usual names in a script
-EPOCHS = "num_train_epochs", "num_epochs"
+STEPS = "max_train_steps", "max_training_steps", "MAX_TRAIN_STEPS"  # the usual names in a script
+EPOCHS = "num_train_epochs", "num_epochs", "epochs", "n_epochs", "EPOCHS", "NUM_EPOCHS"
 MOST_BY_HAND = 8  # batches per step that are tried, if a script may accumulate without Accelerate
 COUNTS_EPOCHS = "distsgd: takes the schedule of %d steps for %d epochs, which have fewer steps now. If not, %s"
 COUNTS_STEPS = (
-    "distsgd: takes the schedule's %d steps for the length of the training. If the script counts epochs instead, they "
+    "distsgd: takes the script's %d steps for the length of the training. If the script counts epochs instead, they "
     "have fewer steps now, and the schedule WILL NOT REACH ITS END. Then %s"
 )
 UNFITTED = f"If it counts steps, pass it to prepare() and {TOTAL}"
@@ -79,9 +77,12 @@ def fit_schedules(accelerator: Any, team: Team, schedulers: Sequence[Any], whole
 def _steps_of_script(own_epoch: int) -> int | None:
     """A script may have computed its number from the whole loader. Then it has too few epochs to reach it."""
     steps = number_named(STEPS)
-    is_typed = re.search(rf"steps[= ]{steps}\b", " ".join(sys.argv))
     epochs = number_named(EPOCHS)
-    return steps if steps and (steps <= epochs * own_epoch if epochs and own_epoch else is_typed) else None
+    if steps and epochs and own_epoch:
+        return steps if steps <= epochs * own_epoch else None
+    if steps and own_epoch:
+        log.warning(COUNTS_STEPS, steps, TOTAL)
+    return steps
 
 
 def _epochs_in(length: int, batches: int, accumulation: int) -> int:
@@ -95,7 +96,7 @@ def _epochs_in(length: int, batches: int, accumulation: int) -> int:
 
 def _epochs_of_script(length: int, batches: int) -> int:
     """Return the script's epochs if they explain the length, or 0. It may accumulate by hand, or omit a short batch."""
-    epochs = number_named([*EPOCHS, "epochs", "n_epochs", "EPOCHS", "NUM_EPOCHS"]) or 0
+    epochs = number_named(EPOCHS) or 0
     per_epoch = [count / each for count in (batches, batches - 1) for each in range(1, MOST_BY_HAND + 1)]
     lengths = [epochs * rounded for each in per_epoch for rounded in (each, math.floor(each), math.ceil(each))]
     return epochs if any(abs(each - length) < 1 for each in lengths) else 0

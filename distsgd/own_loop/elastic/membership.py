@@ -372,6 +372,9 @@ class ElasticLoop:
             starts.report_older_start(membership, state["counters"][0])
             starts.report_repeated_steps(membership, training.earlier, earlier, state)
         self._check(state["settings"])
+        if "side" not in state:
+            stepper.close()
+            raise ConfigError("distsgd", ..., "the other workers run an earlier release", "install the same on all")
         if state["counters"][0] < worker.step - 1:  # an excluded worker may end one step alone
             text = "distsgd: %s goes back from step %d to step %d, because the others train on from there"
             log.warning(text, peer.title, worker.step, state["counters"][0])
