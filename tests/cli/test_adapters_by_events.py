@@ -71,7 +71,7 @@ class Cell:
         first, second = ({key: each.result[key] for key in keys or each.result} for each in self.pair)
         torch.testing.assert_close(first, second, rtol=0, atol=0, msg=lambda text: text + self.machines.outputs)
         assert len(first["average"]) == len(first["weights"])
-        ours, theirs = ({*(each.folder / "noise").read_text().splitlines()} for each in self.pair)
+        ours, theirs = ({*(each.folder / "noise.log").read_text().splitlines()} for each in self.pair)
         assert ours
         assert len(ours & theirs) <= self.adapter.idle_batches  # which train nothing
         return first

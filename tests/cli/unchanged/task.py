@@ -44,7 +44,7 @@ class Net(nn.Module):
         if self.training:
             with Path("batches").open("a") as file:
                 file.write(json.dumps(number.tolist()) + "\n")
-            with Path("noise").open("a") as file:
+            with Path("noise.log").open("a") as file:
                 print(torch.rand(2).tolist(), random.random(), file=file)
             time.sleep(0.25 * Path("../slow").exists())
         return {"loss": (self.layers(x + self.frozen(x)) - labels).square().mean()}

@@ -63,11 +63,11 @@ def peaks_of_a_run(folder, config):
     """Worker 1 is excluded after step 4. When the run has finished, both resume from its last checkpoint."""
     between_steps, rank, peaks = Incarnation._between_steps, dist.get_rank(), {}
 
-    def failing(self, signal):
+    def failing(self, *flags):
         if self.worker.step == 4 and "excluded" not in peaks:
             peaks["excluded"] = None
             self.membership.close() if rank else wait_for_newcomer(self.membership)
-        between_steps(self, signal)
+        between_steps(self, *flags)
 
     with counted() as count, mock.patch.object(Incarnation, "_between_steps", failing):
         for phase in ("excluded", "common start"):
