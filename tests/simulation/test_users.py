@@ -16,7 +16,7 @@ from distsgd.own_loop.joined import description
 from distsgd.own_loop.joined.reporting import Reporter
 
 pytestmark = pytest.mark.usefixtures("one_thread")
-IN_THE_GATE = 28
+IN_THE_GATE = 14
 IN_ALL = 160
 QUICK = 2
 START = Act(0, "start")
