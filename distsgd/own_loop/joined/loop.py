@@ -23,13 +23,12 @@ from distsgd.own_loop.elastic.handover import Stateful
 from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.joined import description, saved_model
 from distsgd.own_loop.joined.progress import Progress
-from distsgd.own_loop.joined.reporting import Reporter
+from distsgd.own_loop.joined.reporting import FILE_LAG_S, Reporter
 from distsgd.own_loop.joined.sending import Sender
 
 FIRST_SAVE_S = 10.0  # after the first step. Each later pause is four times as long, up to --save-every
 FIRST_RETRY_S = 2.0  # after a failed save that keeps the script from exiting. Later pauses double
 LONGEST_RETRY_S = 30.0
-CLOCK_TICK_S = 0.02  # the times of files lag behind the clock by less than this
 SAVES_APART = 20  # a save waits at least so many times as long as the last one has taken
 
 
@@ -114,7 +113,7 @@ class JoinedLoop:
         self._keep_description()
         self.reporter.count_wait()
         self.reporter.send(Outcome.FINISHED, final=final, ended_at=env.unix_time(), problem=None, is_held=False)
-        env.sleep(CLOCK_TICK_S)
+        env.sleep(FILE_LAG_S)
 
     def with_wishes(self, flags: Flags, has_next_step: bool) -> Flags:
         """Add what the launcher and the other commands ask for. Only the first process calls this."""
