@@ -83,9 +83,13 @@ class Distribution(TrainerCallback):
     def optimizer(self) -> DistributedOptimizer | None:
         return self._part.optimizer
 
+    @optimizer.setter
+    def optimizer(self, optimizer: DistributedOptimizer | None) -> None:
+        self._part.optimizer = optimizer
+
     @property
     def _total(self) -> int:
-        return max(self.trainer.state.max_steps, 0) or self._scheduled_steps or int(self.trainer.args.max_steps)
+        return self._scheduled_steps or max(self.trainer.state.max_steps, 0) or int(self.trainer.args.max_steps)
 
     def _note_total(self, create: Callable[[int], None], num_training_steps: int) -> None:
         """Transformers 4 puts it into the trainer's state only after the optimizer was made and loaded."""
@@ -93,6 +97,7 @@ class Distribution(TrainerCallback):
         create(num_training_steps)
 
     def on_train_begin(self, *_: Any, **__: Any) -> None:
+        self._scheduled_steps = 0  # by now the state has it
         self._part.start(self._total)
         if self._scaler_state and (scaler := self.trainer.accelerator.scaler):  # Trainer has loaded that of rank 0
             scaler.load_state_dict(self._scaler_state)
