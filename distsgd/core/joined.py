@@ -19,6 +19,9 @@ stepped_at, ended_at, saved_at        Unix times
 saved_step, is_saved, saved_by        its checkpoint; whether it has saved in order to exit; who has saved in its place
 problem, is_held, is_stuck            why a save has failed; whether that keeps it from exiting, and from training too
 members, totals, program, final       for `cli/screen.py`
+split                                 with a split batch: this machine's `quota` of a step and its `samples` so far, and
+                                      the training's `saved_s`, its `left_out` samples and whether it `is_exact`
+idle                                  why this machine gets no work, or null
 pid, parent, first_training, script   the process
 """
 
@@ -39,6 +42,8 @@ from distsgd.errors import ConfigError
 VARIABLE = "DISTSGD_JOINED"
 CHECKPOINT = "checkpoint"
 FINAL_MODELS = "final"
+SPLIT = "split"  # the machines divide the samples of each of the script's steps
+GROW = "grow"  # each machine has the script's whole batch
 LONGEST_ERROR = 400  # characters
 TAKES_PART: list[bool] = []  # it is filled once this process has begun to create a `DistributedOptimizer`
 
@@ -64,6 +69,7 @@ class Joined(NamedTuple):
     settings: dict[str, Any] = {}  # noqa: RUF012 - of the method
     own_data: bool = False
     save_every_s: float = 600.0
+    batch: str = GROW
 
     @property
     def variables(self) -> dict[str, str]:
