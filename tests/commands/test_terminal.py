@@ -56,7 +56,7 @@ def test_a_bar_on_a_terminal(tmp_path: Path) -> None:
     assert status == 0, drawn
     frames = re.split(r"[\r\n]+", drawn)
     # The bar has no top-1 during an evaluation, which may be the last frame.
-    [*_, shown] = [frame for frame in frames if "images/s" in frame and "top-1" in frame]
+    [*_, shown] = [frame for frame in frames if "images/s" in frame and "top-1" in frame and "(mean" not in frame]
     assert re.search(
         r"sgp 2 nodes seed 0 .* \d:\d\d:\d\d left epoch \d+\.\d/40  loss \S+  top-1 \d+\.\d %  [\d,]+ images/s",
         shown,
