@@ -28,7 +28,8 @@ LIGHTNING = Support(
     needed="",
     needed_for_elastic="""_run _checkpoint_connector _logger_connector strategy._optimizers fit_loop._data_fetcher
         fit_loop._combined_loader fit_loop._can_stop_early fit_loop._should_accumulate
-        fit_loop.epoch_loop._batches_that_stepped""",
+        fit_loop.epoch_loop._batches_that_stepped fit_loop.epoch_loop._build_kwargs
+        fit_loop.epoch_loop.automatic_optimization._training_step""",
 )
 SUPPORTED: Mapping[str, Support] = {
     "transformers": Support(
@@ -36,7 +37,7 @@ SUPPORTED: Mapping[str, Support] = {
         newest=(5, 27),
         needed="_inner_training_loop _save_optimizer_and_scheduler _load_optimizer_and_scheduler _load_best_model",
         needed_for_elastic="""_maybe_log_save_evaluate _save_checkpoint _load_from_checkpoint _save _get_output_dir
-            _created_lr_scheduler""",
+            _created_lr_scheduler _prepare_inputs""",
     ),
     "accelerate": Support(
         oldest=(1, 10),

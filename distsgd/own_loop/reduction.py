@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from contextlib import nullcontext
 from functools import partial
 from itertools import compress
-from typing import Any
+from typing import Any, cast
 
 import torch
 import torch.distributed as dist
@@ -33,6 +33,7 @@ from distsgd.own_loop.idle_buckets import IdleBuckets
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.uneven import Event
 from distsgd.own_loop.watch import Watch
+from distsgd.own_loop.worker import LoopWorker
 from distsgd.own_loop.wrappers import Parameters, Wrappers
 
 INTERRUPTED = (
@@ -155,6 +156,30 @@ class Shards(Reducer):
         self.works = []
 
 
+class Compressed(Reducer):
+    """Takes the method's compressed mean when the backward pass ends, so that the script clips the mean."""
+
+    def __init__(self, parameters: Sequence[Tensor], transport: ElasticTransport) -> None:
+        self.parameters = parameters
+        self.transport = transport
+
+    @torch.no_grad()
+    def end(self, missing: Sequence[Tensor]) -> None:
+        transport = self.transport
+        worker = cast("LoopWorker", transport.worker)
+        scale = transport.loss_scale()
+        whole = worker.inner.flat.scattered_gradient()
+        for each in whole.tensors:
+            if not transport.local.is_sharded:
+                transport.local.average(each)
+            each.div_(scale)
+        weights = map(local, self.parameters)
+        transport.guard.check_gradient("whole", whole.tensors, worker.step + 1, worker.everyone.ranks, weights)
+        worker.average_compressed(whole)
+        for each in whole.tensors:
+            each.mul_(scale)
+
+
 class Reduction:
     """Averages each gradient over this worker's processes, and over the workers that the method asks for.
 
@@ -174,6 +199,10 @@ class Reduction:
         self.is_done = False  # the gradients are means
         self.has_overflowed = False  # the mean, under the GradScaler of another worker
         self.first_order: list[int] = []  # DDP arranges its buckets by the order of the first gradients
+        self.is_split = False  # machines differ in their passes and wrappers, so they exchange only gradients
+        self.unused: list[bool] = []  # with a split batch: the parameters that had no gradient of their own
+        self._stays_inside = False
+        self._group: Group | None = None
         self.ranks: list[int] = []
         self._workers: tuple[int, ...] = ()
         self._reducer: Reducer | SurvivingBuckets | None = None
@@ -188,9 +217,26 @@ class Reduction:
         """Prepare to average the next gradient over these workers."""
         self.is_done, self._mean, self.means, self.broadcasts = False, (None, 0), 0, 0
         self.has_overflowed = False
-        workers = (self.layout.worker,) if group is None else group.ranks
+        self._group = group
+        workers = (self.layout.worker,) if group is None or self._stays_inside else group.ranks
         if workers != self._workers or (self._reducer is None and self._is_needed):
             self._prepare(workers)
+
+    def stay_inside(self, is_alone: bool) -> None:
+        """Spare a machine that is alone the copies of its gradients."""
+        if is_alone != self._stays_inside or not self._workers:
+            self._stays_inside = is_alone
+            self.expect(self._group)
+
+    def begin_again(self) -> None:
+        """Drop this step's gradients."""
+        for parameter in self.parameters:
+            parameter.grad = None
+        self.expect(self._group)
+
+    @property
+    def would_accumulate(self) -> bool:
+        return self.accumulates or any(gate.accumulates for gate in self.wrappers.gates)
 
     def _prepare(self, workers: tuple[int, ...]) -> None:
         layout = self.layout
@@ -215,6 +261,8 @@ class Reduction:
 
     def _new_reducer(self) -> Reducer | SurvivingBuckets:
         if self.transport is not None and self.averages_workers:
+            if self.is_split and (compression := self.transport.worker.compression) and not compression.skips_gradients:
+                return Compressed(self.parameters, self.transport)
             return SurvivingBuckets(self.parameters, self.transport, Group(self._workers), ahead=1, local=local)
         processes = self.layout.group_of(self.ranks)
         if self.layout.reduces_on_host and not self.sharded:
@@ -261,7 +309,7 @@ class Reduction:
         self.broadcasts += 1
         with self.watch:
             source = self.wrappers.announce(Event.BUFFERS)
-            if self.transport is not None and self.averages_workers:
+            if self.transport is not None and self.averages_workers and not self.is_split:
                 self.transport.guard.check(BUFFERS, f"pass {self.broadcasts}", buffers, self.transport.worker.step + 1)
             own = torch.cat([each.reshape(-1).view(torch.uint8).to(self._own[0].device) for each in buffers])
             first = self.wire.timed(lambda: self._of_first(own, source))
@@ -273,14 +321,14 @@ class Reduction:
         if self.transport is None:
             source = source if source in self.ranks else self.ranks[0]
             return self.layout.broadcast(own, source, self.layout.group_of(self.ranks))
-        if self.averages_workers:
+        if self.averages_workers and not self.is_split:
             return PresentPeers(self.transport).of_first(own, of_processes=True)
         return self.transport.local.of_first(own.cpu())
 
     def _on_gradient(self, index: int, parameter: Tensor) -> None:
         if self._ready is None:
             self.is_done = False
-            if self.accumulates or any(gate.accumulates for gate in self.wrappers.gates) or not self._is_needed:
+            if self.would_accumulate or not self._is_needed:
                 return
             self._begin()
             after_backward(self._end)
@@ -309,6 +357,10 @@ class Reduction:
         if not all(parameter.requires_grad for parameter in missing):
             raise LoopError("parameters were frozen during training; create a new DistributedOptimizer after that")
         unused = [each.grad is None for each in self.parameters] if self.wrappers.finds_unused else None
+        if self.is_split and self.averages_workers:
+            earlier = self.unused if self.means else [each.grad is None for each in self.parameters]
+            self.unused = [was_unused and index not in ready for index, was_unused in enumerate(earlier)]
+            unused = None
         with self.watch:
             self.wire.timed(lambda: reducer.end(missing))
             if unused:

@@ -10,6 +10,7 @@ from distsgd.core.seeds import stream_seed
 from distsgd.errors import require
 from distsgd.own_loop.layout import Layout
 from distsgd.own_loop.shares import Shares
+from distsgd.own_loop.split.shape import Shape
 
 
 class NumberedBatches:
@@ -54,6 +55,8 @@ class SharedSampler:
         self._process, self._processes = layout.local_rank, len(layout.row)
         self.steps_per_epoch = math.ceil(self._samples / (batch_size * self._processes * per_step * layout.sharers))
         self._per_epoch = self.steps_per_epoch * per_step * layout.sharers  # the batches of whole workers
+        self._source: Callable[[], Iterator[list[int]]] = self._shared_batches
+        self._whole_steps: NumberedBatches | None = None
         shares.per_step, shares.is_used = per_step, True
 
     def __str__(self) -> str:
@@ -61,6 +64,25 @@ class SharedSampler:
         return f"{self._samples:,} samples {order}, {self._shares.per_step} x {self._batch_size} in each step"
 
     def __iter__(self) -> Iterator[list[int]]:
+        return self._source()
+
+    def split_by(self, source: Callable[[], Iterator[list[int]]], shape: Shape) -> None:
+        """Take the batches from a split batch, whose steps have this shape. This is internal, like the next method."""
+        self._source = source
+        self.steps_per_epoch = steps = math.ceil(self._samples / shape.samples)
+
+        def epoch(number: int) -> torch.Tensor:
+            samples = self._order(number)[torch.arange(steps * shape.samples, device="cpu") % self._samples]
+            return samples.view(steps, shape.accumulation, shape.processes, -1).transpose(1, 2).flatten(2)
+
+        self._whole_steps = NumberedBatches(epoch, steps)
+
+    def step_of_script(self, step: int) -> list[list[int]]:
+        """Return the samples that each process of the first machine would have in a step, if it were alone."""
+        assert self._whole_steps is not None
+        return [each.tolist() for each in self._whole_steps[step]]
+
+    def _shared_batches(self) -> Iterator[list[int]]:
         self._shares.put_back()
         for batch in NumberedBatches(self._batches, self._per_epoch).drawn_by(self._shares):
             yield batch.tolist()

@@ -41,6 +41,11 @@ def set_counter(counted: int, steps: int) -> str | None:
     return None
 
 
+def uses(name: str) -> bool:
+    """Return whether a running function of the script has an attribute or a global of this name in its code."""
+    return any(name in frame.f_code.co_names for frame in _frames())
+
+
 def _scopes(own: dict[str, Any]) -> Iterator[dict[str, Any]]:
     yield own
     for name in HOLDERS:

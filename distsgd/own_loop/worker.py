@@ -13,9 +13,10 @@ from distsgd.algorithms.compression.encoding import Nothing
 from distsgd.algorithms.pace import SPEEDS
 from distsgd.algorithms.worker import Group, Handle, Payload, Vector, Worker
 from distsgd.core.clock import clock_for
-from distsgd.core.compressing import Since
+from distsgd.core.compressing import Since, overwrite
 from distsgd.core.environment import env
 from distsgd.core.handles import Composed, Ready, then
+from distsgd.core.member import GRADIENTS
 from distsgd.core.real.driver import Request, drive
 from distsgd.core.real.exchange import Exchange, wait_for
 from distsgd.core.real.transport import MeanRequest
@@ -51,6 +52,7 @@ def _not_yet() -> Vector:
 
 class LoopWorker(RealWorker):
     mesh: Layout
+    compresses_early = False  # the mean gradient, in the backward pass
 
     def __init__(
         self,
@@ -191,6 +193,20 @@ class LoopWorker(RealWorker):
     def descend(self, x: Vector, g: Vector, prepared: bool = False) -> Vector:
         self.knows_lr = False
         return self.inner.descend(x, g, prepared)
+
+    def gradient(self, x: Vector, mean_over: Group | None = None) -> Handle[Vector]:
+        is_early = self.compresses_early and mean_over == self.everyone
+        return self.gradient_at(x, mean_over) if is_early else super().gradient(x, mean_over)
+
+    def average_compressed(self, gradient: Any) -> None:
+        """Replace a scattered gradient by the compressed mean of all. The caller counts the time as waiting."""
+        self.clock.now()
+        wait_s = self.breakdown.wait_s
+        mean = drive(self._compressed_mean(GRADIENTS, gradient, self.everyone, None, in_place=True))
+        if mean is not gradient:
+            overwrite(gradient, mean)
+        self.clock.now()  # it counts the waits that a GPU has not reached yet
+        self.breakdown.wait_s = wait_s
 
     def gradient_at(self, x: Vector, mean_over: Group | None) -> Backward:
         self._exchanges = [exchange for exchange in self._exchanges if exchange.is_open]

@@ -16,6 +16,7 @@ from distsgd.core.choosing import USUAL_STEPS
 from distsgd.core.joined import noting_refusals
 from distsgd.errors import ConfigError, require
 from distsgd.integrations.accelerate.schedules import fit_schedules, schedulers_of
+from distsgd.integrations.accelerate.split import as_on_first_machine, split_loop
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.sources import length_of
 from distsgd.integrations.elastic.team import ONLY_ONE, Team
@@ -29,6 +30,7 @@ from distsgd.own_loop.participant.terms import Phase, Plan
 from distsgd.own_loop.variables import variables
 from distsgd.own_loop.watch import log
 
+ACCUMULATION = "gradient_accumulation_steps"
 NO_LOADER = "pass the training DataLoader to prepare() together with the optimizer, and take each batch from it"
 
 
@@ -112,7 +114,8 @@ class ElasticAccelerator:
         model = _model_of(outer.optimizer, [*map(accelerator.unwrap_model, accelerator._models)])
         objects = [each for each in gc.get_objects() if issubclass(type(each), Optimizer | LRScheduler)]
         schedulers = schedulers_of(outer, objects)
-        length = fit_schedules(accelerator, self.team, schedulers, self._found.measured_batches, loader.length)
+        with as_on_first_machine(accelerator, loader.passes):
+            length = fit_schedules(accelerator, self.team, schedulers, self._found.measured_batches, loader.length)
         if length.steps is None and self.team.method == "auto":
             log.warning('distsgd: "auto" assumes %d steps. To tell it better, %s', USUAL_STEPS, TOTAL)
         require(length.steps or loader.length, "the training data", ..., "has no length, so it would never end", TOTAL)
@@ -122,12 +125,13 @@ class ElasticAccelerator:
         accumulation = accelerator.gradient_accumulation_steps
         self.loop = loop = ScriptLoop(participant_of(optimizer), loader, length, accumulation)
         loop.on_batch = partial(setattr, loader.loader, "end_of_dataloader")  # a stream ends elsewhere
+        compared = split_loop(accelerator, loop, loop.passes) if loop.passes else {ACCUMULATION: accumulation}
         assert self._found.data is not None
         self._found.data.returned.measure = loop.apparent_length
         plan = Plan(
             total=length.steps,
             shared=[*schedulers, loop.position, *filter(None, [accelerator.scaler]), *accelerator._custom_objects],
-            compared={"gradient_accumulation_steps": accumulation, "number of steps": length.steps},
+            compared=compared | {"number of steps": length.steps},
             variables=variables,
             output=accelerator.project_dir,
         )
@@ -156,7 +160,7 @@ class ElasticAccelerator:
         found = self._found
         seed = getattr(self.accelerator.dataloader_config, "data_seed", None) or 0
         found.data = data
-        found.loader = SharedLoader(data.split, self.team, seed)
+        found.loader = SharedLoader(data.split, self.team, seed, self.accelerator.gradient_accumulation_steps)
         was_shared = data.returned.was_measured and data is self._earlier_data
         found.measured_batches = length_of(found.loader if was_shared else data.given) or 0
         data.returned.stand_for(found.loader, partial(self._batches, data))
@@ -182,7 +186,7 @@ class ElasticAccelerator:
     def _step(self, step: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         if not self.accelerator.sync_gradients:
             return step(*arguments, **options)
-        if self.loop is None or not (self._is_idle or self.loop.participant.shares.taken):
+        if self.loop is None or not (self._is_idle or self.loop.has_batch):
             raise ConfigError("the training data", ..., "is not shared out among the machines", NO_LOADER)
         return self.loop.step(partial(step, *arguments, **options))
 
@@ -192,7 +196,10 @@ class ElasticAccelerator:
         elif not self._is_idle:
             self.loop.participant.note_loss(loss / self.accelerator.gradient_accumulation_steps)
             with nullcontext() if self.accelerator.sync_gradients else self.loop.participant.accumulating():
-                backward(loss, **options)
+                self.loop.backward(partial(backward, **options), loss)
+            passes = self.loop.passes
+            if passes and passes.is_free and self.accelerator.sync_gradients:
+                self.accelerator.sync_gradients = passes.is_complete()
 
     @contextmanager
     def _no_sync(self, no_sync: Callable[..., Any], model: Any) -> Iterator[None]:

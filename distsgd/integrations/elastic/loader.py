@@ -1,5 +1,6 @@
 """Takes the place of a framework's training loader, and yields this machine's share of it."""
 
+import itertools
 import zlib
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -13,6 +14,7 @@ from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.patching import pickled_as
 from distsgd.integrations.schedule_lengths import check_ends
 from distsgd.integrations.seeding import seeded
+from distsgd.integrations.split.passes import Passes
 from distsgd.own_loop.joined.description import sample_of
 from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.participant.terms import Plan
@@ -20,13 +22,17 @@ from distsgd.own_loop.shares import Shares
 
 COMPARED_SAMPLES = 64
 DATA_PARALLEL = "DataParallel"
+PLACEHOLDER = "a batch that distsgd will split"
 HIDDEN = "sampler", "batch_sampler", "set_epoch", "state_dict", "load_state_dict"  # the shares decide all that
 
 
 class SharedLoader:
-    """This machine's batches, with the length of its epochs. Without a length, it has one epoch that never ends."""
+    """This machine's batches, with the length of its epochs. Without a length, it has one epoch that never ends.
 
-    def __init__(self, loader: Any, team: Team, seed: int) -> None:
+    With a split batch, it only counts for the framework, and the adapter takes the real batches from its `passes`.
+    """
+
+    def __init__(self, loader: Any, team: Team, seed: int, accumulation: int = 1) -> None:
         self.loader, self.has_own_data = loader, team.has_own_data
         self.shares = Shares(0, 1)  # until `serve`
         self._participant: Participant | None = None
@@ -36,7 +42,10 @@ class SharedLoader:
         batches, drops_last = length_of(loader), _drops_last(loader)
         self.length = team.epoch_length(batches, drops_last) if batches else batches
         self._source: Indexed | Streamed = Streamed(loader, is_shared=not self.has_own_data)
-        if batches and self.length and Indexed.fits(loader):
+        self.passes = Passes(loader, accumulation, team.joined) if team.joined and team.splits else None
+        if self.passes:
+            self.length = self.passes.length
+        elif batches and self.length and Indexed.fits(loader):
             self._source = Indexed(loader, seed, batches if self.has_own_data else self.length * team.machines)
 
     def __len__(self) -> int:
@@ -55,7 +64,7 @@ class SharedLoader:
     def __iter__(self) -> Iterator[Any]:
         count = None if self.is_endless or self.length is None else self.length - self._skipped
         self._skipped = 0
-        return _Batches(self.take(count))
+        return _Batches(itertools.islice(itertools.repeat(PLACEHOLDER), count) if self.passes else self.take(count))
 
     def __reduce__(self) -> Any:
         return pickled_as(self.loader)
@@ -66,6 +75,9 @@ class SharedLoader:
         described = processes.of_first(self.described() if processes.rank == 0 else {})
         own_data = processes.of_first(self.own_data() if processes.rank == 0 and self.has_own_data else None)
         compared = {DATA_PARALLEL: "one GPU in each process", **described, **plan.compared}  # likely causes come first
+        if self.passes:
+            compared |= self.passes.attach(participant)
+            plan = replace(plan, shared=[*plan.shared, self.passes.data])
         participant.begin(replace(plan, compared=compared, own_data=own_data))
         self.serve(participant)
 
@@ -99,10 +111,14 @@ class SharedLoader:
 
     def first_batch(self) -> Iterator[Any]:
         """Yield it without counting it as used."""
+        if self.passes:
+            return iter(self.passes.examples(self.passes.data.examples(self.passes.own.batch_size)))
         return self._source.take(Shares(0, 1), 1)
 
     def described(self) -> dict[str, str]:
         """Return what must be the same on all machines."""
+        if self.passes:
+            return {"data": _described(self.loader.dataset) if Indexed.fits(self.loader) else "a stream"}
         epoch = {"epoch": "no end" if self.length is None else f"{self.length:,} batches"}
         if self.has_own_data:
             return {"data": "data of its own"} | epoch

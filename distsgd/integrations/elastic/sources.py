@@ -29,12 +29,12 @@ def length_of(loader: Any) -> int | None:
     return None
 
 
-def _parts_of(sampler: Any) -> Iterator[Any]:
+def parts_of(sampler: Any) -> Iterator[Any]:
     """Yield a sampler, and those that it wraps."""
     yield sampler
     for name in ("batch_sampler", "sampler", "dataset", "_sampler"):
         if (inner := getattr(sampler, name, None)) is not None and (name != "dataset" or hasattr(inner, "_sampler")):
-            yield from _parts_of(inner)
+            yield from parts_of(inner)
 
 
 class Indexed:
@@ -45,15 +45,11 @@ class Indexed:
 
     def __init__(self, loader: Any, seed: int, per_epoch: int) -> None:
         inner = getattr(loader, "base_dataloader", loader)  # Accelerate's wraps one
-        self.repeats: int = max(getattr(part, "repeat_count", 1) for part in _parts_of(inner.batch_sampler))
+        self.repeats: int = max(getattr(part, "repeat_count", 1) for part in parts_of(inner.batch_sampler))
         self.seed = seed
         self.numbered = NumberedBatches(self._order, -(-per_epoch // self.repeats))
-        self._sampler, self._batches = inner.batch_sampler, _Batches(inner.batch_sampler)
-        self.loader = own = _shallow_copy(inner)
-        vars(own).update(batch_sampler=self._batches, _iterator=None, generator=None)  # it would seed all workers alike
-        if inner is not loader:
-            self.loader = _shallow_copy(loader)
-            self.loader.base_dataloader = own
+        self._sampler = inner.batch_sampler
+        self.loader, self._batches = with_own_batches(loader, None)  # its generator would seed all workers alike
 
     @staticmethod
     def fits(loader: Any) -> bool:
@@ -69,13 +65,26 @@ class Indexed:
 
     def _order(self, epoch: int) -> list[Any]:
         """All machines must shuffle alike, whatever random numbers they have drawn so far."""
-        for part in _parts_of(self._sampler):
+        for part in parts_of(self._sampler):
             if hasattr(part, "set_epoch"):
                 part.set_epoch(epoch)
             if isinstance(getattr(part, "generator", None), torch.Generator):
                 part.generator = torch.Generator(part.generator.device).manual_seed(self.seed + epoch)
         with seeded(self.seed + epoch):
             return [copy.copy(batch) for batch in self._sampler][:: self.repeats]
+
+
+def with_own_batches(loader: Any, generator: torch.Generator | None) -> tuple[Any, "_Batches"]:
+    """Return a copy of a loader, and the batch sampler that tells it what to read."""
+    inner = getattr(loader, "base_dataloader", loader)
+    batches = _Batches(inner.batch_sampler)
+    own = _shallow_copy(inner)
+    vars(own).update(batch_sampler=batches, _iterator=None, generator=generator)
+    if inner is loader:
+        return own, batches
+    outer = _shallow_copy(loader)
+    outer.base_dataloader = own
+    return outer, batches
 
 
 def _shallow_copy(loader: Any) -> Any:
@@ -118,9 +127,9 @@ class Streamed:
 
     def take(self, shares: Shares, count: int | None) -> Iterator[Any]:
         for _ in itertools.count() if count is None else range(count):
-            yield self._batch(shares.draw(), shares.floor)
+            yield self.batch(shares.draw(), shares.floor)
 
-    def _batch(self, number: int, floor: int) -> Any:
+    def batch(self, number: int, floor: int) -> Any:
         if number not in self._kept and (self._stream is None or number < self._next):
             self._stream, self._next, self._nbytes, self._kept = self._epochs(), 0, 0, OrderedDict()
         while number not in self._kept:

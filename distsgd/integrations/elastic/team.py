@@ -13,7 +13,7 @@ from torch.optim import Optimizer
 from distsgd.algorithms.worker import Algorithm
 from distsgd.core.elastic.timing import TIMEOUT_S
 from distsgd.core.environment import env
-from distsgd.core.joined import Joined, joined
+from distsgd.core.joined import SPLIT, Joined, joined
 from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.places import store_at
 from distsgd.core.meeting.store import Store, as_json, get_json, patiently
@@ -51,7 +51,9 @@ class Team:
         require(
             spans == 1, "elastic", ..., f"the process group spans {spans} machines, and cannot lose one", ONE_MACHINE
         )
-        self.machines = self.joined.shares if self.joined else self._given_machines()
+        self.splits = self.joined is not None and self.joined.batch == SPLIT
+        require(not (self.splits and own_data), "own_data", True, "cannot be split", "use --batch grow")
+        self.machines = 1 if self.splits else self.joined.shares if self.joined else self._given_machines()
 
     @property
     def total_steps(self) -> int | None:

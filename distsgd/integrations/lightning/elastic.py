@@ -20,6 +20,7 @@ from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.team import ONLY_ONE, Team
 from distsgd.integrations.lightning.best_checkpoint import name_of, save_final_model, share_best
 from distsgd.integrations.lightning.counters import Counters
+from distsgd.integrations.lightning.split import SplitFit
 from distsgd.integrations.parts import by_class, copies_in, mean_of
 from distsgd.integrations.patching import patched, surround
 from distsgd.own_loop.optimizer import participant_of
@@ -74,6 +75,7 @@ class ElasticFit:
         self._agreed: dict[str, torch.Tensor] = {}  # metrics, until the next batch
         self._optimizer: Any = None
         self._resumed_best: list[str] = []  # what the script's own checkpoint names
+        self._split = SplitFit(trainer, self.on_train_batch_start) if team.splits else None
         surround(trainer.strategy, "process_dataloader", self._share_data)
         surround(trainer.precision_plugin, "backward", self._backward)
         surround(trainer.precision_plugin, "optimizer_step", self._step_in_any_case)
@@ -115,6 +117,8 @@ class ElasticFit:
             variables=lambda: by_class(trainer.callbacks) | vars(module),
             output=getattr(trainer.checkpoint_callback, "dirpath", None),
         )
+        if self._split and self._loader.passes:
+            self._split.begin(self._loader.passes)
         self._loader.begin(self.participant, plan)
         if plan.total != trainer.max_steps:
             stepwise = [each.scheduler for each in schedules if each.interval == "step"]
@@ -127,6 +131,8 @@ class ElasticFit:
         while (turn := self.participant.begin_step()) is not Turn.COMPUTE:  # a jump has set the counters already
             if turn is Turn.END:
                 raise IsOverError
+            if turn is Turn.TRIAL and self._split:
+                self._split.time_passes()
 
     def on_before_backward(self, _trainer: Any, _module: Any, loss: Any) -> None:
         self.participant.note_loss(loss)
@@ -159,9 +165,12 @@ class ElasticFit:
         if self._stage is not Stage.PREPARING:
             self.participant.close()
 
-    def _backward(self, backward: Callable[..., None], *arguments: Any, **options: Any) -> None:
+    def _backward(self, backward: Callable[..., None], loss: Any, *arguments: Any, **options: Any) -> None:
+        if self._split:
+            self._split.passes.backward(lambda weighted: backward(weighted, *arguments, **options), loss)
+            return
         with self.participant.accumulating() if self.trainer.fit_loop._should_accumulate() else nullcontext():
-            backward(*arguments, **options)
+            backward(loss, *arguments, **options)
 
     def _step_in_any_case(
         self, step: Callable[..., Any], optimizer: Any, model: Any, closure: Callable[[], Any], **options: Any
@@ -171,7 +180,10 @@ class ElasticFit:
         scaler = getattr(self.trainer.precision_plugin, "scaler", None)
 
         def with_others_gradient() -> Any:
-            if (loss := closure()) is not None or not model.automatic_optimization:
+            loss = closure()
+            if self._split:
+                self._split.complete_step()
+            if loss is not None or not model.automatic_optimization:
                 return loss
             participant.drop_batch()
             return scaler.scale(torch.zeros((), device=model.device)) if scaler and participant.has_gradient else None
@@ -195,7 +207,8 @@ class ElasticFit:
     def _share_data(self, process: Callable[[Any], Any], loader: Any) -> Any:
         if not self.trainer.training:
             return process(loader)
-        self._loader = SharedLoader(process(loader), self.team, int(os.environ.get("PL_GLOBAL_SEED", 0)))
+        seed = int(os.environ.get("PL_GLOBAL_SEED", 0))
+        self._loader = SharedLoader(process(loader), self.team, seed, self.trainer.accumulate_grad_batches)
         self._loader.is_endless = self._loader.length is not None
         if self._stage is not Stage.PREPARING and not self.participant.is_over:
             self._loader.serve(self.participant)

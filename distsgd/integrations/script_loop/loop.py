@@ -12,10 +12,13 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from torch import Tensor
+
 from distsgd.core.joined import joined
 from distsgd.errors import LoopError
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.script_loop import earlier_files
+from distsgd.integrations.split.passes import Passes
 from distsgd.own_loop.averaging import Copy
 from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.participant.terms import Phase, Turn
@@ -71,6 +74,8 @@ class ScriptLoop:
         self.position = Position()
         self.place = Place.BETWEEN_EPOCHS
         self.on_batch: Callable[[bool], None] = lambda is_last: None
+        self.on_pass: Callable[[bool], None] = lambda ends_step: None  # with a split batch whose passes are free
+        self.passes = loader.passes
         self.jumped_to: int | None = None  # the step of its last return
         self._accumulation = accumulation
         self._per_epoch = loader.length or sys.maxsize
@@ -79,6 +84,8 @@ class ScriptLoop:
         self._entered_at = 0  # the step of its start, its checkpoint or its last return
         self._yielded = 0  # the batches of the script's current loop
         self._may_skip = 0  # the batches that a script may pass over by itself, after it has resumed
+        self._first_of_step = 0  # the position of the running step's first batch
+        self._turn = Turn.COMPUTE  # the last
         self._keeping = ExitStack()
         self._save_periods = [period for name in SAVE_PERIODS if (period := number_named([name]))]
 
@@ -101,6 +108,18 @@ class ScriptLoop:
     def is_at_total(self) -> bool:
         return self.participant.completed_steps == self.length.steps
 
+    @property
+    def has_batch(self) -> bool:
+        """Whether the running step has taken one from the loader."""
+        return self.passes.split.has_work if self.passes else self.participant.shares.taken > 0
+
+    def backward(self, backward: Callable[[Tensor], object], loss: Tensor) -> None:
+        if self.passes:
+            self.passes.look_at(loss)
+            self.passes.backward(backward, loss)
+        else:
+            backward(loss)
+
     def resume(self, batches: int | None) -> None:
         """Note that the script has loaded a checkpoint. One that distsgd has not written lacks the `batches`."""
         self._counted = self._entered_at = self.participant.completed_steps
@@ -120,7 +139,13 @@ class ScriptLoop:
             return None
         if self.participant.shows_average:
             raise LoopError("the script has evaluated between backward() and step(); evaluate after the step")
+        before = self.participant.completed_steps
         result = take()
+        if self.passes and self.participant.completed_steps == before:
+            self._counted -= 1
+            if not set_counter(self._counted, self._counted - 1):
+                self.participant.say(f"repeats step {before + 1}, which its script's own counters count twice")
+            return result
         will_save = any(self.participant.completed_steps % period == 0 for period in self._save_periods)
         if will_save and self.participant.takes_local_steps:
             self.participant.show_average()
@@ -200,17 +225,44 @@ class ScriptLoop:
         end = (self._epoch + 1) * self._per_epoch
         self.place = Place.BETWEEN_EPOCHS
         while self._may_train(end):
+            if self.passes:
+                yield from self._split_batches(self.passes, end)
+                continue
             for batch in self.loader.take(self._per_epoch - position.batches % self._per_epoch):
                 position.batches = expected = position.batches + 1
                 is_last = expected % self._per_epoch == 0
                 yield from self._offer(batch, is_last)
                 if not is_last and not (self._may_train(end) and position.batches == expected):
                     break
+        if self.passes:
+            self.passes.data.close()
         if self.jumped_to is not None and not self.has_stepped:
             self._keeping.enter_context(earlier_files.keeping(self.must_keep))
         is_near = self._epoch < position.batches // self._per_epoch + MOST_PASSED_EPOCHS
         if self.place is Place.BETWEEN_EPOCHS and self.loader.length and is_near:
             yield from self._pass_through()
+
+    def _split_batches(self, passes: Passes, end: int) -> Iterator[Any]:
+        """Yield this machine's part of the next step, or of the next batch if the script decides when to step."""
+        if self._turn is Turn.TRIAL:
+            with closing(passes.trial()) as batches:
+                for batch in batches:
+                    self.on_pass(False)
+                    yield batch
+            return
+        position = self.position
+        first = position.batches
+        if not passes.split.has_work:
+            self._first_of_step = first
+        after = min(end, first + (self._accumulation if passes.is_free else 1))
+        passes.open(self._epoch, first % self._per_epoch)
+        while passes.left:
+            batch = passes.take()
+            position.batches = first if passes.left else after
+            self.on_pass(not passes.left)
+            yield from self._offer(batch, position.batches == end)
+        if passes.split.must_repeat():
+            position.batches = max(self._first_of_step, end - self._per_epoch)
 
     def _offer(self, batch: Any, is_last: bool) -> Iterator[Any]:
         """A script that has resumed may pass over its used batches with `continue`. It gets this one for each."""
@@ -232,8 +284,12 @@ class ScriptLoop:
 
     def _break_off(self, has_trained: bool) -> None:
         """Without a step, the script has only looked at a batch."""
+        if self.passes:
+            self.passes.data.close()
         if self.place is Place.IN_BATCH and not (has_trained and self.has_stepped):
-            self.position.batches -= 1
+            self.position.batches = self._first_of_step if self.passes else self.position.batches - 1
+            if self.passes:
+                self.passes.put_back()
             self.place = Place.BETWEEN_EPOCHS
             return
         self.place = Place.AFTER_BREAK if has_trained else Place.BETWEEN_EPOCHS
@@ -245,7 +301,7 @@ class ScriptLoop:
             if self.is_at_total and self.participant.phase is not Phase.WAITING:
                 return self._may_exceed_total()
             if (turn := self._begin_step()) is not Turn.JUMP:
-                return turn is Turn.COMPUTE
+                return turn is not Turn.END
         return False
 
     def _may_exceed_total(self) -> bool:
@@ -261,9 +317,9 @@ class ScriptLoop:
 
     def _begin_step(self) -> Turn:
         before = self.participant.phase
-        turn = self.participant.begin_step()
+        self._turn = turn = self.participant.begin_step()
         steps = self.participant.completed_steps
-        if turn is not Turn.COMPUTE and before not in (Phase.FINISHED, Phase.LEFT):
+        if turn in (Turn.JUMP, Turn.END) and before not in (Phase.FINISHED, Phase.LEFT):
             self.jumped_to = self._entered_at = steps
             if turn is Turn.END:
                 self.position.batches = self._usual_batches()

@@ -23,9 +23,10 @@ from distsgd.integrations.elastic.best_files import share_files
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.parts import by_class, mean_of, put_inside
-from distsgd.integrations.patching import patched, surround_all
+from distsgd.integrations.patching import patched, surround, surround_all
 from distsgd.integrations.transformers.counters import Counters, best_folder, has_best
 from distsgd.integrations.transformers.settings import check_arguments, compared
+from distsgd.integrations.transformers.split import SplitTrainer
 from distsgd.integrations.transformers.stop_checkpoint import save_at_stop
 from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
 from distsgd.own_loop.participant.participant import Participant
@@ -53,13 +54,17 @@ class ElasticTrainer(TrainerCallback):
     """The part of a `Distribution` for machines that may fail. `optimizer` is that of the last `train()`."""
 
     def __init__(self, trainer: Any, team: Team) -> None:
-        check_arguments(trainer)
+        check_arguments(trainer, team.splits)
         self.trainer = trainer
         self.team = team
         self.optimizer: DistributedOptimizer | None = None
         self._loader: SharedLoader | None = None
         self._stage = Stage.OUTSIDE
         self._copied_best: str | None = None  # a folder that has come from another machine
+        self._split: SplitTrainer | None = None
+        self._own_steps: tuple[Any, Any] = getattr(trainer, "get_batch_samples", None), trainer.training_step
+        if team.splits:
+            surround(trainer, "get_batch_samples", self._split_batches)
         arounds: dict[str, Callable[..., Any]] = {
             "_inner_training_loop": self._train,
             "get_train_dataloader": self._share_data,
@@ -87,11 +92,13 @@ class ElasticTrainer(TrainerCallback):
             plan = Plan(
                 total=total,
                 shared=[trainer.lr_scheduler, Counters(trainer), *filter(None, [trainer.accelerator.scaler])],
-                compared=compared(trainer, self.team.has_own_data) | {"number of steps": total},
+                compared=compared(trainer, self.team) | {"number of steps": total},
                 variables=self._variables,
                 output=trainer.args.output_dir,
                 on_stop=partial(save_at_stop, trainer, self.team, self.participant),
             )
+            if self._loader.passes:
+                self._split = SplitTrainer(trainer, self._loader.passes, *self._own_steps)
             self._loader.begin(self.participant, plan)
             if not trainer._created_lr_scheduler and trainer.args.max_steps <= 0:
                 self._loader.check_schedules(
@@ -130,7 +137,8 @@ class ElasticTrainer(TrainerCallback):
         assert self._loader is not None
         state = self.trainer.state
         before = state.global_step
-        turn = self.participant.begin_step()
+        while (turn := self.participant.begin_step()) is Turn.TRIAL and self._split:
+            self._split.time_passes()
         if turn is Turn.END:
             state.global_step = state.max_steps
             state.best_model_checkpoint = None
@@ -162,6 +170,8 @@ class ElasticTrainer(TrainerCallback):
                         attempt = partial(self._resume, train, folder)
             finally:
                 self._stage = Stage.OUTSIDE
+                if self._split:
+                    self._split.passes.data.close()
                 if self.optimizer is not None:
                     self.participant.close()
 
@@ -195,17 +205,26 @@ class ElasticTrainer(TrainerCallback):
 
     def _share_data(self, make_loader: Callable[[], Any]) -> Any:
         args = self.trainer.args
+        if self.team.splits and (self._stage is Stage.OUTSIDE or (self._stage is Stage.TRAINING and self._loader)):
+            return make_loader()  # the script or a callback wants real batches
         if self._stage is Stage.OUTSIDE or self._loader is None:
-            self._loader = SharedLoader(
-                make_loader(), self.team, args.seed if args.data_seed is None else args.data_seed
-            )
+            seed = args.seed if args.data_seed is None else args.data_seed
+            self._loader = SharedLoader(make_loader(), self.team, seed, args.gradient_accumulation_steps)
         return self._loader
+
+    def _split_batches(self, take: Callable[..., Any], batches: Any, count: int, device: Any) -> Any:
+        if self._stage is Stage.OUTSIDE or self._split is None or self._loader is None:
+            return take(batches, count, device)
+        if self._loader.is_over:
+            return [], None
+        self._begin_step()
+        return self._split.batches(count)
 
     def _training_step(self, training_step: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         if self._stage is Stage.OUTSIDE:
             return training_step(*arguments, **options)
         with nullcontext() if self.trainer.accelerator.sync_gradients else self.participant.accumulating():
-            loss = training_step(*arguments, **options)
+            loss = self._split.training_step(arguments[0]) if self._split else training_step(*arguments, **options)
         self.participant.note_loss(loss)
         return loss
 

@@ -4,11 +4,13 @@ import dataclasses
 import re
 from typing import Any
 
+import transformers
 from transformers import TrainingArguments
 
 from distsgd.errors import require
 from distsgd.integrations.elastic.loader import DATA_PARALLEL
-from distsgd.integrations.supported import unsupported
+from distsgd.integrations.elastic.team import Team
+from distsgd.integrations.supported import SUPPORTED, unsupported
 
 COMPARED = (
     *("per_device_train_batch_size", "gradient_accumulation_steps", "seed", "data_seed", "max_grad_norm"),
@@ -19,14 +21,16 @@ COMPARED = (
 OF_THE_MACHINE = re.compile(r"dir|path|proc|cache|vllm|offload|worker|host|port$|^ray_|_token$|^fp8")
 
 
-def check_arguments(trainer: Any) -> None:
+def check_arguments(trainer: Any, splits: bool) -> None:
+    if splits and tuple(map(int, re.findall(r"\d+", transformers.__version__)[:2])) < SUPPORTED["transformers"].oldest:
+        raise unsupported("transformers", "counts a step's tokens in another way than a split batch needs")
     problem = "would change the batch size on one machine only"
     require(not trainer.args.auto_find_batch_size, "auto_find_batch_size", True, problem, "set the batch size")
     if trainer.args.load_best_model_at_end and not hasattr(trainer.state, "best_global_step"):
         raise unsupported("transformers", "does not record the best step, which load_best_model_at_end needs here")
 
 
-def compared(trainer: Any, has_own_data: bool) -> dict[str, object]:
+def compared(trainer: Any, team: Team) -> dict[str, object]:
     """Settings of subclasses count too, such as DPO's beta, unless their names point to the machine."""
     args = trainer.args
     plain = {each.name for each in dataclasses.fields(TrainingArguments)}
@@ -35,7 +39,9 @@ def compared(trainer: Any, has_own_data: bool) -> dict[str, object]:
     values = {name: each for name, each in values.items() if isinstance(each, bool | int | float | None)}
     values |= {name: getattr(args, name, None) for name in COMPARED}
     values["warmup_ratio"] = getattr(args, "warmup_ratio", None) or 0  # only version 4 has it
-    if has_own_data:
+    if team.splits:
+        del values["per_device_train_batch_size"], values["gradient_accumulation_steps"]
+    elif team.has_own_data:
         del values["per_device_train_batch_size"], values["seed"], values["data_seed"]
     elif args.n_gpu > 1:
         values[DATA_PARALLEL] = f"{args.n_gpu} GPUs in one process, and so {args.n_gpu} times the batch"

@@ -4,7 +4,7 @@ First it times the links. Then the training begins with a few trial steps, in wh
 compressed if the links are slow. So their weights and optimizers stay equal, and any method can take over.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from itertools import compress, pairwise
@@ -75,6 +75,7 @@ class Chooser:
     def __init__(self, stepper: Stepper, settings: Auto, others: str | None) -> None:
         self.stepper, self.worker, self.settings, self.others = stepper, stepper.worker, settings, others
         self.progress, self.has_scaler = Progress(), False
+        self.is_led = False  # by a split batch, which measures and chooses in its place
         self._laps: list[measuring.Lap] = []
         self._agreement: Agreement | None = None
         self.worker.aligns_rounds = True
@@ -84,7 +85,7 @@ class Chooser:
         if settings.by_speed:
             self.worker.go_by_speed(())
         if self.worker.size == 1:
-            self._say("has only one worker, so there is nothing to choose")
+            self.say("has only one worker, so there is nothing to choose")
 
     @property
     def choice(self) -> Choice | None:
@@ -109,7 +110,7 @@ class Chooser:
     def may_communicate(self) -> bool:
         """Whether the next `advance` may wait for the other workers."""
         reports_worth = self._agreement is not None and self.worker.step == self._agreement.rounds[-1]
-        return self.choice is None or self._must_count or reports_worth
+        return not self.is_led and (self.choice is None or self._must_count or reports_worth)
 
     def stats(self) -> dict[str, float]:
         progress, expected = self.progress, self._expected()
@@ -122,6 +123,8 @@ class Chooser:
 
     def advance(self) -> None:
         worker, progress = self.worker, self.progress
+        if self.is_led:
+            return
         if self._agreement and worker.step == self._agreement.rounds[-1]:
             self._report_worth(self._agreement)
         if self._must_count:
@@ -135,6 +138,19 @@ class Chooser:
             if progress.link is not None and worker.step >= progress.decides_at:
                 self._decide(progress.link)
 
+    def allowed(self, choices: Iterable[Choice]) -> list[Choice]:
+        """Return those that the scripts of all machines can take."""
+        limits = self._limits()
+        return [each for each in choices if not _objection(each, limits)]
+
+    def take(self, choice: Choice, link: Link | None, expected_s: float) -> None:
+        """Switch to what a split batch has chosen."""
+        if choice != self.progress.running:
+            self.stepper.reduction.reset()
+            self._switch(choice)
+        self.progress.link = link
+        self.progress.expected_s = expected_s
+
     def state(self) -> dict[str, Any]:
         return asdict(self.progress) | {"link": self.progress.link and [*self.progress.link]}
 
@@ -147,9 +163,9 @@ class Chooser:
         self._use(running := self._choice_in(state))
         self.progress, self._laps = Progress(**{**state, "running": running, "link": link}), []
         self._watch_agreement()
-        if self.choice and self.choice != before:
+        if self.choice and self.choice != before and not self.is_led:
             self._stop_timing()
-            self._say(f"keeps the earlier choice: {report.call(running, self.others)}")
+            self.say(f"keeps the earlier choice: {report.call(running, self.others)}")
 
     def _choice_in(self, state: Mapping[str, Any]) -> Choice:
         saved = Choice(**state["running"])
@@ -170,7 +186,7 @@ class Chooser:
         with self.stepper.watch:
             present = self._count_present()
         if present > self._workers:
-            self._say(f"chose for {self._workers} machines. Now there are {present}, so it measures again")
+            self.say(f"chose for {self._workers} machines. Now there are {present}, so it measures again")
             progress, self._laps = self.progress, []
             progress.link = progress.expected_s = progress.forecast = None
 
@@ -189,7 +205,7 @@ class Chooser:
         spare = total // (TOP_K_PART if trial.kept else TRIAL_PART)
         steps = max(FEWEST_TRIAL_STEPS, min(TRIAL_STEPS, int(TRIAL_S / sending_s[trial]), spare))
         if steps * sending_s[trial] > 2 * TRIAL_S:
-            self._say(f"first times {steps} steps, each of which will send for about {sending_s[trial]:.0f} s")
+            self.say(f"first times {steps} steps, each of which will send for about {sending_s[trial]:.0f} s")
         progress.link, progress.decides_at, self._laps = link, worker.step + steps, []
         self._switch(trial)
         progress.measuring_s += worker.clock.now() - start_s
@@ -246,7 +262,7 @@ class Chooser:
         collectives = min((b.collectives - a.collectives for a, b in pairwise(self._laps)), default=0)
         line = report.line(link, facts, best, free_bytes, limit, collectives)
         explicit = "flags are" if self.others is None else "call is"
-        self._say(f"{line}. The explicit {explicit} {report.call(best.choice, self.others)}")
+        self.say(f"{line}. The explicit {explicit} {report.call(best.choice, self.others)}")
 
     def _expected(self) -> choosing.Estimate | None:
         progress = self.progress
@@ -273,14 +289,14 @@ class Chooser:
             self.progress.worth = worth = agreement.worth()
         self._watch_agreement()
         if worth is not None and (expected := self._expected()):
-            self._say(report.line_on_worth(worth, self._workers, expected))
+            self.say(report.line_on_worth(worth, self._workers, expected))
 
     def _limits(self) -> dict[str, set[str]]:
         """Return the reasons that hold in any process, each with the kinds of choice that it rules out."""
         behaviours, wrappers = self.stepper.inner.behaviours, self.stepper.reduction.wrappers
         is_local = not any(each.communicates or each.undoes_moves for each in behaviours)
         is_untested = is_local and not all(each.is_known for each in behaviours)
-        were_scaled_apart = self.has_scaler and self.progress.running.compression is not None
+        were_scaled_apart = self.has_scaler and self.progress.running.compression is not None and not self.is_led
         possible = {
             "your optimizer needs the same gradient on all workers": (not is_local, {"periodic"}),
             "your optimizer could not be tested for local steps": (is_untested, {"periodic"}),
@@ -308,7 +324,7 @@ class Chooser:
             self._use(choice)
             self.stepper.start(Boundary(steps=self.worker.step))
 
-    def _say(self, text: str) -> None:
+    def say(self, text: str) -> None:
         """Workers that may fail have separate logs, so each machine says it."""
         mesh = self.worker.mesh
         if mesh.local_rank == 0 and mesh.worker == (mesh.node.ranks[0] if mesh.is_elastic else 0):

@@ -40,6 +40,15 @@ def line(link: Link, facts: Facts, best: Estimate, free_bytes: float, limit: str
     return ". ".join(sentences)
 
 
+def line_on_split(link: Link, choice: Choice, step_s: float, alone_s: float) -> str:
+    exactness = "exact" if choice == Choice() else "NOT EXACT, so the loss may fall a little more slowly"
+    return (
+        f"measured {_rate(link.bytes_per_s)} and {_time(link.latency_s)} of latency between {link.workers} workers. "
+        f"It chose {choice.title}, which is {exactness}. Expect {_time(step_s)} per step, against {_time(alone_s)} on "
+        f"the fastest machine alone. The explicit flags are {call(choice, None)}"
+    )
+
+
 def line_on_worth(worth: float, workers: int, expected: Estimate) -> str:
     sentences = [f"finds that the changes of {workers} workers are worth those of {worth:.1f} independent ones"]
     if expected.span is not None:

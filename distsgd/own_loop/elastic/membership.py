@@ -179,6 +179,22 @@ class ElasticLoop:
         self.has_own_data = True
         self.stepper.shares.make_own()
 
+    def use_split_batch(self) -> None:
+        self.stepper.reduction.is_split = self.worker.compresses_early = True
+        self.stepper.shares.is_used = False
+        self.stepper.shares.per_step = 0
+
+    @property
+    def is_split(self) -> bool:
+        return self.stepper.reduction.is_split
+
+    def withdraw(self, why: str) -> None:
+        """Let the others go on without this worker, until it joins again."""
+        assert self.transport is not None
+        with torch.no_grad():
+            self.transport.guard._withdraw(why)
+            self._leave()
+
     def share(self, objects: Sequence[handover.Stateful]) -> None:
         if self.has_begun and [*map(id, objects)] != [*map(id, self.shared)]:
             problem = "differ from those of the first steps(), so a returning worker would get the wrong states"
@@ -261,7 +277,8 @@ class ElasticLoop:
             with self.uploading():
                 self.kept.write(final)
         self.training.publish(transport.membership, final, self._shard)
-        if worker.rank in members and (missing := sorted({*self.peer.expected} - {*members, *sent_away})):
+        missing = sorted({*self.peer.expected} - {*members, *sent_away})
+        if worker.rank in members and missing and not self.is_split:
             share = worker.missed.summary(self.workers)["present_share"]
             self.peer.say(f"ENDS WITHOUT {named(missing)}. The model has {int(100 * share)} % of all workers' steps")
         self._end_with(self.training, final)

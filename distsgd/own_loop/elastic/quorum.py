@@ -39,6 +39,8 @@ class Quorum:
         seat, self.is_asked = self.seat, True
         if self.may_load:
             return False
+        if self._defers_to_first():
+            return False
         if count >= seat.enough:
             return True
         if self._is_one_starting():
@@ -72,6 +74,13 @@ class Quorum:
             self._has_said = True
             log.warning("distsgd: %s, so it waits for the others", problem)
         return False
+
+    def _defers_to_first(self) -> bool:
+        """An added machine must not begin anew while the machine that has started alone may come with a checkpoint."""
+        seat = self.seat
+        if seat.seats is None or seat.enough > 1 or seat.rank == 0 or self.has_state:
+            return False
+        return 0 in living(seat.seats.store, is_quick=True)
 
     def _is_one_starting(self) -> bool:
         """Return whether another launcher lives whose script has not come yet. It may download for hours."""

@@ -4,10 +4,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from distsgd.algorithms.worker import Algorithm
-from distsgd.core.joined import TAKES_PART, Joined
+from distsgd.core.joined import SPLIT, TAKES_PART, Joined
 from distsgd.core.script_process import training_number
 from distsgd.errors import require
 from distsgd.own_loop.method import AUTO
+from distsgd.own_loop.split.settings import Settings
 
 
 def with_flags(joined: Joined, method: str | Algorithm, settings: Mapping[str, Any], **named: Any) -> list[Any]:
@@ -20,5 +21,7 @@ def with_flags(joined: Joined, method: str | Algorithm, settings: Mapping[str, A
     merged = {**settings, **named, **joined.settings}
     if name != AUTO and "total_steps" in joined.settings:  # it may only say where a script of Accelerate ends
         del merged["total_steps"]
+    if joined.batch == SPLIT:
+        merged = {key: value for key, value in merged.items() if key not in Settings._fields}
     values = [merged.pop(key) for key in named]
     return [merged, *values]

@@ -40,6 +40,12 @@ class Reporter:
         if total < sys.maxsize:
             self.facts["total"] = total
 
+    def note_split(self, **facts: Any) -> None:
+        """A machine without work reports that at once, because it takes no more steps."""
+        self.facts |= facts
+        if facts.get("idle") and self.loop.local.rank == 0:
+            self.joined.report(Outcome.WAITING, self.loop.worker.step, totals=self._totals(), **self.facts)
+
     def count_step(self) -> None:
         """Note that this worker begins a step as a member."""
         worker = self.loop.worker
@@ -88,11 +94,11 @@ class Reporter:
         worker = self.loop.worker
         shares = self.loop.stepper.shares
         planned = worker.step * self.joined.shares * shares.used / max(1, self.steps)  # batches
+        absent = [rank for rank, *_ in worker.missed.absences]
         return {
             "steps": self.steps,
             "training_s": env.now() - self._begun_s if self.steps else 0.0,
             "wait_s": self._wait_s,
-            "has_lacked": self._fewest < self.joined.shares
-            or any(rank < self.joined.shares for rank, *_ in worker.missed.absences),
+            "has_lacked": min([self._fewest, *absent]) < self.joined.shares and not self.loop.is_split,
             "data_share": shares.reached / planned if planned and not self.loop.has_own_data else None,
         }

@@ -10,8 +10,10 @@ from torch import Tensor, nn
 
 from distsgd.core.elastic.last_step import is_last
 from distsgd.core.elastic.peers import PresentPeers
+from distsgd.core.joined import SPLIT
 from distsgd.errors import LoopError
 from distsgd.own_loop import checkpoints
+from distsgd.own_loop.auto.chooser import Chooser
 from distsgd.own_loop.averaging import Copy, average_copies, tensors_of
 from distsgd.own_loop.elastic import checks, meetings
 from distsgd.own_loop.elastic.finding_copies import search
@@ -22,6 +24,9 @@ from distsgd.own_loop.joined.loop import Calls, JoinedLoop
 from distsgd.own_loop.participant.average import Average
 from distsgd.own_loop.participant.randomness import Randomness, own_generators
 from distsgd.own_loop.participant.terms import Plan, Stateful
+from distsgd.own_loop.split.settings import Settings
+from distsgd.own_loop.split.split import Split
+from distsgd.own_loop.split.terms import Terms
 from distsgd.own_loop.steps import plain_arithmetic
 from distsgd.own_loop.variables import variables
 
@@ -30,6 +35,7 @@ NO_SAMPLER = (
     "has its own random numbers, but the data is NOT SHARED OUT, so a fixed order gives all workers the same batches. "
     "Use optimizer.sampler(), unless your loop chooses its batches at random or by optimizer.rank"
 )
+GROWS = ". Without it, a step cannot be split either, so THE BATCH GROWS with each machine"
 
 
 class AtPlace:
@@ -72,7 +78,7 @@ class AtPlace:
         loop.meets_any = True
         if plan.own_data is not None:
             loop.use_own_data()
-        self.stepper.shares.is_used = True
+        self.stepper.shares.is_used = not loop.is_split
         self.side.watch(plan.variables)
         if self.joined:
             self.joined.on_stop = plan.on_stop
@@ -87,8 +93,8 @@ class AtPlace:
         self.side.watch_frozen()
         loop.share(shared)
         if self.joined and not self.worker.is_over:
-            if not (loop.has_begun or loop.has_own_data or self.stepper.shares.is_used):
-                loop.peer.say(NO_SAMPLER)
+            if not (loop.has_begun or loop.has_own_data or self.stepper.shares.is_used or loop.is_split):
+                loop.peer.say(NO_SAMPLER + GROWS * (self.joined.joined.batch == SPLIT))
             for name in () if loop.has_begun else own_generators(variables()):
                 loop.peer.say(f"leaves the generator {name} as it is. With one seed, all workers get THE SAME NUMBERS")
             self.joined.begin(total)
@@ -155,12 +161,18 @@ class AtPlace:
         if self.joined:
             self.joined.note_data(sampler, data)
 
+    def split(self, terms: Terms, settings: Settings, chooser: Chooser | None) -> Split:
+        report = self.joined.reporter.note_split if self.joined else lambda **_: None
+        return Split(self.loop, terms, settings, chooser, report)
+
     def note_loss(self, loss: Tensor | None) -> None:
         if self.joined:
             self.joined.progress.loss = loss
 
     def draw_alike(self, is_alike: bool) -> None:
         if not (self.joined or self._plan):  # such a script knows its rank, and seeds as it likes
+            return
+        if self.loop.is_split and not self.worker.is_over:  # it has its own way
             return
         if not is_alike:
             self._randomness.separate(self.worker.step)

@@ -6,9 +6,13 @@ from typing import Any, Protocol
 from torch import Tensor
 
 from distsgd.core.elastic.local_group import LocalGroup
+from distsgd.own_loop.auto.chooser import Chooser
 from distsgd.own_loop.averaging import Copy
 from distsgd.own_loop.elastic.side_state import SideState
 from distsgd.own_loop.participant.terms import Plan, Stateful
+from distsgd.own_loop.split.settings import Settings
+from distsgd.own_loop.split.split import Split
+from distsgd.own_loop.split.terms import Terms
 
 
 class Company(Protocol):
@@ -40,6 +44,7 @@ class Company(Protocol):
     def note_sampler(self, sampler: object, data: Sized | int, is_first: bool) -> None:
         """Remember the data, to compare it with that of the others and of later starts."""
 
+    def split(self, terms: Terms, settings: Settings, chooser: Chooser | None) -> Split: ...
     def note_loss(self, loss: Tensor | None) -> None: ...
     def draw_alike(self, is_alike: bool) -> None: ...
     def gather(self, value: Any) -> dict[int, Any]: ...

@@ -1,11 +1,12 @@
 """How a participant keeps in step with workers that share a process group, and so cannot fail."""
 
 from collections.abc import Generator, Sequence, Sized
-from typing import Any
+from typing import Any, NoReturn
 
 from torch import Tensor
 
 from distsgd.core.elastic.local_group import LocalGroup
+from distsgd.errors import LoopError
 from distsgd.own_loop.averaging import Copy
 from distsgd.own_loop.finishing import finish_together
 from distsgd.own_loop.participant.average import Average
@@ -47,6 +48,9 @@ class InGroup:
 
     def note_sampler(self, sampler: object, data: Sized | int, is_first: bool) -> None:
         """Nobody returns with other data."""
+
+    def split(self, *_: object, **__: object) -> NoReturn:
+        raise LoopError("a split batch needs machines that meet at a place; start the script with distsgd start")
 
     def note_loss(self, loss: Tensor | None) -> None:
         """There is no status to show it."""

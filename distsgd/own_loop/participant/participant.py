@@ -2,11 +2,11 @@
 
 participant.begin(Plan(total=1000, shared=[scheduler]))
 while (turn := participant.begin_step()) is not Turn.END:
-if turn is Turn.COMPUTE:
-backward()
-participant.step()
-if participant.request_stop(has_converged):
-break
+    if turn is Turn.COMPUTE:
+        backward()
+        participant.step()
+        if participant.request_stop(has_converged):
+            break
 participant.finish()
 """
 
@@ -18,6 +18,7 @@ from typing import Any
 from torch import Tensor
 
 from distsgd.core.accounting import all_reduce_bytes
+from distsgd.core.joined import SPLIT, joined
 from distsgd.errors import LoopError, require
 from distsgd.own_loop import checkpoints, saving
 from distsgd.own_loop.auto.chooser import Chooser
@@ -31,6 +32,11 @@ from distsgd.own_loop.participant.terms import Phase, Plan, Stateful, Turn
 from distsgd.own_loop.sampler import SharedSampler
 from distsgd.own_loop.shares import Shares
 from distsgd.own_loop.short_runs import warn_if_too_short
+from distsgd.own_loop.split.sampler import SplitSampling, terms_of
+from distsgd.own_loop.split.settings import Settings
+from distsgd.own_loop.split.shape import Shape, agreed_shape
+from distsgd.own_loop.split.split import Split
+from distsgd.own_loop.split.terms import Terms
 from distsgd.own_loop.steps import Scaling, Steps, plain_arithmetic
 from distsgd.own_loop.together import say
 
@@ -56,6 +62,9 @@ class Participant:
         self._begun: int | None = None  # the last step
         self._after_jump: list[Any] | None = None  # the states, while the framework catches up
         self._loss: Tensor | None = None
+        self._split: Split | None = None
+        self._is_dealt = False  # the step that has begun
+        self._offer: Callable[[int], Iterator[int]] = self._pacing.offer
 
     @property
     def phase(self) -> Phase:
@@ -133,11 +142,20 @@ class Participant:
         self._pacing.begin(self._saved.optimizer, total, shared)
         warn_if_too_short(self._stepper, total)
         self._saved.total = None if self._stepper.is_closed else total
-        with closing(self._company.steps(total, shared)) as steps:
+        if split := self._split:
+            split.total = total
+        with closing(self._company.steps(total, [*shared, *filter(None, [split])])) as steps:
             for step in steps:
-                yield from self._pacing.offer(step)
-                if self._worker.step == step:
+                yield from self._offer(step)
+                if self._worker.step == step and not (split and split.has_left):
                     raise LoopError("the loop over steps() did not call step(); call it once for each step")
+
+    def split(self, terms: Terms, settings: Settings) -> Split:
+        """Split the batch of each step among the machines. Call this before `begin`."""
+        require(not self._worker.loop, "by_speed", True, "is needless, as a split batch goes by speed", "leave it out")
+        self._split = self._company.split(terms, settings, self._chooser)
+        self._steps.take = self._split.take
+        return self._split
 
     def begin(self, plan: Plan) -> None:
         self._plan = plan
@@ -146,6 +164,21 @@ class Participant:
     def begin_step(self) -> Turn:
         """Join the others or let them in, unless this step has begun. A jump has set the shared objects' states."""
         self.hide_average()
+        if (split := self._split) is None:
+            return self._enter_step()
+        while not (self._is_dealt and self.phase is Phase.COMPUTING):
+            self._is_dealt = False
+            if split.has_left and not self.is_over and split.needs_trial():
+                return Turn.TRIAL
+            if (turn := self._enter_step()) is not Turn.COMPUTE:
+                return turn
+            if split.needs_trial():
+                return Turn.TRIAL
+            self._is_dealt = split.begin_step()
+            self._begun = self._begun if self._is_dealt else None
+        return Turn.COMPUTE
+
+    def _enter_step(self) -> Turn:
         if self._after_jump is not None and not self.is_over:
             self._undo_catching_up()
         elif self.phase in (Phase.WAITING, Phase.BETWEEN_STEPS):
@@ -176,7 +209,8 @@ class Participant:
 
     @property
     def _stateful(self) -> list[Stateful]:
-        return [*(() if self.is_over else self._plan.shared), *filter(None, [self._company.side])]
+        shared = [] if self.is_over else [*self._plan.shared, self._split]
+        return [each for each in (*shared, self._company.side) if each is not None]
 
     @contextmanager
     def idle(self) -> Iterator[None]:
@@ -199,6 +233,14 @@ class Participant:
         seed = self._worker.seed if shuffle else None
         sampler = SharedSampler(self.shares, self._worker.mesh, data, batch_size, per_step, seed)
         self._company.note_sampler(sampler, data, is_first)
+        if (launcher := joined()) and launcher.batch == SPLIT:
+            require(not self._split, "sampler()", ..., "was called twice", "keep the first one, or use --batch grow")
+            own = Shape(None, batch_size, per_step, self.processes.count)
+            shape = agreed_shape(own, launcher)
+            split = self.split(terms_of(shape, own, self.processes.are_sharded), Settings.of(launcher.settings))
+            sampling = SplitSampling(split, self._stepper, sampler)
+            sampler.split_by(sampling.batches, shape)
+            self._offer = sampling.offer
         return sampler
 
     def draw_alike(self, is_alike: bool) -> None:
@@ -235,11 +277,16 @@ class Participant:
         scaling: Scaling | None = None,
     ) -> Any:
         self._check_step("step()", has_scaler=scaling is not None)
+        if self._split and not self._split.has_work:
+            return self._split.void()
         return self._steps.step(closure, loss, scaling)
 
     def skip(self, clip: Callable[[], Any] | None = None) -> None:
         self._check_step("skip()", has_scaler=False)
-        self._steps.skip(clip)
+        if self._split and not self._split.has_work:
+            self._split.void()
+        else:
+            self._steps.skip(clip)
 
     def _check_step(self, call: str, has_scaler: bool) -> None:
         self._average.check_training(call)
@@ -348,6 +395,8 @@ class Participant:
             self._average.check_training("finish()")
             with self._pacing.meeting("finish()"):
                 self._stepper.watch.meet("finish()")
+        if self._split:
+            self._split.finish()
         self._company.finish(copies)
         if not has_moved_on:  # or the script may already have seeded its next training
             self.draw_alike(True)

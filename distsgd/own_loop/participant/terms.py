@@ -26,6 +26,7 @@ class Turn(Enum):
 
     COMPUTE = auto()
     JUMP = auto()  # bring the framework to the participant's step, and ask again
+    TRIAL = auto()  # with a split batch: time some passes that train nothing, and ask again
     END = auto()
 
 

@@ -1,0 +1,170 @@
+"""Who computes which samples of a step. Nothing here reads a clock or does I/O, so all machines get the same answers.
+
+A step consists of the script's batches: those that it accumulates, on each process of the first machine.
+"""
+
+import itertools
+import math
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+Batch = list[int]  # the numbers of its samples
+CLEAR = 0.95  # a deal must shorten a step to this part, to replace the last one or to cut batches
+LEAST_HELP = 0.1  # of what a machine of average speed would save
+
+
+class Machine(NamedTuple):
+    """A machine's size, and the seconds that one of its processes takes per sample."""
+
+    rank: int
+    processes: int
+    batch_size: int  # the most samples in one pass
+    whole_s: float  # in whole batches
+    cut_s: float  # in parts of batches, where a GPU may be half idle
+
+    @property
+    def speed(self) -> float:
+        return self.processes / self.whole_s
+
+
+class Step(NamedTuple):
+    """A usual step, and the ways in which it may be divided."""
+
+    batches: int
+    batch_size: int
+    grain: int = 0  # batches may be cut into multiples of so many samples. 0 keeps them whole
+    turns: int = 1  # with local steps, quotas need only hold on average over so many steps
+    together: int = 0  # if set, so many whole steps in a row must go to one machine
+
+    @property
+    def samples(self) -> int:
+        return self.batches * self.batch_size
+
+    @property
+    def units(self) -> int:
+        """The number of pieces that can go to different processes."""
+        return 1 if self.together else self.batches * max(1, self.batch_size // (self.grain or self.batch_size))
+
+
+class Part(NamedTuple):
+    """Some samples of the step's batch with this number."""
+
+    batch: int
+    samples: Batch
+
+
+def apportion(units: int, costs: Sequence[float]) -> list[int]:
+    """Give each unit to the party that would finish it first. So with more units, nobody gets fewer.
+
+    >>> apportion(4, [1.0, 3.0])
+    [3, 1]
+    """
+    speed = sum(1 / cost for cost in costs)
+    counts = [max(0, math.floor(units / speed / cost) - 1) for cost in costs]
+    for _ in range(units - sum(counts)):
+        counts[min(range(len(costs)), key=lambda party: (counts[party] + 1) * costs[party])] += 1
+    return counts
+
+
+class Deal(NamedTuple):
+    """A way to divide the steps among these machines. It cuts batches if its step has a grain."""
+
+    machines: tuple[Machine, ...]
+    step: Step
+
+    @classmethod
+    def best(cls, machines: Sequence[Machine], step: Step) -> "Deal":
+        """Batches stay whole, unless cutting them clearly pays, or a machine has no room for one."""
+        whole = cls(tuple(machines), step._replace(grain=0))
+        cut = cls(tuple(machines), step._replace(turns=1))
+        fits = all(each.batch_size >= step.batch_size for each in machines)
+        return cut if step.grain and (not fits or cut.seconds() < CLEAR * whole.seconds()) else whole
+
+    @property
+    def ranks(self) -> list[int]:
+        return [each.rank for each in self.machines]
+
+    def seconds(self, machines: Sequence[Machine] = ()) -> float:
+        """Return a step's computing time, if the machines have these speeds by now."""
+        units = self.step.units * self.step.turns
+        counts = apportion(units, self._costs(self.machines))
+        times = zip(counts, self._costs(machines or self.machines), strict=True)
+        return max(count * cost for count, cost in times if count) * self.step.samples / units
+
+    def quotas(self) -> dict[int, float]:
+        """Return each machine's part of the samples, by rank."""
+        units = self.step.units * self.step.turns
+        counts = iter(apportion(units, self._costs(self.machines)))
+        return {each.rank: sum(itertools.islice(counts, self._parties(each))) / units for each in self.machines}
+
+    def parts(self, batches: Sequence[Batch], number: int) -> dict[int, list[list[Part]]]:
+        """Divide the step with this number. Return the parts of each process, by the rank of its machine."""
+        units = [Part(place, samples) for place, batch in enumerate(batches) for samples in self._cut(batch)]
+        counts = iter(self._counts(len(units), number))
+        rest = iter(units)
+        return {
+            each.rank: [_joined(itertools.islice(rest, next(counts)), each.batch_size) for _ in range(each.processes)]
+            for each in self.machines
+        }
+
+    def _parties(self, machine: Machine) -> int:
+        return 1 if self.step.together else machine.processes
+
+    def _costs(self, machines: Sequence[Machine]) -> list[float]:
+        if self.step.together:
+            return [each.whole_s / each.processes for each in machines]
+        return [each.cut_s if self.step.grain else each.whole_s for each in machines for _ in range(each.processes)]
+
+    def _counts(self, units: int, number: int) -> list[int]:
+        if not self.step.together:
+            return self._in_turn(units, number)
+        owners = zip(self.machines, self._in_turn(1, number // self.step.together), strict=True)
+        return [count for each, owns in owners for count in apportion(owns * units, [1.0] * each.processes)]
+
+    def _in_turn(self, units: int, number: int) -> list[int]:
+        costs = self._costs(self.machines)
+        earlier = number % self.step.turns * units
+        return [b - a for a, b in zip(apportion(earlier, costs), apportion(earlier + units, costs), strict=True)]
+
+    def _cut(self, batch: Batch) -> list[Batch]:
+        grain = self.step.grain or len(batch)
+        borders = [*range(0, max(1, len(batch) - grain + 1), grain), len(batch)]
+        return [batch[start:end] for start, end in itertools.pairwise(borders)]
+
+
+def _joined(units: Iterator[Part], most: int) -> list[Part]:
+    parts: list[Part] = []
+    for unit in units:
+        if parts and parts[-1].batch == unit.batch and len(parts[-1].samples) + len(unit.samples) <= most:
+            parts[-1].samples.extend(unit.samples)
+        else:
+            parts.append(unit)
+    return parts
+
+
+def alone_s(machines: Sequence[Machine], step: Step) -> float:
+    """Return a step's computing time on the fastest machine alone."""
+    return step.samples / max(each.speed for each in machines)
+
+
+def useless(machines: Sequence[Machine], step: Step) -> dict[int, str]:
+    """Return why each machine that cannot help gets no work, by rank. The slowest go first."""
+    small = [each for each in machines if each.batch_size < step.batch_size and not step.grain]
+    rest = sorted((each for each in machines if each not in small), key=lambda each: -each.speed)
+    if not rest:
+        return {}
+    reasons = {each.rank: f"its batch size is below {step.batch_size}, and batches cannot be cut" for each in small}
+    while len(rest) > 1:
+        if Deal.best(rest, step).seconds() < (1 - LEAST_HELP / len(rest)) * Deal.best(rest[:-1], step).seconds():
+            break
+        slowest = rest.pop()
+        reasons[slowest.rank] = _why_useless(slowest, rest[0], step)
+    return reasons
+
+
+def _why_useless(machine: Machine, fastest: Machine, step: Step) -> str:
+    if step.units * step.turns == 1:
+        return "a step cannot be split. To deal out whole steps, use --method split_local_sgd; or use --batch grow"
+    if (slower := fastest.speed / machine.speed) >= 2:
+        return f"it is {slower:.0f} times slower than machine {fastest.rank}"
+    return f"a step of {step.samples} samples would not get shorter if it were split further"

@@ -1,0 +1,97 @@
+"""Lets Lightning compute only this machine's quota of each step.
+
+Lightning still counts its own batches. Each but the last gets one pass or none, and the last gets all that are left.
+"""
+
+import copy
+import math
+from collections import OrderedDict
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from distsgd.errors import require
+from distsgd.integrations.elastic.loader import PLACEHOLDER
+from distsgd.integrations.patching import surround
+from distsgd.integrations.split.passes import Passes
+
+
+class SplitFit:
+    """A trainer's split batch. `begin_step` makes it take part in the next step."""
+
+    passes: Passes
+
+    def __init__(self, trainer: Any, begin_step: Callable[[], None]) -> None:
+        self.trainer = trainer
+        self.begin_step = begin_step
+        self._epochs = trainer.fit_loop.epoch_loop
+        self._output: Any = {"loss": torch.zeros(())}  # of the last pass, for callbacks
+        surround(trainer.precision_plugin, "convert_input", self._real_batch)
+        surround(trainer.strategy, "training_step", self._look_at_loss)
+        surround(self._epochs.automatic_optimization, "run", self._unless_passed_over)
+
+    def begin(self, passes: Passes) -> None:
+        trainer = self.trainer
+        kinds = {type(each).__name__ for each in (*trainer.callbacks, trainer.fit_loop._data_fetcher)}
+        obstacles = {
+            "manual optimization": not trainer.lightning_module.automatic_optimization,
+            "reload_dataloaders_every_n_epochs": trainer.reload_dataloaders_every_n_epochs,
+            "GradientAccumulationScheduler": "GradientAccumulationScheduler" in kinds,
+            "a training_step that takes dataloader_iter": "_DataLoaderIterDataFetcher" in kinds,
+        }
+        for name, is_there in obstacles.items():
+            require(not is_there, "--batch", "split", f"cannot work with {name}", "use --batch grow")
+        self.passes = passes
+
+    def time_passes(self) -> None:
+        for batch in self.passes.trial():
+            self._compute(batch)
+
+    def complete_step(self) -> None:
+        """Take the passes that are left after Lightning's last batch."""
+        while self.passes.left or not self.passes.is_complete():
+            self._compute(self.passes.take())
+
+    def _real_batch(self, convert: Callable[[Any], Any], batch: Any) -> Any:
+        """Lightning does this first with a batch. Counters are handed over as they are once it has counted that."""
+        if batch is not PLACEHOLDER:
+            return convert(batch)
+        trainer = self.trainer
+        passes = self.passes
+        progress = self._epochs.batch_progress
+        progress.increment_ready()
+        self.begin_step()
+        if not passes.split.has_work:
+            length = trainer.num_training_batches
+            trainer.optimizers[0].zero_grad()
+            passes.open(trainer.current_epoch, progress.current.ready - 1, length if length < math.inf else None)
+        is_passed_over = passes.left == 1 and trainer.fit_loop._should_accumulate()
+        progress.current.ready -= 1
+        progress.total.ready -= 1
+        passes.current = None
+        return convert(copy.copy(passes.read_ahead(1)[0]) if is_passed_over else passes.take())
+
+    def _unless_passed_over(self, run: Callable[..., Any], *arguments: Any) -> Any:
+        if self.passes.current is not None:
+            self._output = run(*arguments)
+        return self._output
+
+    def _look_at_loss(self, training_step: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        output = training_step(*arguments, **options)
+        if isinstance(loss := output.get("loss") if isinstance(output, Mapping) else output, Tensor):
+            self.passes.look_at(loss)
+        return output
+
+    @torch.enable_grad()
+    def _compute(self, batch: Any) -> None:
+        trainer = self.trainer
+        batch = trainer.lightning_module._on_before_batch_transfer(trainer.precision_plugin.convert_input(batch))
+        batch = trainer.strategy.batch_to_device(batch)
+        trainer._logger_connector.on_batch_start(batch)
+        arguments = self._epochs._build_kwargs(OrderedDict(), batch, self._epochs.batch_idx)
+        result = self._epochs.automatic_optimization._training_step(arguments)
+        if result.closure_loss is not None:
+            self._output = result.asdict()
+            trainer.strategy.backward(result.closure_loss, trainer.optimizers[0])

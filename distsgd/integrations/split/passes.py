@@ -1,0 +1,192 @@
+"""The forward and backward passes with which this process computes its quota of a step."""
+
+import math
+import sys
+from collections import deque
+from collections.abc import Callable, Generator
+from contextlib import nullcontext
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import Tensor
+
+from distsgd.core.joined import Joined
+from distsgd.core.quotas import Batch
+from distsgd.errors import require
+from distsgd.integrations.elastic.sources import Indexed, length_of
+from distsgd.integrations.split import losses
+from distsgd.integrations.split.data import IndexedData, StreamedData
+from distsgd.own_loop.participant.participant import Participant
+from distsgd.own_loop.split.settings import Settings
+from distsgd.own_loop.split.shape import Shape, agreed_shape
+from distsgd.own_loop.split.terms import Cutting, Loss, Terms, Work
+
+TRIAL_PASSES = 2  # the first one loads kernels
+
+
+@dataclass
+class Pass:
+    """One batch on its way through the model."""
+
+    batch: Any
+    samples: int
+    number: int | None  # within its step. None in a trial
+
+
+class Passes:
+    """A script's loader under a split batch. An adapter will `open` a step, and `take` the passes that are `left`."""
+
+    def __init__(self, loader: Any, accumulation: int, launcher: Joined) -> None:
+        length = length_of(loader)
+        self.data = IndexedData(loader) if length and Indexed.fits(loader) else StreamedData(loader)
+        self._is_stream = isinstance(self.data, StreamedData)
+        processes = dist.get_world_size() if dist.is_initialized() and not self._is_stream else 1
+        self.own = Shape(length, self.data.batch_size, accumulation, processes)
+        self.shape = agreed_shape(self.own, launcher)
+        self.length = self.shape.length_with(accumulation)
+        self.is_free = True  # see `Terms`
+        self.find_cutting: Callable[[], Cutting] = lambda: self._seen
+        self.scale = accumulation / self.shape.accumulation  # the framework divides each loss by its own accumulation
+        self.current: Pass | None = None
+        self.work = Work([], [], [], 0.0)
+        self.left = 0
+        self.accumulated = 0  # the batches of this step on each process of the first machine
+        self._settings = Settings.of(launcher.settings)
+        self._seen = Cutting()
+        self._place = 0, 0, 0
+        self._read: deque[Any] = deque()
+        self._tokens: list[list[int]] = []
+        self._weights: list[float] = []
+        self._loss: Tensor | float = 0.0
+
+    def attach(self, participant: Participant) -> dict[str, object]:
+        """Return what must be the same on all machines, beside the step."""
+        data = self.data
+        accumulation = self.shape.accumulation
+        problem = f"differs from the run's {accumulation}, and the script accumulates by itself"
+        fits = self.is_free or self.own.accumulation == accumulation
+        require(fits, "accumulation", self.own.accumulation, problem, "use the same batch size on all machines")
+        together = math.lcm(data.repeats, accumulation) // accumulation if data.repeats > 1 or data.has_groups else 0
+        terms = Terms(
+            shape=self.shape,
+            own=self.own,
+            is_free=self.is_free,
+            find_cutting=self.find_cutting,
+            grain=0 if self._is_stream else 1,
+            together=together,
+        )
+        self.participant = participant
+        self.split = participant.split(terms, self._settings)
+        if not (together or self._is_stream):
+            return {}
+        size = getattr(data.loader, "total_batch_size", None) or getattr(data.loader, "batch_size", None)
+        return {"number of processes": participant.processes.count, "batch size": size}
+
+    def open(self, epoch: int, place: int, length: int | None = None) -> None:
+        """Begin the step at this place of the framework's loader. Unless it `is_free`, that is only one batch of it.
+
+        A framework may end its epochs at an earlier `length`.
+        """
+        shape = self.shape
+        count = shape.accumulation if self.is_free else 1
+        first = place // self.own.accumulation * count if self.is_free else place
+        end = min(
+            shape.length or sys.maxsize,
+            -(-length * shape.accumulation // self.own.accumulation) if length else sys.maxsize,
+        )
+
+        def step_at(start: int) -> list[Batch]:
+            return self.data.batches(start, min(start + count, end), shape.processes)
+
+        self._place = epoch, place, length or 0
+        self.data.enter(epoch, self.split, self.participant.processes)
+        self.work = work = self.split.share(step_at(first))
+        later = map(step_at, range(first + count, end, count))
+        self.data.expect(work.batches, lambda: self.split.forecast(later), self.split.is_plain)
+        self.accumulated = min(count, end - first)
+        self.left = len(work.batches)
+        self._read.clear()
+        self._weights = []
+        self._tokens = []
+        self._loss = 0.0
+        if self.split.needs_tokens:
+            pairs = zip(self.read_ahead(self.left), work.batches, strict=True)
+            self._tokens = [losses.tokens_of(each, self.split.dealer.agreed.cutting, len(own)) for each, own in pairs]
+
+    def read_ahead(self, count: int) -> list[Any]:
+        """Return the batches of the next passes."""
+        while len(self._read) < count:
+            self._read.append(self.data.read())
+        return [*self._read][:count]
+
+    def take(self) -> Any:
+        """Begin the next pass, and return its batch."""
+        number = len(self.work.batches) - self.left
+        self.read_ahead(1)
+        self.left -= 1
+        self.current = Pass(self._read.popleft(), len(self.work.batches[number]), number)
+        return self.current.batch
+
+    def put_back(self) -> None:
+        """Forget a step at whose first batch the script has only looked. Alone, it would now shuffle again."""
+        self.current = None
+        self.split.abandon()
+        if self.participant.completed_steps == 0:
+            self.data.forget_epoch()
+
+    def examples(self, *batches: Batch) -> list[Any]:
+        """Read batches outside of any step."""
+        self.data.expect([*batches], list, is_plain=True)
+        found = [self.data.read() for _ in batches]
+        self.data.close()
+        return found
+
+    def trial(self) -> Generator[Any, None, None]:
+        """Yield batches whose passes are timed, and train nothing."""
+        samples = self.data.examples(min(self.own.batch_size, self.shape.batch_size))
+        with self.participant.idle():
+            for batch in self.examples(*[samples] * TRIAL_PASSES):
+                self.current = Pass(batch, len(samples), None)
+                with self.split.timing(len(samples)):
+                    yield batch
+        self.current = None
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether this whole machine has no samples in the current pass."""
+        return self.current is not None and self.current.number is not None and not self.work.fraction
+
+    def look_at(self, loss: Tensor) -> None:
+        """Learn from the script's own loss how its batches can be cut."""
+        if self._seen.loss == Loss.UNKNOWN and self.current is not None and self.current.samples > 1:
+            self._seen = losses.by_its_graph(loss, self.current.batch, self.current.samples)
+
+    def backward(self, backward: Callable[[Tensor], object], loss: Tensor) -> None:
+        """Run the current pass's `backward` on its weighted loss."""
+        if self.current is None or self.current.number is None:
+            backward(loss)
+            return
+        weight = self._weight_of(self.current.number)
+        with self.participant.accumulating() if self.left else nullcontext():
+            if self.is_idle:
+                backward(torch.zeros((), device=loss.device, requires_grad=True))
+                self.split.pass_without_samples()
+            else:
+                backward(loss if weight == 1 else loss * weight)
+        self._loss = self._loss + loss.detach() * weight if weight else self._loss
+
+    def _weight_of(self, number: int) -> float:
+        """This may wait for the others' counts of tokens, so it comes only once the script really computes."""
+        self._weights = self._weights or self.split.weights(self.work, self._tokens)
+        return self.scale * self._weights[number]
+
+    def is_complete(self) -> bool:
+        """Call this after the last pass. If a machine has failed, the step begins again, and passes are `left`."""
+        self._weight_of(0)
+        self.current = None
+        if self.split.is_complete(float(self._loss)):
+            return True
+        self.open(*self._place)
+        return False

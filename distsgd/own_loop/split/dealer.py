@@ -1,0 +1,231 @@
+"""Lets the members agree on a deal: before each step, or with local steps after each mean."""
+
+import math
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from torch.nn.modules.batchnorm import _BatchNorm
+
+from distsgd.core import quotas
+from distsgd.core.joined import noting_refusals
+from distsgd.core.quotas import Deal, Machine, Step
+from distsgd.core.survival import methods_in
+from distsgd.errors import require
+from distsgd.own_loop.auto.chooser import Chooser
+from distsgd.own_loop.split import choice, messages
+from distsgd.own_loop.split.debts import Debts
+from distsgd.own_loop.split.polling import poll
+from distsgd.own_loop.split.settings import Settings
+from distsgd.own_loop.split.speed import Speed
+from distsgd.own_loop.split.terms import Cutting, Loss, Terms
+from distsgd.own_loop.stepper import Stepper
+from distsgd.own_loop.together import say
+
+UNTIMED = 3  # a machine that could not time itself begins as if it were so many times slower than the fastest
+USUAL_TURNS = 8  # of the local steps that "auto" would choose
+FEWEST_JUDGED = 12  # steps, before the machines may be found to be no faster than one
+LOSING_ROUNDS = 3  # the same with local steps
+DRIFT = 1.5  # "auto" chooses again once a step's computing time has changed so much
+
+
+class Report(NamedTuple):
+    """What each member tells the others."""
+
+    processes: float
+    batch_size: float
+    whole_s: float
+    cut_s: float
+    is_settled: float  # its speed
+    is_new: float  # it has joined since the last deal
+    spent_s: float  # on computing and waiting, per step since the last deal
+    lr: float
+
+
+@dataclass
+class Agreed:
+    """What all members know. A newcomer gets it with their state."""
+
+    deal: Deal | None = None
+    cutting: Cutting = field(default_factory=Cutting)
+    debts: Debts = field(default_factory=Debts)
+    arrivals: list[int] = field(default_factory=list)  # the members, the newest last
+    is_guess: bool = False  # a speed is unknown, so the next step is dealt anew
+    chosen_for_s: float = 0.0  # the computing time for which "auto" has chosen. 0 if the members have changed since
+    losing_deals: int = 0  # lately, whose steps took longer than on one machine
+    was_exact: bool = True  # in all steps so far
+
+    def state_dict(self) -> dict[str, Any]:
+        deal = self.deal and [[*map(list, self.deal.machines)], [*self.deal.step]]
+        return vars(self) | {"deal": deal, "cutting": [*map(int, self.cutting)], "debts": vars(self.debts)}
+
+    @classmethod
+    def of(cls, state: dict[str, Any]) -> "Agreed":
+        deal = state["deal"] and Deal(tuple(map(Machine._make, state["deal"][0])), Step(*state["deal"][1]))
+        return cls(**state | {"deal": deal, "cutting": Cutting(*state["cutting"]), "debts": Debts(**state["debts"])})
+
+
+class Dealer:
+    """One machine's side of that agreement. All its processes call `deal` together."""
+
+    def __init__(self, stepper: Stepper, terms: Terms, settings: Settings, chooser: Chooser | None) -> None:
+        self.stepper = stepper
+        self.terms = terms
+        self.settings = settings
+        self.chooser = chooser
+        self.agreed = Agreed()
+        self.speed = Speed()
+        self.spent_s: list[float] = []  # in each step since the last deal
+        self.machines: list[Machine] = []  # with their latest speeds
+        self.changes = 0  # of the deal or the members
+        self.blames_link = False  # for the last machine that got no work
+        self._life: object = None
+        self._has_batch_norm = any(isinstance(each, _BatchNorm) for each in stepper.flat.model.modules())
+        self._announcer = messages.Announcer(lambda text: say(stepper, text), stepper.worker.rank)
+
+    @property
+    def own(self) -> Machine:
+        own = self.terms.own
+        return Machine(self.stepper.worker.rank, own.processes, own.batch_size, self.speed.whole_s, self.speed.cut_s)
+
+    @property
+    def rounds(self) -> tuple[int, int]:
+        """The method's period, and the steps that its mean takes to arrive."""
+        part = next((each for each in methods_in(self.stepper.method.algorithm) if hasattr(each, "period")), None)
+        return getattr(part, "period", 1), int(getattr(part, "overlap", 0) or 0)
+
+    @property
+    def step(self) -> Step:
+        """Batches count as cuttable until the loss says otherwise."""
+        terms = self.terms
+        batches = terms.shape.processes * (terms.shape.accumulation if terms.is_free else 1)
+        may_cut = self.settings.cut is not False and self.agreed.cutting.loss != Loss.JOINT and not terms.together
+        grain = terms.grain * (1 + self._has_batch_norm) * may_cut
+        step = Step(batches, terms.shape.batch_size, grain, self.rounds[0], terms.together)
+        return step._replace(turns=max(step.turns, USUAL_TURNS)) if self.chooser and step.units == 1 else step
+
+    @property
+    def is_due(self) -> bool:
+        return self.agreed.deal is None or self.agreed.is_guess or self._has_merged
+
+    @property
+    def _has_merged(self) -> bool:
+        period, overlap = self.rounds
+        return (self.stepper.worker.step - overlap) % period == 0
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether the steps are those of the script alone, up to rounding and random numbers."""
+        deal = self.agreed.deal
+        if deal is None or len(deal.machines) == 1:
+            return True
+        return self.stepper.method.keeps_workers_equal and not (deal.step.grain and self._has_batch_norm)
+
+    def deal(self, is_repeat: bool = False) -> str | None:
+        """Return why this machine gets no work. The repeat of a step keeps all machines, and the method."""
+        agreed = self.agreed
+        reports = self._reports()
+        are_new = self._note_members(reports)
+        machines = self._with_speeds(reports)
+        if agreed.cutting.loss == Loss.UNKNOWN and self._wants_to_cut(machines):
+            self._agree_on_cutting()
+        reasons = {} if is_repeat or self.settings.quotas else self._useless(machines, reports)
+        if why := reasons.get(self.stepper.worker.rank):
+            return why
+        self.machines = machines = [each for each in machines if each.rank not in reasons]
+        if self.chooser and not is_repeat and any(each.whole_s for each in reports.values()):
+            self._choose(self.chooser)
+        step = self.step._replace(turns=self.rounds[0])
+        best = Deal.best(machines, step._replace(grain=0) if agreed.cutting.loss == Loss.UNKNOWN else step)
+        old = agreed.deal
+        is_valid = old and not (are_new or reasons) and (old.step.grain or old.step.turns == step.turns)
+        if not (old and is_valid) or best.seconds() < quotas.CLEAR * old.seconds(machines):
+            agreed.deal = best
+            self.changes += 1
+            if not agreed.is_guess:
+                self._announcer.announce(best, agreed.cutting, self._has_batch_norm)
+        return None
+
+    def _reports(self) -> dict[int, Report]:
+        stepper = self.stepper
+        assert stepper.reduction.transport is not None
+        life = stepper.reduction.transport.membership.name
+        spent_s = sum(self.spent_s) / max(1, len(self.spent_s))
+        own = Report(*self.own[1:], self.speed.is_settled, life != self._life, spent_s, stepper.inner.lr)
+        self._life = life
+        self.spent_s = []
+        reports = {rank: Report(*row) for rank, row in poll(stepper, own).items()}
+        first = min(reports)
+        if stepper.method.shares_gradients:
+            with noting_refusals():
+                problem = f"machine {first} has {reports[first].lr:g} at step {stepper.worker.step}"
+                remedy = "let the schedule count optimizer steps alike on all machines, or use --batch grow"
+                require(math.isclose(own.lr, reports[first].lr, rel_tol=1e-5), "lr", own.lr, problem, remedy)
+        return reports
+
+    def _note_members(self, reports: dict[int, Report]) -> bool:
+        """Return whether they have changed. Machines that resume together still have their unmerged steps."""
+        agreed = self.agreed
+        stayed = [rank for rank in agreed.arrivals if rank in reports and not (reports[rank].is_new and agreed.deal)]
+        agreed.debts.settle(stayed, self.stepper.worker.step - self.rounds[1] if self._has_merged else 0)
+        agreed.arrivals = stayed + [rank for rank in reports if rank not in stayed]
+        if agreed.deal and agreed.deal.ranks == sorted(stayed) == [*reports]:
+            return False
+        agreed.chosen_for_s = 0.0
+        agreed.losing_deals = 0
+        return True
+
+    def _with_speeds(self, reports: dict[int, Report]) -> list[Machine]:
+        """While nobody knows its speed, the first machine works alone."""
+        known = [each.whole_s for each in reports.values() if each.whole_s]
+        units = self.step.units * self.step.turns / sum(each.processes for each in reports.values())
+        machines = []
+        for rank, each in reports.items():
+            guess_s = min(UNTIMED, max(1, units)) * min(known) if known else 1.0 if rank == min(reports) else math.inf
+            most_s = math.inf if each.is_settled else max(1, units) * min(known, default=math.inf)  # so it is timed
+            times = min(each.whole_s or guess_s, most_s), min(each.cut_s or guess_s, most_s)
+            if self.settings.quotas:
+                times = (min(known, default=1.0) * each.processes / self.settings.quota_of(rank),) * 2
+            machines.append(Machine(rank, int(each.processes), int(each.batch_size), *times))
+        self.agreed.is_guess = not known and len(reports) > 1
+        return machines
+
+    def _wants_to_cut(self, machines: list[Machine]) -> bool:
+        step = self.step
+        return bool(Deal.best(machines, step).step.grain or (step.grain and self.agreed.debts.owed))
+
+    def _agree_on_cutting(self) -> None:
+        found = max(Cutting(*map(int, row)) for row in poll(self.stepper, self.terms.find_cutting()).values())
+        self.agreed.cutting = Cutting(Loss.MEAN) if found.loss == Loss.JOINT and self.settings.cut else found
+        if self.agreed.cutting.loss == Loss.JOINT:
+            say(self.stepper, messages.KEEPS_WHOLE)
+
+    def _useless(self, machines: list[Machine], reports: dict[int, Report]) -> dict[int, str]:
+        """A machine is judged once its speed is known, or if the steps leave nothing to time it with."""
+        agreed = self.agreed
+        if len(machines) == 1 or agreed.is_guess:
+            return {}
+        self.blames_link = False
+        reasons = quotas.useless(machines, self.step)
+        shares = Deal.best(machines, self.step).quotas()
+        if reasons := {rank: why for rank, why in reasons.items() if reports[rank].is_settled or not shares[rank]}:
+            return reasons
+        spent_s = reports[agreed.arrivals[0]].spent_s
+        alone_s = quotas.alone_s(machines, self.step)
+        agreed.losing_deals = agreed.losing_deals + 1 if spent_s > alone_s else max(0, agreed.losing_deals - 1)
+        if agreed.losing_deals < max(LOSING_ROUNDS, FEWEST_JUDGED / self.rounds[0]):
+            return {}
+        fastest = max(each.speed for each in machines)
+        near = [each.rank for each in machines if each.speed * DRIFT > fastest]
+        kept = min(near, key=agreed.arrivals.index)
+        newest = [rank for rank in agreed.arrivals if rank != kept][-1]
+        agreed.losing_deals = 0
+        agreed.chosen_for_s = 0.0
+        self.blames_link = True
+        return {newest: messages.slow_link(spent_s, alone_s, is_auto=self.chooser is not None)}
+
+    def _choose(self, chooser: Chooser) -> None:
+        before_s = self.agreed.chosen_for_s
+        now_s = Deal.best(self.machines, self.step).seconds()
+        if not before_s / DRIFT < now_s < before_s * DRIFT or (len(self.machines) == 1 and chooser.progress.link):
+            choice.choose(chooser, self.machines, self.step, are_new=not before_s)
+            self.agreed.chosen_for_s = now_s

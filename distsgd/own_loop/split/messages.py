@@ -1,0 +1,42 @@
+"""What a machine says about its part of a split batch. It is the subject of each sentence."""
+
+from collections.abc import Callable
+
+from distsgd.core.quotas import Deal
+from distsgd.own_loop.split.terms import Cutting, Loss
+
+NOTABLE = 0.15  # a smaller change of the quota only shows in `distsgd status`
+KEEPS_WHOLE = (
+    "keeps each batch whole, because its loss does not follow from those of its parts, as with in-batch negatives. "
+    "--set cut=true cuts it anyway"
+)
+LOSSES = {Loss.MEAN: "a mean over samples", Loss.TOKEN_MEAN: "a mean over tokens", Loss.SUM: "a sum"}
+
+
+class Announcer:
+    """The part that names a new deal, unless it is much like the last one."""
+
+    def __init__(self, say: Callable[[str], None], rank: int) -> None:
+        self.say = say
+        self.rank = rank
+        self._quota = 1.0
+        self._has_named_cutting = False
+
+    def announce(self, deal: Deal, cutting: Cutting, has_batch_norm: bool) -> None:
+        quota = deal.quotas()[self.rank]
+        if abs(quota - self._quota) > NOTABLE or (quota == 1) != (self._quota == 1):
+            self._quota = quota
+            whole = "the steps. They cannot be split, so the machines take WHOLE STEPS in turn, which is not exact"
+            self.say(f"computes {quota:.0%} of {whole if deal.step.units == 1 and quota < 1 else 'each step'}")
+        if deal.step.grain and not self._has_named_cutting:
+            self._has_named_cutting = True
+            self.say(
+                f"cuts the batches of {deal.step.batch_size} samples, and takes their loss for "
+                f"{LOSSES[Loss(cutting.loss)]}. {'BatchNorm then sees only a part of each. ' * has_batch_norm}"
+                "--set cut=false keeps them whole"
+            )
+
+
+def slow_link(spent_s: float, alone_s: float, is_auto: bool) -> str:
+    advice = "" if is_auto else '. Without --method, "auto" would look for a way that sends less'
+    return f"with it and its link, a step takes {spent_s:.3g} s instead of {alone_s:.3g} s on one machine{advice}"

@@ -1,0 +1,359 @@
+"""`Split`: this machine's quota of each step, and the weights that make the mean gradient the script's own."""
+
+import copy
+import math
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from distsgd.core import quotas
+from distsgd.core.quotas import Batch, Deal, Part
+from distsgd.own_loop.auto.chooser import Chooser
+from distsgd.own_loop.elastic import handover
+from distsgd.own_loop.elastic.membership import ElasticLoop
+from distsgd.own_loop.split.dealer import Agreed, Dealer
+from distsgd.own_loop.split.debts import Debts
+from distsgd.own_loop.split.polling import added_up, of_first, poll
+from distsgd.own_loop.split.random_numbers import RandomNumbers
+from distsgd.own_loop.split.settings import Settings
+from distsgd.own_loop.split.speed import busy_s
+from distsgd.own_loop.split.standby import Standby
+from distsgd.own_loop.split.terms import Loss, Terms, Work
+from distsgd.own_loop.steps import plain_arithmetic
+
+MADE_UP = 1 / 8  # a step grows by this part while lost samples are made up
+
+
+@dataclass
+class Attempt:
+    """What has been handed out for the running step."""
+
+    begun_s: float
+    busy_s: float | None = None  # once it is complete
+    calls: int = 0  # of `share`
+    samples: int = 0  # of all machines
+    own_samples: int = 0
+    longest: int = 0  # the samples of this machine's busiest process
+    unmerged: list[tuple[int, int, Batch]] = field(default_factory=list)
+
+
+class Split:
+    """The part of a `Participant` for a split batch. All processes of the machine call each method together.
+
+    An adapter gets its `share` of a step's batches, multiplies each pass's loss by its `weights`, and asks whether
+    the step `is_complete`. If a machine has failed meanwhile, the others compute that step again.
+    """
+
+    def __init__(
+        self, loop: ElasticLoop, terms: Terms, settings: Settings, chooser: Chooser | None, report: Callable[..., None]
+    ) -> None:
+        self.terms = terms
+        self.dealer = Dealer(loop.stepper, terms, settings, chooser)
+        self.total: int | None = None  # of steps
+        self.loss = 0.0  # of the last complete step
+        self._loop = loop
+        self._stepper = loop.stepper
+        self._worker = loop.worker
+        self._report = report
+        self._standby = Standby(loop, lambda why: report(idle=why))
+        self._random = RandomNumbers(loop.worker.rank, loop.local.rank, loop.stepper.flat.device)
+        self._process = loop.local.rank % terms.own.processes  # all processes read a stream's batch as one
+        self._attempt: Attempt | None = None
+        self._calls = 1  # of `share` in the last step
+        self._before_repeat: list[Any] | None = None  # the shared objects' states
+        self._samples = 0
+        self._saved_s = 0.0
+        self._waited_s: tuple[float, float] | None = None  # for messages and for handovers, until the last step
+        loop.use_split_batch()
+        loop.settings |= {"step": str(terms.shape), "quotas": str([*settings.quotas]), "cut": str(settings.cut)}
+        if chooser:
+            chooser.is_led = True
+
+    @property
+    def deal(self) -> Deal:
+        assert self.dealer.agreed.deal is not None
+        return self.dealer.agreed.deal
+
+    @property
+    def is_alone(self) -> bool:
+        return self.deal.ranks == [self._worker.rank]
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether this machine takes the steps just as its script does."""
+        return self.is_alone and self.terms.own == self.terms.shape
+
+    @property
+    def has_work(self) -> bool:
+        return self._attempt is not None
+
+    @property
+    def has_left(self) -> bool:
+        return self._loop.transport is None
+
+    @property
+    def _shares_gradients(self) -> bool:
+        return self._stepper.method.shares_gradients
+
+    def state_dict(self) -> dict[str, Any]:
+        return {
+            "agreed": self.dealer.agreed.state_dict(),
+            "random": self._random.state_dict(),
+            "saved_s": self._saved_s,
+        }
+
+    def load_state_dict(self, state: dict[str, Any]) -> None:
+        """The deal of a checkpoint is void."""
+        self.dealer.agreed = Agreed.of(copy.deepcopy(state["agreed"]) | ({"deal": None} if self.has_left else {}))
+        self._random.load_state_dict(state["random"])
+        self._saved_s = state["saved_s"]
+        self._waited_s = None
+
+    # -- before a step -------------------------------------------------------------------------------------------------
+
+    def needs_trial(self) -> bool:
+        """Return whether this machine must time itself. Before it joins, this waits if it could not help."""
+        loop = self._loop
+        speed = self.dealer.speed
+        if not self._can_time_itself or self._worker.is_over:
+            return False
+        if not self.has_left:
+            return not speed.whole_s and loop.local.of_first(len(loop.lifecycle.membership.view.members) > 1)
+        if speed.whole_s and self._standby.holds_back(self.dealer.own):
+            speed.forget()
+        return not speed.whole_s and (self._worker.rank > 0 or loop.has_begun)
+
+    @property
+    def _can_time_itself(self) -> bool:
+        return self.terms.is_free and not (self.terms.together or self.dealer.settings.quotas)
+
+    @contextmanager
+    def timing(self, samples: int) -> Iterator[None]:
+        """Enclose a pass that trains nothing."""
+        begun_s = busy_s(self._worker)
+        yield
+        self.dealer.speed.note((busy_s(self._worker) - begun_s) / samples, is_cut=False)
+
+    def begin_step(self, is_repeat: bool = False) -> bool:
+        """Agree on the deal if that is due. Return False if this machine has left the others, and must join again."""
+        dealer = self.dealer
+        with plain_arithmetic(self._stepper.flat.device), self._stepper.watch:
+            why = dealer.deal(is_repeat) if dealer.is_due else None
+            if why is None:
+                self._stepper.reduction.stay_inside(self.is_alone and self._shares_gradients)
+        if why is None:
+            if dealer.speed.whole_s and not dealer.agreed.is_guess:
+                self._standby.publish(dealer.machines, dealer.step)
+            return True
+        if self._standby.leave(why, self._can_time_itself and not dealer.blames_link):
+            dealer.speed.forget()
+        return False
+
+    def of_first(self, numbers: Tensor) -> Tensor:
+        """Return the first machine's whole numbers. They are only sent if some machine has others."""
+        return of_first(self._stepper, numbers)
+
+    # -- inside a step -------------------------------------------------------------------------------------------------
+
+    def share(self, batches: Sequence[Batch]) -> Work:
+        """Return this process's work on a step's batches, or on those of one pass if the script sets their number."""
+        step = self._worker.step
+        self._attempt = attempt = self._attempt or Attempt(busy_s(self._worker))
+        if not self.is_alone:
+            self._random.use_own(step)
+        parts, work = self._divide(batches, self.dealer.agreed.debts, step)
+        counts = {rank: [sum(len(part.samples) for part in own) for own in each] for rank, each in parts.items()}
+        attempt.calls += 1
+        attempt.samples += sum(map(sum, counts.values()))
+        attempt.own_samples += sum(counts.get(self._worker.rank, ()))
+        attempt.longest += max(counts.get(self._worker.rank, [0]))
+        if not self._shares_gradients:
+            attempt.unmerged += [(step, rank, part.samples) for rank in parts for own in parts[rank] for part in own]
+        return work
+
+    def forecast(self, later: Iterable[Sequence[Batch]]) -> Iterator[Batch]:
+        """Yield what the next calls of `share` will need if nothing changes, for a loader that reads ahead."""
+        debts = Debts(owed=[*self.dealer.agreed.debts.owed])
+        first = self._worker.step * self._calls + (self._attempt.calls if self._attempt else 0)
+        works = (self._divide(each, debts, number // self._calls)[1] for number, each in enumerate(later, first))
+        return (batch for work in works for batch in work.batches)
+
+    def _divide(self, batches: Sequence[Batch], debts: Debts, step: int) -> tuple[dict[int, list[list[Part]]], Work]:
+        terms = self.terms
+        owed = debts.take(self._to_make_up(debts, step), may_cut=not terms.is_free) if debts.owed else []
+        sizes = [*map(len, batches), *[terms.shape.batch_size] * len(owed)]
+        deal = self.dealer.agreed.deal or Deal(
+            (self.dealer.own._replace(whole_s=1.0),), self.dealer.step._replace(grain=0)
+        )
+        parts = deal.parts([*batches, *owed], step)
+        by_process = parts.get(self._worker.rank, [[]] * terms.own.processes)
+        own = by_process[self._process]
+        passes = [own[place : place + 1] for place in range(max(1, *map(len, by_process)))] if terms.is_free else [own]
+        filler = batches[0][: min(2 * deal.step.grain or len(batches[0]), max(deal.step.grain, terms.own.batch_size))]
+        loaded = [[sample for part in each for sample in part.samples] or filler for each in passes]
+        fraction = sum(len(part.samples) / sizes[part.batch] for each in by_process for part in each) / len(batches)
+        return parts, Work(passes, loaded, sizes, fraction)
+
+    def _to_make_up(self, debts: Debts, step: int) -> int:
+        """More passes only take time, but a larger pass needs memory, and may change the loss."""
+        usual = self.dealer.step
+        if self.terms.is_free and not usual.together:
+            steps_left = max(1, (self.total or math.inf) - step)
+            return math.ceil(max(MADE_UP * usual.samples, debts.samples / steps_left))
+        return usual.grain and usual.grain * math.ceil(MADE_UP * usual.samples / usual.grain)
+
+    def weights(self, work: Work, tokens: Sequence[Sequence[int]] = ()) -> list[float]:
+        """Return the factor for each pass's loss. `tokens` counts those of each sample, if `needs_tokens`."""
+        sizes: Sequence[float] = work.sizes
+        counts = [[len(part.samples) for part in each] for each in work.parts]
+        if tokens:
+            counts = [
+                [sum(next(own) for _ in range(count)) for count in each]
+                for each, own in zip(counts, map(iter, tokens), strict=True)
+            ]
+            own_sizes = [0.0] * len(sizes)
+            for parts, each in zip(work.parts, counts, strict=True):
+                for part, count in zip(parts, each, strict=True):
+                    own_sizes[part.batch] += count
+            sizes = self.totals(own_sizes, work)
+        if self.dealer.agreed.cutting.loss == Loss.SUM:
+            counts = [[work.sizes[part.batch] for part in each] for each in work.parts]
+        machines = len(self.deal.machines) if self._shares_gradients else 1 / (work.fraction or 1)
+        factor = machines * self.terms.own.processes / self.terms.shape.processes
+        return [
+            factor * sum(count / max(1, sizes[part.batch]) for part, count in zip(parts, each, strict=True))
+            for parts, each in zip(work.parts, counts, strict=True)
+        ]
+
+    @property
+    def needs_tokens(self) -> bool:
+        is_by_tokens = self.dealer.agreed.cutting.loss == Loss.TOKEN_MEAN
+        return is_by_tokens and self._shares_gradients and self.deal.step.grain > 0
+
+    def totals(self, counts: Sequence[float], work: Work) -> list[float]:
+        """Add up counts over all processes. With local steps, this machine's stand for those of the others."""
+        own = self._inside(counts)
+        if self._shares_gradients:
+            return own if self.is_alone else added_up(poll(self._stepper, own))
+        return [each / (work.fraction or 1) for each in own]
+
+    def _inside(self, row: Sequence[float]) -> list[float]:
+        with self._stepper.watch:
+            return self._loop.local.rows(torch.tensor([row], dtype=torch.float64, device="cpu")).sum(0).tolist()
+
+    def pass_without_samples(self) -> None:
+        """Do what the backward pass would have done, on a machine that has no work in it."""
+        reduction = self._stepper.reduction
+        if reduction.would_accumulate:
+            return
+        with plain_arithmetic(self._stepper.flat.device):
+            if reduction.averages_workers:
+                reduction.average_now()
+                return
+            for each in self._stepper.flat.parameters:  # a GradScaler needs some
+                each.grad = torch.zeros_like(each) if each.grad is None else each.grad
+
+    def is_complete(self, loss: float = 0.0) -> bool:
+        """Call this after the last backward pass, with the sum of the weighted losses. False: begin the step again."""
+        attempt = self._attempt
+        stepper = self._stepper
+        if attempt is None or attempt.busy_s is not None:
+            return True
+        with plain_arithmetic(stepper.flat.device):
+            stepper.reduction.complete()
+        attempt.busy_s = busy_s(self._worker) - attempt.begun_s
+        if self.is_alone or not self._shares_gradients:
+            self.loss = loss if attempt.own_samples else self.loss
+            return True
+        unused = stepper.reduction.unused
+        rows = poll(stepper, [each / self._loop.local.size for each in self._inside([loss, any(unused)])])
+        if [*rows] != self.deal.ranks:
+            self.abandon()
+            self.begin_step(is_repeat=True)
+            return False
+        total, lacking = added_up(rows)
+        self.loss = total / len(rows)
+        if lacking == len(rows):  # the optimizer must pass over a parameter that no sample has used
+            users = added_up(poll(stepper, self._inside([not each for each in unused])))
+            for parameter, count in zip(stepper.reduction.parameters, users, strict=True):
+                parameter.grad = parameter.grad if count else None
+        return True
+
+    def abandon(self) -> None:
+        """Forget the running step's work and gradients."""
+        self._attempt = None
+        self._random.use_scripts()
+        self._stepper.reduction.begin_again()
+
+    def take(self, step: Callable[[bool], None]) -> None:
+        """Take the optimizer's `step`, which may be empty, unless the script has to repeat it."""
+        attempt = self._attempt
+        if attempt is None or not self.is_complete():
+            self.void()
+            return
+        self._worker.quota = attempt.own_samples / attempt.samples
+        self._random.use_scripts()
+        step(not (attempt.own_samples or self._shares_gradients))
+        self._attempt = None
+        self._calls = attempt.calls
+        self.dealer.agreed.debts.unmerged += attempt.unmerged
+        if self.is_alone and self._shares_gradients and self._loop.transport:
+            self._loop.transport.has_synchronized = True
+        self._count(attempt)
+
+    def void(self) -> None:
+        """Note that the script believes in a step that was not taken. `must_repeat` undoes what it does next."""
+        self.abandon()
+        self._before_repeat = handover.states_of(self._stepper, self._stateful)
+
+    def must_repeat(self) -> bool:
+        if (states := self._before_repeat) is None:
+            return False
+        self._before_repeat = None
+        handover.load_states(self._stepper, self._stateful, states)
+        return True
+
+    @property
+    def _stateful(self) -> list[handover.Stateful]:
+        return [*self._loop.shared, self._loop.handover.side]
+
+    def _count(self, attempt: Attempt) -> None:
+        dealer = self.dealer
+        computing_s = attempt.busy_s or 0.0
+        if attempt.longest:
+            dealer.speed.note(computing_s / attempt.longest, is_cut=self.deal.step.grain > 0)
+        waited_s = self._worker.breakdown.wait_s, self._worker.missed.time_s
+        messages_s, handovers_s = (now - then for now, then in zip(waited_s, self._waited_s or waited_s, strict=True))
+        self._waited_s = waited_s
+        usual_steps = attempt.samples / dealer.step.samples
+        dealer.spent_s.append((computing_s + messages_s) / usual_steps)
+        is_timed = not (self.is_alone or dealer.agreed.is_guess) and dealer.machines
+        alone_s = usual_steps * quotas.alone_s(dealer.machines, dealer.step) if is_timed else computing_s
+        self._saved_s += alone_s - computing_s - max(messages_s, handovers_s)
+        self._samples += attempt.own_samples
+        self._report(split=self._figures())
+
+    def finish(self) -> None:
+        """Name the samples that were lost too late to be made up."""
+        self._random.use_scripts()
+        if self.has_left or self.dealer.agreed.deal is None:
+            return
+        debts = self.dealer.agreed.debts
+        debts.settle(self._loop.lifecycle.membership.current().members, self._worker.step)
+        if debts.owed:
+            self._loop.peer.say(f"ENDS WITHOUT {debts.samples:,} samples, which a lost machine had in its last round")
+        self._report(split=self._figures() | {"left_out": debts.samples})
+
+    def _figures(self) -> dict[str, Any]:
+        self.dealer.agreed.was_exact &= self.dealer.is_exact
+        return {
+            "quota": self.deal.quotas().get(self._worker.rank, 0.0),
+            "samples": self._samples,
+            "saved_s": self._saved_s,
+            "left_out": 0,
+            "is_exact": self.dealer.agreed.was_exact,
+        }

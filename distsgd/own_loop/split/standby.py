@@ -1,0 +1,89 @@
+"""Keeps a machine that cannot help out of the training, so that nobody waits for it. It still gets the final model."""
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from distsgd.core import quotas
+from distsgd.core.environment import env
+from distsgd.core.quotas import Deal, Machine, Step
+from distsgd.own_loop.elastic.membership import ElasticLoop
+
+FIGURES = "speeds"  # in a member's record
+LOOK_S = 0.5
+TIMING_PAUSE_S = 20.0  # before it times itself again, which costs the others nothing
+FIRST_PAUSE_S = 600.0  # before it tries the training again. Later pauses double
+SLOWER = 1.3  # it does so at once if the others' steps have become so much longer
+
+
+class Standby:
+    """One machine's waits outside the training. All its processes call each method together."""
+
+    def __init__(self, loop: ElasticLoop, report: Callable[[str | None], None]) -> None:
+        self.loop = loop
+        self.report = report
+        self._why: str | None = None
+        self._pause_s = FIRST_PAUSE_S
+
+    def publish(self, machines: Sequence[Machine], step: Step) -> None:
+        """Tell those who wait how fast the members are."""
+        membership = self.loop.lifecycle.membership
+        membership.report = membership.report | {FIGURES: [[*map(list, machines)], [*step]]}
+        if self._why is not None:
+            self._why = None
+            self.report(None)
+
+    def holds_back(self, own: Machine) -> bool:
+        """Return whether this machine has waited in vain for a chance to help. It should then time itself again."""
+        members = self.loop.local.of_first(self._members())
+        why = members and quotas.useless([*members.machines, own], members.step).get(own.rank)
+        if not (why := self.loop.local.of_first(why)):
+            return False
+        return self._wait(why, TIMING_PAUSE_S)
+
+    def leave(self, why: str, can_time_itself: bool) -> bool:
+        """Leave the members, and wait. Return whether their training goes on."""
+        self.loop.withdraw("gets no work")
+        if can_time_itself:
+            return self._wait(why, TIMING_PAUSE_S)
+        self._pause_s *= 2
+        return self._wait(why, self._pause_s / 2)
+
+    def _wait(self, why: str, pause_s: float) -> bool:
+        loop = self.loop
+        if self._why is None:
+            loop.peer.say(f"GETS NO WORK, because {why}. It stands by, and gets the final model")
+            self._why = why
+            self.report(why)
+        end_s = env.now() + pause_s
+        first_s = None
+        while members := loop.local.of_first(self._members()):
+            now_s = Deal.best(*members).seconds()
+            first_s = first_s or now_s
+            if loop.local.of_first(env.now() > end_s or now_s > SLOWER * first_s):
+                return True
+            env.sleep(max(LOOK_S, loop.place.store.poll_s))
+        return False
+
+    def _members(self) -> Deal | None:
+        """Return None if this machine should join, which is also how it exits and how it gets the final model."""
+        loop = self.loop
+        with suppress(OSError):
+            while loop.local.rank == 0 and not self._must_join():
+                records = [each for each in loop.peer.rendezvous.living_members() if each["rank"] != loop.worker.rank]
+                if not records:
+                    return None
+                if found := next(filter(None, map(self._figures_in, records)), None):
+                    return found
+        return None
+
+    def _figures_in(self, record: dict[str, Any]) -> Deal | None:
+        rows, step = record.get("report", {}).get(FIGURES, ((), ()))
+        machines = tuple(Machine(*row) for row in rows if row[0] != self.loop.worker.rank)
+        return Deal(machines, Step(*step)) if machines else None
+
+    def _must_join(self) -> bool:
+        loop = self.loop
+        place = loop.place
+        must_exit = place.joined and place.seats and (place.joined.must_leave or place.seats.refresh().must_stop)
+        return bool(must_exit or loop.notices.held or loop.training.has_finished())

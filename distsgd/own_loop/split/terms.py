@@ -1,0 +1,49 @@
+"""What an adapter and a `Split` tell each other."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import NamedTuple
+
+from distsgd.core.quotas import Batch, Part
+from distsgd.own_loop.split.shape import Shape
+
+
+class Loss(IntEnum):
+    """How the loss of a batch follows from those of its parts."""
+
+    UNKNOWN = 0
+    MEAN = 1  # over samples
+    TOKEN_MEAN = 2
+    SUM = 3
+    JOINT = 4  # it does not, as with in-batch negatives
+
+
+class Cutting(NamedTuple):
+    """What is known of a script's loss. The other fields say which values of a batch are the tokens that count."""
+
+    loss: int = Loss.UNKNOWN
+    tensor: int = 0  # its place in the batch
+    ignored: int = -100
+    skipped: int = 0  # at the start of each sample
+
+
+@dataclass(kw_only=True)
+class Terms:
+    """A script's steps, and what its adapter can do with them."""
+
+    shape: Shape  # of the run
+    own: Shape  # of this machine's script
+    is_free: bool  # a step may have any number of passes. Otherwise each of the script's batches gets exactly one
+    find_cutting: Callable[[], Cutting]
+    grain: int = 1  # see `quotas.Step` for these two
+    together: int = 0
+
+
+class Work(NamedTuple):
+    """What one process computes of some batches. All processes of a machine have equally many passes."""
+
+    parts: list[list[Part]]  # of each pass. One without any only keeps the processes in step
+    batches: list[Batch]  # to load for each pass
+    sizes: list[int]  # of the whole batches
+    fraction: float  # of the script's gradient, on this machine

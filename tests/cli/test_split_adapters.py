@@ -1,0 +1,96 @@
+"""With a split batch, each adapter gives the result of its script alone.
+
+The scripts clip, their samples have unequal numbers of tokens, and their epochs end with a short step and batch.
+"""
+
+import json
+import sys
+
+import pytest
+import torch
+from joined_machines import TORCHRUN, script
+
+pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
+SPLIT = "--machines", "1", "--batch", "split"
+EXACT = *SPLIT, "--method", "allreduce"
+ADAPTERS = {
+    "trainer": ("trainer", {}),
+    "trl": ("trainer", {"trl": True}),
+    "accelerate": ("accelerate", {}),
+    "by_hand": ("accelerate", {"by_hand": True}),
+    "lightning": ("lightning", {}),
+    "own_loop": ("own_loop", {"loaders": 1}),
+}
+FRAMEWORKS = "trainer", "accelerate", "lightning"
+
+
+def command(adapter, processes=1, **options):
+    name, own = ADAPTERS[adapter]
+    has_launcher = processes > 1 and adapter != "lightning"
+    launcher = [*TORCHRUN[:-1], "--standalone", f"--nproc-per-node={processes}"] if has_launcher else [sys.executable]
+    return script(f"sentences_{name}", json.dumps(own | options | {"devices": processes}), launcher=launcher)
+
+
+def alone(machines, words):
+    machine = machines.add()
+    machine.start(*words)
+    return machines.one_result(machine)
+
+
+def assert_own_result(machines, expected, *joined, tolerance=2e-5):
+    assert machines.ends(*joined) == [0] * len(joined), machines.outputs
+    for each in joined:
+        torch.testing.assert_close(
+            each.result, expected, rtol=0, atol=tolerance, msg=lambda text: text + machines.outputs
+        )
+
+
+@pytest.mark.parametrize("adapter", ADAPTERS)
+def test_a_machine_is_added_and_the_first_is_killed(machines, adapter):
+    """Quotas of 7 to 5 cut one batch of each step."""
+    words = command(adapter, epochs=40, has_unused=True)
+    expected = alone(machines, words)
+    flags = *EXACT, "--set", "quotas=[7,5]"
+    with machines.slowly():
+        first = machines.join(words, *flags)
+        machines.until_batches(first, 6)
+        second = machines.join(words, *flags)
+        machines.until_said(second, "cuts the batches")
+        machines.until_batches(second, 9)
+        first.signal_command()
+        machines.until_said(first, "has joined")
+    assert_own_result(machines, expected, first, second)
+    assert max(len(first.samples), len(second.samples)) < 0.9 * len(machines.all[0].samples)
+
+
+@pytest.mark.parametrize("adapter", [*FRAMEWORKS, "own_loop"])
+def test_alone_it_gives_the_same_bits_with_dropout_also_after_a_stop(machines, adapter):
+    words = command(adapter, epochs=5, dropout=0.3, own_model=True)
+    expected = alone(machines, words)
+    with machines.slowly():
+        machine = machines.join(words, *SPLIT)
+        machines.until_batches(machine, 28)
+        assert machines.type_in("stop").returncode == 0
+    assert (machines.ends(machine), (machine.folder / "result.pt").exists()) == ([0], False)
+    machines.join(words, *SPLIT, on=machine)
+    assert_own_result(machines, expected, machine, tolerance=0)
+
+
+@pytest.mark.parametrize("adapter", FRAMEWORKS)
+def test_measured_speeds_and_another_batch_size(machines, adapter):
+    expected = alone(machines, command(adapter, batch=4, accumulation=3))
+    flags = *EXACT, "--machines", "2"
+    first = machines.join(command(adapter, batch=4, accumulation=3), *flags, SAMPLE_S="0.06")
+    second = machines.join(command(adapter, batch=2, accumulation=6), *flags, SAMPLE_S="0.12")
+    assert_own_result(machines, expected, first, second)
+    assert max(map(len, second.batches)) == 2
+    assert len(first.samples) > len(second.samples) > 20
+
+
+@pytest.mark.parametrize("adapter", [*FRAMEWORKS, "own_loop"])
+def test_three_processes_beside_one(machines, adapter):
+    expected = alone(machines, command(adapter, 3))
+    flags = *EXACT, "--machines", "2", "--set", "quotas=[3,1]"
+    pair = [machines.join(command(adapter, processes), *flags) for processes in (3, 1)]
+    assert_own_result(machines, expected, *pair)
+    assert len(pair[0].samples) > len(pair[1].samples) > 20

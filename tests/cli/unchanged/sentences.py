@@ -1,0 +1,55 @@
+"""The task of the scripts for a split batch: sentences of unequal lengths, and a model with an unused layer."""
+
+import json
+import os
+import sys
+import time
+from pathlib import Path
+
+import torch
+from torch import nn
+
+OPTIONS = json.loads(sys.argv[1]) if len(sys.argv) > 1 else {}
+BATCH = OPTIONS.get("batch", 3)
+ACCUMULATION = OPTIONS.get("accumulation", 4)
+EPOCHS = OPTIONS.get("epochs", 3)
+CLIP = 0.2
+torch.manual_seed(0)
+WORDS = torch.randint(1, 16, (OPTIONS.get("samples", 77), 10))
+LABELS = WORDS.masked_fill(torch.arange(10) >= torch.randint(2, 11, (len(WORDS), 1)), -100)
+DATA = [{"input_ids": words, "labels": labels} for words, labels in zip(WORDS, LABELS, strict=True)]
+
+
+def note_batch(model, _, inputs):
+    if model.training:
+        with Path("batches").open("a") as file:
+            print(json.dumps(inputs["input_ids"][:, 0].tolist()), file=file)
+        time.sleep(0.25 * Path("../slow").exists() + float(os.environ.get("SAMPLE_S", 0)) * len(inputs["input_ids"]))
+
+
+class Net(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.layers = nn.Sequential(nn.Embedding(16, 8), nn.Dropout(OPTIONS.get("dropout", 0)), nn.Linear(8, 16))
+        self.unused = nn.Linear(2, 2).requires_grad_(OPTIONS.get("has_unused", False))
+        self.register_forward_pre_hook(note_batch, with_kwargs=True)
+
+    def forward(self, input_ids, labels):
+        logits = self.layers(input_ids)
+        if OPTIONS.get("is_contrastive"):
+            return {"loss": nn.functional.cross_entropy(logits[:, 0] @ logits[:, 1].T, torch.arange(len(logits)))}
+        return {"loss": nn.functional.cross_entropy(logits[:, :-1].flatten(0, 1), labels[:, 1:].flatten())}
+
+
+def optimizer_of(model):
+    """Unlike Adam, SGD shows a gradient that is too large or too small."""
+    return torch.optim.SGD(model.parameters(), 0.3, momentum=0.5, weight_decay=0.01)
+
+
+def loader():
+    return torch.utils.data.DataLoader(DATA, BATCH, shuffle=True, num_workers=OPTIONS.get("loaders", 0))
+
+
+def save_result(model, **more):
+    if os.environ.get("LOCAL_RANK", "0") == "0":
+        torch.save({"weights": model.state_dict(), **more}, "result.pt")

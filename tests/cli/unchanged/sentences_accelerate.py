@@ -1,0 +1,47 @@
+"""Accelerate, with its `accumulate` or by hand. The schedule of the latter is not prepared."""
+
+import math
+
+import sentences
+import torch
+from accelerate import Accelerator
+from sentences import ACCUMULATION, EPOCHS, OPTIONS
+
+
+def inside_accumulate():
+    completed_steps = 0
+    prepared = accelerator.prepare(torch.optim.lr_scheduler.ExponentialLR(inner, 0.99))
+    for _ in range(EPOCHS):
+        for batch in loader:
+            with accelerator.accumulate(model):
+                accelerator.backward(model(**batch)["loss"])
+                if accelerator.sync_gradients:
+                    accelerator.clip_grad_norm_(model.parameters(), sentences.CLIP)
+                    completed_steps += 1
+                optimizer.step()
+                prepared.step()
+                optimizer.zero_grad()
+    return completed_steps
+
+
+def by_hand():
+    completed_steps = 0
+    schedule = torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0, EPOCHS * math.ceil(len(loader) / ACCUMULATION))
+    for _ in range(EPOCHS):
+        for place, batch in enumerate(loader, start=1):
+            accelerator.backward(model(**batch)["loss"] / ACCUMULATION)
+            if place % ACCUMULATION == 0 or place == len(loader):
+                accelerator.clip_grad_norm_(model.parameters(), sentences.CLIP)
+                optimizer.step()
+                schedule.step()
+                optimizer.zero_grad()
+                completed_steps += 1
+    return completed_steps
+
+
+accelerator = Accelerator(cpu=True, gradient_accumulation_steps=1 if OPTIONS.get("by_hand") else ACCUMULATION)
+net = sentences.Net()
+inner = sentences.optimizer_of(net)
+model, optimizer, loader = accelerator.prepare(net, inner, sentences.loader())
+sentences.save_result(net, step=by_hand() if OPTIONS.get("by_hand") else inside_accumulate())
+accelerator.end_training()
