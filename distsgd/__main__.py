@@ -4,7 +4,7 @@ import sys
 
 from distsgd.entry_points import run_experiment
 
-if {*sys.argv[1:2]} & {"join", "status", "stop", "fetch", "serve"}:
+if {*sys.argv[1:2]} & {"start", "join", "status", "stop", "fetch", "serve"}:
     from distsgd.cli.main import main
 
     main()

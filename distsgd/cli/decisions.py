@@ -6,7 +6,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from distsgd.core.files import Row
-from distsgd.core.joined import Outcome
+from distsgd.core.joined import GROW, Outcome
 
 FIRST_PAUSE_S = 1.0  # before a restart
 LONGEST_PAUSE_S = 60.0
@@ -177,10 +177,18 @@ def keeps_serving(signals: tuple[int, ...]) -> bool:
     return {*signals} <= {signal.SIGINT, signal.SIGHUP}
 
 
-def run_to_join(stored: Row, own: Row, machines: int | None, are_others_there: bool) -> Row:
-    """Choose between the place's and this folder's record of the run, and a new one. Only a step binds `machines`."""
+def run_to_join(stored: Row, own: Row, machines: int | None, are_others_there: bool, batch: str | None = None) -> Row:
+    """Choose between the place's and this folder's record of the run, and a new one. Only a step binds the flags.
+
+    The record of an earlier release has no `batch`, which then grows.
+    """
     if stored and (stored["has_stepped"] or are_others_there):
-        return stored
+        return {"batch": GROW} | stored
     if own.get("has_stepped"):
-        return own
-    return {"machines": machines or (stored or own).get("machines"), "has_stepped": False}
+        return {"batch": GROW} | own
+    last = stored or own
+    return {
+        "machines": machines or last.get("machines"),
+        "batch": batch or last.get("batch", GROW),
+        "has_stepped": False,
+    }

@@ -11,15 +11,15 @@ from distsgd.cli.terminal import say
 from distsgd.core.elastic import seats
 from distsgd.core.elastic.seats import Seats, key_of, living
 from distsgd.core.files import Row, read_json, write_json
-from distsgd.core.joined import CHECKPOINT, FINAL_MODELS
+from distsgd.core.joined import CHECKPOINT, FINAL_MODELS, GROW
 from distsgd.core.meeting.store import Store, as_json, get_json
 from distsgd.errors import DistsgdError, require
 
 RUN = "run.json"
 
 
-def agree_on_run(store: Store, folder: Path, machines: int | None) -> Row:
-    """Return the run's record. The length of an epoch depends on its number of `machines`."""
+def agree_on_run(store: Store, folder: Path, machines: int | None, batch: str | None = None) -> Row:
+    """Return the run's record. `machines` and `batch` only count if this machine begins the run."""
     stored = get_json(store, RUN)
     own = read_json(folder / RUN) or {}
     if stored and "has_stepped" not in stored:  # an earlier release has written it
@@ -28,24 +28,24 @@ def agree_on_run(store: Store, folder: Path, machines: int | None) -> Row:
         own["has_stepped"] = any(any((folder / name).glob("*/*.pt")) for name in (CHECKPOINT, FINAL_MODELS))
     is_open = bool(stored) and not stored["has_stepped"]
     are_others_there = is_open and bool(living(store))
-    run = run_to_join(stored, own, machines, are_others_there)
+    run = run_to_join(stored, own, machines, are_others_there, batch)
     require(run["machines"], "--machines", ..., f"is needed, because nobody has begun {store} yet")
     if is_open and not are_others_there:
         if not run["has_stepped"]:
             _forget_start(store, run["machines"])
         store.put(RUN, as_json(run))
     store.create(RUN, as_json(run))
-    run |= get_json(store, RUN)
+    run |= {"batch": GROW} | (get_json(store, RUN) or run)
     with contextlib.suppress(OSError):
         write_json(folder / RUN, run)
-    if machines not in (None, run["machines"]):
+    if run["batch"] == GROW and machines not in (None, run["machines"]):
         advice = "To change that, use another name" if run["has_stepped"] else "To change that, stop the others first"
         say(f"{store} has begun with --machines {run['machines']}, and its epochs keep their number of steps. {advice}")
     return run
 
 
-def note_first_step(store: Store, machines: int) -> None:
-    store.put(RUN, as_json({"machines": machines, "has_stepped": True}))
+def note_first_step(store: Store, machines: int, batch: str = GROW) -> None:
+    store.put(RUN, as_json({"machines": machines, "batch": batch, "has_stepped": True}))
 
 
 def _forget_start(store: Store, machines: int) -> None:

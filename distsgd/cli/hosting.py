@@ -28,8 +28,11 @@ RETRY_S, QUIET_S, REPEAT_S = 0.5, 2.0, 60.0
 MAY_FORWARD = re.compile(r"ssh|socat|proxy|tunnel|forward|kubectl|tailscale|cloudflared|frp|distsgd(\.cli)? ")
 
 
-def find_server(client: Client, folder: Path, timeout_s: float) -> Server | None:
-    """Return once the place answers. Return the server if it is this process's, which keeps its values in `folder`."""
+def find_server(client: Client, folder: Path, timeout_s: float, is_host: bool = False) -> Server | None:
+    """Return once the place answers. Return the server if it is this process's, which keeps its values in `folder`.
+
+    A machine that `is_host` takes the address for its own unless a server answers there, and waits for no call.
+    """
     server, begun_s = None, env.now()
     say_at_s = begun_s + QUIET_S
     with contextlib.ExitStack() as unless_ours:
@@ -47,7 +50,7 @@ def find_server(client: Client, folder: Path, timeout_s: float) -> Server | None
                 is_silent = isinstance(error, TimeoutError)
             if server is None and (server := _listen(client.address, folder)):
                 unless_ours.callback(server.close)
-            if server is not None and (server.was_reached or _is_own(client.address.host)):
+            if server is not None and (is_host or server.was_reached or _is_own(client.address.host)):
                 unless_ours.pop_all()
                 client.is_here = True
                 say(f"this machine runs the meeting place {client}, and listens on port {server.port}")

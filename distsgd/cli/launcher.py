@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from distsgd.cli import command, decisions, entering, screen
 from distsgd.cli.child import Child, end_orphans
+from distsgd.cli.command import Fingerprint
 from distsgd.cli.decisions import NOT_DISTRIBUTED, Action, End, Restarts, Situation
 from distsgd.cli.hosting import find_server, serve_the_others
 from distsgd.cli.own_folder import forget_success, keep_success, lock_folder, record_in, unusable
@@ -23,7 +24,7 @@ from distsgd.core.elastic.seats import BEAT_S
 from distsgd.core.elastic.timing import START_S, TIMEOUT_S
 from distsgd.core.environment import env
 from distsgd.core.files import Row
-from distsgd.core.joined import Joined, Outcome, is_running
+from distsgd.core.joined import GROW, SPLIT, Joined, Outcome, is_running
 from distsgd.core.meeting import places
 from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.server import Server
@@ -40,6 +41,8 @@ CLOCKS_APART_S = 5.0  # a file server's clock may be ahead of this machine's
 
 
 class Plan(NamedTuple):
+    """What the user has asked of `distsgd join` or `distsgd start`."""
+
     command: list[str]
     folder: Path
     restarts: int
@@ -48,14 +51,35 @@ class Plan(NamedTuple):
     settings: dict[str, Any]
     own_data: bool
     save_every_s: float
+    batch: str | None = None
+    is_start: bool = False
+    is_host: bool = False  # the place's address is this machine's, unless a server answers there
+
+    @property
+    def first_batch(self) -> str | None:
+        """The batch of a run that this machine begins, or None if it has no wish."""
+        if self.own_data:
+            return GROW
+        return self.batch or (SPLIT if self.is_start else None)
+
+    def fingerprint(self) -> Fingerprint:
+        return Fingerprint([*self.command, repr([self.method, self.settings, self.own_data])])
+
+    def is_as_in(self, success: Row) -> bool:
+        """Return whether the command, its script and its flags are those of a start that has succeeded."""
+        return success.get("command") == self.fingerprint().including(success.get("script", ""))
 
 
 class Launcher:
-    """One `distsgd join` on one machine."""
+    """One `distsgd join` on one machine.
 
-    def __init__(self, store: Store, plan: Plan) -> None:
+    Once the run has accepted this machine, `on_arrival` is told whether it serves, and whether it has finished before.
+    """
+
+    def __init__(self, store: Store, plan: Plan, on_arrival: Callable[[bool, bool], None] = lambda *_: None) -> None:
         self.store = store
         self.plan = plan
+        self.on_arrival = on_arrival
         self.timeout_s = plan.settings.get("timeout_s", TIMEOUT_S)
         is_time = isinstance(self.timeout_s, int | float) and self.timeout_s > 0
         require(is_time, "timeout_s", self.timeout_s, "must be a positive number")
@@ -74,6 +98,7 @@ class Launcher:
             if not record_in(self.folder).get("has_ended"):
                 end_orphans(self.folder)
             self._enter(serves=server is not None)
+            self.on_arrival(server is not None, False)
             for number in SIGNALS:
                 if number != signal.SIGHUP or env.handler_of(number) != signal.SIG_IGN:  # nohup ignores it
                     stack.callback(env.handle, number, env.handler_of(number))
@@ -85,17 +110,16 @@ class Launcher:
 
     def _has_result(self, last: Row) -> bool:
         """Return whether this very command has succeeded here, and its files are still there."""
-        is_same = last.get("command") == self._read_command().including(last.get("script", ""))
-        return is_same and all(Path(each).exists() for each in last["results"])
+        return self.plan.is_as_in(last) and all(Path(each).exists() for each in last["results"])
 
-    def _read_command(self) -> command.Fingerprint:
-        flags = repr([self.plan.method, self.plan.settings, self.plan.own_data])
-        return command.Fingerprint([*self.plan.command, flags])
+    @property
+    def _another_run(self) -> str:
+        return "use `distsgd start --new`, or another PLACE" if self.plan.is_start else "use another name"
 
     def _only_hand_over(self, last: Row, stack: contextlib.ExitStack) -> int:
         """Another start would train nothing, but could overwrite the script's files with less."""
         say(f"{self.store} HAS ALREADY FINISHED here, so the command is not started, and no change to its data counts")
-        say("to train again, or with other settings, use another name")
+        say(f"to train again, or with other settings, {self._another_run}")
         self._say_where(last)
         is_awaited = any(each.get("state") not in (Outcome.FINISHED, "retired") for each in last["others"].values())
         try:
@@ -103,13 +127,16 @@ class Launcher:
         except DistsgdError as error:
             say(f"no other machine gets the final model from this one now ({error})")
             return 0
+        self.on_arrival(server is not None, True)
         if server is not None:
             serve_the_others(server, self.store, lambda: True, START_S if is_awaited else GLANCE_S)
         return 0
 
     def _reach_place(self, stack: contextlib.ExitStack, timeout_s: float) -> Server | None:
         """Return the server if this machine runs it."""
-        server = find_server(self.store, self.folder / "place", timeout_s) if isinstance(self.store, Client) else None
+        server = None
+        if isinstance(self.store, Client):
+            server = find_server(self.store, self.folder / "place", timeout_s, self.plan.is_host)
         if server is not None:
             stack.callback(server.close)
         places.reach(self.store, "PLACE", timeout_s, may_host=False)
@@ -121,7 +148,8 @@ class Launcher:
 
     def _enter(self, serves: bool) -> None:
         plan = self.plan
-        run = self._patiently(entering.agree_on_run, self.store, self.folder, plan.machines)
+        run = self._patiently(entering.agree_on_run, self.store, self.folder, plan.machines, plan.first_batch)
+        self._check_batch(run["batch"])
         self._patiently(entering.end_earlier_stop, self.store)
         self.joined = Joined(
             place=str(self.store),
@@ -135,6 +163,7 @@ class Launcher:
             settings=plan.settings,
             own_data=plan.own_data,
             save_every_s=plan.save_every_s,
+            batch=run["batch"],
         )
         self.results = Results(self.joined, plan.command, [plan.folder.expanduser(), Path(str(self.store))])
         last = record_in(self.folder)
@@ -148,7 +177,18 @@ class Launcher:
         if not run["has_stepped"] and self.seat.rank >= run["machines"]:
             self.seat.rank = -1
         self._take_rank()
-        self.records = Records(self.seat, self.folder, run["machines"])
+        self.records = Records(self.seat, self.folder, run["machines"], run["batch"])
+        if plan.is_start and plan.own_data and not plan.batch:
+            say("--own-data implies --batch grow, because only machines with the same data can split a step")
+        say(*screen.about_batch(run["batch"], run["machines"], plan.own_data))
+
+    def _check_batch(self, batch: str) -> None:
+        problem = f"{self.store} has begun with --batch {batch}"
+        require(batch in (SPLIT, GROW), "PLACE", ..., problem, "install the same version of distsgd on all machines")
+        remedy = f"leave out the flag to follow that run. To begin another, {self._another_run}"
+        require(self.plan.batch in (None, batch), "--batch", self.plan.batch, problem, remedy)
+        problem += ", which needs the same data on all machines"
+        require(batch == GROW or not self.plan.own_data, "--own-data", ..., problem, remedy)
 
     def _take_rank(self) -> None:
         self._patiently(self.seat.take)
@@ -180,6 +220,8 @@ class Launcher:
         record = records.record
         if record["totals"] and record.get("step"):
             say(*screen.summary(record, records.others | {self.seat.rank: record}))
+        elif record.get("idle"):
+            say(f"this machine got no work, because {record['idle']}")
         self._say_where(record)
         say(end.message)
         return end
@@ -208,6 +250,7 @@ class Launcher:
         restarts = Restarts(self.plan.restarts)
         while True:
             code = self._run_once()
+            self._look_for_stop()
             now = self._situation()
             records.own |= {"results": self._results(now, code), "exited_at": env.unix_time()}
             if records.own["results"]:
@@ -232,6 +275,13 @@ class Launcher:
                 self._take_rank()
                 records.has_lost_rank = False
 
+    def _look_for_stop(self) -> None:
+        """A command with little to save may have obeyed `distsgd stop` before this launcher's next beat."""
+        now = self._situation()
+        if now.outcome is Outcome.STOPPED and not now.must_end:
+            with contextlib.suppress(OSError):
+                self.seat.seats.refresh()
+
     def _results(self, now: Situation, code: int) -> list[str]:
         """An Accelerate script may save before its training ends. After a crash, such files may be mere checkpoints."""
         if now.outcome is not Outcome.FINISHED:
@@ -244,7 +294,7 @@ class Launcher:
             say(f"the script may overwrite its results without having trained, so they are copied to {copies}")
 
     def _run_once(self) -> int:
-        self._started = self._read_command()
+        self._started = self.plan.fingerprint()
         child = Child(self.plan.command, self.joined)
         warn_at_s = env.now() + QUIET_S
         remind_at_s = env.now()

@@ -2,7 +2,7 @@
 
 lock          held by the launcher
 seat.json     its rank
-run.json      the number of machines with which the run has begun
+run.json      the number of machines with which the run has begun, and whether its batch is split or grows
 record.json   the launcher's last record, with those of the other machines at its end
 success.json  the record of the last start that has succeeded, until another start writes results
 results/      copies of the script's results, if it has run again after a training
@@ -24,7 +24,7 @@ RECORD = "record.json"
 SUCCESS = "success.json"
 
 
-def folders_of(root: Path, store: Store) -> list[Path]:
+def folders_of(root: Path, store: Store | str) -> list[Path]:
     """Return the run's folders on this disk, first those that were last used with exactly this address."""
     found = [each for each in _parent(root, store).glob("*") if each.name.isdigit()]
     return sorted(found, key=lambda each: (record_in(each).get("place") != str(store), int(each.name)))
@@ -71,7 +71,11 @@ def unusable(root: Path, error: OSError) -> ConfigError:
     )
 
 
-def _parent(root: Path, store: Store) -> Path:
-    """Its name leaves out the host, whose address may change when it restarts."""
+def name_of(store: Store | str) -> str:
+    """Return the name of a run's folder. It leaves out the host, whose address may change when it restarts."""
     name = re.sub(r"^tcp://[^/]*/|^tcp://.*:|^\w+://", "", str(store)).strip("/")
-    return root.expanduser().absolute() / re.sub(r"[^\w-]+", "+", name)[-150:]
+    return re.sub(r"[^\w-]+", "+", name)[-150:]
+
+
+def _parent(root: Path, store: Store | str) -> Path:
+    return root.expanduser().absolute() / name_of(store)

@@ -7,10 +7,10 @@ from distsgd.cli import entering, screen
 from distsgd.cli.own_folder import RECORD, record_in
 from distsgd.cli.seat import Seat, stamped
 from distsgd.cli.terminal import say
-from distsgd.core.elastic.seats import BEAT_S, key_of
+from distsgd.core.elastic.seats import BEAT_S, IDLE, key_of
 from distsgd.core.environment import env
 from distsgd.core.files import Row, overwrite_json
-from distsgd.core.joined import Outcome
+from distsgd.core.joined import GROW, Outcome
 from distsgd.core.meeting.store import get_json
 
 LOOK_S = 30.0  # between two looks at the others. The closing summary needs their records even if the place is gone
@@ -20,10 +20,11 @@ ENDING_S = 3.0  # the longest wait for their last records
 class Records:
     """A launcher's record and its copies of the others'. The launcher sets `report` and `own`, and a thread `beat`s."""
 
-    def __init__(self, seat: Seat, folder: Path, machines: int) -> None:
+    def __init__(self, seat: Seat, folder: Path, machines: int, batch: str = GROW) -> None:
         self.seat = seat
         self.folder = folder
         self.machines = machines
+        self.batch = batch
         self.report: Row = {}  # the command's
         self.own: Row = {"restarts": 0}  # the launcher's
         self.others: dict[int, Row] = {}
@@ -35,10 +36,14 @@ class Records:
         self._compared: set[str] = set()  # the members' names, which change with each of their starts
         self._said: set[str] = set()
         self._met_in: int | None = None  # the number of the training
+        self._why_idle: str | None = None  # this machine's last reason, which its final report may lack
+        self._idle: set[int] = set()  # the other ranks whose reasons have been said
 
     @property
     def record(self) -> Row:
         about = {"totals": screen.added_up(self._earlier, self.report), "is_stopping": self.seat.seats.must_stop}
+        if self._why_idle and self.report.get("state") == Outcome.FINISHED and not self.report.get("idle"):
+            about["idle"] = self._why_idle
         return stamped({"state": Outcome.STARTING} | self.report | self.own | about)
 
     def begin_attempt(self) -> None:
@@ -47,12 +52,16 @@ class Records:
         self.own = {key: value for key, value in self.own.items() if key != "state"}
 
     def beat(self) -> None:
+        if (report := self.report).get("state") != Outcome.FINISHED:
+            self._why_idle = report.get("idle")
         self._keep(self.record)
         with contextlib.suppress(OSError):  # the training reports a place that is away
             self.has_lost_rank = self.has_lost_rank or not self.seat.is_kept()
             if not self.has_lost_rank:
                 self.seat.announce(self.record)
+                self.seat.mark_idle(bool(self._why_idle))
                 self._look(self.report)
+                self._say_who_is_idle()
 
     def close(self, is_for_good: bool) -> None:
         """Write the last record. Machines that end together wait for each other's."""
@@ -82,10 +91,24 @@ class Records:
         members = [record for rank, record in self.others.items() if str(rank) in self.report.get("members", ())]
         return all(each.get("state") not in (Outcome.STARTING, Outcome.WAITING, Outcome.TRAINING) for each in members)
 
+    def _say_who_is_idle(self) -> None:
+        marked = {*self.seat.seats.ranks(IDLE)} - {self.seat.rank}
+        for rank in sorted(marked - self._idle):
+            other = get_json(self.seat.store, key_of(rank))
+            self.others = self.others | {rank: other}
+            if other.get("idle") and not other.get("has_ended"):
+                self._say_once(screen.no_work(rank, other["idle"]))
+        self._idle = marked
+
+    def _say_once(self, text: str) -> None:
+        if text and text not in self._said:
+            self._said.add(text)
+            say(text)
+
     def _look(self, report: Row) -> None:
         """Say whom this machine has met, and how they differ from it."""
         if report.get("step") and not self._has_stepped:
-            entering.note_first_step(self.seat.store, self.machines)
+            entering.note_first_step(self.seat.store, self.machines, self.batch)
             self._has_stepped = True
         members = {int(rank): name for rank, name in report.get("members", {}).items()}
         new = {rank: name for rank, name in members.items() if rank != self.seat.rank and name not in self._compared}
@@ -99,6 +122,4 @@ class Records:
             other = self.others.get(rank, {})
             if other.get("state") != Outcome.STARTING and other.get("training") in (None, report["training"]):
                 self._compared.add(name)
-                if (text := screen.differences(report, rank, other)) and text not in self._said:
-                    self._said.add(text)
-                    say(text)
+                self._say_once(screen.differences(report, rank, other))

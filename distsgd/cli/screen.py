@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 
 from distsgd.cli.terminal import duration, mapping, number, table
 from distsgd.core.files import Row
+from distsgd.core.joined import SPLIT
 
 TOTALS = "steps", "training_s", "wait_s"
 
@@ -15,7 +16,38 @@ def added_up(before: Row, report: Row) -> Row:
         return before
     earlier = before if before.get("training") == report["training"] else {}
     totals = {key: earlier.get(key, 0) + own[key] for key in TOTALS}
+    if (split := mapping(report.get("split"))) or "samples" in earlier:
+        totals["samples"] = earlier.get("samples", 0) + split.get("samples", 0)
     return own | totals | {"training": report["training"], "has_lacked": own["has_lacked"] or earlier.get("has_lacked")}
+
+
+def about_batch(batch: str, machines: int, has_own_data: bool) -> Iterator[str]:
+    """Yield the lines that say what the machines do to the script's steps."""
+    if batch == SPLIT:
+        yield "--batch split: the script keeps its steps, batch and schedule. The machines divide each step's samples"
+        return
+    yield "--batch grow: each machine adds the script's whole batch to every step, so steps get larger and not faster"
+    if not has_own_data:
+        epoch = f"an epoch has 1/{machines} of the script's steps" if machines > 1 else "an epoch keeps its steps"
+        yield f"{epoch}, and a fixed number of steps stays. A run with --batch split keeps the script's own training"
+
+
+def no_work(rank: int, reason: object) -> str:
+    return f"machine {rank} gets no work, because {reason}"
+
+
+def about_split(split: Row) -> Iterator[str]:
+    """Yield what a split batch has gained and cost. The values may come from another machine."""
+    if (saved_s := number(split.get("saved_s"))) is not None:
+        if round(saved_s) < 0:
+            yield f"time LOST against the fastest machine alone: about {duration(-saved_s)}"
+        else:
+            amount = f"about {duration(saved_s)}" if round(saved_s) else "none"
+            yield f"time saved over the fastest machine alone: {amount}"
+    if split.get("is_exact") is False:
+        yield "the training is not exact: its result may differ from that of the script alone"
+    if left_out := number(split.get("left_out")):
+        yield f"SAMPLES WERE LEFT OUT of the training: {left_out:,.0f}"
 
 
 def have_met(records: Mapping[int, Row], step: int) -> str:
@@ -42,14 +74,23 @@ def summary(own: Row, records: Mapping[int, Row]) -> Iterator[str]:
     yield f"the training {verb} at step {own.get('step') or 0:,}{length}, after {duration(totals['training_s'])} here"
     worked = {rank: mapping(each.get("totals")) for rank, each in records.items()}
     worked = {rank: each for rank, each in worked.items() if each.get("training") == totals["training"]}
-    in_all = sum(number(each.get("steps")) or 0 for each in worked.values())
-    rows: list[list[object]] = [["machine", "name", "steps", "share", "waiting"]]
+    unit = "samples" if "samples" in totals else "steps"
+    in_all = sum(number(each.get(unit)) or 0 for each in worked.values())
+    rows: list[list[object]] = [["machine", "name", unit, "share", "waiting"]]
     for rank, each in sorted(worked.items()):
-        steps, seconds, wait_s = (number(each.get(key)) or 0 for key in TOTALS)
+        done, seconds, wait_s = (number(each.get(key)) or 0 for key in (unit, "training_s", "wait_s"))
         waiting = f"{min(1, wait_s / seconds):.0%}" if seconds else "-"
-        rows.append([rank, records[rank].get("machine"), f"{steps:,.0f}", f"{steps / (in_all or 1):.0%}", waiting])
+        rows.append([rank, records[rank].get("machine"), f"{done:,.0f}", f"{done / (in_all or 1):.0%}", waiting])
+    if unit == "samples":
+        quotas = (number(mapping(records[rank].get("split")).get("quota")) for rank in sorted(worked))
+        column = ["last quota", *("-" if each is None else f"{each:.0%}" for each in quotas)]
+        rows = [[*row, cell] for row, cell in zip(rows, column, strict=True)]
     yield from (f"  {line}" for line in table(rows).splitlines())
-    if totals["has_lacked"]:
+    for rank, each in sorted(records.items()):
+        if each.get("idle"):
+            yield f"machine {rank} got no {'more ' * (rank in worked)}work, because {each['idle']}"
+    yield from about_split(mapping(own.get("split")))
+    if unit == "steps" and totals["has_lacked"]:
         yield f"A MACHINE WAS MISSING for a part of the training{_missing_data(totals['data_share'])}"
 
 

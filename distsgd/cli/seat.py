@@ -61,6 +61,14 @@ class Seat:
     def retire(self) -> None:
         self.store.put(key_of(self.rank, seats.RETIRED), b"")
 
+    def mark_idle(self, is_idle: bool) -> None:
+        """The others list the keys with each beat, so they notice this without reading every record."""
+        is_marked = self.rank in self.seats.ranks(seats.IDLE)
+        if is_idle and not is_marked:
+            self.store.put(key_of(self.rank, seats.IDLE), b"")
+        elif is_marked and not is_idle:
+            self.store.delete(key_of(self.rank, seats.IDLE))
+
     def _holds(self) -> bool:
         """Claim the rank again, in case the place has lost its values."""
         is_newest = max(self.seats.claims(self.rank), default=0) <= self._claim

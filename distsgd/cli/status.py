@@ -4,6 +4,7 @@ import json
 import sys
 from pathlib import Path
 
+from distsgd.cli import screen
 from distsgd.cli.own_folder import folders_of, record_in
 from distsgd.cli.seat import last_training as last_training
 from distsgd.cli.terminal import duration, mapping, number, plain, say, table
@@ -29,7 +30,7 @@ def show(store: Store, watches: bool, form: str) -> None:
     require(found, "PLACE", store, "no machine has joined there", "check its name")
     while True:
         start = CLEAR if watches and form == "table" and sys.stdout.isatty() else ""
-        text = json.dumps({"place": str(store), "machines": found}) if form == "json" else as_table(found)
+        text = _as_json(store, found) if form == "json" else as_table(found)
         print(start + text + "\n" * (watches and form == "table"), flush=True)
         if not watches:
             return
@@ -62,7 +63,7 @@ def show_last_known(store: Store, root: Path, form: str) -> bool:
         rows.append(_row(rank, record if is_known or is_recent else record | {"state": "silent"}, {}))
     age = duration(max(0.0, env.unix_time() - max(record["time"] for record in kept)))
     say(f"{store} does not answer, so this is what {root} has recorded {age} ago")
-    print(json.dumps({"place": str(store), "machines": rows}) if form == "json" else as_table(rows))
+    print(_as_json(store, rows) if form == "json" else as_table(rows))
     return True
 
 
@@ -92,9 +93,27 @@ def _row(rank: int, launcher: Row, worker: Row) -> Row:
     row |= {key: number(report.get(key)) for key in NUMBERS}
     row["total"] = row["total"] or number(launcher.get("total"))
     row["reason"] = str(launcher.get("problem") or launcher.get("reason") or "")
-    row |= _times(launcher, row)
+    row |= _times(launcher, row) | _split(launcher, row)
     row["method"] = str(report["method"]) if "method" in report else None
     return row | {"links": {str(other): str(kind) for other, kind in mapping(report.get("links")).items()}}
+
+
+def _split(launcher: Row, row: Row) -> Row:
+    """Return a machine's part in a split batch. One that does not train has no quota, whatever it has reported last."""
+    split = mapping(launcher.get("split"))
+    found: Row = {key: number(split.get(key)) for key in ("quota", "saved_s", "left_out")}
+    found["samples"] = number(mapping(launcher.get("totals")).get("samples", split.get("samples")))
+    found["is_exact"] = split["is_exact"] if isinstance(split.get("is_exact"), bool) else None
+    found["idle"] = str(launcher["idle"]) if launcher.get("idle") else None
+    if found["idle"]:
+        return found | {"quota": 0.0, "state": str(launcher.get("state", ""))}
+    return found if row["state"] == "training" else found | {"quota": None}
+
+
+def _furthest(rows: list[Row]) -> Row:
+    """Return the row with the newest figures of a split batch, or {}."""
+    known = [row for row in rows if row["saved_s"] is not None]
+    return max(known, key=lambda row: (row["state"] == "training", row["step"] or 0), default={})
 
 
 def _times(launcher: Row, row: Row) -> Row:
@@ -115,11 +134,21 @@ def _times(launcher: Row, row: Row) -> Row:
     return times
 
 
+def _as_json(store: Store, rows: list[Row]) -> str:
+    return json.dumps({"place": str(store), "saved_s": _furthest(rows).get("saved_s"), "machines": rows})
+
+
 def as_table(rows: list[Row]) -> str:
     header = ["machine", "name", "state", "step", "steps/s", "left", "loss", "waits", "method", "sends", "link"]
     header += ["checkpoint", "restarts"]
     reasons = [plain(f"machine {row['rank']}: {row['reason']}") for row in rows if row["reason"]]
-    return "\n".join([table([header, *map(_cells, rows)]), *reasons])
+    reasons += [plain(screen.no_work(row["rank"], row["idle"])) for row in rows if row["idle"]]
+    cells = [*map(_cells, rows)]
+    if any(row["quota"] is not None for row in rows):
+        header.insert(column := header.index("steps/s"), "quota")
+        for row, line in zip(rows, cells, strict=True):
+            line.insert(column, "-" if row["quota"] is None else f"{row['quota']:.0%}")
+    return "\n".join([table([header, *cells]), *reasons, *screen.about_split(_furthest(rows))])
 
 
 def _cells(row: Row) -> list[object]:

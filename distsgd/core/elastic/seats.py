@@ -4,6 +4,7 @@ machines/00003.json       the record of the launcher that has this rank. It rewr
 machines/00003.claim-7    whoever has created the claim with the highest number has the rank
 machines/00003.retired    the others no longer expect this rank
 machines/00003.retire     asks that launcher to leave for good
+machines/00003.idle       this machine gets no work, and its record says why
 machines/stop             asks all to save at one step, and to exit
 machines/fetch-LABEL      asks for the model, as the blob fetched/LABEL
 
@@ -21,6 +22,7 @@ MOST_MACHINES = 64
 BEAT_S = 1.0  # a launcher rewrites its record so often
 SILENT_S = 5.0  # and counts as dead after so long without
 RECORD, RETIRED, RETIRE = "json", "retired", "retire"
+IDLE = "idle"
 
 
 def key_of(rank: int, kind: str = RECORD) -> str:
