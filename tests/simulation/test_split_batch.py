@@ -176,7 +176,7 @@ def test_a_useless_machine_that_comes_late_never_joins():
 
 @pytest.mark.slow
 def test_a_machine_on_standby_takes_over_work_once_the_other_is_slow_too():
-    run = Run(TWO, lambda rank, step: 30 if rank or step >= 20 else 1)
+    run = Run(replace(TWO, timeout_s=900), lambda rank, step: 30 if rank or step >= 20 else 1)
     run.assert_exact()
     assert 30 * run.speedup(28) > 1.9, run.log
 

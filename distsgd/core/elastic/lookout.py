@@ -47,7 +47,7 @@ class Lookout:
 
     def _announce(self) -> None:
         roster = self.roster
-        if roster.settings.seats is None:
+        if roster.settings.seats is None and not roster.report:
             roster.directory.announce(roster.step)
             return
         relayed = {rank: roster.links.peer(name).link.is_relayed for rank, name in roster.reachable().items()}

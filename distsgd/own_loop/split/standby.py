@@ -70,11 +70,13 @@ class Standby:
         loop = self.loop
         with suppress(OSError):
             while loop.local.rank == 0 and not self._must_join():
-                records = [each for each in loop.peer.rendezvous.living_members() if each["rank"] != loop.worker.rank]
-                if not records:
+                rendezvous = loop.peer.rendezvous
+                records = [each for rank, each in rendezvous.records_of_members().items() if rank != loop.worker.rank]
+                if not (records and rendezvous.is_alive()):
                     return None
                 if found := next(filter(None, map(self._figures_in, records)), None):
                     return found
+                env.sleep(max(LOOK_S, loop.place.store.poll_s))
         return None
 
     def _figures_in(self, record: dict[str, Any]) -> Deal | None:
