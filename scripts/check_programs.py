@@ -1,6 +1,7 @@
 """Runs other people's programs unchanged: alone, with DDP, and under `distsgd join` with a kill. Then compares them.
 
     python scripts/check_programs.py CHECKOUTS WORK --output results/checks/programs.md
+    python scripts/check_programs.py CHECKOUTS WORK --start --output results/checks/programs_split.md
 
 It needs no network, and exits with 1 if a result is wrong. programs/rows.py lists the programs. CHECKOUTS holds:
 
@@ -11,7 +12,7 @@ It needs no network, and exits with 1 if a result is wrong. programs/rows.py lis
     packages/audio/            datasets 3.6 and librosa, which read audio without FFmpeg
     packages/llamafactory/     LLaMA-Factory, and the versions that it requires
 
-WORK/PROGRAM/{alone,ddp,join}/ holds each machine's log, files and recorded steps. Only the runs under `join` are
+WORK/PROGRAM/{alone,ddp,join,start}/ holds each machine's log, files and recorded steps. Only the last two are
 repeated. Delete WORK after changing programs/inputs.py or the recorder.
 """
 
@@ -22,7 +23,7 @@ import sys
 from pathlib import Path
 
 from programs.checkouts import Checkouts
-from programs.comparison import Finding, check_ddp, compare
+from programs.comparison import Finding, check_ddp, compare, compare_split
 from programs.processes import RunError
 from programs.records import read_machine
 from programs.report import is_right, report
@@ -52,6 +53,16 @@ def check(runs: Runs, flags: list[str] | None) -> dict[str, Finding]:
     return findings
 
 
+def check_split(runs: Runs, flags: list[str] | None) -> dict[str, Finding]:
+    try:
+        alone = read_machine(runs.alone())
+        run = runs.join(flags or [], "start")
+    except RunError as error:
+        return {"steps with start": Finding(False, str(error))}
+    found = compare_split(alone, read_machine(run, 0), read_machine(run, 1), stops_early=runs.program.stops_early)
+    return {"steps alone": Finding(True, str(len(alone.lives[0].steps)))} | found
+
+
 def parse_arguments() -> argparse.Namespace:
     names = [program.name for program in PROGRAMS]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -61,6 +72,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--method", help="by default local_sgd with period=4")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="passed on to join")
     parser.add_argument("--no-join", action="store_true", help="run the programs only alone and with DDP")
+    parser.add_argument("--start", action="store_true", help="compare a split batch with the run alone instead")
     parser.add_argument("--limit-s", type=float, default=900, help="the time limit of each run (default: 900)")
     parser.add_argument("--output", type=Path, help="also write the tables to this file")
     return parser.parse_args()
@@ -74,11 +86,13 @@ def main() -> int:
     if missing := {each for program in programs for each in checkouts.missing(program)}:
         sys.exit(f"Cannot find {', '.join(sorted(missing))}. See --help for the folder of checkouts.")
     flags = ["--method", arguments.method] if arguments.method else ["--method", "local_sgd", "--set", "period=4"]
+    if arguments.start:  # by their speeds, a second machine could not help such tiny models
+        flags = ["--method", arguments.method or "allreduce", "--set", "quotas=[1,1]"]
     flags += [word for setting in arguments.set for word in ("--set", setting)]
     results = {}
     for program in programs:
         runs = Runs(program, checkouts, arguments.work.resolve(), arguments.limit_s)
-        results[program.name] = check(runs, None if arguments.no_join else flags)
+        results[program.name] = (check_split if arguments.start else check)(runs, None if arguments.no_join else flags)
         wrong = [f"{column}: {each.text}" for column, each in results[program.name].items() if not each.is_right]
         print(f"{runs.work / program.name}:", "; ".join(wrong) or "right", file=sys.stderr)
     setup = f"Tiny models on CPUs, with torch {importlib.metadata.version('torch')} and `{' '.join(flags)}`."

@@ -1,6 +1,8 @@
-"""Judges a run under `distsgd join` by the run with DDP. It reads no files."""
+"""Judges a run under `distsgd join` by the run with DDP, or one under `start` by the run alone. It reads no files."""
 
+import math
 import re
+from collections import Counter
 from dataclasses import dataclass
 from itertools import pairwise
 
@@ -8,6 +10,8 @@ from programs.records import Machine, Step
 
 LR_TOLERANCE = 0.001  # of the highest rate
 NEW_SHARE = 0.6  # of the samples read; a kill and a return each repeat up to two rounds
+MOST_READ = 1.3  # times the samples alone. A kill repeats a step, and loaders read ahead
+ROUNDING = 0.01  # Adam turns a gradient that should be 0 into a step of full size
 STEP_IN_NAME = re.compile(r"(?:checkpoint|steps?)[-_=](\d+)")
 
 
@@ -43,6 +47,21 @@ def compare(
     }
 
 
+def compare_split(alone: Machine, survivor: Machine, killed: Machine, *, stops_early: bool) -> dict[str, Finding]:
+    if (len(survivor.lives), len(killed.lives)) != (1, 2):
+        return {"steps with start": compare(alone, survivor, killed)["steps with join"]}
+    comparison = Comparison(alone, survivor, killed, stops_early, is_like_ddp=True)
+    comparison.alike = "as alone"
+    return {
+        "steps with start": comparison.step_counts(),
+        "learning rates": comparison.learning_rates(),
+        "samples": comparison.split_samples(),
+        "final weights": comparison.weights(),
+        "difference from alone": comparison.difference(),
+        "saved files": comparison.files(),
+    }
+
+
 class Comparison:
     """The three records, lined up. The killed machine's second life must end at the survivor's last step."""
 
@@ -70,7 +89,7 @@ class Comparison:
         tolerance = LR_TOLERANCE * max(step.lr for step in self.expected)
         for number, (ours, theirs) in enumerate(zip(self.steps, self.expected, strict=False), 1):
             if abs(ours.lr - theirs.lr) > tolerance:
-                return Finding(False, f"{ours.lr:.3g} at step {number}, but DDP has {theirs.lr:.3g}")
+                return Finding(False, f"{ours.lr:.3g} at step {number}, instead of {theirs.lr:.3g}")
         if count := sum(abs(one.lr - other.lr) > tolerance for one, other in self.pairs):
             return Finding(False, f"the machines differ in {count} steps")
         return Finding(True, self.alike)
@@ -89,9 +108,31 @@ class Comparison:
         theirs = len({sample for life in self.ddp.lives for sample in _samples(life.steps)})
         return Finding(ours > 0 and ours >= min(theirs, NEW_SHARE * len(read)), f"{ours:,} (DDP: {theirs:,})")
 
+    def split_samples(self) -> Finding:
+        """Each must be read as often as alone. Random numbers may change the order, and so a last partial epoch."""
+        expected = Counter(_samples(self.expected[: len(self.steps) - 1]))
+        second = _samples(self.before + self.after)
+        read = Counter(_samples(self.steps) + second)
+        whole_epochs = min(expected.values())
+        lacking = sum(read[each] < (whole_epochs if self._draws else count) for each, count in expected.items())
+        is_right = not lacking and bool(second) and expected.total() <= read.total() < MOST_READ * expected.total()
+        return Finding(is_right, f"{lacking or 'none'} left out, {len(second) / read.total():.0%} on machine 1")
+
+    def difference(self) -> Finding:
+        """Compare some of the final weights, relative to their change since the first step."""
+        alone = self.reference.lives[0]
+        if self._draws or len(self.steps) != len(self.expected):
+            return Finding(True, "other random numbers" if self._draws else "stops at another step")
+        found = math.dist(self.survivor.lives[0].change, alone.change) / math.hypot(*alone.change)
+        return Finding(found < ROUNDING, f"{found:.0e}")
+
+    @property
+    def _draws(self) -> bool:
+        """A loader draws only once in each epoch."""
+        return sum(one.noise != following.noise for one, following in pairwise(self.expected)) >= len(self.expected) / 2
+
     def noise(self) -> Finding:
-        draws = sum(one.noise != following.noise for one, following in pairwise(self.expected))
-        if draws < len(self.expected) / 2:  # a loader draws once in each epoch
+        if not self._draws:
             return Finding(True, "none drawn")
         if same := {step.noise for step in self.steps} & {step.noise for step in self.before + self.after}:
             return Finding(False, f"the same in {len(same)} steps")
@@ -115,7 +156,7 @@ class Comparison:
             "unequal": {name for name in models if first[name] != second[name]},
             "missing on machine 0": expected - first.keys(),
             "missing on machine 1": expected - second.keys() - missed,
-            "that DDP lacks": (first.keys() | (second.keys() - old)) - expected,
+            "too many": (first.keys() | (second.keys() - old)) - expected,
         }
         if texts := [f"{len(names)} {what} (`{max(names)}`)" for what, names in problems.items() if names]:
             return Finding(False, "; ".join(texts))

@@ -28,6 +28,7 @@ class Life:
 
     steps: list[Step]
     weights: int | None  # their checksum at its exit; None if it was killed, or if they are not finite
+    change: tuple[float, ...] = ()  # of some of them, since its first step
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +49,8 @@ def read_machine(run: Path, machine: int = 0) -> Machine:
 
 def _life(file: Path) -> Life:
     lines = [json.loads(line) for line in file.read_text().splitlines()]
-    return Life([Step(**line) for line in lines if "lr" in line], lines[-1].get("weights"))
+    steps = [Step(**line) for line in lines if "lr" in line]
+    return Life(steps, lines[-1].get("weights"), tuple(lines[-1].get("change", ())))
 
 
 def _checksum(path: Path) -> int | None:

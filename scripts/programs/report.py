@@ -5,6 +5,9 @@ from programs.comparison import Finding
 LEGEND = """\
 Under `join`, one of two machines was killed once. Its steps before and after that follow the other machine's steps.
 "samples" counts the different samples. Random numbers, weights and tensors are compared between the two machines."""
+SPLIT_LEGEND = """\
+One of two machines was killed once. Its steps before and after that follow the other machine's steps. Final weights and
+tensors are compared between the two machines. The difference from the run alone is relative to the weights' change."""
 
 
 def is_right(findings: dict[str, Finding]) -> bool:
@@ -18,7 +21,8 @@ def report(setup: str, results: dict[str, dict[str, Finding]], versions: dict[st
         for name, findings in results.items()
     ]
     parts = [setup, _table(["program", "verdict", *columns], rows)]
-    parts.append(LEGEND if "steps with join" in columns else "Nothing ran under `join`.")
+    legends = {"steps with join": LEGEND, "steps with start": SPLIT_LEGEND}
+    parts.append(next((legends[each] for each in columns if each in legends), "Nothing ran under `join`."))
     parts.append(_table(["program", "versions"], [[f"`{name}`", text] for name, text in versions.items()]))
     return "\n\n".join(parts) + "\n"
 

@@ -15,6 +15,7 @@ from programs.checkouts import HERE, Checkouts
 from programs.processes import Processes
 from programs.rows import Program
 
+DISTSGD = sys.executable, "-m", "distsgd.cli"
 VARIABLES = {
     "OMP_NUM_THREADS": "1",
     "CUDA_VISIBLE_DEVICES": "",
@@ -42,17 +43,17 @@ class Runs:
     def ddp(self) -> Path:
         return self._kept("ddp", f"{self._command(self.program.ddp_start)} {self.program.ddp_arguments}")
 
-    def join(self, flags: list[str]) -> Path:
+    def join(self, flags: list[str], first: str = "join") -> Path:
+        """The `first` machine may type start instead."""
         inputs = self._inputs()
-        run = _emptied(self.work / self.program.name / "join")
-        place = f"tcp://127.0.0.1:{reserved_port()}/run"
-        words = [sys.executable, "-m", "distsgd.cli", "join", place, "--machines", "2", "--restarts", "1", *flags]
+        run = _emptied(self.work / self.program.name / first)
+        words = [f"tcp://127.0.0.1:{reserved_port()}/run", "--machines", "2", "--restarts", "1", *flags]
         words += ["--", *shlex.split(self._command(self.program.start))]
         shared = {"DISTSGD_SECRET": secrets.token_hex(16), "PROGRAMS_KILL_AT": str(self.program.kill_at)}
         with Processes(self.limit_s) as processes:
-            processes.start(words, self._machine(run, 0, inputs), self._recording(run, 0) | shared)
+            processes.start([*DISTSGD, first, *words], self._machine(run, 0, inputs), self._recording(run, 0) | shared)
             processes.wait(until=lambda: "this is machine" in (run / "machine-0.log").read_text())
-            processes.start(words, self._machine(run, 1, inputs), self._recording(run, 1) | shared)
+            processes.start([*DISTSGD, "join", *words], self._machine(run, 1, inputs), self._recording(run, 1) | shared)
             processes.wait()
         return run
 

@@ -48,16 +48,18 @@ def assert_own_result(machines, expected, *joined, tolerance=2e-5):
 @pytest.mark.parametrize("adapter", ADAPTERS)
 def test_a_machine_is_added_and_the_first_is_killed(machines, adapter):
     """Quotas of 7 to 5 cut one batch of each step."""
-    words = command(adapter, epochs=40, has_unused=True)
+    words = command(adapter, epochs=10, has_unused=True)
     expected = alone(machines, words)
     flags = *EXACT, "--set", "quotas=[7,5]"
     with machines.slowly():
         first = machines.join(words, *flags)
         machines.until_batches(first, 6)
+        (machines.folder / "pause").touch()
         second = machines.join(words, *flags)
         machines.until_said(second, "cuts the batches")
         machines.until_batches(second, 9)
         first.signal_command()
+        (machines.folder / "pause").touch()
         machines.until_said(first, "has joined")
     assert_own_result(machines, expected, first, second)
     assert max(len(first.samples), len(second.samples)) < 0.9 * len(machines.all[0].samples)

@@ -36,14 +36,15 @@ def _ways_to_count(batch: Any, ignored: int) -> Iterator[Cutting]:
             yield from (Cutting(Loss.TOKEN_MEAN, place, ignored, skipped) for skipped in (0, 1))
 
 
+def _by_labels(batch: Any) -> list[Cutting]:
+    """Return the ways in which the models of transformers count."""
+    labels = batch.get("labels") if isinstance(batch, Mapping) else None
+    return [way for way in _ways_to_count(batch, -100) if tensors_in(batch)[way.tensor] is labels]
+
+
 def by_trying(loss_of: Callable[[Any], float], whole: Any, parts: Sequence[Any], sizes: Sequence[int]) -> Cutting:
     """Compare the loss of a batch with those of its parts. In a tie, tokens count rather than samples."""
-    counts = {way: [sum(tokens_of(each, way, 1)) for each in parts] for way in [*_ways_to_count(whole, -100)][:2]}
-    counts = {
-        way: each
-        for way, each in counts.items()
-        if "labels" in whole and tensors_in(whole)[way.tensor] is whole["labels"]
-    }
+    counts = {way: [sum(tokens_of(each, way, 1)) for each in parts] for way in _by_labels(whole)}
     counts[Cutting(Loss.MEAN)] = [*sizes]
     weights = {way: [count / max(1, sum(each)) for count in each] for way, each in counts.items()}
     weights[Cutting(Loss.SUM)] = [1.0] * len(parts)
@@ -68,7 +69,10 @@ def by_its_graph(loss: Tensor, batch: Any, samples: int) -> Cutting:
             for way in _ways_to_count(batch, ignored) if node._saved_target.numel() > samples else ():
                 if sum(tokens_of(batch, way, 1)) == counted:
                     return way
-    return Cutting(Loss.SUM if _is_sum(loss.grad_fn) else Loss.MEAN)
+    if _is_sum(loss.grad_fn):
+        return Cutting(Loss.SUM)
+    is_hidden = not any(node.name().startswith("NllLoss") for node in nodes)  # as in a compiled or fused loss
+    return next(iter(_by_labels(batch) * is_hidden), Cutting(Loss.MEAN))
 
 
 def _nodes(last: Any, depth: int) -> Iterator[Any]:

@@ -114,7 +114,7 @@ class SplitTrainer:
                 inputs = trainer._prepare_inputs(copy.copy(batch))
                 return float(trainer.compute_loss(trainer.model, inputs, num_items_in_batch=items).mean())
 
-        with seeded(0), patched(trainer, self._spare_metrics()):
+        with seeded(0), torch.no_grad(), patched(trainer, self._spare_metrics()):
             trainer.model.eval()
             try:
                 whole, *parts = self.passes.examples(samples, samples[:border], samples[border:])

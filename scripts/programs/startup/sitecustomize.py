@@ -17,6 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+COMPARED_WEIGHTS = 1000
 STEPS_ALONE = 4  # the survivor takes these at full speed, so that the other machine misses a round
 WHILE_STARTING_S = 60  # the longest pause after a step, until the other machine has an optimizer again
 WHILE_JOINING_S = 3  # the same, until it has taken a step
@@ -64,6 +65,7 @@ class Recorder:
         self.last_dataset = 0
         self.noise: int | None = None  # None unless a backward pass has come since the last step
         self.parameters: list[Any] = []
+        self.first_weights: Any = None
         self.steps = 0
 
     def install(self) -> None:
@@ -102,6 +104,7 @@ class Recorder:
         samples = self.samples.get(self.datasets.setdefault(optimizer, self.last_dataset), [])
         self._write(lr=float(optimizer.param_groups[0]["lr"]), samples=samples, noise=self.noise)
         self.parameters = [each for group in optimizer.param_groups for each in group["params"]]
+        self.first_weights = self.first_weights if self.steps else self._weights()
         self.samples = {}
         self.noise = None
         self.steps += 1
@@ -110,8 +113,12 @@ class Recorder:
 
     def note_weights(self) -> None:
         if self.parameters:
-            weights = self.torch.cat([each.detach().float().flatten() for each in self.parameters])
-            self._write(weights=zlib.crc32(weights.numpy()) if weights.isfinite().all() else None)
+            weights = self._weights()
+            change = (weights - self.first_weights)[:: len(weights) // COMPARED_WEIGHTS | 1].tolist()
+            self._write(weights=zlib.crc32(weights.numpy()) if weights.isfinite().all() else None, change=change)
+
+    def _weights(self) -> Any:
+        return self.torch.cat([each.detach().float().flatten() for each in self.parameters])
 
     def _write(self, **line: object) -> None:
         with self.file.open("a") as file:

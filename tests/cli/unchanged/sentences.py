@@ -21,7 +21,10 @@ DATA = [{"input_ids": words, "labels": labels} for words, labels in zip(WORDS, L
 
 
 def note_batch(model, _, inputs):
+    """A test makes the file `../pause`, and the next script that has done its imports deletes it."""
     if model.training:
+        while Path("../pause").exists():
+            time.sleep(0.1)
         with Path("batches").open("a") as file:
             print(json.dumps(inputs["input_ids"][:, 0].tolist()), file=file)
         time.sleep(0.25 * Path("../slow").exists() + float(os.environ.get("SAMPLE_S", 0)) * len(inputs["input_ids"]))
@@ -43,6 +46,7 @@ class Net(nn.Module):
 
 def optimizer_of(model):
     """Unlike Adam, SGD shows a gradient that is too large or too small."""
+    Path("../pause").unlink(missing_ok=True)
     return torch.optim.SGD(model.parameters(), 0.3, momentum=0.5, weight_decay=0.01)
 
 
