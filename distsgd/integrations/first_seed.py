@@ -1,6 +1,7 @@
-"""Under `distsgd join`, seeds torch for a framework's script that has not done so before it builds its model.
+"""Under `distsgd join`, seeds torch and numpy for a framework's script that has not done so before it builds its model.
 
 Frozen weights are never sent, so a new head or a new token's embedding must be drawn alike on all machines.
+So must the order of a dataset's `shuffle()`.
 """
 
 import os
@@ -22,8 +23,13 @@ def give_unless_seeded() -> None:
     launcher = joined()
     torch = sys.modules.get("torch")
     is_helper = "--multiprocessing-fork" in sys.orig_argv
-    if launcher and torch and torch.initial_seed() in _UNSEEDED and not is_helper:
-        last = launcher.reported
-        training = last["training"] + 1 if last.get("state") == Outcome.FINISHED else last.get("first_training", 0)
-        process = int(os.environ.get("LOCAL_RANK", 0))
-        torch.manual_seed(stream_seed(training, Path(launcher.folder).parent.name, process) % 2**32)
+    if not (launcher and torch) or is_helper:
+        return
+    last = launcher.reported
+    training = last["training"] + 1 if last.get("state") == Outcome.FINISHED else last.get("first_training", 0)
+    seed = stream_seed(training, Path(launcher.folder).parent.name, int(os.environ.get("LOCAL_RANK", 0))) % 2**32
+    if torch.initial_seed() in _UNSEEDED:
+        torch.manual_seed(seed)
+    numpy = sys.modules.get("numpy")
+    if numpy and getattr(numpy.random.get_bit_generator(), "seed_seq", None) is not None:  # its `seed` removes that
+        numpy.random.seed(seed)

@@ -18,7 +18,9 @@ from distsgd.own_loop.flat_model import is_sharded, local, reshard
 
 
 def unwrapped_state(model: nn.Module) -> dict[str, Any]:
-    return _renamed(model.state_dict(), _wrappers(model))
+    """Many LoRA scripts replace their model's method by one whose keys it cannot load."""
+    is_replaced = "state_dict" in vars(model) and hasattr(model, "peft_config")
+    return _renamed(type(model).state_dict(model) if is_replaced else model.state_dict(), _wrappers(model))
 
 
 def plain_names(model: nn.Module) -> Callable[[str], str]:

@@ -9,7 +9,7 @@ from types import FrameType
 from typing import Any
 
 LIBRARIES = {"distsgd", "torch", "accelerate", "tqdm", "rich", "contextlib", "runpy"}
-COUNTERS = "global_step", "global_steps", "completed_steps"  # as in the examples of diffusers and transformers
+COUNTERS = "global_step", "global_steps", "completed_steps", "overall_step"  # as in Hugging Face's examples
 HOLDERS = "self", "args", "config", "cfg"
 
 
@@ -32,7 +32,8 @@ def set_counter(counted: int, steps: int) -> str | None:
     """Set the variable that has one of the usual names and has `counted` just so many steps. Return its name."""
     for frame in _frames():
         with _locals_of(frame) as own:
-            for scope, name in ((scope, name) for scope in _scopes(own) for name in COUNTERS):
+            places = [(scope, name) for scope in _scopes(own) for name in COUNTERS]
+            for scope, name in [*places, (getattr(own.get("self"), "__dict__", {}), "step")]:
                 if type(scope.get(name)) is int and scope[name] == counted:
                     scope[name] = steps
                     if sys.version_info < (3, 13):  # as debuggers do

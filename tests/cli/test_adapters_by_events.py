@@ -133,7 +133,7 @@ def late_arrival(cell, machines):
         b.signal_command(signal.SIGSTOP)
     machines.until_said(a, "the final model is kept")
     b.signal_command()
-    cell.result(["weights", "average"])
+    cell.result(["weights", "average", *["step"] * (not cell.adapter.ends_at_once)])
 
 
 def own_resume(cell, machines):

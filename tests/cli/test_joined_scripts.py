@@ -63,3 +63,15 @@ def test_a_distributed_sampler_in_an_own_loop_gives_each_machine_other_batches(m
     a, b = machines.pair(command("own_sampler"))
     machines.one_result(a, b)
     assert sorted(a.samples + b.samples) == [*range(96)]
+
+
+def test_a_script_that_counts_its_missed_steps_again_keeps_its_files_and_its_moving_average(machines):
+    command = script("endless", '{"steps": 300, "averages": true}')
+    with machines.slowly():
+        a, b = machines.pair(command, "--method", "allreduce", "--set", "total_steps=300")
+        machines.until_batches(b, 18)
+        b.signal_command()
+        machines.until_said(b, "has joined")
+    machines.one_result(a, b)
+    torch.testing.assert_close(*(torch.load(each.folder / "model-15.pt") for each in (a, b)), rtol=0, atol=0)
+    assert "Traceback" not in b.output

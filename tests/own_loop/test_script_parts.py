@@ -39,6 +39,25 @@ def test_only_a_counter_with_a_usual_name_and_the_expected_value_is_set():
     assert (global_step, completed_steps, warmup_steps) == (2, 9, 3)
 
 
+def test_the_step_of_a_trainer_object_is_set():
+    self = SimpleNamespace(step=3)
+    assert (set_counter(3, 9), self.step) == ("step", 9)
+
+
+def test_a_lora_model_whose_state_dict_was_replaced_resumes(tmp_path):
+    def build():
+        model = nn.Linear(2, 1)
+        model.peft_config = {}
+        model.state_dict = lambda: {"renamed": model.weight.detach()}
+        return model, DistributedOptimizer(torch.optim.SGD(model.parameters(), 0.1), model)
+
+    saved, optimizer = build()
+    optimizer.save(tmp_path)
+    loaded, optimizer = build()
+    assert optimizer.load(tmp_path)
+    assert torch.equal(loaded.weight, saved.weight)
+
+
 def test_reading_the_variables_keeps_no_tensor_alive():
     def script():
         large = torch.ones(3)

@@ -37,6 +37,13 @@ class Counters:
                 saved = tree_map_only(torch.Tensor, lambda x: x if x.dim() else x.to(device), saved)
                 each.load_state_dict(_moved(saved, FOLDER, _folder(each)))
 
+    def set_steps(self, steps: int) -> None:
+        """Set `global_step` on a machine that gets only the final model."""
+        epochs = self.trainer.fit_loop.epoch_loop
+        automatic = epochs.automatic_optimization.optim_progress.optimizer.step
+        for each in (automatic, epochs.manual_optimization.optim_step_progress):
+            each.total.ready = each.total.completed = steps
+
     def _callbacks(self) -> list[Any]:
         """A timer is left out, because it never has the same state on two machines."""
         return [each for each in self.trainer.callbacks if type(each).__name__ != "Timer"]

@@ -130,6 +130,7 @@ class ElasticFit:
         self._agreed.clear()
         while (turn := self.participant.begin_step()) is not Turn.COMPUTE:  # a jump has set the counters already
             if turn is Turn.END:
+                Counters(self.trainer).set_steps(self.participant.completed_steps)
                 raise IsOverError
             if turn is Turn.TRIAL and self._split:
                 self._split.time_passes()

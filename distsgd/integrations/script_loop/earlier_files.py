@@ -15,19 +15,20 @@ from distsgd.own_loop.watch import log
 
 
 @contextmanager
-def keeping(must_stay: Callable[[Path], bool]) -> Iterator[None]:
+def keeping(must_stay: Callable[[Path], bool], before_writing: Callable[[], None] = lambda: None) -> Iterator[None]:
     """`save_pretrained` and the like end in the functions that this replaces."""
     drafts = set()  # a script may write under another name first
 
     def stays(target: Any) -> bool:
         if is_kept := isinstance(target, str | os.PathLike) and _has_content(Path(target)) and must_stay(Path(target)):
-            log.warning("distsgd: keeps the earlier %s, because the training has already left this epoch", target)
+            log.warning("distsgd: keeps the earlier %s, because the training is already past that point", target)
         return is_kept
 
     def write(original: Callable[..., None], *arguments: Any, **options: Any) -> None:
         target = arguments[1] if len(arguments) > 1 else options.get("f")
         drafts.add(str(target))
         if not stays(target):
+            before_writing()
             original(*arguments, **options)
 
     def move(original: Callable[..., None], src: Any, dst: Any, **options: Any) -> None:

@@ -86,6 +86,7 @@ class ScriptLoop:
         self._may_skip = 0  # the batches that a script may pass over by itself, after it has resumed
         self._first_of_step = 0  # the position of the running step's first batch
         self._turn = Turn.COMPUTE  # the last
+        self._undo_idle_batch: Callable[[], None] | None = None
         self._keeping = ExitStack()
         self._save_periods = [period for name in SAVE_PERIODS if (period := number_named([name]))]
 
@@ -154,6 +155,8 @@ class ScriptLoop:
     def batches(self) -> Iterator[Any]:
         """Yield the rest of the script's epoch."""
         self.stop_keeping_files()
+        if self._lags:
+            self._keep_files()
         if self.place is Place.AFTER_BREAK and self.loader.length:
             self._epoch += 1
             self.position.batches = max(self.position.batches, self._epoch * self._per_epoch)
@@ -217,6 +220,24 @@ class ScriptLoop:
             folder.mkdir(parents=True, exist_ok=True)
             self._keeping.callback(shutil.rmtree, folder, ignore_errors=True)
 
+    def _keep_files(self) -> None:
+        """A script may save in the middle of an idle batch, or under the name of a step that it counts again."""
+
+        def must_stay(path: Path) -> bool:
+            is_recounted = self._lags and self._counted in earlier_files.numbers_in(Path(path.name))
+            return is_recounted or (not self.has_stepped and self.must_keep(path))
+
+        def before_writing() -> None:
+            if self._undo_idle_batch:
+                self._undo_idle_batch()
+
+        self.stop_keeping_files()
+        self._keeping.enter_context(earlier_files.keeping(must_stay, before_writing))
+
+    @property
+    def _lags(self) -> bool:
+        return self.jumped_to is not None and self._counted < self.participant.completed_steps
+
     def stop_keeping_files(self) -> None:
         self._keeping.close()
 
@@ -236,8 +257,8 @@ class ScriptLoop:
                     break
         if self.passes:
             self.passes.data.close()
-        if self.jumped_to is not None and not self.has_stepped:
-            self._keeping.enter_context(earlier_files.keeping(self.must_keep))
+        if self.jumped_to is not None:
+            self._keep_files()
         is_near = self._epoch < position.batches // self._per_epoch + MOST_PASSED_EPOCHS
         if self.place is Place.BETWEEN_EPOCHS and self.loader.length and is_near:
             yield from self._pass_through()
@@ -277,13 +298,15 @@ class ScriptLoop:
     def _pass_through(self) -> Iterator[Any]:
         """Yield one batch that trains nothing. Most scripts fail on an epoch without any, when they print its loss."""
         self.place = Place.IN_IDLE_BATCH
-        with self.participant.idle():
+        with self.participant.idle() as self._undo_idle_batch:
             for batch in self.loader.first_batch():
                 self.on_batch(True)
                 yield batch
+        self._undo_idle_batch = None
 
     def _break_off(self, has_trained: bool) -> None:
         """Without a step, the script has only looked at a batch."""
+        self._undo_idle_batch = None
         if self.passes:
             self.passes.data.close()
         if self.place is Place.IN_BATCH and not (has_trained and self.has_stepped):
@@ -329,7 +352,10 @@ class ScriptLoop:
                 self._counted = steps
             else:
                 missed = f"has missed {steps - self._counted} steps, and so have its script's own counters"
-                self.participant.say(f"{missed}. Only one that is named {' or '.join(COUNTERS)} would be set")
+                self.participant.say(
+                    f"{missed}. Only one that is named {', '.join(COUNTERS)} or self.step would be set"
+                )
+                self._keep_files()
         return turn
 
     def _usual_batches(self) -> int:

@@ -120,7 +120,8 @@ class Participant:
     @property
     def takes_local_steps(self) -> bool:
         """The first steps of "auto" count too, because it times them."""
-        return not self.is_over and bool(self._chooser or not self._stepper.method.shares_gradients)
+        is_choosing = self._chooser is not None and self._chooser.choice is None and self._split is None
+        return not self.is_over and (is_choosing or not self._stepper.method.shares_gradients)
 
     @property
     def choice(self) -> dict[str, Any] | None:
@@ -213,19 +214,25 @@ class Participant:
         return [each for each in (*shared, self._company.side) if each is not None]
 
     @contextmanager
-    def idle(self) -> Iterator[None]:
-        """Enclose a batch that must train nothing. The script still updates its statistics and moving averages."""
+    def idle(self) -> Iterator[Callable[[], None]]:
+        """Enclose a batch that must train nothing. Yield what undoes its updates of statistics and moving averages."""
         statistics = [(each, each.clone()) for each in self._stepper.flat.statistics()]
         states = self._after_jump or handover.states_of(self._stepper, self._stateful)
-        try:
-            with self.accumulating():
-                yield
-        finally:
+        stateful = self._stateful
+
+        def undo() -> None:
             for optimizer in self._stepper.inner.optimizers:
                 optimizer.zero_grad()
-            handover.load_states(self._stepper, self._stateful, states)
+            handover.load_states(self._stepper, stateful, states)
             for each, value in statistics:
                 each.copy_(value)
+
+        try:
+            with self.accumulating():
+                yield undo
+        finally:
+            if not sys.is_finalizing():  # a script may never close its loader
+                undo()
 
     def sampler(self, data: Sized | int, batch_size: int, per_step: int, shuffle: bool) -> SharedSampler:
         self._average.check_training("sampler()")
