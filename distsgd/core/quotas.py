@@ -11,6 +11,8 @@ from typing import NamedTuple
 Batch = list[int]  # the numbers of its samples
 CLEAR = 0.95  # a deal must shorten a step to this part, to replace the last one or to cut batches
 LEAST_HELP = 0.1  # of what a machine of average speed would save
+MOST_STRIKES = 12
+LONG_RUN = 100  # steps
 
 
 class Machine(NamedTuple):
@@ -140,6 +142,23 @@ def _joined(units: Iterator[Part], most: int) -> list[Part]:
         else:
             parts.append(unit)
     return parts
+
+
+class Balance(NamedTuple):
+    """What the steps of the present members have really cost, with all waiting. Its unit is a step on one machine."""
+
+    steps: int = 0
+    cost: float = 0.0
+    strikes: float = 0.0  # they grow with each slow step, and shrink with each fast one
+
+    def after(self, steps: int, cost_of_each: float) -> "Balance":
+        strikes = min(steps * cost_of_each, MOST_STRIKES / 3) if cost_of_each > 1 else -steps
+        return Balance(self.steps + steps, self.cost + steps * cost_of_each, max(0.0, self.strikes + strikes))
+
+    @property
+    def is_a_loss(self) -> bool:
+        """One long wait is forgiven at first. Rare ones, as for a slow machine's evaluations, count in the long run."""
+        return self.strikes >= MOST_STRIKES or self.cost > self.steps >= LONG_RUN
 
 
 def alone_s(machines: Sequence[Machine], step: Step) -> float:

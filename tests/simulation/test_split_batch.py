@@ -116,7 +116,7 @@ class Run:
 
 
 def with_faults(seed, method, **changes):
-    scenario = replace(Scenario.of(seed), method=method, values=200, bandwidth=1e6, step_s=6.0, **changes)
+    scenario = replace(Scenario.of(seed), method=method, step_s=6.0, **{"values": 200, "bandwidth": 1e6} | changes)
     speeds = random.Random(seed).choices([1, 1, 2, 3], k=scenario.workers)
     way = {"shape": Shape(None, 12, 1, 1), "is_free": False} if seed % 3 == 0 else {}
     return Run(scenario, lambda rank, _: speeds[rank], **way)
@@ -202,3 +202,37 @@ def test_a_compressed_gradient_is_clipped_after_the_sum():
         Run(replace(TWO, settings=each), lambda rank, _: 3**rank) for each in ({}, {"compression": "int8"})
     )
     assert 0 < (compressed.weights - plain.weights).norm() < 0.03 * plain.weights.norm()
+
+
+@pytest.mark.slow
+def test_a_machine_stays_away_if_its_handover_would_cost_more_than_it_saves():
+    run = Run(replace(TWO, method="auto", settings={"total_steps": 40}, values=20_000, bandwidth=4e3, late_s={1: 70}))
+    assert "for the training's state, and it would save only" in run.log
+    assert run.speedup() > 0.99
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("bandwidth", "choice"),
+    [(1e9, "allreduce, which is exact"), (5e5, "allreduce (int8), which is NOT"), (1e4, "split_local_sgd")],
+)
+def test_auto_takes_the_most_exact_way_that_the_link_carries(bandwidth, choice):
+    run = Run(replace(TWO, method="auto", settings={"total_steps": 80}, steps=80, values=40_000, bandwidth=bandwidth))
+    assert f"It chose {choice}" in run.log
+    assert run.speedup() > 1.75, run.log
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_free", [True, False])
+def test_auto_deals_out_whole_steps_that_cannot_be_split(is_free):
+    run = Run(replace(TWO, method="auto", settings={"total_steps": 40}), shape=Shape(None, 1, 1, 1), is_free=is_free)
+    assert "WHOLE STEPS" in run.log
+    assert run.left_out == 0
+    assert run.speedup() > 1.7, run.log
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, 25))
+def test_auto_leaves_no_sample_out_on_a_slow_link_whatever_fails(seed):
+    run = with_faults(seed, "auto", settings={"total_steps": 90}, steps=90, bandwidth=2e4, values=20_000)
+    assert run.left_out == 0, run.log

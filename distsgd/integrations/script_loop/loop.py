@@ -224,7 +224,8 @@ class ScriptLoop:
         """A script may save in the middle of an idle batch, or under the name of a step that it counts again."""
 
         def must_stay(path: Path) -> bool:
-            is_recounted = self._lags and self._counted in earlier_files.numbers_in(Path(path.name))
+            is_inside = self.place in (Place.IN_BATCH, Place.IN_IDLE_BATCH)
+            is_recounted = is_inside and self._lags and self._counted in earlier_files.numbers_in(Path(path.name))
             return is_recounted or (not self.has_stepped and self.must_keep(path))
 
         def before_writing() -> None:

@@ -10,7 +10,7 @@ import torch
 
 from distsgd.core.quotas import Batch
 from distsgd.errors import ConfigError
-from distsgd.integrations.elastic.sources import Streamed, parts_of, with_own_batches
+from distsgd.integrations.elastic.sources import Streamed, length_of, parts_of, with_own_batches
 from distsgd.own_loop.participant.processes import Processes
 from distsgd.own_loop.split.shape import Shape
 from distsgd.own_loop.split.split import Split
@@ -29,7 +29,7 @@ class IndexedData:
         vars(self.loader)["rng_types"] = None
         self.repeats: int = max(getattr(each, "repeat_count", 1) for each in self._samplers)
         self.has_groups = any(getattr(each, "mini_repeat_count", 1) > 1 for each in self._samplers)
-        self.sets_epoch = True  # as the frameworks do
+        self._samples = length_of(self._inner.dataset) or len(loader)
         self._epoch = -1
         self._order = torch.zeros(0, dtype=torch.int64, device=CPU)  # the borders of the batches, then their samples
         self._ahead: deque[Batch] = deque()  # all that is planned and not read yet
@@ -44,13 +44,14 @@ class IndexedData:
         processes = getattr(outer, "num_processes", 1)
         if size := getattr(outer, "batch_size", None):
             return int(size // (processes if getattr(outer, "split_batches", False) else 1))
-        return int(-(-len(self._inner.dataset) // (len(outer) * processes)))
+        return int(-(-self._samples // (len(outer) * processes)))
 
     def state_dict(self) -> dict[str, Any]:
-        return {"epoch": self._epoch, "order": self._order, "generators": [x.get_state() for x in self._generators()]}
+        generators = [each.get_state() for each in self._generators()]
+        return {"epoch": self._epoch, "order": self._order, "generators": generators, "samples": self._samples}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
-        self._epoch = state["epoch"]
+        self._epoch = state["epoch"] if state["samples"] == self._samples else -1
         self._order = state["order"].clone()
         for generator, each in zip(self._generators(), state["generators"], strict=False):
             generator.set_state(each.clone())
@@ -80,7 +81,7 @@ class IndexedData:
         inner = self._inner
         if hasattr(self.loader, "iteration"):
             self.loader.iteration = epoch
-        for each in self._samplers if self.sets_epoch else ():
+        for each in self._samplers:
             if hasattr(each, "set_epoch"):
                 each.set_epoch(epoch)
         if (common := getattr(self.loader, "synchronized_generator", None)) is not None:
@@ -102,7 +103,7 @@ class IndexedData:
         return [self._order[slice(*self._order[place : place + 2].tolist())].tolist() for place in places]
 
     def examples(self, count: int) -> Batch:
-        return [number % len(self._inner.dataset) for number in range(count)]
+        return [number % self._samples for number in range(count)]
 
     def expect(self, batches: list[Batch], later: Callable[[], Iterable[Batch]], is_plain: bool) -> None:
         """Make these the next batches. If the loader has read others ahead, it begins again."""

@@ -13,7 +13,8 @@ participant.finish()
 import sys
 from collections.abc import Callable, Generator, Iterator, Sequence, Sized
 from contextlib import closing, contextmanager
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 from torch import Tensor
 
@@ -39,6 +40,8 @@ from distsgd.own_loop.split.split import Split
 from distsgd.own_loop.split.terms import Terms
 from distsgd.own_loop.steps import Scaling, Steps, plain_arithmetic
 from distsgd.own_loop.together import say
+
+T = TypeVar("T")
 
 
 class Participant:
@@ -145,6 +148,8 @@ class Participant:
         self._saved.total = None if self._stepper.is_closed else total
         if split := self._split:
             split.total = total
+            if self._turns is None and split.has_left:
+                split.needs_trial()  # such a loop takes none, but may have to stand by
         with closing(self._company.steps(total, [*shared, *filter(None, [split])])) as steps:
             for step in steps:
                 yield from self._offer(step)
@@ -320,7 +325,7 @@ class Participant:
     def show_average(self, *copies: Copy) -> None:
         """Put the mean of the machines that come here into the model, until the next `begin_step`."""
         if not (self.shows_average or self.is_over):
-            self._average.show(copies)
+            self._waiting(partial(self._average.show, copies))
             self.draw_alike(True)
 
     def hide_average(self) -> None:
@@ -337,7 +342,11 @@ class Participant:
 
     def gather(self, value: Any) -> dict[int, Any]:
         """Return the JSON value of each machine that comes here, by rank."""
-        return {self.rank: value} if self.is_over else self._company.gather(value)
+        return {self.rank: value} if self.is_over else self._waiting(partial(self._company.gather, value))
+
+    def _waiting(self, meet: Callable[[], T]) -> T:
+        """A split batch is judged by all the time that the others cost."""
+        return self._worker.wire.timed(meet) if self._split else meet()
 
     def request_stop(self, is_wanted: bool) -> bool:
         """Return whether all machines end here. Call this after each step, and again if that has ended an epoch."""

@@ -8,7 +8,7 @@ from torch.nn.modules.batchnorm import _BatchNorm
 
 from distsgd.core import quotas
 from distsgd.core.joined import noting_refusals
-from distsgd.core.quotas import Deal, Machine, Step
+from distsgd.core.quotas import Balance, Deal, Machine, Step
 from distsgd.core.survival import methods_in
 from distsgd.errors import require
 from distsgd.own_loop.auto.chooser import Chooser
@@ -23,8 +23,6 @@ from distsgd.own_loop.together import say
 
 UNTIMED = 3  # a machine that could not time itself begins as if it were so many times slower than the fastest
 USUAL_TURNS = 8  # of the local steps that "auto" would choose
-FEWEST_JUDGED = 12  # steps, before the machines may be found to be no faster than one
-LOSING_ROUNDS = 3  # the same with local steps
 DRIFT = 1.5  # "auto" chooses again once a step's computing time has changed so much
 
 
@@ -51,17 +49,22 @@ class Agreed:
     arrivals: list[int] = field(default_factory=list)  # the members, the newest last
     is_guess: bool = False  # a speed is unknown, so the next step is dealt anew
     chosen_for_s: float = 0.0  # the computing time for which "auto" has chosen. 0 if the members have changed since
-    losing_deals: int = 0  # lately, whose steps took longer than on one machine
+    balance: Balance = field(default_factory=Balance)
     was_exact: bool = True  # in all steps so far
 
     def state_dict(self) -> dict[str, Any]:
         deal = self.deal and [[*map(list, self.deal.machines)], [*self.deal.step]]
-        return vars(self) | {"deal": deal, "cutting": [*map(int, self.cutting)], "debts": vars(self.debts)}
+        parts = {"cutting": [*map(int, self.cutting)], "debts": vars(self.debts), "balance": [*self.balance]}
+        return vars(self) | parts | {"deal": deal}
 
     @classmethod
     def of(cls, state: dict[str, Any]) -> "Agreed":
-        deal = state["deal"] and Deal(tuple(map(Machine._make, state["deal"][0])), Step(*state["deal"][1]))
-        return cls(**state | {"deal": deal, "cutting": Cutting(*state["cutting"]), "debts": Debts(**state["debts"])})
+        agreed = cls(**state)
+        agreed.deal = state["deal"] and Deal(tuple(map(Machine._make, state["deal"][0])), Step(*state["deal"][1]))
+        agreed.cutting = Cutting(*state["cutting"])
+        agreed.debts = Debts(**state["debts"])
+        agreed.balance = Balance(*state["balance"])
+        return agreed
 
 
 class Dealer:
@@ -171,7 +174,7 @@ class Dealer:
         if agreed.deal and agreed.deal.ranks == sorted(stayed) == [*reports]:
             return False
         agreed.chosen_for_s = 0.0
-        agreed.losing_deals = 0
+        agreed.balance = Balance()
         return True
 
     def _with_speeds(self, reports: dict[int, Report]) -> list[Machine]:
@@ -211,14 +214,15 @@ class Dealer:
             return reasons
         spent_s = reports[agreed.arrivals[0]].spent_s
         alone_s = quotas.alone_s(machines, self.step)
-        agreed.losing_deals = agreed.losing_deals + 1 if spent_s > alone_s else max(0, agreed.losing_deals - 1)
-        if agreed.losing_deals < max(LOSING_ROUNDS, FEWEST_JUDGED / self.rounds[0]):
+        agreed.balance = agreed.balance.after(self.rounds[0], spent_s / alone_s)
+        if not agreed.balance.is_a_loss:
             return {}
         fastest = max(each.speed for each in machines)
         near = [each.rank for each in machines if each.speed * DRIFT > fastest]
         kept = min(near, key=agreed.arrivals.index)
         newest = [rank for rank in agreed.arrivals if rank != kept][-1]
-        agreed.losing_deals = 0
+        spent_s = max(spent_s, alone_s * agreed.balance.cost / agreed.balance.steps)
+        agreed.balance = Balance()
         agreed.chosen_for_s = 0.0
         self.blames_link = True
         return {newest: messages.slow_link(spent_s, alone_s, is_auto=self.chooser is not None)}

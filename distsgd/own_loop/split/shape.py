@@ -40,6 +40,9 @@ class Shape(NamedTuple):
         return self.length and -(-self.length * accumulation // self.accumulation)
 
 
+_SEEN: dict[int, dict[Shape, int]] = {}  # by training, numbered. A script may prepare one loader, and use another
+
+
 def agreed_shape(own: Shape, launcher: Joined) -> Shape:
     """Return the run's shape. This machine must have the same script settings, or the same samples in a step."""
     with closing(store_at(launcher.place, "PLACE")) as store:
@@ -53,7 +56,9 @@ def agreed_shape(own: Shape, launcher: Joined) -> Shape:
 
 
 def _stored(store: Store, own: Shape, launcher: Joined) -> Shape:
-    key = f"lengths-{training_number(launcher)}/step"
+    training = training_number(launcher)
+    seen = _SEEN.setdefault(training, {})
+    key = f"lengths-{training}/step-{seen.setdefault(own, len(seen))}"
     say_at_s = env.now() + QUIET_S
     while not (found := get_json(store, key)):
         if launcher.rank == 0 or 0 not in living(store, is_quick=True):

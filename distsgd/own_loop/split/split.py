@@ -2,6 +2,7 @@
 
 import copy
 import math
+import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -53,7 +54,7 @@ class Split:
     ) -> None:
         self.terms = terms
         self.dealer = Dealer(loop.stepper, terms, settings, chooser)
-        self.total: int | None = None  # of steps
+        self.total = sys.maxsize  # of steps
         self.loss = 0.0  # of the last complete step
         self._loop = loop
         self._stepper = loop.stepper
@@ -119,13 +120,15 @@ class Split:
         """Return whether this machine must time itself. Before it joins, this waits if it could not help."""
         loop = self._loop
         speed = self.dealer.speed
-        if not self._can_time_itself or self._worker.is_over:
-            return False
+        is_untimed = self._can_time_itself and not speed.whole_s
         if not self.has_left:
-            return not speed.whole_s and loop.local.of_first(len(loop.lifecycle.membership.view.members) > 1)
-        if speed.whole_s and self._standby.holds_back(self.dealer.own):
+            return is_untimed and loop.local.of_first(len(loop.lifecycle.membership.view.members) > 1)
+        if self.dealer.settings.quotas or not (self._worker.rank > 0 or loop.has_begun):
+            return False
+        while not is_untimed and self._standby.holds_back(self.dealer.own):
             speed.forget()
-        return not speed.whole_s and (self._worker.rank > 0 or loop.has_begun)
+            is_untimed = self._can_time_itself
+        return is_untimed
 
     @property
     def _can_time_itself(self) -> bool:
@@ -146,8 +149,8 @@ class Split:
             if why is None:
                 self._stepper.reduction.stay_inside(self.is_alone and self._shares_gradients)
         if why is None:
-            if dealer.speed.whole_s and not dealer.agreed.is_guess:
-                self._standby.publish(dealer.machines, dealer.step)
+            if dealer.speed.is_settled and not dealer.agreed.is_guess:
+                self._standby.publish(dealer.machines, dealer.step, self.total)
             return True
         if self._standby.leave(why, self._can_time_itself and not dealer.blames_link):
             dealer.speed.forget()
@@ -202,7 +205,7 @@ class Split:
         """More passes only take time, but a larger pass needs memory, and may change the loss."""
         usual = self.dealer.step
         if self.terms.is_free and not usual.together:
-            steps_left = max(1, (self.total or math.inf) - step)
+            steps_left = max(1, self.total - step)
             return math.ceil(max(MADE_UP * usual.samples, debts.samples / steps_left))
         return usual.grain and usual.grain * math.ceil(MADE_UP * usual.samples / usual.grain)
 

@@ -1,15 +1,18 @@
 """Keeps a machine that cannot help out of the training, so that nobody waits for it. It still gets the final model."""
 
+import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from distsgd.core import quotas
 from distsgd.core.environment import env
-from distsgd.core.quotas import Deal, Machine, Step
+from distsgd.core.quotas import Machine, Step
+from distsgd.own_loop.auto.facts import model_bytes
 from distsgd.own_loop.elastic.membership import ElasticLoop
+from distsgd.own_loop.split.prospects import Figures, download_rate, objection
 
 FIGURES = "speeds"  # in a member's record
+STATE_SIZES = 3  # the model, and Adam's two vectors
 LOOK_S = 0.5
 TIMING_PAUSE_S = 20.0  # before it times itself again, which costs the others nothing
 FIRST_PAUSE_S = 600.0  # before it tries the training again. Later pauses double
@@ -24,22 +27,32 @@ class Standby:
         self.report = report
         self._why: str | None = None
         self._pause_s = FIRST_PAUSE_S
+        self._model_bytes = model_bytes(loop.worker)
+        self._bytes_per_s = math.inf
+        self._measure_at_s = -math.inf
 
-    def publish(self, machines: Sequence[Machine], step: Step) -> None:
-        """Tell those who wait how fast the members are."""
+    def publish(self, machines: Sequence[Machine], step: Step, total: int) -> None:
+        """Tell those who wait how fast the members are. With local steps, a newcomer needs no optimizer's state."""
+        stepper = self.loop.stepper
+        state_bytes = self._model_bytes * (STATE_SIZES if stepper.method.shares_gradients else 1)
+        step_bytes = self._model_bytes * (stepper.method.keeps_workers_equal and not stepper.chooser)
+        figures = Figures([*machines], step, total - stepper.worker.step, state_bytes, step_bytes)
         membership = self.loop.lifecycle.membership
-        membership.report = membership.report | {FIGURES: [[*map(list, machines)], [*step]]}
+        membership.report = membership.report | {FIGURES: figures}
         if self._why is not None:
             self._why = None
             self.report(None)
 
     def holds_back(self, own: Machine) -> bool:
         """Return whether this machine has waited in vain for a chance to help. It should then time itself again."""
-        members = self.loop.local.of_first(self._members())
-        why = members and quotas.useless([*members.machines, own], members.step).get(own.rank)
-        if not (why := self.loop.local.of_first(why)):
-            return False
-        return self._wait(why, TIMING_PAUSE_S)
+        why = None
+        if members := self._members():
+            if env.now() > self._measure_at_s:
+                self._bytes_per_s = download_rate(self.loop.place.store, own.rank, self._model_bytes)
+                self._measure_at_s = env.now() + FIRST_PAUSE_S
+            why = objection(members, own, self._bytes_per_s)
+        why = self.loop.local.of_first(why)
+        return why is not None and self._wait(why, TIMING_PAUSE_S)
 
     def leave(self, why: str, can_time_itself: bool) -> bool:
         """Leave the members, and wait. Return whether their training goes on."""
@@ -58,14 +71,14 @@ class Standby:
         end_s = env.now() + pause_s
         first_s = None
         while members := loop.local.of_first(self._members()):
-            now_s = Deal.best(*members).seconds()
+            now_s = members.step_s
             first_s = first_s or now_s
             if loop.local.of_first(env.now() > end_s or now_s > SLOWER * first_s):
                 return True
             env.sleep(max(LOOK_S, loop.place.store.poll_s))
         return False
 
-    def _members(self) -> Deal | None:
+    def _members(self) -> Figures | None:
         """Return None if this machine should join, which is also how it exits and how it gets the final model."""
         loop = self.loop
         with suppress(OSError):
@@ -79,10 +92,12 @@ class Standby:
                 env.sleep(max(LOOK_S, loop.place.store.poll_s))
         return None
 
-    def _figures_in(self, record: dict[str, Any]) -> Deal | None:
-        rows, step = record.get("report", {}).get(FIGURES, ((), ()))
-        machines = tuple(Machine(*row) for row in rows if row[0] != self.loop.worker.rank)
-        return Deal(machines, Step(*step)) if machines else None
+    def _figures_in(self, record: dict[str, Any]) -> Figures | None:
+        if (row := record.get("report", {}).get(FIGURES)) is None:
+            return None
+        figures = Figures.of(row)
+        others = [each for each in figures.machines if each.rank != self.loop.worker.rank]
+        return figures._replace(machines=others) if others else None
 
     def _must_join(self) -> bool:
         loop = self.loop
