@@ -39,8 +39,20 @@ class Weights(NamedTuple):
         for buffer, value in zip(flat.statistics(), self.statistics, strict=True):
             if buffer is not value:
                 buffer.copy_(value)
-        for name, parameter in flat.named(self.others).items():
-            parameter.copy_(self.others[name])
+        others = self._others_for(flat)
+        for name, parameter in flat.named(others).items():
+            parameter.copy_(others[name])
+
+    def _others_for(self, flat: FlatModel) -> Mapping[str, Tensor]:
+        """They may come from another machine, and only those with several processes need a DDP wrapper."""
+        if len(flat.named(self.others)) == len(self.others):
+            return self.others
+        own = {_without_ddp(name): name for name, _ in flat.model.named_parameters()}
+        return {own.get(_without_ddp(name), name): value for name, value in self.others.items()}
+
+
+def _without_ddp(name: str) -> str:
+    return ".".join(part for part in name.split(".") if part != "module")
 
 
 def own_weights(stepper: Stepper) -> Weights:

@@ -273,9 +273,10 @@ def _skips_epoch(subject: Subject) -> bool:
 
 def _is_for_the_model(stepper: Stepper, loop: ElasticLoop, folder: Path) -> bool:
     """On each disk, the first worker that is present writes the average. A worker that saves alone has none."""
-    present, size, earlier = loop.averaged_with(), len(stepper.worker.mesh.row), set[int]()
+    present = loop.averaged_with()
+    earlier = set[int | None]()
     with suppress(OSError):
-        earlier = {file.rank // size for file in _files(folder) if file.rank is not None}
+        earlier = {_worker_of(file, stepper.worker.mesh) for file in _files(folder)}
     own = stepper.worker.rank
     return all(gather(stepper, own in present and not any(rank < own and rank in earlier for rank in present)))
 
@@ -298,15 +299,16 @@ def _write_files(stepper: Stepper, folder: Path, state: State, weights: State | 
         used = 0 if mesh.is_elastic else max((file.number + 1 for file in _files(folder)), default=0)
     number = max(gather(stepper, max(used, worker.step)))
     with saving():
-        write(state, folder / f"{number}.rank{mesh.rank}-of-{mesh.ranks}.pt", mesh.rank)
+        write(state, folder / f"{number}.rank{mesh.rank}-of-{mesh.ranks}.pt", mesh.unique_rank)
     with saving():
         (folder / f"{number}.complete").touch()
         older = outdated((file.number for file in _files(folder)), [number])
         for file in sorted(_files(folder), key=lambda file: file.rank is not None):
-            if file.number in older or (file.number > number and file.rank == mesh.rank):
+            is_own = _worker_of(file, mesh) == mesh.worker if mesh.has_one_link else file.rank == mesh.rank
+            if file.number in older or (file.number > number and is_own):
                 file.path.unlink(missing_ok=True)
         if weights is not None:
-            write(weights, folder / MODEL, mesh.rank)
+            write(weights, folder / MODEL, mesh.unique_rank)
         if weights is not None and mesh.is_elastic:
             write_json(folder / ABOUT_MODEL, {"step": worker.step, "is_final": worker.is_over})
 
@@ -332,6 +334,20 @@ def _files(folder: Path) -> list[File]:
     return [File(int(m[1]), int(m[2]) if m[2] else None, int(m[3]) if m[3] else None, folder / m[0]) for m in matches]
 
 
+def _worker_of(file: File, mesh: Layout) -> int | None:
+    """Return the elastic worker that has written a file."""
+    if file.rank is None or not file.ranks:
+        return None
+    return file.rank * mesh.workers // file.ranks if mesh.has_one_link else file.rank // len(mesh.row)
+
+
+def _of_one_save(files: list[File], mesh: Layout) -> list[File]:
+    """Return this worker's files, or a single one for all its processes. Workers of any size may share the folder."""
+    states = [file for file in files if file.rank is not None]
+    own = [file for file in states if _worker_of(file, mesh) == mesh.worker]
+    return [file for file in own if file.ranks == mesh.ranks] or sorted(own or states)[:1]
+
+
 def _of_whole_workers(files: list[File], mesh: Layout) -> list[File]:
     """With elastic, one worker's state stands for all. It is complete once all its processes have written."""
     size = len(mesh.row)
@@ -346,7 +362,7 @@ def _choose(folder: Path, files: list[File], number: int, subject: Subject) -> F
     rank, ranks = worker.mesh.rank, worker.mesh.ranks
     usable = [
         (file.rank != rank % file.ranks, (file.rank - rank) % len(worker.mesh.row), file.rank, file)  # its own shard
-        for file in files
+        for file in (_of_one_save(files, worker.mesh) if worker.mesh.has_one_link else files)
         if file.rank is not None and file.ranks and (file.rank == rank or file.ranks != ranks or worker.mesh.is_elastic)
     ]
     problem = f"has no file {number}.rank{rank}-of-*.pt on the machine of rank {rank}"

@@ -83,7 +83,8 @@ def unequal(stepper: Stepper, entries: Sequence[Entry]) -> list[Entry]:
 
 def _entries(stepper: Stepper) -> Iterator[Entry]:
     flat, reduction = stepper.flat, stepper.reduction
-    broadcast = {*map(id, reduction.buffers.tensors)} if reduction.spans_all else set()
+    are_shared = reduction.spans_all and not stepper.worker.mesh.has_one_link  # or some workers may have no DDP
+    broadcast = {*map(id, reduction.buffers.tensors)} if are_shared else set()
     for name, module, buffer in flat.buffers():
         kind = (
             Kind.STATISTIC if keeps_statistics(module) else Kind.BROADCAST if id(buffer) in broadcast else Kind.BUFFER
@@ -130,6 +131,8 @@ def listed(names: Sequence[str]) -> str:
 def count_if_equal(stepper: Stepper, x: Tensor) -> int:
     """Return the number of workers present if all have the same x, or else 0. All processes must call this."""
     tables, rows = stepper.worker.peers.checksums({"x": (0, fingerprint(x))}), stepper.worker.mesh.rows
+    if stepper.worker.mesh.has_one_link:
+        return len(stepper.worker.mesh.rows_in(tables)) if len({each["x"] for each in tables.values()}) == 1 else 0
     counterparts = [[tables[rank]["x"] for rank in ranks if rank in tables] for ranks in zip(*rows, strict=True)]
     return len(counterparts[0]) if all(len({*each}) == 1 for each in counterparts) else 0
 
@@ -138,12 +141,15 @@ def has_drifted(stepper: Stepper) -> bool:
     """Return whether processes that should be equal differ, and warn if by more than rounding. All must call this."""
     worker, flat, method = stepper.worker, stepper.flat, stepper.method
     rows, sharded = worker.mesh.rows, is_sharded(flat.parameters[0])
-    if method.shares_gradients:
-        groups = [*zip(*rows, strict=True)] if sharded else [tuple(range(worker.mesh.ranks))]
-    elif not (groups := [] if sharded or len(rows[0]) == 1 else rows):
+    may_have_copies = worker.mesh.has_one_link or (len(rows[0]) > 1 and not sharded)  # in this worker or another
+    if not (method.shares_gradients or may_have_copies):
         return False
     layers = {layer.name: piece for layer, piece in zip(flat.layers, flat.cut(flat.read()), strict=True)}
     tables = worker.peers.checksums({name: (0, fingerprint(piece)) for name, piece in layers.items()})
+    if method.shares_gradients:
+        groups = [*zip(*rows, strict=True)] if sharded else [tuple(tables)]
+    else:
+        groups = worker.mesh.rows_in(tables)
     drifted = {
         name: piece
         for name, piece in layers.items()

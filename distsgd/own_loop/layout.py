@@ -6,7 +6,7 @@ them on to the next one. Destroying them is not safe: torch 2.8 would reuse thei
 
 import os
 import socket
-from collections.abc import Hashable, Sequence
+from collections.abc import Collection, Hashable, Sequence
 from datetime import timedelta
 from typing import Any, Literal, TypeVar, cast
 from weakref import WeakKeyDictionary, WeakSet
@@ -39,6 +39,7 @@ class Layout(Mesh):
 
     is_elastic = False
     may_grow = False  # then `workers` is the most that there can be
+    has_one_link = False  # see `LocalGroup`
     reduces_on_host = False  # some process has a device whose tensors gloo cannot reduce
 
     def __init__(self, worker: Processes, sharded: bool, device: torch.device, timeout_s: float) -> None:
@@ -88,6 +89,11 @@ class Layout(Mesh):
         """The number of workers among which an epoch is shared out."""
         return self.first_workers
 
+    @property
+    def unique_rank(self) -> int:
+        """Tells this process from those of all workers, which may share a disk."""
+        return self.rank
+
     def allow_asynchronous_messages(self) -> None:
         self.quiet = self._take_group(range(self.ranks), gloo=True, timeout=NO_TIMEOUT)
 
@@ -99,6 +105,10 @@ class Layout(Mesh):
 
     def barrier(self) -> None:
         dist.barrier(self.control)
+
+    def rows_in(self, table: Collection[int]) -> list[tuple[int, ...]]:
+        """Return the ranks of each worker that is present in a table of `Peers`."""
+        return [row for row in self.rows if row[0] in table]
 
     def peer(self, worker: int) -> int:
         return self.rows[worker][self.local_rank]

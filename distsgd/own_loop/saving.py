@@ -42,8 +42,9 @@ def save(stepper: Stepper, own: Weights | None) -> Saved:
     """Return this process's state. `own` holds its weights while the model shows the average."""
     worker, flat, layout = stepper.worker, stepper.flat, stepper.worker.mesh
     boundary = stepper.boundary("state_dict()")
-    if layout.per_worker > 1 and instances_in(boundary.state, Request | Composed):
-        if stepper.watch.is_alone:  # each process receives only a share of the messages in flight
+    receive_together = layout.per_worker > 1 or (layout.has_one_link and len(layout.row) > 1)
+    if receive_together and instances_in(boundary.state, Request | Composed):
+        if stepper.watch.is_alone:  # it cannot receive the messages in flight without the others
             boundary = Boundary(steps=boundary.steps)
         else:
             stepper.watch.meet("state_dict()", layout.row)

@@ -69,6 +69,7 @@ def admit(
             if light and extent.is_followed:
                 light.feeds.complete(name)
         transfer.send(pieces[extent], names, padding)
+    team.update_replicas()
     local.all(True)  # the other processes wait here, and not in the next step's NCCL, whose timeout may be shorter
     return [*mine]
 

@@ -193,6 +193,7 @@ class Guard:
             team.links.send(peer.name, ("leaves",), [why])
         team.wait(lambda: not team.is_member or all(map(team.is_silent, others)) or None, "the others to go on")
         team.leave_out([team.name], why)
+        team.update_replicas()
 
     # -- answering. The connections' threads do that too, because this worker may be waiting for the one that asks -----
 

@@ -12,6 +12,7 @@ from distsgd.core.elastic.following import Follower
 from distsgd.core.elastic.membership import Membership, PeerSettings, named
 from distsgd.core.elastic.packing import State as State
 from distsgd.core.elastic.rendezvous import NO_VIEW, View
+from distsgd.core.elastic.replica import Replica
 from distsgd.core.elastic.spool import Spool
 from distsgd.core.elastic.transfer import EXTENT, STATE, BrokenTransferError, MakeRoom, Transfer, collected, opened
 from distsgd.core.environment import env
@@ -51,10 +52,10 @@ def join(
     wait = _Wait(seat, _SignsOfLife(seat), checkpoint, is_over, are_enough, offered, check, not_before_s, origin)
     wait.follower, local = follower, seat.local
     while not local.of_first(wait.has_ended()):
-        membership = Membership(seat)
+        membership = Replica(seat) if local.is_replica else Membership(seat)
         try:
             with follower.following(membership) if follower else nullcontext():
-                start = _first_state(membership, make_room, follower) if wait.is_admitted(membership) else None
+                start = _start_of(membership, make_room, follower) if wait.is_admitted(membership) else None
             if isinstance(start, int):
                 _check_against_majority(membership, check)
             if local.all(start is not None):
@@ -317,6 +318,17 @@ def _connected_to_each_other(membership: Membership) -> dict[int, str]:
         if is_waiting and fits and {*ready.values()} <= {*status["hears"]}:
             ready[rank] = name
     return ready
+
+
+def _start_of(membership: Membership, make_room: MakeRoom, follower: Follower | None) -> State | Spool | int | None:
+    """Return the `_first_state`. A replica's is empty, until the first process has `opened` its own."""
+    is_replica = membership.local.is_replica
+    start = None if is_replica else _first_state(membership, make_room, follower)
+    outline: State | int | None = {} if isinstance(start, dict | Spool) else start
+    first, is_light = membership.over_link(lambda: (outline, follower is not None and follower.is_light))
+    if follower is not None:
+        follower.is_light = is_light
+    return first if is_replica else start
 
 
 def _first_state(membership: Membership, make_room: MakeRoom, follower: Follower | None) -> State | Spool | int | None:

@@ -1,15 +1,27 @@
 """The processes of one worker. They fail and return together, so they talk over gloo or NCCL."""
 
 from collections.abc import Collection
+from dataclasses import dataclass
 from typing import NamedTuple, TypeVar
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
+from torch.utils._pytree import tree_leaves, tree_map_only
 
 from distsgd.core.elastic.packing import Pieces, State, packed, unpacked
+from distsgd.core.real.mesh import NO_TIMEOUT
 
 T = TypeVar("T")
+MOST_PROCESSES = 1 << 16  # of one worker
+
+
+@dataclass
+class _Blank:
+    """A flat tensor without its values."""
+
+    length: int
+    dtype: torch.dtype
 
 
 class LocalGroup(NamedTuple):
@@ -17,6 +29,7 @@ class LocalGroup(NamedTuple):
 
     group: dist.ProcessGroup | None = None
     is_sharded: bool = False  # each process has its own part of the model; otherwise all have the whole
+    has_one_link: bool = False  # only the first talks to other workers, so those may have any number of processes
 
     @property
     def rank(self) -> int:
@@ -26,12 +39,34 @@ class LocalGroup(NamedTuple):
     def size(self) -> int:
         return 1 if self.group is None else self.group.size()
 
+    @property
+    def is_replica(self) -> bool:
+        """Whether this process gets all that other workers send from the first one."""
+        return self.has_one_link and self.rank > 0
+
+    @property
+    def stride(self) -> int:
+        """In a table of all workers' processes, process i of worker w has the rank w * stride + i."""
+        return MOST_PROCESSES if self.has_one_link else self.size
+
     def of_first(self, value: T) -> T:
         """Return the first process's value."""
         values = [value]
         if self.group is not None:
+            if self.has_one_link:
+                self._wait_for_first(self.group)
             dist.broadcast_object_list(values, group=self.group, group_src=0, device=torch.device("cpu"))
         return values[0]
+
+    def with_tensors_of_first(self, value: T) -> T:
+        """Like `of_first`, for a value that holds flat CPU tensors. They are sent without a copy."""
+        outline = self.of_first(tree_map_only(Tensor, lambda x: _Blank(len(x), x.dtype), value))
+        if self.rank > 0:
+            value = tree_map_only(_Blank, lambda x: torch.empty(x.length, dtype=x.dtype, device="cpu"), outline)
+        for x in tree_leaves(value):
+            if self.group is not None and isinstance(x, Tensor) and len(x):
+                dist.broadcast(x.data.view(torch.uint8), group=self.group, group_src=0)
+        return value
 
     def largest(self, *numbers: int) -> list[int]:
         """Return the largest of each number."""
@@ -76,6 +111,15 @@ class LocalGroup(NamedTuple):
         for _ in self._pieces_of_first(packed(part | {"last_sum": None})):
             pass
         return part
+
+    def _wait_for_first(self, group: dist.ProcessGroup) -> None:
+        """It may wait for other workers beyond the group's timeout, as during an upload. Its death ends this wait."""
+        sign = torch.zeros(1, dtype=torch.uint8, device="cpu")
+        if self.rank > 0:
+            group.recv([sign], 0, 0).wait(NO_TIMEOUT)
+            return
+        for work in [group.send([sign], rank, 0) for rank in range(1, self.size)]:
+            work.wait()
 
     def _pieces_of_first(self, pieces: Pieces) -> Pieces:
         while True:

@@ -1,7 +1,7 @@
 """One life of a worker: its roster, the two threads that keep it current, and its waits for the others."""
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from distsgd.core.aliases import alias
 from distsgd.core.elastic import timing
@@ -25,10 +25,22 @@ class ExcludedError(Exception):
     """The others have gone on without this worker, so it has to join again."""
 
 
+class News(NamedTuple):
+    """What a worker's first process tells its replicas about who takes part."""
+
+    view: View
+    stored: View
+    gone: dict[str, str]
+    notes: dict[str, dict[str, Any]]  # of the other members, by name
+    seats: frozenset[str]
+    has_any_scaler: bool
+
+
 class Membership(Roster):
     """Each process of the worker has one, with the same name.
 
     It is connected to its counterparts in the other workers, and excludes a whole worker if its counterpart is silent.
+    If the worker `has_one_link`, its later processes have a `Replica` instead.
     """
 
     seat = alias("settings")
@@ -44,7 +56,10 @@ class Membership(Roster):
         self.heartbeats = Heartbeats(self)
         self._lookout, self._long_wait_s = Lookout(self, self.heartbeats), timing.LONG_WAIT_S
         self.connect(self._received)
-        self._threads = [
+        self._threads = self._start_threads()
+
+    def _start_threads(self) -> list[Any]:
+        return [
             self.spawn(self.heartbeats.keep_beating, "heartbeats"),
             self.spawn(self._lookout.keep_looking, "meeting place"),
         ]
@@ -60,6 +75,22 @@ class Membership(Roster):
 
         return env.spawn(guarded, name=name)
 
+    def over_link(self, get: Callable[[], T]) -> T:
+        """Return what `get` learns from other workers. All processes call this, and replicas get the first's value."""
+        value = get()
+        if self.local.has_one_link and self.local.size > 1:
+            seats = self.settings.seats.names if self.settings.seats else frozenset()
+            with self.changed:
+                gone = {name: self.gone[name] for name in self.stored.members.values() if name in self.gone}
+                notes = {name: self.notes_of(name) for name in self.view.members.values() if name != self.name}
+                news = News(self.view, self.stored, gone, notes, seats, self.has_any_scaler)
+            self.local.with_tensors_of_first((value, news))
+        return value
+
+    def update_replicas(self) -> None:
+        """Let any replicas wait for the first process, and give them its view. All processes call this."""
+        self.over_link(lambda: None)
+
     def must_write(self, is_written: Callable[[], bool], what: str) -> bool:
         """Wait until the result is written, or this worker leads and has to write it. All its processes call this."""
         self.reach(Stage.ENDING)
@@ -67,6 +98,7 @@ class Membership(Roster):
         while self.local.rank == 0 and not (is_written() or (self.refresh() and self.leads)):
             self._check_wait(env.now() - begun_s, what)
             self.pause()
+        self.update_replicas()
         return self.local.of_first(not is_written())
 
     def current(self) -> View:

@@ -64,6 +64,7 @@ def _agreed(transport: ElasticTransport, own: State, make_room: MakeRoom) -> Sta
         steps = of_all(-1 if transport.worker.faults.is_spoiled else own["counters"][0])
         chain = sorted(local.common(steps, transport.worker.everyone.ranks), key=lambda rank: -int(steps[rank]))
         arrived = _along(chain, transport.membership, next(attempts), local.to_send(own), make_room)
+        transport.membership.update_replicas()
         if local.all(all(of_all(local.all(arrived is not None)).values())):
             assert arrived is not None
             return arrived
@@ -74,6 +75,8 @@ def _along(
     chain: Sequence[int], membership: Membership, attempt: int, own: State, make_room: MakeRoom
 ) -> State | Spool | None:
     """Return the state of the chain's first worker, or None if any of them has left meanwhile."""
+    if membership.local.is_replica:  # `opened` gives it the rest
+        return own
     names, place = [membership.view.members.get(rank, "") for rank in chain], chain.index(membership.rank)
     transfer = Transfer(membership, ("newest", attempt), lambda _: not membership.are_members(*names))
     following = names[place + 1 : place + 2]

@@ -33,11 +33,21 @@ class PresentPeers:
         return [*self.table([0])]
 
     def table(self, row: Sequence[float], dtype: torch.dtype = torch.float64) -> dict[int, Tensor]:
-        """Return the row of each process, by its rank."""
+        """Return the row of each process, by its rank. `LocalGroup.stride` explains the ranks."""
+        if self.local.has_one_link:
+            return self._uneven_table(torch.tensor(row, dtype=dtype, device="cpu"))
         own = self.local.rows(torch.tensor(row, dtype=dtype, device="cpu"))
         found = self.transport.sum_now(own, "gather", ranks=self.ranks).rows()
         size, workers = self.local.size, self.local.common(found, self.transport.worker.everyone.ranks)
         return {rank * size + i: each for rank in workers for i, each in enumerate(found[rank].view(size, -1))}
+
+    def _uneven_table(self, row: Tensor) -> dict[int, Tensor]:
+        """The workers may send different numbers of rows, so each row begins with its rank."""
+        rank = self.transport.worker.rank * self.local.stride + self.local.rank
+        label = torch.tensor([rank], dtype=torch.int64, device="cpu").view(row.dtype)
+        found = self.transport.sum_now(self.local.rows(torch.cat([label, row])), "gather", ranks=self.ranks)
+        rows = found.total.view(-1, len(label) + len(row))
+        return {int(each[: len(label)].clone().view(torch.int64)): each[len(label) :] for each in rows}
 
     def gather(self, value: Any) -> dict[int, Any]:
         """Return the JSON value of each process, by its rank."""
@@ -73,13 +83,13 @@ class PresentPeers:
             return self.mean(x.double(), True, "exact")
         wire = self.transport.wire
         share = self.mean(wire.share(x).double(), kind="exact").to(wire.mesh.home(x.device))
-        return self.local.rows(share)[: len(x)].to(x.device)
+        return (share if self.local.has_one_link else self.local.rows(share)[: len(x)]).to(x.device)
 
     def of_first(self, x: Tensor, of_processes: bool) -> Tensor:
         """Return the x of the first counterpart, or of the first of all processes."""
         own = (self.local.of_first(x.cpu()) if of_processes else x).view(torch.uint8)
         while True:
-            first = self.processes()[0] // self.local.size
+            first = self.processes()[0] // self.local.stride
             _, total, present = self.transport.sum_now(own * (self.transport.worker.rank == first), ranks=self.ranks)
             if self.local.all(first in present):
                 return total.to(x.device).view(x.dtype)

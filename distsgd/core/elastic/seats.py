@@ -32,19 +32,19 @@ class Seats:
 
     def __init__(self, store: Store, enough: int = 1) -> None:
         self.store, self.enough = store, enough
-        self._names: frozenset[str] = frozenset()
+        self.names: frozenset[str] = frozenset()
 
     def refresh(self) -> "Seats":
-        self._names = frozenset(self.store.names(FOLDER))
+        self.names = frozenset(self.store.names(FOLDER))
         return self
 
     def ranks(self, kind: str = RECORD) -> list[int]:
         """Return the ranks that have a key of this kind."""
-        found = (re.fullmatch(rf"(\d{{5}})\.{kind}", name) for name in self._names)
+        found = (re.fullmatch(rf"(\d{{5}})\.{kind}", name) for name in self.names)
         return sorted(int(each[1]) for each in found if each)
 
     def claims(self, rank: int) -> list[int]:
-        found = (re.fullmatch(rf"{rank:05d}\.claim-(\d+)", name) for name in self._names)
+        found = (re.fullmatch(rf"{rank:05d}\.claim-(\d+)", name) for name in self.names)
         return sorted(int(each[1]) for each in found if each)
 
     @property
@@ -54,11 +54,11 @@ class Seats:
 
     @property
     def must_stop(self) -> bool:
-        return STOP in self._names
+        return STOP in self.names
 
     @property
     def fetches(self) -> list[str]:
-        return sorted(name.removeprefix(FETCH) for name in self._names if name.startswith(FETCH))
+        return sorted(name.removeprefix(FETCH) for name in self.names if name.startswith(FETCH))
 
 
 def living(store: Store, is_quick: bool = False) -> dict[int, Row]:

@@ -2,12 +2,14 @@
 
 Each process talks to its counterparts in the other workers. A compressed mean has several rounds, so a vote before it
 fixes the members, and a vote after it decides whether it counts.
+
+If a worker `has_one_link`, only its first process sends. Its replicas make the same calls, and get that one's results.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar, cast
 
 import torch
 from torch import Tensor
@@ -23,6 +25,7 @@ from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.elastic.membership import Membership
 from distsgd.core.elastic.soundness import GRADIENT, UPDATE, WEIGHTS
 from distsgd.core.elastic.sums import Kind, Sum, Sums
+from distsgd.core.environment import env
 from distsgd.core.member import GRADIENTS, MEMBERS, Attempt
 from distsgd.core.real.driver import Request
 from distsgd.core.real.transport import Reuse
@@ -68,7 +71,8 @@ class ElasticTransport:
         self.has_synchronized = False  # a mean over all workers has ended; whoever reads this resets it
         self.gradient_order: list[int] | None = None  # see `SurvivingBuckets`
         self.loss_scale: Callable[[], float] = lambda: 1.0  # a power of 2, by which the gradients are too large
-        self._replicas = LocalGroup() if self.local.is_sharded else self.local  # these must get the same results
+        has_shares = not (self.local.is_sharded or self.local.has_one_link)
+        self._sharers = self.local if has_shares else LocalGroup()  # each receives a share of the same results
         self._in_order, self._view = InOrder(), membership.view.label
         self._is_whole: bool | None = None  # during a compressed mean: no message was missing so far
         self._is_update = True  # the next mean; one of speeds does not show whose steps have reached the model
@@ -79,7 +83,8 @@ class ElasticTransport:
     @property
     def absent(self) -> Collection[int]:
         """The processes of a worker may learn of a new view at different steps, so they agree on this."""
-        return self._missing(self._replicas.common(self.membership.view.members, self.worker.everyone.ranks))
+        members = self.membership.over_link(lambda: self.membership.view.members)
+        return self._missing(self._sharers.common(members, self.worker.everyone.ranks))
 
     def check(self, tensors: Sequence[Tensor], group: Group, since: Since, of: str) -> None:
         """A compressed mean is checked only once, before it begins."""
@@ -120,7 +125,7 @@ class ElasticTransport:
 
         def finish() -> dict[int, Payload]:
             rows = self._counted(future).rows()
-            self._note(group, present := self._replicas.common(rows, group.ranks), step)
+            self._note(group, present := self._sharers.common(rows, group.ranks), step)
             return self._assembled({rank: unpacked(rows[rank]) for rank in present}, _forms_of(payload))
 
         return Started(lambda: self.wire.timed(finish), self._agreed(future.done))
@@ -134,15 +139,16 @@ class ElasticTransport:
         if self._is_whole is None:
             sent = {x for payload in outgoing.values() or [layout] for x in payload if isinstance(x, Tensor)}
             self.wire.timed(lambda: self.guard.check(WEIGHTS, "gossip", sent, self.worker.step))
-        self._exchanges.send(number, outgoing)
+        if not self.local.is_replica:
+            self._exchanges.send(number, outgoing)
         forms, step, members = _forms_of(layout), self.worker.step, self.membership.view.members
 
         def finish() -> dict[int, Payload]:
-            found = self._noting_delay(lambda: self._exchanges.receive(number, incoming))
+            found = self._received(lambda: self._exchanges.receive(number, incoming))
             if self._is_whole is None:  # only now, because a worker with NaN leaves instead of sending
                 stayed = {rank for rank, name in members.items() if rank in found or self.membership.are_members(name)}
                 self._count_missed(step, stayed)
-            senders = self._replicas.common(found, incoming)
+            senders = self._sharers.common(found, incoming)
             received = self._assembled({rank: found[rank] for rank in senders}, forms)
             if self._is_whole is None or len(senders) == len(incoming):
                 return received
@@ -186,7 +192,7 @@ class ElasticTransport:
     ) -> Request[Sum]:
         """Start what `sum_now` does, among all workers or these `ranks`. x must be on the CPU, and never change."""
         future = self._start(x, ranks or self.worker.everyone.ranks, kind, step)
-        return Request(lambda: self._in_order.result(future)[0])
+        return Request(lambda: self.membership.over_link(lambda: self._in_order.result(future)[0]))
 
     def drain(self) -> None:
         self._in_order.result(self._in_order.start(lambda: None, in_background=False))
@@ -200,6 +206,8 @@ class ElasticTransport:
         return () if len(present) == size else [rank for rank in range(size) if rank not in present]
 
     def _start(self, own: Tensor, ranks: Sequence[int], kind: Kind, step: int | None = None) -> Future[tuple[Sum, int]]:
+        if self.local.is_replica:  # it never asks for the result
+            return cast("Future[tuple[Sum, int]]", env.future())
         started = self.sums.start(own, ranks, self.worker.step if step is None else step, kind)
 
         def job() -> tuple[Sum, int]:
@@ -208,8 +216,8 @@ class ElasticTransport:
         return self._in_order.start(job, in_background=kind == "gradient" or self.worker.overlaps_means)
 
     def _counted(self, future: Future[tuple[Sum, int]]) -> Sum:
-        result, sent = self._noting_delay(lambda: self._in_order.result(future))
-        self.worker.breakdown.count_sent(sent)
+        result, sent = self._received(lambda: self._in_order.result(future))
+        self.worker.breakdown.count_sent(0 if self.local.is_replica else sent)
         return result
 
     def _vote(self, group: Group, says_yes: bool) -> Request[tuple[Group, bool]]:
@@ -218,8 +226,8 @@ class ElasticTransport:
 
         def finish() -> tuple[Group, bool]:
             votes = self._counted(future).rows()
-            present = self._replicas.common(votes, group.ranks)
-            return Group(tuple(present if own in present else [own])), self._replicas.all(all(votes.values()))
+            present = self._sharers.common(votes, group.ranks)
+            return Group(tuple(present if own in present else [own])), self._sharers.all(all(votes.values()))
 
         return Request(lambda: self.wire.timed(finish))
 
@@ -234,10 +242,10 @@ class ElasticTransport:
     def _count_missed(self, step: int, present: Collection[int]) -> None:
         self.worker.missed.count(step, [rank for rank in self.membership.settings.expected if rank not in present])
 
-    def _noting_delay(self, wait: Callable[[], T]) -> T:
+    def _received(self, wait: Callable[[], T]) -> T:
         """Call `wait`. If it is the first to end since a worker left or joined, its time is lost to that failure."""
         start_s = self.worker.clock.host_s()
-        value = wait()
+        value = self.membership.over_link(wait)
         if self._view != self.membership.view.label:
             self._view = self.membership.view.label
             self.worker.missed.time_s += self.worker.clock.host_s() - start_s
@@ -251,4 +259,4 @@ class ElasticTransport:
         return {rank: tuple(next(vectors) if form else share for share, form in pairs) for rank, pairs in parts.items()}
 
     def _agreed(self, has_arrived: Callable[[], bool]) -> Callable[[], bool]:
-        return lambda: self.wire.agreed(has_arrived())
+        return lambda: self.wire.agreed(self.local.is_replica or has_arrived())

@@ -11,7 +11,6 @@ import math
 import torch
 from torch import Tensor
 
-from distsgd.own_loop.auto.facts import of_all
 from distsgd.own_loop.worker import LoopWorker
 
 ROUNDS, MOST_VALUES = 16, 1024  # that are sampled, and in each of them
@@ -42,7 +41,10 @@ class Agreement:
         """Return None if a worker has missed a round, or nobody has changed anything. All processes must call this."""
         mean = self.worker.peers.mean(self._samples.flatten().to(self.worker.inner.flat.device))
         squares = [float(each.double().square().sum()) for each in (self._samples, mean)]
-        rows = of_all(self.worker, [*squares, self._noted])
+        table = self.worker.peers.table([*squares, self._noted])
+        present = self.worker.mesh.rows_in(table)
+        senders = [row[0] for row in present] if self.worker.mesh.has_one_link else [*table]
+        rows = torch.stack([table[rank] for rank in senders])
         own, common, _ = rows.sum(0).tolist()
-        is_whole = len(rows) == self._workers * len(self.worker.mesh.row) and len(rows[:, 2].unique()) == 1
+        is_whole = len(present) == self._workers and len(rows[:, 2].unique()) == 1
         return min(own / common, self._workers) if common and is_whole else None

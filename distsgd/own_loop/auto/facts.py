@@ -74,8 +74,8 @@ def with_steps(facts: Facts, worker: LoopWorker, laps: list[Lap], running: Choic
     timed = [(a, b) for a, b in pairwise(laps[WARM_UP:]) if a.absent == b.absent <= worker.size - present]
     steps = [(b.wall_s - a.wall_s, b.busy_s - a.busy_s) for a, b in timed]
     rows = worker.peers.table([*map(median, zip(*steps, strict=True))] or [0, 0])
-    by_rank, workers = {rank: row.tolist() for rank, row in rows.items()}, worker.mesh.rows
-    busy_s = [max(by_rank[rank][1] for rank in row) for row in workers if row[0] in rows]
+    by_rank = {rank: row.tolist() for rank, row in rows.items()}
+    busy_s = [max(by_rank[rank][1] for rank in row) for row in worker.mesh.rows_in(rows)]
     if len(busy_s) < 2 or (slowest_s := max(busy_s)) <= 0:
         return None
     speeds = [slowest_s / each for each in busy_s if each > 0]

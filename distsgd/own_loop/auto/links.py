@@ -58,8 +58,9 @@ def measure_link(worker: LoopWorker, nbytes: int, enough_s: float) -> Link | Non
 
     Return None if this worker is alone, or if another has left meanwhile.
     """
-    timer, processes = _Timer(worker), len(worker.mesh.row)
-    if (workers := len(timer.present) // processes) < 2:
+    timer = _Timer(worker)
+    processes = 1 if worker.mesh.has_one_link else len(worker.mesh.row)  # that send
+    if (workers := len(worker.mesh.rows_in(timer.present))) < 2:
         return None
     latency_s = median(timer.repeated_s(1, LONGEST_S))
     enough_s = min(LONGEST_S, max(enough_s, SHORTEST_S, LATENCIES * latency_s))

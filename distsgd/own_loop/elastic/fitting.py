@@ -32,9 +32,12 @@ def check_settings(own: PeerSettings, theirs: Mapping[str, object]) -> None:
 
 def _check_size(own: PeerSettings, record: Row) -> None:
     """Living workers who count differently would never let this worker in."""
-    if (theirs := record.get("processes", own.local.size)) != own.local.size:
+    if (theirs := record.get("processes", own.local.size)) != own.local.size and not own.local.has_one_link:
         problem = f"has {own.local.size} processes, but those in {own.rendezvous} have {theirs}"
-        raise ConfigError("worker", ..., problem, "give all workers the same number of processes")
+        remedy = "give all workers the same number of processes"
+        if own.seats is not None and not own.local.is_sharded:
+            remedy += ", or begin a training with --batch split"
+        raise ConfigError("worker", ..., problem, remedy)
     if (theirs := record.get("size", own.size)) != own.size:
         problem = f"the training in {own.rendezvous} has {theirs} workers"
         raise ConfigError("workers", own.size, problem, f"pass rank= and workers={theirs}, or use another folder")

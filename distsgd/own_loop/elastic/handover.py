@@ -18,6 +18,7 @@ from distsgd.core.elastic.rounds import Vectors, vectors_of
 from distsgd.core.elastic.transport import ElasticTransport
 from distsgd.core.survival import replays
 from distsgd.core.torch_shortcuts import is_torchs
+from distsgd.errors import ConfigError
 from distsgd.own_loop.averaging import Weights, own_weights
 from distsgd.own_loop.earlier_rule import continuing
 from distsgd.own_loop.elastic import scalers
@@ -132,6 +133,7 @@ def drop_gradients(stepper: Stepper) -> None:
 
 def adopt(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Stateful], saved: State) -> None:
     """Continue from a state that `pack` has returned. This takes its tensors, and removes them from `saved`."""
+    _check_strays(stepper, len(saved["strays"]))
     if stepper.chooser:
         stepper.chooser.restore(saved[AUTO])
     stepper.continue_training(saved.get("method", ""))
@@ -162,6 +164,15 @@ def adopt(stepper: Stepper, transport: ElasticTransport, shared: Sequence[Statef
     state = snapshot.restore(transport, stepper.method.algorithm, saved, weights.x)
     del weights
     stepper.start(Boundary(state, None, stepper.worker.step))
+
+
+def _check_strays(stepper: Stepper, theirs: int) -> None:
+    """A machine of one process may have no DDP wrapper, and then nothing averages these parameters."""
+    if (own := len(stepper.reduction.wrappers.strays())) != theirs:
+        stepper.close()  # otherwise the others would wait for this worker
+        problem = f"DDP averages {own} parameters of other optimizers here, but {theirs} on another worker"
+        remedy = "give DistributedOptimizer all optimizers, freeze what none trains, or use DDP on all workers"
+        raise ConfigError("model", ..., problem, remedy)
 
 
 def _load(each: Stateful, state: Any) -> None:

@@ -42,7 +42,7 @@ def do_all_come(membership: Membership) -> bool:
             return False
         return None if missing else True
 
-    return membership.local.all(membership.wait(verdict, "the others to call save()"))
+    return membership.local.all(membership.over_link(lambda: membership.wait(verdict, "the others to call save()")))
 
 
 def who_comes(membership: Membership) -> list[int] | None:
@@ -71,7 +71,7 @@ def end_for_all(membership: Membership, step: int) -> list[int]:
         missing = _missing(membership)
         return [*missing] if all(map(trains_on, missing.values())) else None
 
-    before = membership.view.members
+    before = membership.over_link(lambda: membership.view.members)
     while membership.local.rank == 0 and (ranks := membership.wait(verdict, "the others to end too")):
         view = membership.view
         staying = {rank: name for rank, name in view.members.items() if rank not in ranks}

@@ -1,8 +1,9 @@
 """A process's place among workers that share a meeting place instead of a process group."""
 
 import os
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import timedelta
+from itertools import groupby
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -15,7 +16,7 @@ from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.elastic.membership import PeerSettings
 from distsgd.core.elastic.rendezvous import Rendezvous
 from distsgd.core.elastic.seats import MOST_MACHINES, Seats
-from distsgd.core.joined import Joined
+from distsgd.core.joined import SPLIT, Joined
 from distsgd.core.meeting.client import Client
 from distsgd.core.meeting.places import store_at
 from distsgd.core.real import interfaces
@@ -37,6 +38,7 @@ class Place(Layout):
     """Its ranks count the processes of all workers, whatever the script's process group holds. Only `row` is torch's.
 
     If `worker=` joins processes, `given` is the layout of the script's process group.
+    If it `has_one_link`, `rank`, `ranks` and `rows` count as if all workers had as many processes as this one.
     """
 
     is_elastic = True
@@ -92,7 +94,19 @@ class Place(Layout):
         place.seats = Seats(place.store, min(joined.machines, workers))
         if isinstance(place.store, Client):
             place.store.is_here = joined.serves
+        if joined.batch == SPLIT and not place.local.is_sharded:
+            place._use_one_link()
         return place
+
+    def _use_one_link(self) -> None:
+        """Send as a worker of one process does: whole vectors, from the host."""
+        self.local = self.local._replace(has_one_link=True)
+        self.has_one_link = True
+        self.per_worker = 1
+        self.host_staged = True
+
+    def rows_in(self, table: Collection[int]) -> list[tuple[int, ...]]:
+        return [tuple(row) for _, row in groupby(table, lambda rank: rank // self.local.stride)]
 
     @property
     def first_workers(self) -> int:
@@ -101,6 +115,10 @@ class Place(Layout):
     @property
     def sharers(self) -> int:
         return 1 if self.joined and self.joined.own_data else self.first_workers
+
+    @property
+    def unique_rank(self) -> int:
+        return self.worker * self.local.stride + self.local_rank
 
     def seat(self, training: Path | str) -> PeerSettings:
         times = self.detection_s, self.timeout.total_seconds()
