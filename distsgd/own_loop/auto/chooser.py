@@ -163,7 +163,7 @@ class Chooser:
                 self._switch(Choice())
 
     def _count_present(self) -> int:
-        return len(measuring.of_all(self.worker, [0])) // len(self.worker.mesh.row)
+        return len(self.worker.mesh.rows_in(self.worker.peers.table([0])))
 
     def _reopen_if_grown(self) -> None:
         """Plain AllReduce waits for an added machine's link in every step. It also has no state that would be lost."""

@@ -177,7 +177,7 @@ class JoinedLoop:
         """If all have saved in one view, they resume without sending anything."""
         with self.loop.stepper.watch:
             answers = self.loop.lifecycle.peers.table([is_saved])
-        return sorted({rank // self.loop.local.size for rank, answer in answers.items() if answer})
+        return sorted({rank // self.loop.local.stride for rank, answer in answers.items() if answer})
 
     def _hold(self) -> float:
         """Note that this machine should exit, but cannot save. Return the pause before its next attempt."""

@@ -171,8 +171,8 @@ class AtPlace:
         with self.loop.meeting(may_be_alone=True, purpose=meetings.Purpose.GATHER), self.stepper.watch:
             if not isinstance(peers := self.worker.peers, PresentPeers):
                 return {self.worker.rank: value}
-            size = self.local.size
-            return {rank // size: each for rank, each in peers.gather(value).items() if rank % size == 0}
+            stride = self.local.stride
+            return {rank // stride: each for rank, each in peers.gather(value).items() if rank % stride == 0}
 
     def request_stop(self, is_wanted: bool, may_end: bool) -> bool:
         if is_wanted and self.loop.notices.was_delivered:  # a signal concerns only this machine

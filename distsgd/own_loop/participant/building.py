@@ -175,7 +175,8 @@ def _compared(given: Arguments, method: Method, auto: Auto | None, parameters: l
 def _membership(stepper: Stepper, place: Place, same: dict[str, object], is_full: bool) -> ElasticLoop:
     same = same | elastic_checks.not_handed_over(stepper.flat, stepper.inner.optimizers)
     same["workers"] = place.workers
-    same["worker"] = f"{place.local.size} {'shards' if place.local.is_sharded else 'processes'}"
+    count = "any number of" if place.has_one_link else place.local.size
+    same["worker"] = f"{count} {'shards' if place.local.is_sharded else 'processes'}"
     return ElasticLoop(stepper, place, same, is_full)
 
 

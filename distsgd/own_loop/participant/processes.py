@@ -21,7 +21,7 @@ class Processes:
         mesh = stepper.worker.mesh
         self.rank = mesh.local_rank if mesh.is_elastic else mesh.rank
         self.count = local.size if mesh.is_elastic else mesh.ranks
-        self.unique_rank = mesh.rank  # among those of all machines, which may share a disk
+        self.unique_rank = mesh.unique_rank  # among those of all machines, which may share a disk
         self.are_sharded = local.is_sharded
         self._stepper = stepper
         self._local = local
