@@ -1,0 +1,1 @@
+"""The study of what local steps on a split batch are worth."""
