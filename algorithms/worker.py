@@ -139,6 +139,10 @@ class Worker(Protocol):
     def compute_s(self) -> float:
         """The seconds that this worker has spent computing, without waiting time."""
 
+    @property
+    def quota(self) -> float | None:
+        """This worker's fraction of the step's samples, or None for equal parts. Read it after the gradient."""
+
     def skip(self) -> None:
         """Skip the next mini-batch. The schedule advances as if a step had been taken."""
 

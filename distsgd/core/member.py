@@ -83,6 +83,7 @@ class Member(ABC):
         self.breakdown = TimeBreakdown()
         self.step = 0  # progress in mini-batches per worker; a server follows the furthest worker it has heard from
         self.last_lr = 0.0
+        self.quota: float | None = None  # whoever splits a step's samples sets it before that step
         self.exchanges = 0
         self.gradients = 0  # mini-batches used from the queue
         self._reserved_batch: int | None = None

@@ -34,6 +34,7 @@ NAMES = {  # any other method keeps the name of its option
     "slowmo_osgp": "SlowMo-OSGP",
     "slowmo_sgp": "SlowMo-SGP",
     "sparseloco": "SparseLoCo",
+    "split_local_sgd": "Split Local SGD",
     "sparta": "SPARTA",
     "streaming_diloco": "Streaming DiLoCo",
     "sync_sgd": "Sync SGD",

@@ -55,9 +55,12 @@ def train(task: Task, lr: float, seed: int, way: Way | None = None, steps: int =
             if task.clip:
                 nn.utils.clip_grad_norm_(trained, task.clip, foreach=True)
         if way:
-            optimizer.participant.stepper.worker.quota = quota
+            optimizer._participant._stepper.worker.quota = quota
         optimizer.param_groups[0]["lr"] = lr * schedule(step, steps)
-        optimizer.step()
+        if quota:
+            optimizer.step()
+        else:
+            optimizer.skip()
         optimizer.zero_grad()
     if way:
         optimizer.finish()

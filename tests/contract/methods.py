@@ -99,6 +99,7 @@ GO_ON = {
     **dict.fromkeys(("local_sgd", "k_avg", "diloco", "muloco", "slowmo", "bmuf", "qsr"), ("algorithm.period=4",)),
     **dict.fromkeys(("streaming_diloco", "eager_diloco"), ("algorithm.period=4",)),
     "sparseloco": ("algorithm.period=4",),
+    "split_local_sgd": ("algorithm.period=4",),
     "hier_avg": ("algorithm.K1=2", "algorithm.K2=4"),
     "sasgd": ("algorithm.T=4",),
     "hier_sasgd": ("algorithm.T_local=2", "algorithm.T=4"),
@@ -113,6 +114,7 @@ COMPRESSED = {
     ]
 }
 SURVIVORS = {option: (f"algorithm={option}", *typed) for option, typed in GO_ON.items()} | COMPRESSED
+SURVIVORS["split_local_sgd with overlap"] = (*SURVIVORS["split_local_sgd"], "algorithm.overlap=2", "compression=int8")
 
 
 @cache
