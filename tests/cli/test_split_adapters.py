@@ -37,6 +37,12 @@ def alone(machines, words):
     return machines.one_result(machine)
 
 
+def assert_one_model(machines, first, second):
+    assert machines.ends(first, second) == [0, 0], machines.outputs
+    torch.testing.assert_close(first.result["weights"], second.result["weights"], rtol=0, atol=0)
+    return first.result["weights"]
+
+
 def assert_own_result(machines, expected, *joined, tolerance=2e-5):
     assert machines.ends(*joined) == [0] * len(joined), machines.outputs
     for each in joined:
@@ -96,3 +102,43 @@ def test_three_processes_beside_one(machines, adapter):
     pair = [machines.join(command(adapter, processes), *flags) for processes in (3, 1)]
     assert_own_result(machines, expected, *pair)
     assert len(pair[0].samples) > len(pair[1].samples) > 20
+
+
+@pytest.mark.parametrize("adapter", FRAMEWORKS)
+def test_in_batch_negatives_get_whole_steps(machines, adapter):
+    words = command(adapter, batch=6, accumulation=1, own_model=True, is_contrastive=True, samples=72)
+    pair = [machines.join(words, *SPLIT, "--machines", "2", SAMPLE_S="0.08") for _ in range(2)]
+    assert_one_model(machines, *pair)
+    assert all("keeps each batch whole" in each.output and "WHOLE STEPS" in each.output for each in pair)
+    assert {len(batch) for each in pair for batch in each.batches} == {6}
+
+
+@pytest.mark.parametrize("adapter", ["trainer", "own_loop"])
+def test_local_steps_make_up_the_samples_of_a_killed_machine(machines, adapter):
+    words = command(adapter, epochs=10, method="split_local_sgd", own_model=True)
+    settings = "quotas=[1,1]", "period=4", "overlap=2", "compression=int8"
+    flags = *SPLIT, "--machines", "2", "--method", "split_local_sgd", *(f"--set={each}" for each in settings)
+    with machines.slowly():
+        first, second = (machines.join(words, *flags) for _ in range(2))
+        machines.until_batches(second, 30)
+        second.signal_command()
+        (machines.folder / "pause").touch()
+        machines.until_said(second, "has joined")
+    assert_one_model(machines, first, second)
+    assert len(first.samples) + len(second.samples) > 10 * 77
+    assert "ENDS WITHOUT" not in first.output
+
+
+def test_a_machine_without_work_obeys_stop_and_gets_the_final_model(machines):
+    words = command("accelerate", epochs=10)
+    expected = alone(machines, words)
+    pair = machines.add(), machines.add()
+    for times in (1, 2):
+        machines.join(words, *SPLIT, "--machines", "2", on=pair[0], SAMPLE_S="0.03")
+        machines.join(words, *SPLIT, on=pair[1], SAMPLE_S="1")
+        machines.until_said(pair[1], "GETS NO WORK, because it is", times)
+        if times == 1:
+            machines.until_said(pair[0], "machine 1 gets no work, because it is")
+            assert machines.type_in("stop").returncode == 0
+            assert machines.ends(*pair) == [0, 0], machines.outputs
+    torch.testing.assert_close(assert_one_model(machines, *pair), expected["weights"], rtol=0, atol=0)

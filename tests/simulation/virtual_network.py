@@ -171,7 +171,10 @@ class Store:
         return "the place"
 
     def get(self, key):
-        return self._ask(lambda values: values.get(key))
+        value = self._ask(lambda values: values.get(key))
+        if value and key.startswith("probes/"):  # as if the place were at the far end of a worker's link
+            self.world.sleep(len(value) / self.network.bandwidth)
+        return value
 
     def put(self, key, value):
         self._ask(lambda values: values.update({key: value}), len(value))

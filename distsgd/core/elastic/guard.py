@@ -149,7 +149,7 @@ class Guard:
         if fault:
             return Verdict(f"had {fault} in its {values.name} at step {step}", size, median)
         if not could_ask:  # so no process may send these values
-            self._withdraw("left")
+            self.withdraw("left")
             return Verdict(None, size)
         self.usual[name] = max(usual, soundness.median_of(others))
         if size.has_nan and not self._has_said and not (values is GRADIENT and self.has_scaler):
@@ -183,9 +183,9 @@ class Guard:
         pause_s = self.faults.count(had_recovered=max(self._rounds.values()) > SOUND_ROUNDS)
         pause = f" after {pause_s:g} s, because this keeps happening. Check its data and its hardware" * bool(pause_s)
         team.settings.say(f"{why}, so it is left out. It gets the state of the others{pause}")
-        self._withdraw(why)
+        self.withdraw(why)
 
-    def _withdraw(self, why: str) -> None:
+    def withdraw(self, why: str) -> None:
         team, self.may_leave = self.membership, False
         team.reach(Stage.EXCLUDED)  # or it would take the others for dead when they hang up
         self.local.all(True)

@@ -192,7 +192,7 @@ class ElasticLoop:
         """Let the others go on without this worker, until it joins again."""
         assert self.transport is not None
         with torch.no_grad():
-            self.transport.guard._withdraw(why)
+            self.transport.guard.withdraw(why)
             self._leave()
 
     def share(self, objects: Sequence[handover.Stateful]) -> None:

@@ -81,6 +81,7 @@ class Standby:
     def _members(self) -> Figures | None:
         """Return None if this machine should join, which is also how it exits and how it gets the final model."""
         loop = self.loop
+        say_at_s = env.now() + TIMING_PAUSE_S
         with suppress(OSError):
             while loop.local.rank == 0 and not self._must_join():
                 rendezvous = loop.peer.rendezvous
@@ -89,6 +90,9 @@ class Standby:
                     return None
                 if found := next(filter(None, map(self._figures_in, records)), None):
                     return found
+                if env.now() > say_at_s:
+                    say_at_s = math.inf
+                    loop.peer.say("waits until the others have timed their first steps, to see whether it can help")
                 env.sleep(max(LOOK_S, loop.place.store.poll_s))
         return None
 
