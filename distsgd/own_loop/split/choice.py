@@ -19,7 +19,7 @@ OVERLAP_COST = 0.004  # in worth, for each step
 CODING_S = 1e-8  # for each value on a CPU. A GPU's time hardly counts
 POLLS = 3  # in a step with a mean gradient
 FEWEST_ROUNDS = 8
-EXACT_LEAD = 1.05  # another way must be so much better than the exact one
+EXACT_LEAD = 1.05  # local steps must be so much better than a mean gradient
 
 
 class Way(NamedTuple):
@@ -31,7 +31,7 @@ class Way(NamedTuple):
 
     @property
     def cost(self) -> float:
-        return self.step_s / self.worth / (EXACT_LEAD if self.choice == Choice() else 1)
+        return self.step_s / self.worth / (1 if self.choice.period else EXACT_LEAD)
 
 
 def ways(machines: Sequence[Machine], step: Step, facts: Facts) -> Iterator[Way]:

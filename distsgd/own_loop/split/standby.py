@@ -12,7 +12,7 @@ from distsgd.own_loop.elastic.membership import ElasticLoop
 from distsgd.own_loop.split.prospects import Figures, download_rate, objection
 
 FIGURES = "speeds"  # in a member's record
-STATE_SIZES = 3  # the model, and Adam's two vectors
+STATE_SIZES = 3  # the model, and the two vectors of Adam or of split_local_sgd
 LOOK_S = 0.5
 TIMING_PAUSE_S = 20.0  # before it times itself again, which costs the others nothing
 FIRST_PAUSE_S = 600.0  # before it tries the training again. Later pauses double
@@ -32,9 +32,9 @@ class Standby:
         self._measure_at_s = -math.inf
 
     def publish(self, machines: Sequence[Machine], step: Step, total: int) -> None:
-        """Tell those who wait how fast the members are. With local steps, a newcomer needs no optimizer's state."""
+        """Tell those who wait how fast the members are."""
         stepper = self.loop.stepper
-        state_bytes = self._model_bytes * (STATE_SIZES if stepper.method.shares_gradients else 1)
+        state_bytes = self._model_bytes * STATE_SIZES
         step_bytes = self._model_bytes * (stepper.method.keeps_workers_equal and not stepper.chooser)
         figures = Figures([*machines], step, total - stepper.worker.step, state_bytes, step_bytes)
         membership = self.loop.lifecycle.membership
@@ -45,13 +45,11 @@ class Standby:
 
     def holds_back(self, own: Machine) -> bool:
         """Return whether this machine has waited in vain for a chance to help. It should then time itself again."""
-        why = None
-        if members := self._members():
-            if env.now() > self._measure_at_s:
-                self._bytes_per_s = download_rate(self.loop.place.store, own.rank, self._model_bytes)
-                self._measure_at_s = env.now() + FIRST_PAUSE_S
-            why = objection(members, own, self._bytes_per_s)
-        why = self.loop.local.of_first(why)
+        if env.now() > self._measure_at_s and self._members():
+            self._bytes_per_s = download_rate(self.loop.place.store, own.rank, self._model_bytes)
+            self._measure_at_s = env.now() + FIRST_PAUSE_S
+        members = self._members()
+        why = self.loop.local.of_first(objection(members, own, self._bytes_per_s) if members else None)
         return why is not None and self._wait(why, TIMING_PAUSE_S)
 
     def leave(self, why: str, can_time_itself: bool) -> bool:
