@@ -1,6 +1,6 @@
 """The README's commands run as they are typed, and in their order. Only the slow ones are shortened.
 
-Its new method runs in test_manual.py, `distsgd` in cli/test_joined_loops.py, and `make` in .ci/run.
+Its new method runs in test_manual.py, `distsgd` in cli/test_split_adapters.py, and `make` in .ci/run.
 """
 
 import re

@@ -4,11 +4,14 @@ The scripts clip, their samples have unequal numbers of tokens, and their epochs
 """
 
 import json
+import re
+import shlex
+import subprocess
 import sys
 
 import pytest
 import torch
-from joined_machines import TORCHRUN, script
+from joined_machines import DISTSGD, SCRIPTS, TORCHRUN, script
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 SPLIT = "--machines", "1", "--batch", "split"
@@ -142,3 +145,29 @@ def test_a_machine_without_work_obeys_stop_and_gets_the_final_model(machines):
             assert machines.type_in("stop").returncode == 0
             assert machines.ends(*pair) == [0, 0], machines.outputs
     torch.testing.assert_close(assert_one_model(machines, *pair), expected["weights"], rtol=0, atol=0)
+
+
+def test_the_readmes_commands_train_the_manuals_loop(machines):
+    """Only the place is given, so that all stays on loopback."""
+    root = SCRIPTS.parents[2]
+    typed = re.findall(r"^(?:DISTSGD_SECRET=... )?distsgd (.*)", (root / "README.md").read_text(), re.MULTILINE)
+    start, join, *others = (shlex.split(each.replace("python", sys.executable), comments=True) for each in typed)
+    code = re.findall(r"```python\n(.*?)```", (root / "docs/elastic-loop.md").read_text(), re.DOTALL)[0]
+    slowly = "    __import__('time').sleep(0.25 * __import__('os').path.exists('../slow'))\n"
+    first, second = machines.add(), machines.add()
+    for each in (first, second):
+        (each.folder / "train.py").write_text(code.replace("    loss.backward()\n", f"{slowly}    loss.backward()\n"))
+
+    def type_both(times):
+        first.start(*DISTSGD, start[0], machines.place, *start[1:])
+        machines.until_said(first, "this is machine", times)
+        second.start(*DISTSGD, join[0], machines.place, *join[2:])
+        machines.until_said(second, "machine 1 computes", times)
+
+    with machines.slowly():
+        type_both(1)
+        assert [subprocess.run([*DISTSGD, *words], cwd=first.folder).returncode for words in others] == [0, 0]
+        assert machines.ends(first, second) == [0, 0], machines.outputs
+        type_both(2)
+    assert machines.ends(first, second) == [0, 0], machines.outputs
+    torch.testing.assert_close(*(torch.load(each.folder / "model.pt") for each in (first, second)), rtol=0, atol=0)

@@ -21,7 +21,8 @@ from distsgd.integrations.split.data import IndexedData, StreamedData
 from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.split.settings import Settings
 from distsgd.own_loop.split.shape import Shape, agreed_shape
-from distsgd.own_loop.split.terms import Cutting, Loss, Terms, Work
+from distsgd.own_loop.split.terms import Cutting, Loss, Terms
+from distsgd.own_loop.split.work import Work
 
 TRIAL_PASSES = 2  # the first one loads kernels
 

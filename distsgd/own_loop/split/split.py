@@ -5,13 +5,11 @@ import math
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
 from typing import Any
 
 import torch
 from torch import Tensor
 
-from distsgd.core import quotas
 from distsgd.core.quotas import Batch, Deal, Part
 from distsgd.own_loop.auto.chooser import Chooser
 from distsgd.own_loop.elastic import handover
@@ -20,26 +18,15 @@ from distsgd.own_loop.split.dealer import Agreed, Dealer
 from distsgd.own_loop.split.debts import Debts
 from distsgd.own_loop.split.polling import added_up, of_first, poll
 from distsgd.own_loop.split.random_numbers import RandomNumbers
+from distsgd.own_loop.split.savings import Attempt, Savings
 from distsgd.own_loop.split.settings import Settings
 from distsgd.own_loop.split.speed import busy_s
 from distsgd.own_loop.split.standby import Standby
-from distsgd.own_loop.split.terms import Loss, Terms, Work
+from distsgd.own_loop.split.terms import Loss, Terms
+from distsgd.own_loop.split.work import Work
 from distsgd.own_loop.steps import plain_arithmetic
 
 MADE_UP = 1 / 8  # a step grows by this part while lost samples are made up
-
-
-@dataclass
-class Attempt:
-    """What has been handed out for the running step."""
-
-    begun_s: float
-    busy_s: float | None = None  # once it is complete
-    calls: int = 0  # of `share`
-    samples: int = 0  # of all machines
-    own_samples: int = 0
-    longest: int = 0  # the samples of this machine's busiest process
-    unmerged: list[tuple[int, int, Batch]] = field(default_factory=list)
 
 
 class Split:
@@ -60,15 +47,13 @@ class Split:
         self._stepper = loop.stepper
         self._worker = loop.worker
         self._report = report
-        self._standby = Standby(loop, lambda why: report(idle=why))
+        self._standby = Standby(loop, lambda why: report(idle=why, split=self._savings.figures(None)))
         self._random = RandomNumbers(loop.worker.rank, loop.local.rank, loop.stepper.flat.device)
         self._process = loop.local.rank % terms.own.processes  # all processes read a stream's batch as one
         self._attempt: Attempt | None = None
         self._calls = 1  # of `share` in the last step
         self._before_repeat: list[Any] | None = None  # the shared objects' states
-        self._samples = 0
-        self._saved_s = 0.0
-        self._waited_s: tuple[float, float] | None = None  # for messages and for handovers, until the last step
+        self._savings = Savings(self.dealer)
         loop.use_split_batch()
         loop.settings |= {"step": str(terms.shape), "quotas": str([*settings.quotas]), "cut": str(settings.cut)}
         if chooser:
@@ -104,15 +89,14 @@ class Split:
         return {
             "agreed": self.dealer.agreed.state_dict(),
             "random": self._random.state_dict(),
-            "saved_s": self._saved_s,
+            "saved_s": self._savings.saved_s,
         }
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """The deal of a checkpoint is void."""
         self.dealer.agreed = Agreed.of(copy.deepcopy(state["agreed"]) | ({"deal": None} if self.has_left else {}))
         self._random.load_state_dict(state["random"])
-        self._saved_s = state["saved_s"]
-        self._waited_s = None
+        self._savings.continue_from(state["saved_s"])
 
     # -- before a step -------------------------------------------------------------------------------------------------
 
@@ -186,20 +170,14 @@ class Split:
         return (batch for work in works for batch in work.batches)
 
     def _divide(self, batches: Sequence[Batch], debts: Debts, step: int) -> tuple[dict[int, list[list[Part]]], Work]:
+        """A loader may read ahead before the first deal."""
         terms = self.terms
+        dealer = self.dealer
         owed = debts.take(self._to_make_up(debts, step), may_cut=not terms.is_free) if debts.owed else []
-        sizes = [*map(len, batches), *[terms.shape.batch_size] * len(owed)]
-        deal = self.dealer.agreed.deal or Deal(
-            (self.dealer.own._replace(whole_s=1.0),), self.dealer.step._replace(grain=0)
-        )
+        deal = dealer.agreed.deal or Deal((dealer.own._replace(whole_s=1.0),), dealer.step._replace(grain=0))
         parts = deal.parts([*batches, *owed], step)
-        by_process = parts.get(self._worker.rank, [[]] * terms.own.processes)
-        own = by_process[self._process]
-        passes = [own[place : place + 1] for place in range(max(1, *map(len, by_process)))] if terms.is_free else [own]
-        filler = batches[0][: min(2 * deal.step.grain or len(batches[0]), max(deal.step.grain, terms.own.batch_size))]
-        loaded = [[sample for part in each for sample in part.samples] or filler for each in passes]
-        fraction = sum(len(part.samples) / sizes[part.batch] for each in by_process for part in each) / len(batches)
-        return parts, Work(passes, loaded, sizes, fraction)
+        own = parts.get(self._worker.rank, [[]] * terms.own.processes)
+        return parts, Work.of(own, self._process, batches, len(owed), terms)
 
     def _to_make_up(self, debts: Debts, step: int) -> int:
         """More passes only take time, but a larger pass needs memory, and may change the loss."""
@@ -211,26 +189,15 @@ class Split:
 
     def weights(self, work: Work, tokens: Sequence[Sequence[int]] = ()) -> list[float]:
         """Return the factor for each pass's loss. `tokens` counts those of each sample, if `needs_tokens`."""
-        sizes: Sequence[float] = work.sizes
-        counts = [[len(part.samples) for part in each] for each in work.parts]
-        if tokens:
-            counts = [
-                [sum(next(own) for _ in range(count)) for count in each]
-                for each, own in zip(counts, map(iter, tokens), strict=True)
-            ]
-            own_sizes = [0.0] * len(sizes)
-            for parts, each in zip(work.parts, counts, strict=True):
-                for part, count in zip(parts, each, strict=True):
-                    own_sizes[part.batch] += count
-            sizes = self.totals(own_sizes, work)
-        if self.dealer.agreed.cutting.loss == Loss.SUM:
-            counts = [[work.sizes[part.batch] for part in each] for each in work.parts]
         machines = len(self.deal.machines) if self._shares_gradients else 1 / (work.fraction or 1)
         factor = machines * self.terms.own.processes / self.terms.shape.processes
-        return [
-            factor * sum(count / max(1, sizes[part.batch]) for part, count in zip(parts, each, strict=True))
-            for parts, each in zip(work.parts, counts, strict=True)
-        ]
+        if self.dealer.agreed.cutting.loss == Loss.SUM:
+            return [factor * bool(parts) for parts in work.parts]
+        counts = work.counts(tokens)
+        sizes: Sequence[float] = work.sizes
+        if tokens:
+            sizes = self.totals([sum(each.get(batch, 0) for each in counts) for batch in range(len(sizes))], work)
+        return [factor * sum(count / max(1, sizes[batch]) for batch, count in each.items()) for each in counts]
 
     @property
     def needs_tokens(self) -> bool:
@@ -306,7 +273,8 @@ class Split:
         self.dealer.agreed.debts.unmerged += attempt.unmerged
         if self.is_alone and self._shares_gradients and self._loop.transport:
             self._loop.transport.has_synchronized = True
-        self._count(attempt)
+        self._savings.count(attempt, self.deal)
+        self._report(split=self._savings.figures(self.deal))
 
     def void(self) -> None:
         """Note that the script believes in a step that was not taken. `must_repeat` undoes what it does next."""
@@ -324,22 +292,6 @@ class Split:
     def _stateful(self) -> list[handover.Stateful]:
         return [*self._loop.shared, self._loop.handover.side]
 
-    def _count(self, attempt: Attempt) -> None:
-        dealer = self.dealer
-        computing_s = attempt.busy_s or 0.0
-        if attempt.longest:
-            dealer.speed.note(computing_s / attempt.longest, is_cut=self.deal.step.grain > 0)
-        waited_s = self._worker.breakdown.wait_s, self._worker.missed.time_s
-        messages_s, handovers_s = (now - then for now, then in zip(waited_s, self._waited_s or waited_s, strict=True))
-        self._waited_s = waited_s
-        usual_steps = attempt.samples / dealer.step.samples
-        dealer.spent_s.append((computing_s + messages_s) / usual_steps)
-        is_timed = not (self.is_alone or dealer.agreed.is_guess) and dealer.machines
-        alone_s = usual_steps * quotas.alone_s(dealer.machines, dealer.step) if is_timed else computing_s
-        self._saved_s += alone_s - computing_s - max(messages_s, handovers_s)
-        self._samples += attempt.own_samples
-        self._report(split=self._figures())
-
     def finish(self) -> None:
         """Name the samples that were lost too late to be made up."""
         self._random.use_scripts()
@@ -349,14 +301,4 @@ class Split:
         debts.settle(self._loop.lifecycle.membership.current().members, self._worker.step)
         if debts.owed:
             self._loop.peer.say(f"ENDS WITHOUT {debts.samples:,} samples, which a lost machine had in its last round")
-        self._report(split=self._figures() | {"left_out": debts.samples})
-
-    def _figures(self) -> dict[str, Any]:
-        self.dealer.agreed.was_exact &= self.dealer.is_exact
-        return {
-            "quota": self.deal.quotas().get(self._worker.rank, 0.0),
-            "samples": self._samples,
-            "saved_s": self._saved_s,
-            "left_out": 0,
-            "is_exact": self.dealer.agreed.was_exact,
-        }
+        self._report(split=self._savings.figures(self.deal, debts.samples))

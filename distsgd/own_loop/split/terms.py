@@ -5,7 +5,6 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import NamedTuple
 
-from distsgd.core.quotas import Batch, Part
 from distsgd.own_loop.split.shape import Shape
 
 
@@ -38,12 +37,3 @@ class Terms:
     find_cutting: Callable[[], Cutting]
     grain: int = 1  # see `quotas.Step` for these two
     together: int = 0
-
-
-class Work(NamedTuple):
-    """What one process computes of some batches. All processes of a machine have equally many passes."""
-
-    parts: list[list[Part]]  # of each pass. One without any only keeps the processes in step
-    batches: list[Batch]  # to load for each pass
-    sizes: list[int]  # of the whole batches
-    fraction: float  # of the script's gradient, on this machine

@@ -1,0 +1,62 @@
+"""Counts what each step has cost, and the time that the machines have saved over the fastest one alone."""
+
+from dataclasses import dataclass, field
+from typing import Any
+
+from distsgd.core import quotas
+from distsgd.core.quotas import Batch, Deal
+from distsgd.own_loop.split.dealer import Dealer
+
+
+@dataclass
+class Attempt:
+    """What has been handed out for the running step."""
+
+    begun_s: float
+    busy_s: float | None = None  # once it is complete
+    calls: int = 0  # of `share`
+    samples: int = 0  # of all machines
+    own_samples: int = 0
+    longest: int = 0  # the samples of this machine's busiest process
+    unmerged: list[tuple[int, int, Batch]] = field(default_factory=list)
+
+
+class Savings:
+    """One machine's account. The time alone is estimated from the measured speeds."""
+
+    def __init__(self, dealer: Dealer) -> None:
+        self.dealer = dealer
+        self.samples = 0
+        self.continue_from(0.0)
+
+    def continue_from(self, saved_s: float) -> None:
+        """A checkpoint or a handover also replaces the worker's counts of its waits."""
+        self.saved_s = saved_s
+        self._waited_s: tuple[float, float] | None = None  # for messages and for handovers, until the last step
+
+    def count(self, attempt: Attempt, deal: Deal) -> None:
+        dealer = self.dealer
+        worker = dealer.stepper.worker
+        computing_s = attempt.busy_s or 0.0
+        if attempt.longest:
+            dealer.speed.note(computing_s / attempt.longest, is_cut=deal.step.grain > 0)
+        waited_s = worker.breakdown.wait_s, worker.missed.time_s
+        messages_s, handovers_s = (now - then for now, then in zip(waited_s, self._waited_s or waited_s, strict=True))
+        self._waited_s = waited_s
+        usual_steps = attempt.samples / deal.step.samples
+        dealer.spent_s.append((computing_s + messages_s) / usual_steps)
+        dealer.agreed.was_exact &= dealer.is_exact
+        self.saved_s -= max(messages_s, handovers_s)
+        if len(dealer.machines) > 1 and not dealer.agreed.is_guess:
+            self.saved_s += usual_steps * quotas.alone_s(dealer.machines, deal.step) - computing_s
+        self.samples += attempt.own_samples
+
+    def figures(self, deal: Deal | None, left_out: int = 0) -> dict[str, Any]:
+        """`core/joined.py` explains them."""
+        return {
+            "quota": deal.quotas().get(self.dealer.stepper.worker.rank, 0.0) if deal else 0.0,
+            "samples": self.samples,
+            "saved_s": self.saved_s,
+            "left_out": left_out,
+            "is_exact": self.dealer.agreed.was_exact,
+        }
