@@ -56,15 +56,12 @@ class SplitSampling:
     def offer(self, step: int) -> Iterator[int]:
         """Yield the step's number until it is taken, unless this machine gets no work."""
         split = self.split
-        reduction = self.stepper.reduction
         if not split.begin_step():
             return
         while True:
             for _ in range(self._outdated()):
-                reduction.accumulates = True
-                yield from self._once(step)
-                reduction.accumulates = False
-                split.must_repeat()
+                with split.in_vain():
+                    yield from self._once(step)
             [self._weight] = split.weights(split.share(self.sampler.step_of_script(step)))
             yield from self._once(step)
             if not split.must_repeat():

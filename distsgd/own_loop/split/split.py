@@ -281,6 +281,15 @@ class Split:
         self.abandon()
         self._before_repeat = handover.states_of(self._stepper, self._stateful)
 
+    @contextmanager
+    def in_vain(self) -> Iterator[None]:
+        """Enclose a whole step of the script that must send nothing, and leave no trace."""
+        self._random.use_own(self._worker.step)
+        self._stepper.reduction.accumulates = True
+        yield
+        self._stepper.reduction.accumulates = False
+        self.must_repeat()
+
     def must_repeat(self) -> bool:
         if (states := self._before_repeat) is None:
             return False
