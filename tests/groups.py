@@ -12,7 +12,7 @@ LONG = {  # a slow test belongs to the first group with a pattern for its file
         contract/test_own_connections.py core/meeting/*
         own_loop/test_bad_workers.py own_loop/test_elastic_loop.py
         own_loop/test_failing_loops.py own_loop/test_in_a_bucket.py own_loop/test_machines_anywhere.py
-        own_loop/test_catching_up_for_real.py
+        own_loop/test_catching_up_for_real.py own_loop/test_unequal_machines.py
         runner/runtimes/test_handover_memory.py core/elastic/*
         commands/test_firewalls.py commands/test_real_failures.py commands/test_separate_disks.py
     """,
