@@ -331,8 +331,12 @@ def test_a_worker_may_join_in_the_step_in_which_the_agreement_is_measured(tmp_pa
     assert "machines_worth" not in optimizer.stats()
 
 
+def two_workers():
+    return SimpleNamespace(row=(0,), has_one_link=False, rows_in=lambda table: [(rank,) for rank in table])
+
+
 def test_steps_without_the_others_do_not_count_as_fast_communication():
-    worker = mock.Mock(size=2, mesh=mock.Mock(rows=[(0,), (1,)]))
+    worker = mock.Mock(size=2, mesh=two_workers())
     worker.peers.table = lambda row: {0: torch.tensor(row), 1: torch.zeros(2)}
     known, alone = Facts(2, 100, 0, 0, 0, {}), [facts.Lap(step, step, step, 1, 0) for step in range(7)]
     assert facts.with_steps(known, worker, alone, Choice(), 2) is None
@@ -352,7 +356,9 @@ def test_measuring_finds_a_link_s_rate_in_bounded_time(megabits, latency_s):
         return dict.fromkeys((0, 1), torch.tensor(row, dtype=torch.float64))
 
     peers = SimpleNamespace(table=table, mean=lambda x: passed.append(latency_s + 8e-6 * x.nbytes / megabits))
-    worker = mock.Mock(peers=peers, **{"clock.now": lambda: sum(passed), "mesh.row": [0], "inner.flat.device": "cpu"})
+    worker = mock.Mock(
+        peers=peers, mesh=two_workers(), **{"clock.now": lambda: sum(passed), "inner.flat.device": "cpu"}
+    )
     link = measure_link(worker, 10**11, 1.0)
     assert sum(passed) < 20
     assert link.bytes_per_s < 1.01 * megabits * 1e6 / 8
