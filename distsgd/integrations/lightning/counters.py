@@ -12,14 +12,16 @@ FOLDER = "<folder>"  # stands for a callback's `dirpath`, which differs between 
 class Counters:
     """The loops' progress and the callbacks' states, such as the patience of early stopping."""
 
-    def __init__(self, trainer: Any) -> None:
+    def __init__(self, trainer: Any, is_split: bool = False) -> None:
         self.trainer = trainer
+        self.is_split = is_split  # so the machines may accumulate different numbers of batches
 
     def state_dict(self) -> dict[str, Any]:
         epochs = self.trainer.fit_loop.epoch_loop
         callbacks = {each.state_key: _moved(each.state_dict(), _folder(each), FOLDER) for each in self._callbacks()}
         progress = [each.state_dict() for each in self._progress()]
-        return {"progress": progress, "stepped": epochs._batches_that_stepped, "callbacks": callbacks}
+        state = {"progress": progress, "stepped": epochs._batches_that_stepped, "callbacks": callbacks}
+        return state | ({"accumulation": self.trainer.accumulate_grad_batches} if self.is_split else {})
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         loop, device = self.trainer.fit_loop, self.trainer.strategy.root_device
@@ -27,6 +29,10 @@ class Counters:
             each.load_state_dict(saved)
         loop.epoch_loop._batches_that_stepped = state["stepped"]
         fetcher, batches = loop._data_fetcher, loop.epoch_loop.batch_progress
+        if state.get("accumulation", own := self.trainer.accumulate_grad_batches) != own:
+            for each in (batches.current, batches.total):
+                vars(each).update(dict.fromkeys(vars(each), each.completed * own // state["accumulation"]))
+            batches.is_last_batch = False
         if batches.current.ready == batches.current.completed and not batches.is_last_batch:
             batches.increment_ready()  # it was saved between two batches, and Lightning has fetched the next one
             batches.is_last_batch = batches.current.ready == fetcher.length

@@ -20,7 +20,7 @@ from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.team import ONLY_ONE, Team
 from distsgd.integrations.lightning.best_checkpoint import name_of, save_final_model, share_best
 from distsgd.integrations.lightning.counters import Counters
-from distsgd.integrations.lightning.split import SplitFit
+from distsgd.integrations.lightning.split import SplitFit, in_steps
 from distsgd.integrations.parts import by_class, copies_in, mean_of
 from distsgd.integrations.patching import patched, surround
 from distsgd.own_loop.optimizer import participant_of
@@ -110,10 +110,11 @@ class ElasticFit:
         require(has_end, "the training data", ..., "has no length, so it would never end", "set max_steps")
         schedules = trainer.lr_scheduler_configs
         scalers = filter(None, [getattr(trainer.precision_plugin, "scaler", None)])
+        compared = {name: getattr(trainer, name) for name in COMPARED}
         plan = Plan(
             total=self._total(is_loaded=True),
-            shared=[*(each.scheduler for each in schedules), Counters(trainer), *scalers],
-            compared={name: getattr(trainer, name) for name in COMPARED},
+            shared=[*(each.scheduler for each in schedules), Counters(trainer, self.team.splits), *scalers],
+            compared=in_steps(compared) if self._split else compared,
             variables=lambda: by_class(trainer.callbacks) | vars(module),
             output=getattr(trainer.checkpoint_callback, "dirpath", None),
         )

@@ -18,6 +18,16 @@ from distsgd.integrations.patching import surround
 from distsgd.integrations.split.passes import Passes
 
 
+def in_steps(settings: Mapping[str, Any]) -> dict[str, object]:
+    """Convert those that count batches, because machines may accumulate different numbers of them."""
+    found = dict(settings)
+    accumulation = found.pop("accumulate_grad_batches")
+    for name in ("limit_train_batches", "val_check_interval"):
+        if isinstance(found[name], int):
+            found[name] = f"the batches of {found[name] / accumulation:g} steps"
+    return found
+
+
 class SplitFit:
     """A trainer's split batch. `begin_step` makes it take part in the next step."""
 

@@ -161,6 +161,7 @@ class ScriptLoop:
             self._epoch += 1
             self.position.batches = max(self.position.batches, self._epoch * self._per_epoch)
         counted = self._counted
+        is_finalizing = sys.is_finalizing  # Python may close this generator after it has emptied the modules
         self._yielded = 0
         try:
             with closing(self._rest_of_epoch()) as batches:
@@ -168,7 +169,8 @@ class ScriptLoop:
                     self._yielded += 1
                     yield batch
         except GeneratorExit:
-            self._break_off(has_trained=self._counted != counted)
+            if not is_finalizing():
+                self._break_off(has_trained=self._counted != counted)
             raise
         self._epoch += 1
         self.place = Place.BETWEEN_EPOCHS

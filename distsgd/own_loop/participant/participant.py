@@ -224,6 +224,7 @@ class Participant:
         statistics = [(each, each.clone()) for each in self._stepper.flat.statistics()]
         states = self._after_jump or handover.states_of(self._stepper, self._stateful)
         stateful = self._stateful
+        is_finalizing = sys.is_finalizing  # a script may leave its loader open until Python has emptied the modules
 
         def undo() -> None:
             for optimizer in self._stepper.inner.optimizers:
@@ -236,7 +237,7 @@ class Participant:
             with self.accumulating():
                 yield undo
         finally:
-            if not sys.is_finalizing():  # a script may never close its loader
+            if not is_finalizing():
                 undo()
 
     def sampler(self, data: Sized | int, batch_size: int, per_step: int, shuffle: bool) -> SharedSampler:
