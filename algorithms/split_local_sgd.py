@@ -1,14 +1,16 @@
 """Local steps on a split batch: the workers share each step's samples, and aim at the result of one machine.
 
     H local steps ;  Delta_j: worker j's change ;  f_j: its mean quota in the steps in which it had samples
-    Delta = sum_j sqrt(f_j) Delta_j / sum_j sqrt(f_j)
-    m <- m + (G - 1) Delta ;  G = sum_j sqrt(f_j)                what a mean falls short of one machine's change
-    theta <- theta + Delta + r m ;  m <- (1 - r) m               r = H / (H + LAG)
+    G = sum_j sqrt(f_j) ;  Delta = sum_j sqrt(f_j) Delta_j / G
+    m <- m + (G - a) Delta                                       a = max(AT_ONCE, 1 / G)
+    theta <- theta + a Delta + r m [m Delta >= 0]                entry by entry;  r = H / (H + LAG)
+    m <- (1 - r) m
 
 Adam and clipping divide a gradient by its size, which is mostly noise. With the fraction f of the samples, that noise
 is 1 / sqrt(f) times as large. So one machine would have moved by G Delta. If the workers take whole steps in turns,
 each f_j is 1, and that is the sum of their changes. Taking it at once would overshoot wherever each worker has already
-reached the minimum. So the rest waits in m, where changes that swing back and forth cancel.
+reached the minimum. So a part waits in m, and only reaches the weights that keep their direction. In G, a worker with
+fewer steps than the busiest one counts less, in proportion. The constants come from the tuning set of scripts/worth.
 
 With overlap, the mean arrives some steps later. Each worker then replaces its Delta_j by the change of theta, and keeps
 what it has learned since. A lone worker's model is never changed.
@@ -26,6 +28,7 @@ from distsgd.algorithms.stepwise import Stepwise
 from distsgd.algorithms.worker import Handle, Symbols, Vector, Worker
 from distsgd.errors import require
 
+AT_ONCE = 0.7  # the least part of Delta that does not wait
 LAG = 32  # steps, for which a change waits in m on average
 
 
@@ -156,8 +159,10 @@ class SplitLocalSGD(Stepwise):
     def _outer(self, theta: Vector, m: Vector, delta: Vector, gain: float) -> tuple[Vector, Vector]:
         """Return the new theta and m."""
         r = self.period / (self.period + LAG)
-        m = m + delta * (gain - 1)
-        return theta + delta + m * r, m * (1 - r)
+        a = max(AT_ONCE, 1 / gain)
+        m = m + delta * (gain - a)
+        keeps_direction = (m * delta.conj()).real >= 0
+        return theta + delta * a + m * keeps_direction * r, m * (1 - r)
 
 
 def _stretched(worker: Worker, x: Vector, theta: Vector, factor: float) -> Vector:
