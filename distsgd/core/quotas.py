@@ -3,6 +3,7 @@
 A step consists of the script's batches: those that it accumulates, on each process of the first machine.
 """
 
+import functools
 import itertools
 import math
 from collections.abc import Iterator, Sequence
@@ -10,6 +11,7 @@ from typing import NamedTuple
 
 Batch = list[int]  # the numbers of its samples
 CLEAR = 0.95  # a deal must shorten a step to this part, to replace the last one or to cut batches
+MOST_EVEN_PARTS = 8  # of a batch, if each is a pass of its own
 LEAST_HELP = 0.1  # of what a machine of average speed would save
 MOST_STRIKES = 12
 LONG_RUN = 100  # steps
@@ -37,6 +39,11 @@ class Step(NamedTuple):
     grain: int = 0  # batches may be cut into multiples of so many samples. 0 keeps them whole
     turns: int = 1  # with local steps, quotas need only hold on average over so many steps
     together: int = 0  # if set, so many whole steps in a row must go to one machine
+    is_even: bool = False  # a machine's processes need passes of one size, because scripts gather values by sample
+
+    @property
+    def dealt_turns(self) -> int:
+        return max(1, self.turns // (self.together or 1))
 
     @property
     def samples(self) -> int:
@@ -77,10 +84,16 @@ class Deal(NamedTuple):
     @classmethod
     def best(cls, machines: Sequence[Machine], step: Step) -> "Deal":
         """Batches stay whole, unless cutting them clearly pays, or a machine has no room for one."""
-        whole = cls(tuple(machines), step._replace(grain=0))
-        cut = cls(tuple(machines), step._replace(turns=1))
-        fits = all(each.batch_size >= step.batch_size for each in machines)
-        return cut if step.grain and (not fits or cut.seconds() < CLEAR * whole.seconds()) else whole
+        room = min(each.batch_size for each in machines)
+        grains = [step.grain] if step.grain else []
+        if grains and step.is_even and any(each.processes > 1 for each in machines):
+            sizes = [
+                step.batch_size // parts for parts in range(2, MOST_EVEN_PARTS + 1) if step.batch_size % parts == 0
+            ]
+            grains = [each for each in sizes if step.grain <= each <= room] or [room] * (room < step.batch_size)
+        deals = [cls(tuple(machines), step._replace(grain=0))] if room >= step.batch_size or not grains else []
+        deals += [cls(tuple(machines), step._replace(grain=each, turns=1)) for each in grains]
+        return functools.reduce(lambda best, finer: finer if finer.seconds() < CLEAR * best.seconds() else best, deals)
 
     @property
     def ranks(self) -> list[int]:
@@ -88,14 +101,14 @@ class Deal(NamedTuple):
 
     def seconds(self, machines: Sequence[Machine] = ()) -> float:
         """Return a step's computing time, if the machines have these speeds by now."""
-        units = self.step.units * self.step.turns
+        units = self.step.units * self.step.dealt_turns
         counts = apportion(units, self._costs(self.machines))
         times = zip(counts, self._costs(machines or self.machines), strict=True)
         return max(count * cost for count, cost in times if count) * self.step.samples / units
 
     def quotas(self) -> dict[int, float]:
         """Return each machine's part of the samples, by rank."""
-        units = self.step.units * self.step.turns
+        units = self.step.units * self.step.dealt_turns
         counts = iter(apportion(units, self._costs(self.machines)))
         return {each.rank: sum(itertools.islice(counts, self._parties(each))) / units for each in self.machines}
 
@@ -105,9 +118,12 @@ class Deal(NamedTuple):
         counts = iter(self._counts(len(units), number))
         rest = iter(units)
         return {
-            each.rank: [_joined(itertools.islice(rest, next(counts)), each.batch_size) for _ in range(each.processes)]
+            each.rank: [_joined(itertools.islice(rest, next(counts)), self._room(each)) for _ in range(each.processes)]
             for each in self.machines
         }
+
+    def _room(self, machine: Machine) -> int:
+        return 0 if self.step.is_even and machine.processes > 1 else machine.batch_size
 
     def _parties(self, machine: Machine) -> int:
         return 1 if self.step.together else machine.processes
@@ -125,7 +141,7 @@ class Deal(NamedTuple):
 
     def _in_turn(self, units: int, number: int) -> list[int]:
         costs = self._costs(self.machines)
-        earlier = number % self.step.turns * units
+        earlier = number % self.step.dealt_turns * units
         return [b - a for a, b in zip(apportion(earlier, costs), apportion(earlier + units, costs), strict=True)]
 
     def _cut(self, batch: Batch) -> list[Batch]:
@@ -145,7 +161,7 @@ def _joined(units: Iterator[Part], most: int) -> list[Part]:
 
 
 class Balance(NamedTuple):
-    """What the steps of the present members have really cost, with all waiting. Its unit is a step on one machine."""
+    """What the steps of the present members have really cost, with all waiting. Its unit is the step to beat."""
 
     steps: int = 0
     cost: float = 0.0
@@ -182,7 +198,7 @@ def useless(machines: Sequence[Machine], step: Step) -> dict[int, str]:
 
 
 def _why_useless(machine: Machine, fastest: Machine, step: Step) -> str:
-    if step.units * step.turns == 1:
+    if step.units * step.dealt_turns == 1:
         return "a step cannot be split. To deal out whole steps, use --method split_local_sgd; or use --batch grow"
     if (slower := fastest.speed / machine.speed) >= 2:
         return f"it is {slower:.0f} times slower than machine {fastest.rank}"

@@ -171,3 +171,37 @@ def test_the_readmes_commands_train_the_manuals_loop(machines):
         type_both(2)
     assert machines.ends(first, second) == [0, 0], machines.outputs
     torch.testing.assert_close(*(torch.load(each.folder / "model.pt") for each in (first, second)), rtol=0, atol=0)
+
+
+def test_a_second_and_plain_backward_is_weighted_too(machines):
+    words = command("accelerate", has_second_loss=True)
+    expected = alone(machines, words)
+    pair = [machines.join(words, *EXACT, "--machines", "2", "--set", "quotas=[3,1]") for _ in range(2)]
+    assert_own_result(machines, expected, *pair)
+
+
+def test_a_script_may_drop_a_batch(machines):
+    words = command("accelerate", drops_some=True)
+    pair = [machines.join(words, *EXACT, "--machines", "2", "--set", "quotas=[1,1]") for _ in range(2)]
+    assert machines.one_result(*pair)["step"] == 21
+    assert "starts again" not in machines.outputs
+
+
+def test_a_schedule_that_counts_batches_refuses_only_the_added_machine(machines):
+    words = command("accelerate", schedule_by_batch=True)
+    with machines.slowly():
+        first = machines.join(words, *SPLIT)
+        machines.until_batches(first, 4)
+        (machines.folder / "pause").touch()
+        second = machines.join(words, *SPLIT)
+        machines.until_said(second, "step it only if accelerator.sync_gradients")
+    assert machines.ends(first, second) == [0, 2]
+
+
+def test_grpo_keeps_its_groups_on_one_machine(machines):
+    words = command("trl", grpo=True, batch=2, accumulation=2, samples=8, epochs=2)
+    pair = [machines.join(words, *SPLIT, "--machines", "2", "--set", "quotas=[1,1]") for _ in range(2)]
+    assert_one_model(machines, *pair)
+    groups = [(each.folder / "groups").read_text().splitlines() for each in pair]
+    assert all(groups)
+    assert sorted(groups[0] + groups[1]) == sorted(f"{[str(each)] * 4}" for each in [*range(3, 11)] * 2)

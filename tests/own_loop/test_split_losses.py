@@ -5,7 +5,8 @@ import torch
 from torch import nn
 from torch.nn.functional import cosine_similarity, cross_entropy, logsigmoid, mse_loss, normalize
 
-from distsgd.integrations.split.losses import by_its_graph, by_trying, tokens_of
+from distsgd.integrations.split.loss_graph import by_its_graph
+from distsgd.integrations.split.losses import by_trying, tokens_of
 from distsgd.own_loop.split.terms import Cutting, Loss
 
 
@@ -23,6 +24,16 @@ LOSSES = {
     ),
     "in-batch negatives": (Cutting(Loss.JOINT), lambda y, _: diagonal(normalize(y[:, 0]) @ normalize(y[:, 1]).T)),
     "by broadcasting": (Cutting(Loss.JOINT), lambda y, _: diagonal(cosine_similarity(y[:, :1], y[None, :, 1], -1))),
+    "by einsum": (Cutting(Loss.JOINT), lambda y, _: torch.einsum("id,jd->ij", y[:, 0], y[:, 1]).logsumexp(1).mean()),
+    "class weights": (
+        Cutting(Loss.JOINT),
+        lambda y, labels: cross_entropy(y[:, 0], labels[:, 0], 9 ** torch.arange(9.0)),
+    ),
+    "a ratio": (Cutting(Loss.JOINT), lambda y, _: y[:, 0].sum() / y[:, 1].sum()),
+    "a scaled sum": (Cutting(Loss.MEAN), lambda y, _: y.square().sum() * (1 / len(y))),
+    "many terms": (Cutting(Loss.MEAN), lambda y, _: sum(y.square().mean() for _ in range(1100))),
+    "smoothed": (Cutting(Loss.TOKEN_MEAN), lambda y, labels: cross_entropy(y.mT, labels, label_smoothing=0.1)),
+    "masked": (Cutting(Loss.TOKEN_MEAN), lambda y, labels: (y[..., 0].exp() * (labels > 0)).sum() / (labels > 0).sum()),
     "all pairs": (Cutting(Loss.JOINT), lambda y, _: -logsigmoid(y[:, 0] @ y[:, 1].T).sum() / len(y) ** 0.5),
 }
 

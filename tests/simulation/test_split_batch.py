@@ -236,3 +236,21 @@ def test_auto_deals_out_whole_steps_that_cannot_be_split(is_free):
 def test_auto_leaves_no_sample_out_on_a_slow_link_whatever_fails(seed):
     run = with_faults(seed, "auto", settings={"total_steps": 90}, steps=90, bandwidth=2e4, values=20_000)
     assert run.left_out == 0, run.log
+
+
+@pytest.mark.slow
+def test_a_useless_third_machine_stays_away_from_a_pair():
+    run = Run(
+        replace(TWO, workers=3, method="auto", settings={"total_steps": 60}, steps=60),
+        lambda rank, _: 30 ** (rank // 2),
+    )
+    assert "joined" not in run.log
+    assert run.speedup() > 1.9
+
+
+@pytest.mark.slow
+def test_a_machine_that_was_slow_for_a_moment_soon_works_again():
+    way = {"shape": Shape(None, 12, 1, 1), "is_free": False}
+    run = Run(replace(TWO, steps=60), lambda rank, step: 30 if rank and step in (20, 21) else 1, **way)
+    assert "GETS NO WORK" in run.log
+    assert run.speedup(40) > 1.9, run.log

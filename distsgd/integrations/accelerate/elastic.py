@@ -16,7 +16,7 @@ from distsgd.core.choosing import USUAL_STEPS
 from distsgd.core.joined import noting_refusals
 from distsgd.errors import ConfigError, require
 from distsgd.integrations.accelerate.schedules import fit_schedules, schedulers_of
-from distsgd.integrations.accelerate.split import as_on_first_machine, split_loop
+from distsgd.integrations.accelerate.split import SplitAccelerator, as_on_first_machine
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.sources import length_of
 from distsgd.integrations.elastic.team import ONLY_ONE, Team
@@ -64,6 +64,7 @@ class ElasticAccelerator:
         self.team = team
         self.loop: ScriptLoop | None = None  # from the first batch
         self._prepare = prepare
+        self._split: SplitAccelerator | None = None
         self._found = Found()
         self._newest_data: Prepared | None = None  # the next training may use it
         self._earlier_data: Prepared | None = None  # this training uses it, unless it gets its own
@@ -125,7 +126,8 @@ class ElasticAccelerator:
         accumulation = accelerator.gradient_accumulation_steps
         self.loop = loop = ScriptLoop(participant_of(optimizer), loader, length, accumulation)
         loop.on_batch = partial(setattr, loader.loader, "end_of_dataloader")  # a stream ends elsewhere
-        compared = split_loop(accelerator, loop, loop.passes) if loop.passes else {ACCUMULATION: accumulation}
+        self._split = loop.passes and SplitAccelerator(accelerator, loop, loop.passes, schedulers)
+        compared = self._split.compared if self._split else {ACCUMULATION: accumulation}
         assert self._found.data is not None
         self._found.data.returned.measure = loop.apparent_length
         plan = Plan(
@@ -145,7 +147,7 @@ class ElasticAccelerator:
         if self.loop is not None:
             self._earlier_data = self._newest_data or self._found.data
             self._found = Found()
-            self.loop = self._newest_data = None
+            self.loop = self._newest_data = self._split = None
             assert self._earlier_data is not None
             self._take_data(self._earlier_data)
 
@@ -196,10 +198,10 @@ class ElasticAccelerator:
         elif not self._is_idle:
             self.loop.participant.note_loss(loss / self.accelerator.gradient_accumulation_steps)
             with nullcontext() if self.accelerator.sync_gradients else self.loop.participant.accumulating():
-                self.loop.backward(partial(backward, **options), loss)
-            passes = self.loop.passes
-            if passes and passes.is_free and self.accelerator.sync_gradients:
-                self.accelerator.sync_gradients = passes.is_complete()
+                if self._split:
+                    self._split.backward(partial(backward, **options), loss)
+                else:
+                    backward(loss, **options)
 
     @contextmanager
     def _no_sync(self, no_sync: Callable[..., Any], model: Any) -> Iterator[None]:

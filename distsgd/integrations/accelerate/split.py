@@ -4,38 +4,81 @@ Inside `accumulate`, the loader yields only this machine's batches, and we say w
 Any other script gets each of its batches, but smaller.
 """
 
-from collections.abc import Callable, Iterator
+import weakref
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 from accelerate import PartialState
+from torch import Tensor
 
-from distsgd.integrations.patching import patched, surround
+from distsgd.core.joined import noting_refusals
+from distsgd.errors import require
+from distsgd.integrations.patching import patched, surround, surround_in_class
 from distsgd.integrations.schedule_lengths import stated_length
 from distsgd.integrations.script_loop.loop import ScriptLoop
 from distsgd.integrations.split.passes import Passes
 from distsgd.own_loop.variables import uses
 
+BY_BATCH = "moves after each batch, and this machine gets fewer", "step it only if accelerator.sync_gradients"
 
-def split_loop(accelerator: Any, loop: ScriptLoop, passes: Passes) -> dict[str, object]:
-    """Return what must be the same on all machines."""
-    accumulation = accelerator.gradient_accumulation_steps
 
-    def count_pass(ends_step: bool) -> None:
-        accelerator.step = accumulation - 1 if ends_step else 0
+class SplitAccelerator:
+    """One training's split batch. What is `compared` must be the same on all machines."""
 
-    def step_schedule(step: Callable[..., None], *arguments: Any, **options: Any) -> None:
-        with as_on_first_machine(accelerator, passes):
+    def __init__(self, accelerator: Any, loop: ScriptLoop, passes: Passes, schedulers: Sequence[Any]) -> None:
+        self.accelerator = accelerator
+        self.passes = passes
+        self.schedulers = schedulers
+        self.compared: dict[str, object] = {"length of the schedule": [*map(stated_length, schedulers)]}
+        self.is_in_backward = False
+        self._places: list[int] = []  # of the schedulers, at the last pass
+        accumulates = accelerator.gradient_accumulation_steps > 1 and uses("accumulate")
+        passes.is_free = accumulates and accelerator.gradient_state.sync_with_dataloader
+        loop.on_batch = partial(setattr, passes.data.loader, "end_of_dataloader")
+        if passes.is_free:
+            loop.on_pass = self._begin_pass
+        for each in accelerator._schedulers:
+            surround(each, "step", self._step_schedule)
+        _running().add(self)
+
+    def backward(self, backward: Callable[[Tensor], object], loss: Tensor) -> None:
+        passes = self.passes
+        passes.look_at(loss)
+        with patched(self, {"is_in_backward": True}):
+            passes.backward(backward, loss)
+        if passes.is_free and self.accelerator.sync_gradients:
+            self.accelerator.sync_gradients = passes.is_complete()
+
+    def _begin_pass(self, ends_step: bool) -> None:
+        """A new machine notices a wrong schedule in its trial, so the others train on."""
+        self.accelerator.step = self.accelerator.gradient_accumulation_steps - 1 if ends_step else 0
+        current = self.passes.current
+        places = [each.last_epoch for each in self.schedulers]
+        if current and current.number and (current.is_trial or not self.passes.split.is_plain):
+            with noting_refusals():
+                require(places == self._places, "the schedule", ..., *BY_BATCH)
+        self._places = places
+
+    def _step_schedule(self, step: Callable[..., None], *arguments: Any, **options: Any) -> None:
+        with as_on_first_machine(self.accelerator, self.passes):
             step(*arguments, **options)
 
-    passes.is_free = accumulation > 1 and uses("accumulate") and accelerator.gradient_state.sync_with_dataloader
-    loop.on_batch = partial(setattr, passes.data.loader, "end_of_dataloader")
-    if passes.is_free:
-        loop.on_pass = count_pass
-    for each in accelerator._schedulers:
-        surround(each, "step", step_schedule)
-    return {"length of the schedule": [stated_length(each.scheduler) for each in accelerator._schedulers]}
+
+@cache
+def _running() -> weakref.WeakSet[SplitAccelerator]:
+    """Return the trainings whose losses are also weighted if the script calls `loss.backward()` by itself."""
+
+    def backward(plain: Callable[..., None], loss: Tensor, *arguments: Any, **options: Any) -> None:
+        split = next((each for each in _running() if each.passes.is_computing and not each.is_in_backward), None)
+        if split is None or loss.grad_fn is None or loss.numel() != 1:
+            plain(loss, *arguments, **options)
+        else:
+            split.backward(lambda weighted: plain(weighted, *arguments, **options), loss)
+
+    surround_in_class(Tensor, "backward", backward)
+    return weakref.WeakSet()
 
 
 @contextmanager

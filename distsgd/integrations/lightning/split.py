@@ -37,7 +37,8 @@ class SplitFit:
         self.trainer = trainer
         self.begin_step = begin_step
         self._epochs = trainer.fit_loop.epoch_loop
-        self._output: Any = {"loss": torch.zeros(())}  # of the last pass, for callbacks
+        self._batch: Any = None  # of the last pass. Callbacks get it again with its output, in place of another's
+        self._output: Any = None
         surround(trainer.precision_plugin, "convert_input", self._real_batch)
         surround(trainer.strategy, "training_step", self._look_at_loss)
         surround(self._epochs.automatic_optimization, "run", self._unless_passed_over)
@@ -81,11 +82,16 @@ class SplitFit:
         progress.current.ready -= 1
         progress.total.ready -= 1
         passes.current = None
-        return convert(copy.copy(passes.read_ahead(1)[0]) if is_passed_over else passes.take())
+        if not is_passed_over or self._output is None:
+            self._batch = passes.read_ahead(1)[0] if is_passed_over else passes.take()
+        return convert(copy.copy(self._batch))
 
     def _unless_passed_over(self, run: Callable[..., Any], *arguments: Any) -> Any:
         if self.passes.current is not None:
             self._output = run(*arguments)
+        elif self._output is None:
+            with torch.no_grad():
+                self._output = self._epochs.automatic_optimization._training_step(arguments[-1]).asdict()
         return self._output
 
     def _look_at_loss(self, training_step: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
@@ -103,5 +109,4 @@ class SplitFit:
         arguments = self._epochs._build_kwargs(OrderedDict(), batch, self._epochs.batch_idx)
         result = self._epochs.automatic_optimization._training_step(arguments)
         if result.closure_loss is not None:
-            self._output = result.asdict()
             trainer.strategy.backward(result.closure_loss, trainer.optimizers[0])

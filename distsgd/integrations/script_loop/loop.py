@@ -4,6 +4,7 @@ The script's own loops cannot be moved. So a returning machine passes through th
 Nothing marks the end of such a script either. So the model shows the average whenever the script leaves its loader.
 """
 
+import itertools
 import shutil
 import sys
 from collections.abc import Callable, Generator, Iterator
@@ -11,8 +12,6 @@ from contextlib import ExitStack, closing, contextmanager
 from enum import Enum, auto
 from pathlib import Path
 from typing import Any, NamedTuple
-
-from torch import Tensor
 
 from distsgd.core.joined import joined
 from distsgd.errors import LoopError
@@ -113,13 +112,6 @@ class ScriptLoop:
     def has_batch(self) -> bool:
         """Whether the running step has taken one from the loader."""
         return self.passes.split.has_work if self.passes else self.participant.shares.taken > 0
-
-    def backward(self, backward: Callable[[Tensor], object], loss: Tensor) -> None:
-        if self.passes:
-            self.passes.look_at(loss)
-            self.passes.backward(backward, loss)
-        else:
-            backward(loss)
 
     def resume(self, batches: int | None) -> None:
         """Note that the script has loaded a checkpoint. One that distsgd has not written lacks the `batches`."""
@@ -281,10 +273,12 @@ class ScriptLoop:
         after = min(end, first + (self._accumulation if passes.is_free else 1))
         passes.open(self._epoch, first % self._per_epoch)
         while passes.left:
-            batch = passes.take()
+            taken = passes.take()
             position.batches = first if passes.left else after
-            self.on_pass(not passes.left)
-            yield from self._offer(batch, position.batches == end)
+            for batch in itertools.chain([taken], () if passes.left else passes.stand_ins()):
+                self.on_pass(not passes.left)
+                yield from self._offer(batch, position.batches == end)
+        passes.current = None
         if passes.split.must_repeat():
             position.batches = max(self._first_of_step, end - self._per_epoch)
 

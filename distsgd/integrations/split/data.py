@@ -103,7 +103,8 @@ class IndexedData:
         return [self._order[slice(*self._order[place : place + 2].tolist())].tolist() for place in places]
 
     def examples(self, count: int) -> Batch:
-        return [number % self._samples for number in range(count)]
+        """They are spread, because a dataset may be sorted by class or length."""
+        return [number * self._samples // count for number in range(count)]
 
     def expect(self, batches: list[Batch], later: Callable[[], Iterable[Batch]], is_plain: bool) -> None:
         """Make these the next batches. If the loader has read others ahead, it begins again."""

@@ -1,9 +1,10 @@
 """The forward and backward passes with which this process computes its quota of a step."""
 
+import itertools
 import math
 import sys
 from collections import deque
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import Any
@@ -14,10 +15,11 @@ from torch import Tensor
 
 from distsgd.core.joined import Joined
 from distsgd.core.quotas import Batch
-from distsgd.errors import require
+from distsgd.errors import LoopError, require
 from distsgd.integrations.elastic.sources import Indexed, length_of
 from distsgd.integrations.split import losses
 from distsgd.integrations.split.data import IndexedData, StreamedData
+from distsgd.integrations.split.loss_graph import by_its_graph
 from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.split.settings import Settings
 from distsgd.own_loop.split.shape import Shape, agreed_shape
@@ -25,6 +27,8 @@ from distsgd.own_loop.split.terms import Cutting, Loss, Terms
 from distsgd.own_loop.split.work import Work
 
 TRIAL_PASSES = 2  # the first one loads kernels
+MOST_STAND_INS = 20
+DROPPED = "the script has dropped a batch that the other machines wait for; run backward on 0 times its loss instead"
 
 
 @dataclass
@@ -33,7 +37,10 @@ class Pass:
 
     batch: Any
     samples: int
-    number: int | None  # within its step. None in a trial
+    number: int  # within its step or its trial
+    is_trial: bool = False
+    is_stand_in: bool = False  # for one that the script has dropped
+    has_backward: bool = False
 
 
 class Passes:
@@ -108,6 +115,7 @@ class Passes:
         self.data.expect(work.batches, lambda: self.split.forecast(later), self.split.is_plain)
         self.accumulated = min(count, end - first)
         self.left = len(work.batches)
+        self.current = None
         self._read.clear()
         self._weights = []
         self._tokens = []
@@ -130,9 +138,21 @@ class Passes:
         self.current = Pass(self._read.popleft(), len(self.work.batches[number]), number)
         return self.current.batch
 
+    def stand_ins(self) -> Iterator[Any]:
+        """Yield batches that train nothing, if the script has dropped its last one. The others wait for its step."""
+        for attempt in itertools.count(1):
+            if (last := self.current) is None or last.has_backward or not self.split.has_work or self.split.is_alone:
+                return
+            if attempt > MOST_STAND_INS or self.split.accumulates_by_hand:
+                raise LoopError(DROPPED)
+            [batch] = self.examples(self.data.examples((attempt + 1) * last.samples)[-last.samples :])
+            self.current = Pass(batch, last.samples, last.number, is_stand_in=True)
+            yield batch
+
     def put_back(self) -> None:
         """Forget a step at whose first batch the script has only looked. Alone, it would now shuffle again."""
         self.current = None
+        self.left = 0
         self.split.abandon()
         if self.participant.completed_steps == 0:
             self.data.forget_epoch()
@@ -148,27 +168,35 @@ class Passes:
         """Yield batches whose passes are timed, and train nothing."""
         samples = self.data.examples(min(self.own.batch_size, self.shape.batch_size))
         with self.participant.idle():
-            for batch in self.examples(*[samples] * TRIAL_PASSES):
-                self.current = Pass(batch, len(samples), None)
+            for number, batch in enumerate(self.examples(*[samples] * TRIAL_PASSES)):
+                self.current = Pass(batch, len(samples), number, is_trial=True)
                 with self.split.timing(len(samples)):
                     yield batch
         self.current = None
 
     @property
+    def is_computing(self) -> bool:
+        return self.current is not None and (self.current.is_trial or self.split.has_work)
+
+    @property
     def is_idle(self) -> bool:
         """Whether this whole machine has no samples in the current pass."""
-        return self.current is not None and self.current.number is not None and not self.work.fraction
+        current = self.current
+        return current is not None and not current.is_trial and (current.is_stand_in or not self.work.fraction)
 
     def look_at(self, loss: Tensor) -> None:
         """Learn from the script's own loss how its batches can be cut."""
-        if self._seen.loss == Loss.UNKNOWN and self.current is not None and self.current.samples > 1:
-            self._seen = losses.by_its_graph(loss, self.current.batch, self.current.samples)
+        if self._seen.loss == Loss.UNKNOWN and self.current is not None and self.current.samples > 1 and loss.grad_fn:
+            self._seen = by_its_graph(loss, self.current.batch, self.current.samples)
 
     def backward(self, backward: Callable[[Tensor], object], loss: Tensor) -> None:
         """Run the current pass's `backward` on its weighted loss."""
-        if self.current is None or self.current.number is None:
+        if self.current is None and self.left:  # its step has begun again
+            return
+        if self.current is None or self.current.is_trial:
             backward(loss)
             return
+        self.current.has_backward = True
         weight = self._weight_of(self.current.number)
         with self.participant.accumulating() if self.left else nullcontext():
             if self.is_idle:
@@ -186,7 +214,6 @@ class Passes:
     def is_complete(self) -> bool:
         """Call this after the last pass. If a machine has failed, the step begins again, and passes are `left`."""
         self._weight_of(0)
-        self.current = None
         if self.split.is_complete(float(self._loss)):
             return True
         self.open(*self._place)

@@ -76,6 +76,10 @@ class SplitTrainer:
             backward(torch.zeros((), device=trainer.args.device))
             return
         trainer.current_gradient_accumulation_steps = passes.accumulated
+        if passes.current and "_buffered_inputs" in (own := vars(trainer)):
+            number = trainer.state.global_step * passes.own.accumulation + passes.current.number
+            if own.get("_step") != number:  # GRPO counts its passes, to know when to generate
+                own.update(_step=number, _buffered_inputs=None)
         with patched(trainer.accelerator, {"backward": backward}):
             self._compute(model, batch, self._items)
 
@@ -103,6 +107,11 @@ class SplitTrainer:
         own = vars(self.trainer)
         return {name: copy.deepcopy(own[name]) for name in ("_metrics", "_total_train_tokens") if name in own}
 
+    def _is_coarse(self) -> bool:
+        args = self.trainer.args
+        is_narrow = any(each.itemsize < 4 for each in self.trainer.model.parameters())
+        return bool(args.fp16 or args.bf16 or is_narrow or args.device.type != "cpu")
+
     def _try_cutting(self) -> Cutting:
         trainer = self.trainer
         samples = self.passes.data.examples(max(3, min(self.passes.own.batch_size, MOST_TRIED)))
@@ -117,10 +126,12 @@ class SplitTrainer:
         with seeded(0), torch.no_grad(), patched(trainer, self._spare_metrics()):
             trainer.model.eval()
             try:
-                whole, *parts = self.passes.examples(samples, samples[:border], samples[border:])
+                whole, again, *parts = self.passes.examples(samples, samples, samples[:border], samples[border:])
+                if not all(map(torch.equal, losses.tensors_in(whole), losses.tensors_in(again))):  # as with MLM's masks
+                    parts = [{key: whole[key][rows] for key in whole} for rows in (slice(border), slice(border, None))]
                 items = self._items_in([whole])
-                return losses.by_trying(loss_of, whole, parts, [border, len(samples) - border])
-            except (RuntimeError, ValueError, IndexError, AssertionError):  # it needs batches of its own size
+                return losses.by_trying(loss_of, whole, parts, [border, len(samples) - border], self._is_coarse())
+            except Exception:  # it may need batches of its own size, or have no loss outside of training
                 return Cutting(Loss.JOINT)
             finally:
                 for each, mode in modes.items():

@@ -41,7 +41,7 @@ def ways(machines: Sequence[Machine], step: Step, facts: Facts) -> Iterator[Way]
         yield Way(choice, computing_s + POLLS * facts.latency_s + added_s(choice, last_pass), worth)
     sending_s = facts.latency_s + facts.wire_s * INTEGERS["int8"] / facts.itemsize
     for period, worth in LOCAL_WORTH.items():
-        if period > max(FEWEST_ROUNDS, facts.total_steps / FEWEST_ROUNDS):
+        if period > max(FEWEST_ROUNDS, 2 * step.together, facts.total_steps / FEWEST_ROUNDS):
             return
         computing_s = Deal.best(machines, step._replace(turns=period)).seconds()
         for overlap in range(period):

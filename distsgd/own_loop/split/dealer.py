@@ -50,6 +50,8 @@ class Agreed:
     is_guess: bool = False  # a speed is unknown, so the next step is dealt anew
     chosen_for_s: float = 0.0  # the computing time for which "auto" has chosen. 0 if the members have changed since
     balance: Balance = field(default_factory=Balance)
+    waiting_s: float = math.inf  # in a step of the present members, on average
+    earlier_waiting_s: float = math.inf  # the same before the newest one came
     was_exact: bool = True  # in all steps so far
 
     def state_dict(self) -> dict[str, Any]:
@@ -103,8 +105,9 @@ class Dealer:
         batches = terms.shape.processes * (terms.shape.accumulation if terms.is_free else 1)
         may_cut = self.settings.cut is not False and self.agreed.cutting.loss != Loss.JOINT and not terms.together
         grain = terms.grain * (1 + self._has_batch_norm) * may_cut
-        step = Step(batches, terms.shape.batch_size, grain, self.rounds[0], terms.together)
-        return step._replace(turns=max(step.turns, USUAL_TURNS)) if self.chooser and step.units == 1 else step
+        step = Step(batches, terms.shape.batch_size, grain, self.rounds[0], terms.together, terms.is_free)
+        turns = max(step.turns, USUAL_TURNS, 2 * terms.together)
+        return step._replace(turns=turns) if self.chooser and step.units == 1 else step
 
     @property
     def is_due(self) -> bool:
@@ -120,7 +123,7 @@ class Dealer:
         """Whether the steps are those of the script alone, up to rounding and random numbers."""
         deal = self.agreed.deal
         if deal is None or len(deal.machines) == 1:
-            return True
+            return self.stepper.method.shares_gradients or self.stepper.method.name in (choice.LOCAL, "local_sgd")
         return self.stepper.method.keeps_workers_equal and not (deal.step.grain and self._has_batch_norm)
 
     def deal(self, is_repeat: bool = False) -> str | None:
@@ -175,12 +178,14 @@ class Dealer:
             return False
         agreed.chosen_for_s = 0.0
         agreed.balance = Balance()
+        agreed.earlier_waiting_s = agreed.waiting_s if len(reports) == len(stayed) + 1 > 2 else math.inf
+        agreed.waiting_s = math.inf
         return True
 
     def _with_speeds(self, reports: dict[int, Report]) -> list[Machine]:
         """While nobody knows its speed, the first machine works alone."""
         known = [each.whole_s for each in reports.values() if each.whole_s]
-        units = self.step.units * self.step.turns / sum(each.processes for each in reports.values())
+        units = self.step.units * self.step.dealt_turns / sum(each.processes for each in reports.values())
         machines = []
         for rank, each in reports.items():
             guess_s = min(UNTIMED, max(1, units)) * min(known) if known else 1.0 if rank == min(reports) else math.inf
@@ -212,20 +217,26 @@ class Dealer:
         shares = Deal.best(machines, self.step).quotas()
         if reasons := {rank: why for rank, why in reasons.items() if reports[rank].is_settled or not shares[rank]}:
             return reasons
-        spent_s = reports[agreed.arrivals[0]].spent_s
-        alone_s = quotas.alone_s(machines, self.step)
-        agreed.balance = agreed.balance.after(self.rounds[0], spent_s / alone_s)
-        if not agreed.balance.is_a_loss:
-            return {}
+        return self._too_costly(machines, reports[agreed.arrivals[0]].spent_s)
+
+    def _too_costly(self, machines: list[Machine], spent_s: float) -> dict[int, str]:
+        """Blame the newest machine if the steps take longer than before it came, or than on one machine."""
+        agreed = self.agreed
         fastest = max(each.speed for each in machines)
-        near = [each.rank for each in machines if each.speed * DRIFT > fastest]
-        kept = min(near, key=agreed.arrivals.index)
+        kept = min((each.rank for each in machines if each.speed * DRIFT > fastest), key=agreed.arrivals.index)
         newest = [rank for rank in agreed.arrivals if rank != kept][-1]
-        spent_s = max(spent_s, alone_s * agreed.balance.cost / agreed.balance.steps)
+        before_s = Deal.best([each for each in machines if each.rank != newest], self.step).seconds()
+        without_s = min(quotas.alone_s(machines, self.step), (before_s + agreed.earlier_waiting_s) / quotas.CLEAR)
+        agreed.balance = balance = agreed.balance.after(self.rounds[0], spent_s / without_s)
+        usual_s = without_s * balance.cost / balance.steps
+        agreed.waiting_s = max(0.0, usual_s - Deal.best(machines, self.step).seconds())
+        if not balance.is_a_loss:
+            return {}
         agreed.balance = Balance()
+        agreed.earlier_waiting_s = math.inf
         agreed.chosen_for_s = 0.0
         self.blames_link = True
-        return {newest: messages.slow_link(spent_s, alone_s, is_auto=self.chooser is not None)}
+        return {newest: messages.slow_link(max(spent_s, usual_s), without_s, is_auto=self.chooser is not None)}
 
     def _choose(self, chooser: Chooser) -> None:
         before_s = self.agreed.chosen_for_s

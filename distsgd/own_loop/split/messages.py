@@ -7,7 +7,7 @@ from distsgd.own_loop.split.terms import Cutting, Loss
 
 NOTABLE = 0.15  # a smaller change of the quota only shows in `distsgd status`
 KEEPS_WHOLE = (
-    "keeps each batch whole, because its loss does not follow from those of its parts, as with in-batch negatives. "
+    "keeps each batch whole, because cutting it may change its loss, as with in-batch negatives or class weights. "
     "--set cut=true cuts it anyway"
 )
 LOSSES = {Loss.MEAN: "a mean over samples", Loss.TOKEN_MEAN: "a mean over tokens", Loss.SUM: "a sum"}
@@ -37,6 +37,6 @@ class Announcer:
             )
 
 
-def slow_link(spent_s: float, alone_s: float, is_auto: bool) -> str:
+def slow_link(spent_s: float, without_s: float, is_auto: bool) -> str:
     advice = "" if is_auto else '. Without --method, "auto" would look for a way that sends less'
-    return f"with it and its link, a step takes {spent_s:.3g} s instead of {alone_s:.3g} s on one machine{advice}"
+    return f"with it and its link, a step takes {spent_s:.3g} s instead of {without_s:.3g} s{advice}"

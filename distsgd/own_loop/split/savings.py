@@ -13,7 +13,8 @@ class Attempt:
     """What has been handed out for the running step."""
 
     begun_s: float
-    busy_s: float | None = None  # once it is complete
+    busy_s: float = 0.0  # once it is complete
+    checked_means: int | None = None  # a script may call backward again after that
     calls: int = 0  # of `share`
     samples: int = 0  # of all machines
     own_samples: int = 0
@@ -37,7 +38,7 @@ class Savings:
     def count(self, attempt: Attempt, deal: Deal) -> None:
         dealer = self.dealer
         worker = dealer.stepper.worker
-        computing_s = attempt.busy_s or 0.0
+        computing_s = attempt.busy_s
         if attempt.longest:
             dealer.speed.note(computing_s / attempt.longest, is_cut=deal.step.grain > 0)
         waited_s = worker.breakdown.wait_s, worker.missed.time_s

@@ -16,6 +16,7 @@ class Speed:
 
     def forget(self) -> None:
         self._recent: deque[float] = deque(maxlen=RECENT)
+        self.timed_steps = 0
         self._is_cut = False
         self._before_cutting_s = 0.0
         self._penalty = 1.0  # of cut batches
@@ -37,6 +38,7 @@ class Speed:
             self._before_cutting_s = self.whole_s if is_cut and self.is_settled else 0.0
             self._is_cut = is_cut
             self._recent.clear()
+        self.timed_steps += 1
         self._recent.append(max(sample_s, 1e-9))
         if self._before_cutting_s and len(self._recent) == RECENT:
             self._penalty = max(1.0, min(self._recent) / self._before_cutting_s)

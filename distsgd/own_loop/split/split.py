@@ -26,6 +26,7 @@ from distsgd.own_loop.split.terms import Loss, Terms
 from distsgd.own_loop.split.work import Work
 from distsgd.own_loop.steps import plain_arithmetic
 
+PROVEN_STEPS = 8  # a machine that has worked for so long has probably slowed down only for a while
 MADE_UP = 1 / 8  # a step grows by this part while lost samples are made up
 
 
@@ -76,6 +77,10 @@ class Split:
     @property
     def has_work(self) -> bool:
         return self._attempt is not None
+
+    @property
+    def accumulates_by_hand(self) -> bool:
+        return self._calls > 1
 
     @property
     def has_left(self) -> bool:
@@ -136,7 +141,8 @@ class Split:
             if dealer.speed.is_settled and not dealer.agreed.is_guess:
                 self._standby.publish(dealer.machines, dealer.step, self.total)
             return True
-        if self._standby.leave(why, self._can_time_itself and not dealer.blames_link):
+        has_helped = dealer.speed.timed_steps > PROVEN_STEPS
+        if self._standby.leave(why, (self._can_time_itself or has_helped) and not dealer.blames_link):
             dealer.speed.forget()
         return False
 
@@ -231,10 +237,11 @@ class Split:
         """Call this after the last backward pass, with the sum of the weighted losses. False: begin the step again."""
         attempt = self._attempt
         stepper = self._stepper
-        if attempt is None or attempt.busy_s is not None:
+        if attempt is None or attempt.checked_means == stepper.reduction.means:
             return True
         with plain_arithmetic(stepper.flat.device):
             stepper.reduction.complete()
+        attempt.checked_means = stepper.reduction.means
         attempt.busy_s = busy_s(self._worker) - attempt.begun_s
         if self.is_alone or not self._shares_gradients:
             self.loss = loss if attempt.own_samples else self.loss

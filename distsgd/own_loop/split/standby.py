@@ -2,9 +2,9 @@
 
 import math
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Any
 
+from distsgd.core.elastic.rendezvous import is_fresh
 from distsgd.core.environment import env
 from distsgd.core.quotas import Machine, Step
 from distsgd.own_loop.auto.facts import model_bytes
@@ -52,10 +52,10 @@ class Standby:
         why = self.loop.local.of_first(objection(members, own, self._bytes_per_s) if members else None)
         return why is not None and self._wait(why, TIMING_PAUSE_S)
 
-    def leave(self, why: str, can_time_itself: bool) -> bool:
+    def leave(self, why: str, returns_soon: bool) -> bool:
         """Leave the members, and wait. Return whether their training goes on."""
         self.loop.withdraw("gets no work")
-        if can_time_itself:
+        if returns_soon:
             return self._wait(why, TIMING_PAUSE_S)
         self._pause_s *= 2
         return self._wait(why, self._pause_s / 2)
@@ -79,20 +79,29 @@ class Standby:
     def _members(self) -> Figures | None:
         """Return None if this machine should join, which is also how it exits and how it gets the final model."""
         loop = self.loop
-        say_at_s = env.now() + TIMING_PAUSE_S
-        with suppress(OSError):
-            while loop.local.rank == 0 and not self._must_join():
-                rendezvous = loop.peer.rendezvous
-                records = [each for rank, each in rendezvous.records_of_members().items() if rank != loop.worker.rank]
-                if not (records and rendezvous.is_alive()):
+        patient_until_s = say_at_s = env.now() + TIMING_PAUSE_S
+        while loop.local.rank == 0:
+            try:
+                if self._must_join() or not (records := self._living()):
                     return None
                 if found := next(filter(None, map(self._figures_in, records)), None):
                     return found
-                if env.now() > say_at_s:
-                    say_at_s = math.inf
-                    loop.peer.say("waits until the others have timed their first steps, to see whether it can help")
-                env.sleep(max(LOOK_S, loop.place.store.poll_s))
+            except OSError:
+                if env.now() > patient_until_s:  # joining reports a place that is away
+                    return None
+            if env.now() > say_at_s:
+                say_at_s = math.inf
+                loop.peer.say("waits until the others have timed their first steps, to see whether it can help")
+            env.sleep(max(LOOK_S, loop.place.store.poll_s))
         return None
+
+    def _living(self) -> list[dict[str, Any]]:
+        rendezvous = self.loop.peer.rendezvous
+        records = [each for rank, each in rendezvous.records_of_members().items() if rank != self.loop.worker.rank]
+        if records and (any(map(is_fresh, records)) or rendezvous.living_members()):
+            return records
+        rendezvous.newest()  # this raises an error if the place is only away
+        return []
 
     def _figures_in(self, record: dict[str, Any]) -> Figures | None:
         if (row := record.get("report", {}).get(FIGURES)) is None:

@@ -1,6 +1,7 @@
 """Turns a deal into the passes of one process."""
 
 import itertools
+from collections import deque
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -22,11 +23,13 @@ class Work(NamedTuple):
     ) -> "Work":
         """The machine's parts come from the step's `batches`, and from so many `owed` ones after them."""
         sizes = [*map(len, batches), *[terms.shape.batch_size] * owed]
-        own = by_process[process]
-        count = max(1, *map(len, by_process))
-        passes = [own[place : place + 1] for place in range(count)] if terms.is_free else [own]
-        longest = max((len(part.samples) for each in by_process for part in each), default=terms.own.batch_size)
-        loaded = [[sample for part in each for sample in part.samples] or batches[0][:longest] for each in passes]
+        rows = _rows(by_process) if terms.is_free and any(by_process) else [by_process]
+        passes = [row[process] for row in rows]
+        loaded = []
+        for row in rows:
+            samples = [[sample for part in parts for sample in part.samples] for parts in row]
+            filler = itertools.islice(itertools.cycle(batches[0]), max(map(len, samples)) or terms.own.batch_size)
+            loaded.append(samples[process] or [*filler])
         fraction = sum(len(part.samples) / sizes[part.batch] for each in by_process for part in each) / len(batches)
         return cls(passes, loaded, sizes, fraction)
 
@@ -39,3 +42,13 @@ class Work(NamedTuple):
             for part in parts:
                 found[-1][part.batch] += sum(itertools.islice(own, len(part.samples)))
         return found
+
+
+def _rows(by_process: list[list[Part]]) -> list[list[list[Part]]]:
+    """Return each pass's part for each process, or none. The parts of one pass have the same size."""
+    queues = [deque(each) for each in by_process]
+    rows = []
+    while any(queues):
+        size = max(len(each[0].samples) for each in queues if each)
+        rows.append([[each.popleft()] if each and len(each[0].samples) == size else [] for each in queues])
+    return rows

@@ -14,12 +14,16 @@ def inside_accumulate():
     for _ in range(EPOCHS):
         for batch in loader:
             with accelerator.accumulate(model):
+                if OPTIONS.get("drops_some") and batch["input_ids"][0, 0] < 4:
+                    continue
                 accelerator.backward(model(**batch)["loss"])
+                if OPTIONS.get("has_second_loss"):
+                    model(**batch)["loss"].mul(0.1).backward()
                 if accelerator.sync_gradients:
                     accelerator.clip_grad_norm_(model.parameters(), sentences.CLIP)
                     completed_steps += 1
                 optimizer.step()
-                prepared.step()
+                (prepared.scheduler if OPTIONS.get("schedule_by_batch") else prepared).step()
                 optimizer.zero_grad()
     return completed_steps
 

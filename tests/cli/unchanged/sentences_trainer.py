@@ -1,5 +1,7 @@
 """Trainer or TRL with a language model, whose loss is divided by the tokens of the whole step."""
 
+from pathlib import Path
+
 import sentences
 import transformers
 from sentences import OPTIONS
@@ -28,9 +30,21 @@ if OPTIONS.get("trl"):
 
     words = tokenizers.Tokenizer(tokenizers.models.WordLevel({str(each): each for each in range(16)}, "0"))
     tokenizer = transformers.PreTrainedTokenizerFast(tokenizer_object=words, pad_token="0", eos_token="2")
+    parts = {"processing_class": tokenizer, "optimizers": optimizers}
+if OPTIONS.get("grpo"):
+
+    def reward(prompts, completions, **_):
+        with Path("groups").open("a") as file:
+            print(prompts, file=file)
+        return [float(len(each)) for each in completions]
+
+    data = datasets.Dataset.from_dict({"prompt": [str(3 + each) for each in range(len(sentences.DATA))]})
+    arguments = trl.GRPOConfig("out", bf16=False, num_generations=4, max_completion_length=4, **settings)
+    trainer = trl.GRPOTrainer(model, reward, arguments, train_dataset=data, **parts)
+elif OPTIONS.get("trl"):
     data = datasets.Dataset.from_dict({"input_ids": [each[each >= 0].tolist() for each in sentences.LABELS]})
     arguments = trl.SFTConfig("out", bf16=False, **settings)
-    trainer = trl.SFTTrainer(model, arguments, train_dataset=data, processing_class=tokenizer, optimizers=optimizers)
+    trainer = trl.SFTTrainer(model, arguments, train_dataset=data, **parts)
 else:
     arguments = transformers.TrainingArguments("out", **settings)
     trainer = transformers.Trainer(model, arguments, train_dataset=sentences.DATA, optimizers=optimizers)

@@ -6,6 +6,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from distsgd.core.quotas import Balance, Deal, Machine, Step, apportion, useless
+from distsgd.own_loop.split.shape import Shape
+from distsgd.own_loop.split.terms import Cutting, Terms
+from distsgd.own_loop.split.work import Work
 
 QUICK = settings(max_examples=60, derandomize=True, deadline=None)
 COSTS = st.floats(0.01, 1)
@@ -67,3 +70,18 @@ def test_one_long_wait_is_no_loss_but_regular_ones_are():
     assert steps_until_loss([30] + [0.5] * 500) is None
     assert steps_until_loss(([30] + [0.5] * 19) * 25) == 100
     assert steps_until_loss([6] * 9) == 3
+
+
+@QUICK
+@given(MACHINES, st.integers(1, 8))
+def test_a_machines_processes_get_passes_of_one_size(rows, last):
+    machines = [Machine(rank, *row) for rank, row in enumerate(rows)]
+    batches = [[*range(8)], [*range(8, 16)], [*range(16, 16 + last)]]
+    shape = Shape(None, 8, 3, 1)
+    terms = Terms(shape=shape, own=shape, is_free=True, find_cutting=Cutting)
+    computed = []
+    for parts in Deal.best(machines, Step(3, 8, grain=1, is_even=True)).parts(batches, 0).values():
+        works = [Work.of(parts, process, batches, 0, terms) for process in range(len(parts))]
+        assert len({tuple(map(len, each.batches)) for each in works}) == 1
+        computed += [sample for work in works for own in work.parts for part in own for sample in part.samples]
+    assert sorted(computed) == [*range(16 + last)]
