@@ -59,6 +59,8 @@ def shortened(method: str) -> Iterator[Words]:
     words += ["algorithm.then.period=2"] if "period" in node.get("then", ()) else []
     words += ["topology=one_peer_exponential"] if method == "two_then_one_peer_sgp" else []  # its own needs 3 workers
     yield tuple(words)
+    if method == "split_local_sgd":
+        yield *words, "algorithm.overlap=1"
 
 
 def cases(methods: Sequence[str]) -> Iterator[Words]:

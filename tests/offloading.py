@@ -8,6 +8,8 @@ OFFLOADING = [
     "algorithm=diloco algorithm.period=2 algorithm.dropped=0.4",
     "algorithm=streaming_diloco algorithm.period=2",
     "algorithm=streaming_diloco algorithm.period=2 compression=int4",
+    "algorithm=split_local_sgd algorithm.period=2",
+    "algorithm=split_local_sgd algorithm.period=2 algorithm.overlap=1",
     "algorithm=eager_diloco algorithm.period=2",
     "algorithm=sparseloco algorithm.period=2",
     "algorithm=slowmo algorithm.period=2",

@@ -9,6 +9,7 @@ computed. It needs Debian's dict-gcide and dataset-fashion-mnist.
 
 import argparse
 import json
+from collections.abc import Iterator
 from pathlib import Path
 from statistics import geometric_mean
 from typing import Any
@@ -27,11 +28,13 @@ RATES = {"the best rate": 1, "an eighth of the best rate": 1 / 8}
 SEEDS = 0, 1
 TWO = 1, 1
 FOUR = 1, 1, 1, 1
-WAYS = {
+MAIN_WAYS = {
     "2 machines": Way(TWO),
     "2, plain mean": Way(TWO, "local_sgd"),
     "4 machines": Way(FOUR),
     "4, plain mean": Way(FOUR, "local_sgd"),
+}
+WAYS = MAIN_WAYS | {  # these get only the first seed
     "2, overlap 4": Way(TWO, overlap=4),
     "2, period 2, overlap 1": Way(TWO, period=2, overlap=1),
     "2, period 32": Way(TWO, period=32),
@@ -52,10 +55,12 @@ def best_rate(task: Task) -> float:
 
 
 def losses_of(task: Task, lr: float, way: Way | None, steps: int = STEPS) -> dict[str, list[float]]:
-    return {name: [round(train(task, lr * x, seed, way, steps), 6) for seed in SEEDS] for name, x in RATES.items()}
+    seeds = SEEDS if way is None or way in MAIN_WAYS.values() else SEEDS[:1]
+    return {name: [round(train(task, lr * x, seed, way, steps), 6) for seed in seeds] for name, x in RATES.items()}
 
 
-def measure(task: Task, ways: list[str], kept: dict[str, Any]) -> None:
+def measure(task: Task, ways: list[str], kept: dict[str, Any]) -> Iterator[None]:
+    """Add what is missing to `kept`, and yield after each way."""
     train(task, task.first_lr, 0, steps=1)  # so that the processes inherit the data and the pretrained model
     if not kept:
         kept["lr"] = best_rate(task)
@@ -63,10 +68,12 @@ def measure(task: Task, ways: list[str], kept: dict[str, Any]) -> None:
     for name in ways:
         if name not in kept:
             kept[name] = run_in_group(losses_of, len(WAYS[name].parts), task, kept["lr"], WAYS[name], forks=True)[0]
+            yield
 
 
 def worth_of(kept: dict[str, Any], way: str, rate: str) -> float:
-    alone = np.minimum.accumulate([np.log(each[rate]).mean() for each in kept["alone"]])
+    seeds = len(kept[way][rate])
+    alone = np.minimum.accumulate([np.log(each[rate][:seeds]).mean() for each in kept["alone"]])
     return float(np.exp(np.interp(-np.log(kept[way][rate]).mean(), -alone, np.log(LENGTHS))))
 
 
@@ -82,7 +89,7 @@ def table(results: dict[str, Any], rate: str) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("trainings", choices=SETS)
-    parser.add_argument("--ways", nargs="*", choices=WAYS, default=[*WAYS], help="the rows to measure (default: all)")
+    parser.add_argument("--ways", nargs="+", choices=WAYS, default=[*WAYS], help="the rows to measure (default: all)")
     parser.add_argument("--folder", type=Path, default=RESULTS)
     options = parser.parse_args()
     torch.set_num_threads(1)
@@ -90,8 +97,8 @@ def main() -> None:
     file = options.folder / f"{options.trainings}.json"
     results = json.loads(file.read_text()) if file.exists() else {}
     for task in SETS[options.trainings]:
-        measure(task, options.ways, results.setdefault(task.name, {}))
-        file.write_text(json.dumps(results) + "\n")
+        for _ in measure(task, options.ways, results.setdefault(task.name, {})):
+            file.write_text(json.dumps(results) + "\n")
     text = "\n".join(table(results, rate) for rate in RATES)
     file.with_suffix(".md").write_text(text)
     print(text)

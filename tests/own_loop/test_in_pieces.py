@@ -38,6 +38,8 @@ CASES = [
     ("streaming_diloco", {"period": 4, "overlap": 0, "compression": "bfloat16"}),
     ("eager_diloco", {"period": 2}),
     ("sparseloco", {"period": 2}),
+    ("split_local_sgd", {"period": 2, "compression": "int4"}),
+    ("split_local_sgd", {"period": 2, "overlap": 1, "compression": "int8"}),
     ("slowmo", {"period": 2}),
     ("hier_avg", {"K1": 1, "K2": 3, "S": 1}),
     ("sgp", {"overlap": 1, "merge": "exact"}),

@@ -13,7 +13,7 @@ from distsgd import DistributedOptimizer
 
 PAGE = (Path(__file__).parents[2] / "docs/memory.md").read_text()
 ROWS = re.findall(r"^\| `(\w+)` \| (?:`(.*)` )?\| ([\d.]+) \|$", PAGE, re.MULTILINE)
-PERIODS = {"local_sgd": 2, "diloco": 2, "sparseloco": 2, "streaming_diloco": 8}
+PERIODS = {"local_sgd": 2, "diloco": 2, "split_local_sgd": 2, "sparseloco": 2, "streaming_diloco": 8}
 ELASTIC_BY_DEFAULT = [("allreduce", ""), ("sgp", "")]
 
 pytestmark = pytest.mark.multiproc

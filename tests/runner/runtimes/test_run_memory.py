@@ -22,7 +22,7 @@ PAGE = (Path(__file__).parents[3] / "docs/memory.md").read_text()
 ROWS = re.findall(r"^\| `(\w+)` \| (?:`(.*)` )?\| ([\d.]+) \|$", PAGE, re.MULTILINE)
 DATA = "dataset=synthetic dataset.shape=[1,4,4] dataset.train_samples=32 dataset.test_samples=4 batch_size=2"
 TASK = f"{DATA} launcher=local device=cpu nodes=2 optimizer=adamw_matrices model.hidden=[{','.join(['360'] * 33)}]"
-PERIODS = {"local_sgd": 2, "diloco": 2, "streaming_diloco": 4}
+PERIODS = {"local_sgd": 2, "diloco": 2, "split_local_sgd": 2, "streaming_diloco": 4}
 BY_DEFAULT = [("allreduce", "", True), ("allreduce", 'compression="int8"', False), ("diloco", "", True)]
 
 pytestmark = pytest.mark.multiproc
