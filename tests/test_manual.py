@@ -125,7 +125,7 @@ def test_the_readme_and_the_benchmark_of_learning_quote_the_kept_runs():
     kept, page = KeptTrainings(ROOT / "results/learning/runs.jsonl"), (ROOT / "docs/learning.md").read_text()
     assert learning.with_tables(page, kept) == page
     found = [learning.speedup(kept, HELD_OUT, training, OURS[0]) for training in HELD_OUT.trainings]
-    for text in (README.partition("\n## Train on your machines")[2].partition("\n##")[0], page):
+    for text in (README.partition("\n## Compare or add methods")[2].partition("\n##")[0], page):
         assert f"{min(found):.1f} to {max(found):.1f} times fewer steps" in text
     assert f"That is {learning.share(kept, HELD_OUT, OURS[0]):.2f} of AllReduce's speed-up" in page
     assert max(end.traffic for t in HELD_OUT.trainings for end in kept.together(t, OURS[0], HELD_OUT.seeds)) < 1 / 200

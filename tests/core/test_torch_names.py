@@ -33,6 +33,10 @@ OPTIONAL = {  # the code has a fallback for these, or only recognizes them. An o
     "torch": "_fused_sgd_ _foreach_mul_ _dynamo _inductor",
     "torch._C": "_is_cow_tensor _storage_Use_Count",
     "torch._C._autograd": "_top_saved_tensors_default_hooks",
+    "torch._C._functions.MulBackward0": "_input_metadata _saved_self _saved_other",
+    "torch._C._functions.NllLossBackward0": """
+        _saved_reduction _saved_ignore_index _saved_target _saved_weight _saved_total_weight""",
+    "torch.nn.parallel.distributed": "_DDPSink",
     "torch._compile": "__dynamo_disable",
     "torch._dynamo.eval_frame.OptimizedModule": "_orig_mod",
     "torch.Tensor": "_lazy_clone _is_view _version",
@@ -57,6 +61,7 @@ UNSEEN = {"_optimizer_step_pre_hooks", "_optimizer_step_post_hooks"}  # the code
 NOT_TORCHS = """
     _asdict _replace _fields _exit _getframe _forkserver _resource_tracker _reconstruct _target_ _hooks _optimizer_step_
     _from_model_config _processes _commit_hash _Written _keys_to_ignore_on_save _drop_last _current_frames
+    _make _metrics _total_train_tokens _buffered_inputs
 """
 NOT_TORCHS += " ".join(f"{each.needed} {each.needed_for_elastic}".replace(".", " ") for each in SUPPORTED.values())
 ENTRIES = [

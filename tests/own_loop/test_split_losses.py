@@ -5,8 +5,8 @@ import torch
 from torch import nn
 from torch.nn.functional import cosine_similarity, cross_entropy, logsigmoid, mse_loss, normalize
 
-from distsgd.integrations.split.loss_graph import by_its_graph
-from distsgd.integrations.split.losses import by_trying, tokens_of
+from distsgd.own_loop.split.loss_graph import by_its_graph
+from distsgd.own_loop.split.losses import by_trying, tokens_of
 from distsgd.own_loop.split.terms import Cutting, Loss
 
 

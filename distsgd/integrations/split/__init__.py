@@ -1,1 +1,1 @@
-"""What the adapters share for a split batch: the script's order of the data, its loss, and the passes of a step."""
+"""What the adapters share for a split batch: the script's order of the data, and the passes of a step."""

@@ -11,7 +11,7 @@ import torch
 from distsgd.core.quotas import Batch
 from distsgd.errors import ConfigError
 from distsgd.integrations.elastic.sources import Streamed, length_of, parts_of, with_own_batches
-from distsgd.own_loop.participant.processes import Processes
+from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.split.shape import Shape
 from distsgd.own_loop.split.split import Split
 
@@ -60,12 +60,12 @@ class IndexedData:
         found = (getattr(each, "generator", None) for each in (self._inner, *self._samplers))
         return [each for each in found if isinstance(each, torch.Generator)]
 
-    def enter(self, epoch: int, split: Split, processes: Processes) -> None:
+    def enter(self, epoch: int, split: Split, participant: Participant) -> None:
         """Shuffle for an epoch, unless that is done. All machines take the order of the first."""
         if epoch == self._epoch:
             return
         self.close()
-        by_process = processes.gather(self._shuffled(epoch, processes))
+        by_process = participant.processes.gather(self._shuffled(epoch, participant))
         batches = [batch for row in zip(*by_process, strict=False) for batch in row]
         if split.terms.own != split.terms.shape:
             batches = _regrouped(batches, split.terms.shape)
@@ -76,7 +76,7 @@ class IndexedData:
     def forget_epoch(self) -> None:
         self._epoch = -1
 
-    def _shuffled(self, epoch: int, processes: Processes) -> list[Batch]:
+    def _shuffled(self, epoch: int, participant: Participant) -> list[Batch]:
         """Draw the same random numbers as the loader would, in the same order."""
         inner = self._inner
         if hasattr(self.loader, "iteration"):
@@ -85,7 +85,7 @@ class IndexedData:
             if hasattr(each, "set_epoch"):
                 each.set_epoch(epoch)
         if (common := getattr(self.loader, "synchronized_generator", None)) is not None:
-            common.set_state(processes.of_first(common.get_state()))
+            common.set_state(participant.processes.of_first(common.get_state()))
         batches = iter(inner.batch_sampler)
         self._seeds.set_state((inner.generator or torch.default_generator).get_state())
         if self._epoch < 0 or not inner.persistent_workers:
@@ -170,7 +170,7 @@ class StreamedData:
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """The step tells the place in the stream."""
 
-    def enter(self, epoch: int, split: Split, processes: Processes) -> None:
+    def enter(self, epoch: int, split: Split, participant: Participant) -> None:
         self._offset = epoch * (split.terms.shape.length or 0)
         self._kept = 2 * sum(split.dealer.rounds) * split.terms.shape.accumulation
 

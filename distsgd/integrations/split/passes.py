@@ -17,10 +17,10 @@ from distsgd.core.joined import Joined
 from distsgd.core.quotas import Batch
 from distsgd.errors import LoopError, require
 from distsgd.integrations.elastic.sources import Indexed, length_of
-from distsgd.integrations.split import losses
 from distsgd.integrations.split.data import IndexedData, StreamedData
-from distsgd.integrations.split.loss_graph import by_its_graph
 from distsgd.own_loop.participant.participant import Participant
+from distsgd.own_loop.split import losses
+from distsgd.own_loop.split.loss_graph import by_its_graph
 from distsgd.own_loop.split.settings import Settings
 from distsgd.own_loop.split.shape import Shape, agreed_shape
 from distsgd.own_loop.split.terms import Cutting, Loss, Terms
@@ -109,7 +109,7 @@ class Passes:
             return self.data.batches(start, min(start + count, end), shape.processes)
 
         self._place = epoch, place, length or 0
-        self.data.enter(epoch, self.split, self.participant.processes)
+        self.data.enter(epoch, self.split, self.participant)
         self.work = work = self.split.share(step_at(first))
         later = map(step_at, range(first + count, end, count))
         self.data.expect(work.batches, lambda: self.split.forecast(later), self.split.is_plain)

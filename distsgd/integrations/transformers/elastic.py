@@ -92,7 +92,7 @@ class ElasticTrainer(TrainerCallback):
             plan = Plan(
                 total=total,
                 shared=[trainer.lr_scheduler, Counters(trainer), *filter(None, [trainer.accelerator.scaler])],
-                compared=compared(trainer, self.team) | {"number of steps": total},
+                compared=compared(trainer, self.team.has_own_data, self.team.splits) | {"number of steps": total},
                 variables=self._variables,
                 output=trainer.args.output_dir,
                 on_stop=partial(save_at_stop, trainer, self.team, self.participant),

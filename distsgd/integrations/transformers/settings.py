@@ -9,7 +9,6 @@ from transformers import TrainingArguments
 
 from distsgd.errors import require
 from distsgd.integrations.elastic.loader import DATA_PARALLEL
-from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.supported import SUPPORTED, unsupported
 
 COMPARED = (
@@ -21,7 +20,7 @@ COMPARED = (
 OF_THE_MACHINE = re.compile(r"dir|path|proc|cache|vllm|offload|worker|host|port$|^ray_|_token$|^fp8")
 
 
-def check_arguments(trainer: Any, splits: bool) -> None:
+def check_arguments(trainer: Any, splits: bool = False) -> None:
     if splits and tuple(map(int, re.findall(r"\d+", transformers.__version__)[:2])) < SUPPORTED["transformers"].oldest:
         raise unsupported("transformers", "counts a step's tokens in another way than a split batch needs")
     problem = "would change the batch size on one machine only"
@@ -30,7 +29,7 @@ def check_arguments(trainer: Any, splits: bool) -> None:
         raise unsupported("transformers", "does not record the best step, which load_best_model_at_end needs here")
 
 
-def compared(trainer: Any, team: Team) -> dict[str, object]:
+def compared(trainer: Any, has_own_data: bool, splits: bool = False) -> dict[str, object]:
     """Settings of subclasses count too, such as DPO's beta, unless their names point to the machine."""
     args = trainer.args
     plain = {each.name for each in dataclasses.fields(TrainingArguments)}
@@ -39,9 +38,9 @@ def compared(trainer: Any, team: Team) -> dict[str, object]:
     values = {name: each for name, each in values.items() if isinstance(each, bool | int | float | None)}
     values |= {name: getattr(args, name, None) for name in COMPARED}
     values["warmup_ratio"] = getattr(args, "warmup_ratio", None) or 0  # only version 4 has it
-    if team.splits:
+    if splits:
         del values["per_device_train_batch_size"], values["gradient_accumulation_steps"]
-    elif team.has_own_data:
+    elif has_own_data:
         del values["per_device_train_batch_size"], values["seed"], values["data_seed"]
     elif args.n_gpu > 1:
         values[DATA_PARALLEL] = f"{args.n_gpu} GPUs in one process, and so {args.n_gpu} times the batch"

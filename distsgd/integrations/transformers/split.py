@@ -13,8 +13,8 @@ from torch import Tensor
 
 from distsgd.integrations.patching import patched
 from distsgd.integrations.seeding import seeded
-from distsgd.integrations.split import losses
 from distsgd.integrations.split.passes import Passes
+from distsgd.own_loop.split import losses
 from distsgd.own_loop.split.terms import Cutting, Loss
 
 MOST_TRIED = 8  # samples, whose loss is compared with that of their parts

@@ -11,7 +11,7 @@ from typing import Any
 from torch import Tensor
 from torch.autograd.function import BackwardCFunction
 
-from distsgd.integrations.split.losses import by_labels, tokens_of, ways_to_count
+from distsgd.own_loop.split.losses import by_labels, tokens_of, ways_to_count
 from distsgd.own_loop.split.terms import Cutting, Loss
 
 MEAN = 1  # torch's numbers for a loss's reduction
