@@ -209,7 +209,12 @@ METHODS = {
     "diloco int4": ("algorithm=diloco", "algorithm.period=2", "compression=int4"),
     "streaming_diloco int4": ("algorithm=streaming_diloco", "algorithm.period=4", "compression=int4"),
     "eager_diloco int8": ("algorithm=eager_diloco", "algorithm.period=3", "compression=int8"),
-    "split_local_sgd int8": ("algorithm=split_local_sgd", "algorithm.H=3", "algorithm.overlap=1", "compression=int8"),
+    "split_local_sgd int8": (
+        "algorithm=split_local_sgd",
+        "algorithm.period=3",
+        "algorithm.overlap=1",
+        "compression=int8",
+    ),
     "sparseloco": ("algorithm=sparseloco", "algorithm.period=2"),
     "sasgd int8": ("algorithm=sasgd", "algorithm.T=2", "compression=int8"),
     "streaming_diloco int4 waiting": (
