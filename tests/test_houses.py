@@ -86,6 +86,7 @@ FOUNDATIONS = {
     "blocks",
     "fragments",
     "pace",
+    "round_work",
     "devices",
     "hashing",
 }

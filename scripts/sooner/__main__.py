@@ -3,7 +3,10 @@
     PYTHONPATH=scripts python -m sooner WORK --output results/sooner
 
 It needs root, iproute2, Debian's dict-gcide, TRL, and pythia-14m from Hugging Face. WORK keeps the logs, and the same
-command continues with the runs that are missing there. docs/start-measurements.md has the method.
+command continues with the runs that are missing there.
+
+The link is scaled so that a transfer takes as many steps as with 42M trained parameters and 10.5 s per step.
+The time counts from the first step to the saved model. Both machines are there from the start.
 """
 
 import argparse

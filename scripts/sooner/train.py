@@ -17,7 +17,7 @@ from transformers import AutoModelForCausalLM, AutoTokenizer, TrainerCallback, s
 from trl import SFTConfig, SFTTrainer
 
 
-class PacedTrainer(SFTTrainer):
+class PacedTrainer(SFTTrainer):  # type: ignore[misc]
     """A trainer with the speed of a slower device. It takes a backward pass to need as long as its forward pass."""
 
     def compute_loss(self, model: Any, inputs: Any, *arguments: Any, **options: Any) -> Any:

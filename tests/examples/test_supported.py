@@ -14,7 +14,7 @@ from distsgd.integrations.supported import SUPPORTED
 from distsgd.own_loop.checks import check_same
 
 ROOT = Path(__file__).parents[2]
-OPTIONAL = "_drop_last _sampler _iterator _milestones"  # the code has a fallback, or they are torch's
+OPTIONAL = "_drop_last _sampler _iterator _milestones _on_before_batch_transfer"  # they have a fallback, or are torch's
 OPTIONAL += " _metrics _total_train_tokens _buffered_inputs _step"  # only some of TRL's trainers have these
 PYTHONS = "_getframe _current_frames"
 

@@ -126,7 +126,7 @@ class ElasticAccelerator:
         accumulation = accelerator.gradient_accumulation_steps
         self.loop = loop = ScriptLoop(participant_of(optimizer), loader, length, accumulation)
         loop.on_batch = partial(setattr, loader.loader, "end_of_dataloader")  # a stream ends elsewhere
-        self._split = loop.passes and SplitAccelerator(accelerator, loop, loop.passes, schedulers)
+        self._split = SplitAccelerator(accelerator, loop, loop.passes, schedulers) if loop.passes else None
         compared = self._split.compared if self._split else {ACCUMULATION: accumulation}
         assert self._found.data is not None
         self._found.data.returned.measure = loop.apparent_length

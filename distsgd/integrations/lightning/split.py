@@ -103,7 +103,9 @@ class SplitFit:
     @torch.enable_grad()
     def _compute(self, batch: Any) -> None:
         trainer = self.trainer
-        batch = trainer.lightning_module._on_before_batch_transfer(trainer.precision_plugin.convert_input(batch))
+        module = trainer.lightning_module
+        before_transfer = getattr(module, "_on_before_batch_transfer", module.on_before_batch_transfer)
+        batch = before_transfer(trainer.precision_plugin.convert_input(batch), 0)
         batch = trainer.strategy.batch_to_device(batch)
         trainer._logger_connector.on_batch_start(batch)
         arguments = self._epochs._build_kwargs(OrderedDict(), batch, self._epochs.batch_idx)

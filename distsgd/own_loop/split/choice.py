@@ -14,8 +14,8 @@ from distsgd.own_loop.averaging import put_average
 
 LOCAL = "split_local_sgd"
 INT8_WORTH = 0.96  # the part of the script's run in which it reaches the same loss alone
-LOCAL_WORTH = {2: 0.92, 4: 0.91, 8: 0.9, 16: 0.86, 32: 0.8, 64: 0.72}  # by period
-OVERLAP_COST = 0.004  # in worth, for each step
+LOCAL_WORTH = {2: 0.95, 4: 0.945, 8: 0.94, 16: 0.9, 32: 0.84, 64: 0.75}  # by period. Only that of 8 is measured
+OVERLAP_WORTH = 0.985  # a guessed factor for each of its steps
 CODING_S = 1e-8  # for each value on a CPU. A GPU's time hardly counts
 POLLS = 3  # in a step with a mean gradient
 FEWEST_ROUNDS = 8
@@ -34,6 +34,11 @@ class Way(NamedTuple):
         return self.step_s / self.worth / (1 if self.choice.period else EXACT_LEAD)
 
 
+def more_memory(choice: Choice) -> float:
+    """Return the model sizes that it needs beyond a step alone, as in docs/memory.md."""
+    return 5.2 if choice.overlap else 3.2 if choice.period else 1.5 if choice.compression else 0.0
+
+
 def ways(machines: Sequence[Machine], step: Step, facts: Facts) -> Iterator[Way]:
     computing_s = Deal.best(machines, step._replace(turns=1)).seconds()
     last_pass = replace(facts, step_s=computing_s / max(1, step.batches / sum(each.processes for each in machines)))
@@ -47,7 +52,7 @@ def ways(machines: Sequence[Machine], step: Step, facts: Facts) -> Iterator[Way]
         for overlap in range(period):
             waiting_s = max(0.0, sending_s * facts.workers / 2 - overlap * computing_s) if overlap else sending_s
             step_s = computing_s + (waiting_s + facts.latency_s + facts.codec_s["int8"]) / period
-            yield Way(Choice(LOCAL, "int8", period=period, overlap=overlap), step_s, worth - OVERLAP_COST * overlap)
+            yield Way(Choice(LOCAL, "int8", period=period, overlap=overlap), step_s, worth * OVERLAP_WORTH**overlap)
 
 
 def choose(chooser: Chooser, machines: Sequence[Machine], step: Step, are_new: bool) -> None:
@@ -67,7 +72,8 @@ def choose(chooser: Chooser, machines: Sequence[Machine], step: Step, are_new: b
     facts = replace(facts, codec_s={"int8": has_cpu * CODING_S * facts.nbytes / facts.itemsize + 2 * link.latency_s})
     is_local = not stepper.method.shares_gradients  # then the optimizers differ, so there is no way back
     found = {each.choice: each for each in ways(machines, step, facts) if each.choice.period or not is_local}
-    if not (allowed := chooser.allowed(found)):
+    free = measuring.with_memory(facts, worker).free_sizes + more_memory(chooser.progress.running)
+    if not (allowed := chooser.allowed(each for each in found if more_memory(each) <= free)):
         return
     best = min(map(found.__getitem__, allowed), key=lambda each: each.cost)
     if is_local and (running := found.get(chooser.progress.running)) and running.cost < EXACT_LEAD * best.cost:
