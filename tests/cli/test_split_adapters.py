@@ -6,6 +6,7 @@ The scripts clip, their samples have unequal numbers of tokens, and their epochs
 import json
 import re
 import shlex
+import signal
 import subprocess
 import sys
 
@@ -205,3 +206,17 @@ def test_grpo_keeps_its_groups_on_one_machine(machines):
     groups = [(each.folder / "groups").read_text().splitlines() for each in pair]
     assert all(groups)
     assert sorted(groups[0] + groups[1]) == sorted(f"{[str(each)] * 4}" for each in [*range(3, 11)] * 2)
+
+
+def test_an_added_machine_does_not_begin_anew_while_the_first_is_away(machines):
+    words = command("own_loop", loaders=0)
+    expected = alone(machines, words)
+    with machines.slowly():
+        first = machines.join(words, *SPLIT)
+        machines.until_batches(first, 8)
+        first.signal_command(signal.SIGSTOP)
+        second = machines.join(words, "--set", "detection_s=1")
+        machines.until_said(second, "has no checkpoint, so it waits")
+        assert not second.batches
+        first.signal_command(signal.SIGCONT)
+    assert_own_result(machines, expected, first)

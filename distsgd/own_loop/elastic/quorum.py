@@ -39,9 +39,7 @@ class Quorum:
         seat, self.is_asked = self.seat, True
         if self.may_load:
             return False
-        if self._defers_to_first():
-            return False
-        if count >= seat.enough:
+        if count >= seat.enough and not self._defers_to_first():
             return True
         if self._is_one_starting():
             self._begun_s = env.now()
@@ -76,11 +74,11 @@ class Quorum:
         return False
 
     def _defers_to_first(self) -> bool:
-        """An added machine must not begin anew while the machine that has started alone may come with a checkpoint."""
+        """An added machine must not begin anew, because the one that has started alone may come with a checkpoint."""
         seat = self.seat
         if seat.seats is None or seat.enough > 1 or seat.rank == 0 or self.has_state:
             return False
-        return 0 in living(seat.seats.store, is_quick=True)
+        return seat.rendezvous.newest() is not NO_VIEW or 0 in living(seat.seats.store, is_quick=True)
 
     def _is_one_starting(self) -> bool:
         """Return whether another launcher lives whose script has not come yet. It may download for hours."""

@@ -122,9 +122,18 @@ class Dealer:
     def is_exact(self) -> bool:
         """Whether the steps are those of the script alone, up to rounding and random numbers."""
         deal = self.agreed.deal
+        if deal and self._joins_batches(deal):
+            return False
         if deal is None or len(deal.machines) == 1:
             return self.stepper.method.shares_gradients or self.stepper.method.name in (choice.LOCAL, "local_sgd")
         return self.stepper.method.keeps_workers_equal and not (deal.step.grain and self._has_batch_norm)
+
+    def _joins_batches(self, deal: Deal) -> bool:
+        """Return whether a pass has samples of several of the script's batches, and that may change the loss."""
+        if self.terms.is_free or deal.step.batches == 1 or self.agreed.cutting.loss in (Loss.MEAN, Loss.SUM):
+            return False
+        parts = deal.parts([[0] * deal.step.batch_size] * deal.step.batches, self.stepper.worker.step)
+        return any(len(own) > 1 for each in parts.values() for own in each)
 
     def deal(self, is_repeat: bool = False) -> str | None:
         """Return why this machine gets no work. The repeat of a step keeps all machines, and the method."""
@@ -148,7 +157,7 @@ class Dealer:
             agreed.deal = best
             self.changes += 1
             if not agreed.is_guess:
-                self._announcer.announce(best, agreed.cutting, self._has_batch_norm)
+                self._announcer.announce(best, agreed.cutting, self._has_batch_norm, self._joins_batches(best))
         return None
 
     def _reports(self) -> dict[int, Report]:
@@ -199,7 +208,8 @@ class Dealer:
 
     def _wants_to_cut(self, machines: list[Machine]) -> bool:
         step = self.step
-        return bool(Deal.best(machines, step).step.grain or (step.grain and self.agreed.debts.owed))
+        best = Deal.best(machines, step)
+        return bool(best.step.grain or self._joins_batches(best) or (step.grain and self.agreed.debts.owed))
 
     def _agree_on_cutting(self) -> None:
         found = max(Cutting(*map(int, row)) for row in poll(self.stepper, self.terms.find_cutting()).values())

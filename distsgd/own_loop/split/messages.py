@@ -10,6 +10,7 @@ KEEPS_WHOLE = (
     "keeps each batch whole, because cutting it may change its loss, as with in-batch negatives or class weights. "
     "--set cut=true cuts it anyway"
 )
+JOINS = "finds that one pass must hold samples of several of the script's batches. With its loss, that is NOT EXACT"
 LOSSES = {Loss.MEAN: "a mean over samples", Loss.TOKEN_MEAN: "a mean over tokens", Loss.SUM: "a sum"}
 
 
@@ -21,13 +22,17 @@ class Announcer:
         self.rank = rank
         self._quota = 1.0
         self._has_named_cutting = False
+        self._has_named_joining = False
 
-    def announce(self, deal: Deal, cutting: Cutting, has_batch_norm: bool) -> None:
+    def announce(self, deal: Deal, cutting: Cutting, has_batch_norm: bool, joins_batches: bool) -> None:
         quota = deal.quotas()[self.rank]
         if abs(quota - self._quota) > NOTABLE or (quota == 1) != (self._quota == 1):
             self._quota = quota
             whole = "the steps. They cannot be split, so the machines take WHOLE STEPS in turn, which is not exact"
             self.say(f"computes {quota:.0%} of {whole if deal.step.units == 1 and quota < 1 else 'each step'}")
+        if joins_batches and not self._has_named_joining:
+            self._has_named_joining = True
+            self.say(JOINS)
         if deal.step.grain and not self._has_named_cutting:
             self._has_named_cutting = True
             self.say(

@@ -13,6 +13,7 @@ class Attempt:
     """What has been handed out for the running step."""
 
     begun_s: float
+    owed: list[Batch]  # before it took some of that
     busy_s: float = 0.0  # once it is complete
     checked_means: int | None = None  # a script may call backward again after that
     calls: int = 0  # of `share`

@@ -5,7 +5,9 @@ from statistics import median_low
 
 from distsgd.own_loop.worker import LoopWorker
 
-RECENT = 3  # measurements. Their median passes over one slow step, such as the first
+RECENT = 15  # measurements. Their median evens out the samples' lengths, and passes over a slow first step
+FEW = 3
+JUMP = 1.6  # if the last two both differ so much from it, the earlier ones no longer count
 
 
 class Speed:
@@ -23,7 +25,7 @@ class Speed:
 
     @property
     def is_settled(self) -> bool:
-        return len(self._recent) >= RECENT - 1
+        return len(self._recent) >= 2
 
     @property
     def whole_s(self) -> float:
@@ -40,7 +42,11 @@ class Speed:
             self._recent.clear()
         self.timed_steps += 1
         self._recent.append(max(sample_s, 1e-9))
-        if self._before_cutting_s and len(self._recent) == RECENT:
+        last = [*self._recent][-2:]
+        usual_s = median_low(self._recent)
+        if min(last) > JUMP * usual_s or JUMP * max(last) < usual_s:
+            self._recent = deque(last, maxlen=RECENT)
+        if self._before_cutting_s and len(self._recent) == FEW:
             self._penalty = max(1.0, min(self._recent) / self._before_cutting_s)
             self._before_cutting_s = 0.0
 

@@ -155,7 +155,7 @@ class Split:
     def share(self, batches: Sequence[Batch]) -> Work:
         """Return this process's work on a step's batches, or on those of one pass if the script sets their number."""
         step = self._worker.step
-        self._attempt = attempt = self._attempt or Attempt(busy_s(self._worker))
+        self._attempt = attempt = self._attempt or Attempt(busy_s(self._worker), [*self.dealer.agreed.debts.owed])
         if not self.is_alone:
             self._random.use_own(step)
         parts, work = self._divide(batches, self.dealer.agreed.debts, step)
@@ -262,6 +262,8 @@ class Split:
 
     def abandon(self) -> None:
         """Forget the running step's work and gradients."""
+        if self._attempt is not None:
+            self.dealer.agreed.debts.owed = self._attempt.owed
         self._attempt = None
         self._random.use_scripts()
         self._stepper.reduction.begin_again()
