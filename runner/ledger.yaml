@@ -1813,3 +1813,8 @@ algorithm/sparseloco:
   flush: false
 model/strided_cnn:
   _target_: models.strided_cnn
+algorithm/split_local_sgd:
+  _target_: algorithms.split_local_sgd.SplitLocalSGD
+  worker: gpu
+  period: 8
+  overlap: 0
