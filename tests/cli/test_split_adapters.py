@@ -99,6 +99,15 @@ def test_measured_speeds_and_another_batch_size(machines, adapter):
     assert len(first.samples) > len(second.samples) > 20
 
 
+def test_without_accumulation_a_script_sees_the_loss_of_the_whole_batch(machines):
+    words = command("by_hand", batch=6, accumulation=1, keeps_losses=True)
+    expected = alone(machines, words)
+    pair = [machines.join(words, *EXACT, "--machines", "2", "--set", "quotas=[2,1]") for _ in range(2)]
+    assert_own_result(machines, expected, *pair)
+    assert len(expected["losses"]) == expected["step"]
+    assert len(pair[1].samples) > 20
+
+
 @pytest.mark.parametrize("adapter", [*FRAMEWORKS, "own_loop"])
 def test_three_processes_beside_one(machines, adapter):
     expected = alone(machines, command(adapter, 3))

@@ -205,6 +205,8 @@ class Passes:
             else:
                 backward(loss if weight == 1 else loss * weight)
         self._loss = self._loss + loss.detach() * weight if weight else self._loss
+        if not self.is_free:
+            self.split.note_loss(loss, 0.0 if self.is_idle else weight)
 
     def _weight_of(self, number: int) -> float:
         """This may wait for the others' counts of tokens, so it comes only once the script really computes."""

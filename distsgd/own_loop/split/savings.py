@@ -3,6 +3,8 @@
 from dataclasses import dataclass, field
 from typing import Any
 
+from torch import Tensor
+
 from distsgd.core import quotas
 from distsgd.core.quotas import Batch, Deal
 from distsgd.own_loop.split.dealer import Dealer
@@ -21,6 +23,7 @@ class Attempt:
     own_samples: int = 0
     longest: int = 0  # the samples of this machine's busiest process
     unmerged: list[tuple[int, int, Batch]] = field(default_factory=list)
+    losses: list[tuple[Tensor, float]] = field(default_factory=list)  # the script's own tensors, with their weights
 
 
 class Savings:

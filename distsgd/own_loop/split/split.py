@@ -221,6 +221,12 @@ class Split:
         with self._stepper.watch:
             return self._loop.local.rows(torch.tensor([row], dtype=torch.float64, device="cpu")).sum(0).tolist()
 
+    def note_loss(self, loss: Tensor, weight: float) -> None:
+        """If this mean is the step's only loss, it gets the whole batch's value in `take`. Scripts decide by it."""
+        is_mean = self.dealer.agreed.cutting.loss != Loss.SUM
+        if self._attempt and is_mean and self._shares_gradients and not self.is_alone:
+            self._attempt.losses.append((loss.data, weight))
+
     def pass_without_samples(self) -> None:
         """Do what the backward pass would have done, on a machine that has no work in it."""
         reduction = self._stepper.reduction
@@ -271,9 +277,12 @@ class Split:
     def take(self, step: Callable[[bool], None]) -> None:
         """Take the optimizer's `step`, which may be empty, unless the script has to repeat it."""
         attempt = self._attempt
-        if attempt is None or not self.is_complete():
+        losses = attempt.losses if attempt and len(attempt.losses) == 1 else []
+        if attempt is None or not self.is_complete(sum(float(loss) * weight for loss, weight in losses if weight)):
             self.void()
             return
+        for loss, _ in losses:
+            loss.fill_(self.loss)
         self._worker.quota = attempt.own_samples / attempt.samples
         self._random.use_scripts()
         step(not (attempt.own_samples or self._shares_gradients))

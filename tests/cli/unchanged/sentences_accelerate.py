@@ -33,19 +33,23 @@ def by_hand():
     schedule = torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0, EPOCHS * math.ceil(len(loader) / ACCUMULATION))
     for _ in range(EPOCHS):
         for place, batch in enumerate(loader, start=1):
-            accelerator.backward(model(**batch)["loss"] / ACCUMULATION)
+            loss = model(**batch)["loss"] / ACCUMULATION
+            accelerator.backward(loss)
             if place % ACCUMULATION == 0 or place == len(loader):
                 accelerator.clip_grad_norm_(model.parameters(), sentences.CLIP)
                 optimizer.step()
                 schedule.step()
                 optimizer.zero_grad()
                 completed_steps += 1
+            if OPTIONS.get("keeps_losses"):
+                losses.append(loss.item())
     return completed_steps
 
 
 accelerator = Accelerator(cpu=True, gradient_accumulation_steps=1 if OPTIONS.get("by_hand") else ACCUMULATION)
+losses = []
 net = sentences.Net()
 inner = sentences.optimizer_of(net)
 model, optimizer, loader = accelerator.prepare(net, inner, sentences.loader())
-sentences.save_result(net, step=by_hand() if OPTIONS.get("by_hand") else inside_accumulate())
+sentences.save_result(net, step=by_hand() if OPTIONS.get("by_hand") else inside_accumulate(), losses=losses)
 accelerator.end_training()
