@@ -29,6 +29,7 @@ class Composed(Generic[T]):
         if self.waits is not None:
             self.value = yield from (self.waits() if callable(self.waits) else self.waits).__await__()
             self.waits = None
+            self.last = None  # it may hold large messages
         return self.value
 
 
