@@ -15,7 +15,7 @@ fewer steps than the busiest one counts less, in proportion. The constants come 
 With overlap, the mean arrives some steps later. Each worker then replaces its Delta_j by the change of theta, and keeps
 what it has learned since. A lone worker's model is never changed.
 
-The rule is our own. Its square root follows the scaling of Adam by Malladi et al., NeurIPS 2022.
+The rule is our own. Its square root follows the scaling of Adam by Malladi et al., NeurIPS 2022, arXiv:2205.10287.
 """
 
 from __future__ import annotations
