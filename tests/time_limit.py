@@ -72,6 +72,7 @@ class TimeLimit:
     def pytest_enter_pdb(self):
         self.allow(0, "")
 
-    def pytest_unconfigure(self):
+    def pytest_unconfigure(self, config):
         signal.signal(signal.SIGRTMAX, self.abort)
-        self.allow(self.limit_s, "leaving Python")
+        if not hasattr(config, "workerinput"):  # an idle worker of xdist waits for the others, and is then ended
+            self.allow(self.limit_s, "leaving Python")

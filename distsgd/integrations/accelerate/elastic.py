@@ -23,6 +23,7 @@ from distsgd.integrations.elastic.team import ONLY_ONE, Team
 from distsgd.integrations.parts import put_inside
 from distsgd.integrations.patching import surround, surround_all
 from distsgd.integrations.script_loop import ending
+from distsgd.integrations.script_loop.feeds import SplitBatches, feed_of
 from distsgd.integrations.script_loop.loaders import ScriptLoader
 from distsgd.integrations.script_loop.loop import TOTAL, Place, ScriptLoop
 from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
@@ -124,9 +125,10 @@ class ElasticAccelerator:
         _refuse_other_optimizers(optimizer, objects)
         put_inside(outer, optimizer)
         accumulation = accelerator.gradient_accumulation_steps
-        self.loop = loop = ScriptLoop(participant_of(optimizer), loader, length, accumulation)
+        feed = feed_of(loader)
+        self.loop = loop = ScriptLoop(participant_of(optimizer), feed, length, accumulation)
         loop.on_batch = partial(setattr, loader.loader, "end_of_dataloader")  # a stream ends elsewhere
-        self._split = SplitAccelerator(accelerator, loop, loop.passes, schedulers) if loop.passes else None
+        self._split = SplitAccelerator(accelerator, loop, feed, schedulers) if isinstance(feed, SplitBatches) else None
         compared = self._split.compared if self._split else {ACCUMULATION: accumulation}
         assert self._found.data is not None
         self._found.data.returned.measure = loop.apparent_length
@@ -188,7 +190,7 @@ class ElasticAccelerator:
     def _step(self, step: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         if not self.accelerator.sync_gradients:
             return step(*arguments, **options)
-        if self.loop is None or not (self._is_idle or self.loop.has_batch):
+        if self.loop is None or not (self._is_idle or self.loop.feed.has_batch):
             raise ConfigError("the training data", ..., "is not shared out among the machines", NO_LOADER)
         return self.loop.step(partial(step, *arguments, **options))
 

@@ -121,7 +121,8 @@ def _averaged(accelerator: Accelerator, call: str) -> Iterator[bool]:
 def _is_behind(loop: ScriptLoop, folder: Any) -> bool:
     if loop.is_behind:
         log.warning("distsgd: saves nothing for an epoch that the training has already left")
-        loop.lend_folder(Path(folder or ""))
+        if loop.participant.processes.rank == 0:
+            loop.files.lend_folder(Path(folder or ""))
     return loop.is_behind
 
 

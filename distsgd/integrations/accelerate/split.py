@@ -17,6 +17,7 @@ from distsgd.core.joined import noting_refusals
 from distsgd.errors import require
 from distsgd.integrations.patching import patched, surround, surround_in_class
 from distsgd.integrations.schedule_lengths import stated_length
+from distsgd.integrations.script_loop.feeds import SplitBatches
 from distsgd.integrations.script_loop.loop import ScriptLoop
 from distsgd.integrations.split.passes import Passes
 from distsgd.own_loop.variables import uses
@@ -27,7 +28,8 @@ BY_BATCH = "moves after each batch, and this machine gets fewer", "step it only 
 class SplitAccelerator:
     """One training's split batch. What is `compared` must be the same on all machines."""
 
-    def __init__(self, accelerator: Any, loop: ScriptLoop, passes: Passes, schedulers: Sequence[Any]) -> None:
+    def __init__(self, accelerator: Any, loop: ScriptLoop, feed: SplitBatches, schedulers: Sequence[Any]) -> None:
+        passes = feed.passes
         self.accelerator = accelerator
         self.passes = passes
         self.schedulers = schedulers
@@ -38,7 +40,7 @@ class SplitAccelerator:
         passes.is_free = accumulates and accelerator.gradient_state.sync_with_dataloader
         loop.on_batch = partial(setattr, passes.data.loader, "end_of_dataloader")
         if passes.is_free:
-            loop.on_pass = self._begin_pass
+            feed.on_pass = self._begin_pass
         for each in accelerator._schedulers:
             surround(each, "step", self._step_schedule)
         _running().add(self)

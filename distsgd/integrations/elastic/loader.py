@@ -111,8 +111,6 @@ class SharedLoader:
 
     def first_batch(self) -> Iterator[Any]:
         """Yield it without counting it as used."""
-        if self.passes:
-            return iter(self.passes.examples(self.passes.data.examples(self.passes.own.batch_size)))
         return self._source.take(Shares(0, 1), 1)
 
     def described(self) -> dict[str, str]:

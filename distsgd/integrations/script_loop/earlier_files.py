@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -12,6 +13,41 @@ from typing import Any
 from distsgd.integrations import rank_files
 from distsgd.integrations.patching import Around, patched
 from distsgd.own_loop.watch import log
+
+
+class EarlierFiles:
+    """The guard of one script's files, from its machine's first return until the end of the training."""
+
+    def __init__(self, must_stay: Callable[[Path], bool]) -> None:
+        self._must_stay = must_stay
+        self._prepare: Callable[[], None] = lambda: None
+        self._guarding = ExitStack()
+        self._loans = ExitStack()
+
+    def guard(self) -> None:
+        self._guarding.close()
+        self._guarding.enter_context(keeping(self._must_stay, lambda: self._prepare()))
+
+    @contextmanager
+    def before_writing(self, prepare: Callable[[], None]) -> Iterator[None]:
+        self._prepare = prepare
+        try:
+            yield
+        finally:
+            self._prepare = lambda: None
+
+    def lend_folder(self, folder: Path) -> None:
+        """Make the folder of a save that is left out, until the next epoch. The script may add files of its own."""
+        if not folder.exists():
+            folder.mkdir(parents=True, exist_ok=True)
+            self._loans.callback(shutil.rmtree, folder, ignore_errors=True)
+
+    def end_loans(self) -> None:
+        self._loans.close()
+
+    def close(self) -> None:
+        self.end_loans()
+        self._guarding.close()
 
 
 @contextmanager

@@ -76,7 +76,7 @@ def _exit_in_doubt(loop: ScriptLoop) -> None:
 def _finish(loop: ScriptLoop) -> None:
     """Finish with the model that the script has seen, and may have saved."""
     participant = loop.participant
-    loop.stop_keeping_files()
+    loop.files.close()
     if _is_cut_short(loop):
         return
     if loop.is_behind and not loop.has_caught_up:

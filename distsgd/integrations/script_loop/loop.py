@@ -4,20 +4,19 @@ The script's own loops cannot be moved. So a returning machine passes through th
 Nothing marks the end of such a script either. So the model shows the average whenever the script leaves its loader.
 """
 
-import itertools
-import shutil
 import sys
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from enum import Enum, auto
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from distsgd.core.joined import joined
 from distsgd.errors import LoopError
-from distsgd.integrations.elastic.loader import SharedLoader
-from distsgd.integrations.script_loop import earlier_files
-from distsgd.integrations.split.passes import Passes
+from distsgd.integrations.script_loop.earlier_files import EarlierFiles, numbers_in
+from distsgd.integrations.script_loop.feeds import Feed
+from distsgd.integrations.script_loop.feeds import Position as Position
 from distsgd.own_loop.averaging import Copy
 from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.participant.terms import Phase, Turn
@@ -41,19 +40,6 @@ class Length(NamedTuple):
     is_guess: bool  # the schedule looks like a number of epochs, but the script may count its steps
 
 
-class Position:
-    """The batches that each machine has taken so far."""
-
-    def __init__(self) -> None:
-        self.batches = 0
-
-    def state_dict(self) -> dict[str, int]:
-        return {"batches": self.batches}
-
-    def load_state_dict(self, state: dict[str, int]) -> None:
-        self.batches = state["batches"]
-
-
 class Place(Enum):
     """Where the script is."""
 
@@ -66,27 +52,23 @@ class Place(Enum):
 class ScriptLoop:
     """One training of a script that owns its loop. Its `position` must be among the plan's shared objects."""
 
-    def __init__(self, participant: Participant, loader: SharedLoader, length: Length, accumulation: int) -> None:
+    def __init__(self, participant: Participant, feed: Feed, length: Length, accumulation: int) -> None:
         self.participant = participant
-        self.loader = loader
+        self.feed = feed
         self.length = length
-        self.position = Position()
+        self.position = feed.position
         self.place = Place.BETWEEN_EPOCHS
         self.on_batch: Callable[[bool], None] = lambda is_last: None
-        self.on_pass: Callable[[bool], None] = lambda ends_step: None  # with a split batch whose passes are free
-        self.passes = loader.passes
+        self.files = EarlierFiles(self._must_stay)
         self.jumped_to: int | None = None  # the step of its last return
         self._accumulation = accumulation
-        self._per_epoch = loader.length or sys.maxsize
+        self._per_epoch = feed.length or sys.maxsize
         self._epoch = 0  # of the script
         self._counted = 0  # the steps that the script has seen
         self._entered_at = 0  # the step of its start, its checkpoint or its last return
         self._yielded = 0  # the batches of the script's current loop
         self._may_skip = 0  # the batches that a script may pass over by itself, after it has resumed
-        self._first_of_step = 0  # the position of the running step's first batch
         self._turn = Turn.COMPUTE  # the last
-        self._undo_idle_batch: Callable[[], None] | None = None
-        self._keeping = ExitStack()
         self._save_periods = [period for name in SAVE_PERIODS if (period := number_named([name]))]
 
     @property
@@ -107,11 +89,6 @@ class ScriptLoop:
     @property
     def is_at_total(self) -> bool:
         return self.participant.completed_steps == self.length.steps
-
-    @property
-    def has_batch(self) -> bool:
-        """Whether the running step has taken one from the loader."""
-        return self.passes.split.has_work if self.passes else self.participant.shares.taken > 0
 
     def resume(self, batches: int | None) -> None:
         """Note that the script has loaded a checkpoint. One that distsgd has not written lacks the `batches`."""
@@ -134,7 +111,7 @@ class ScriptLoop:
             raise LoopError("the script has evaluated between backward() and step(); evaluate after the step")
         before = self.participant.completed_steps
         result = take()
-        if self.passes and self.participant.completed_steps == before:
+        if self.participant.completed_steps == before:
             self._counted -= 1
             if not set_counter(self._counted, self._counted - 1):
                 self.participant.say(f"repeats step {before + 1}, which its script's own counters count twice")
@@ -146,10 +123,8 @@ class ScriptLoop:
 
     def batches(self) -> Iterator[Any]:
         """Yield the rest of the script's epoch."""
-        self.stop_keeping_files()
-        if self._lags:
-            self._keep_files()
-        if self.place is Place.AFTER_BREAK and self.loader.length:
+        self.files.end_loans()
+        if self.place is Place.AFTER_BREAK and self.feed.length:
             self._epoch += 1
             self.position.batches = max(self.position.batches, self._epoch * self._per_epoch)
         counted = self._counted
@@ -174,7 +149,9 @@ class ScriptLoop:
         """A script that accumulates by hand finds an epoch's last batch by `len(loader)`, also in a partial epoch."""
         is_last = self.place is Place.IN_BATCH and self.position.batches % self._per_epoch == 0
         is_by_hand = self.position.batches > (self.participant.completed_steps + 1) * self._accumulation
-        return self._yielded if is_last and is_by_hand else len(self.loader)
+        if self.feed.length is None:
+            raise TypeError("the training data has no length")
+        return self._yielded if is_last and is_by_hand else self.feed.length
 
     def show_average(self) -> None:
         """A machine that the others have left behind catches up first, because its script may now save its result."""
@@ -206,81 +183,32 @@ class ScriptLoop:
         """Return whether a file or folder belongs to an epoch that the script only passes through."""
         epoch = self._epoch - (self.place is Place.BETWEEN_EPOCHS)
         is_earlier = self.jumped_to is not None and (epoch + 1) * self._per_epoch < self.position.batches
-        return self.is_behind or (is_earlier and not earlier_files.numbers_in(path).isdisjoint({epoch, epoch + 1}))
+        return self.is_behind or (is_earlier and not numbers_in(path).isdisjoint({epoch, epoch + 1}))
 
-    def lend_folder(self, folder: Path) -> None:
-        """Make the folder of a save that is left out, until the next epoch. The script may add files of its own."""
-        if self.participant.processes.rank == 0 and not folder.exists():
-            folder.mkdir(parents=True, exist_ok=True)
-            self._keeping.callback(shutil.rmtree, folder, ignore_errors=True)
-
-    def _keep_files(self) -> None:
-        """A script may save in the middle of an idle batch, or under the name of a step that it counts again."""
-
-        def must_stay(path: Path) -> bool:
-            is_inside = self.place in (Place.IN_BATCH, Place.IN_IDLE_BATCH)
-            is_recounted = is_inside and self._lags and self._counted in earlier_files.numbers_in(Path(path.name))
-            return is_recounted or (not self.has_stepped and self.must_keep(path))
-
-        def before_writing() -> None:
-            if self._undo_idle_batch:
-                self._undo_idle_batch()
-
-        self.stop_keeping_files()
-        self._keeping.enter_context(earlier_files.keeping(must_stay, before_writing))
+    def _must_stay(self, path: Path) -> bool:
+        """A script may also save under the name of a step that it counts again."""
+        is_inside = self.place in (Place.IN_BATCH, Place.IN_IDLE_BATCH)
+        is_recounted = is_inside and self._lags and self._counted in numbers_in(Path(path.name))
+        return is_recounted or (not self.has_stepped and self.must_keep(path))
 
     @property
     def _lags(self) -> bool:
         return self.jumped_to is not None and self._counted < self.participant.completed_steps
-
-    def stop_keeping_files(self) -> None:
-        self._keeping.close()
 
     def _rest_of_epoch(self) -> Generator[Any, None, None]:
         position = self.position
         end = (self._epoch + 1) * self._per_epoch
         self.place = Place.BETWEEN_EPOCHS
         while self._may_train(end):
-            if self.passes:
-                yield from self._split_batches(self.passes, end)
+            if self._turn is Turn.TRIAL:
+                yield from self.feed.trial()
                 continue
-            for batch in self.loader.take(self._per_epoch - position.batches % self._per_epoch):
-                position.batches = expected = position.batches + 1
-                is_last = expected % self._per_epoch == 0
-                yield from self._offer(batch, is_last)
-                if not is_last and not (self._may_train(end) and position.batches == expected):
-                    break
-        if self.passes:
-            self.passes.data.close()
-        if self.jumped_to is not None:
-            self._keep_files()
-        is_near = self._epoch < position.batches // self._per_epoch + MOST_PASSED_EPOCHS
-        if self.place is Place.BETWEEN_EPOCHS and self.loader.length and is_near:
-            yield from self._pass_through()
-
-    def _split_batches(self, passes: Passes, end: int) -> Iterator[Any]:
-        """Yield this machine's part of the next step, or of the next batch if the script decides when to step."""
-        if self._turn is Turn.TRIAL:
-            with closing(passes.trial()) as batches:
-                for batch in batches:
-                    self.on_pass(False)
-                    yield batch
-            return
-        position = self.position
-        first = position.batches
-        if not passes.split.has_work:
-            self._first_of_step = first
-        after = min(end, first + (self._accumulation if passes.is_free else 1))
-        passes.open(self._epoch, first % self._per_epoch)
-        while passes.left:
-            taken = passes.take()
-            position.batches = first if passes.left else after
-            for batch in itertools.chain([taken], () if passes.left else passes.stand_ins()):
-                self.on_pass(not passes.left)
+            for batch in self.feed.take(self._epoch, partial(self._may_train, end)):
                 yield from self._offer(batch, position.batches == end)
-        passes.current = None
-        if passes.split.must_repeat():
-            position.batches = max(self._first_of_step, end - self._per_epoch)
+        self.feed.close()
+        is_near = self._epoch < position.batches // self._per_epoch + MOST_PASSED_EPOCHS
+        if self.place is Place.BETWEEN_EPOCHS and self.feed.length and is_near:
+            yield from self._pass_through()
 
     def _offer(self, batch: Any, is_last: bool) -> Iterator[Any]:
         """A script that has resumed may pass over its used batches with `continue`. It gets this one for each."""
@@ -295,21 +223,16 @@ class ScriptLoop:
     def _pass_through(self) -> Iterator[Any]:
         """Yield one batch that trains nothing. Most scripts fail on an epoch without any, when they print its loss."""
         self.place = Place.IN_IDLE_BATCH
-        with self.participant.idle() as self._undo_idle_batch:
-            for batch in self.loader.first_batch():
+        with self.participant.idle() as undo, self.files.before_writing(undo):
+            for batch in self.feed.idle_batch():
                 self.on_batch(True)
                 yield batch
-        self._undo_idle_batch = None
 
     def _break_off(self, has_trained: bool) -> None:
         """Without a step, the script has only looked at a batch."""
-        self._undo_idle_batch = None
-        if self.passes:
-            self.passes.data.close()
+        self.feed.close()
         if self.place is Place.IN_BATCH and not (has_trained and self.has_stepped):
-            self.position.batches = self._first_of_step if self.passes else self.position.batches - 1
-            if self.passes:
-                self.passes.put_back()
+            self.feed.put_back()
             self.place = Place.BETWEEN_EPOCHS
             return
         self.place = Place.AFTER_BREAK if has_trained else Place.BETWEEN_EPOCHS
@@ -326,7 +249,7 @@ class ScriptLoop:
 
     def _may_exceed_total(self) -> bool:
         """End a script at the total if it has missed steps, or if its schedule was shortened to end there."""
-        if self.jumped_to is not None or self.loader.length is None:
+        if self.jumped_to is not None or self.feed.length is None:
             return False
         if self.length.is_guess:
             if self.position.batches == self._epoch * self._per_epoch:
@@ -341,6 +264,7 @@ class ScriptLoop:
         steps = self.participant.completed_steps
         if turn in (Turn.JUMP, Turn.END) and before not in (Phase.FINISHED, Phase.LEFT):
             self.jumped_to = self._entered_at = steps
+            self.files.guard()
             if turn is Turn.END:
                 self.position.batches = self._usual_batches()
         elif before is Phase.BEHIND and self._counted != steps:
@@ -352,7 +276,6 @@ class ScriptLoop:
                 self.participant.say(
                     f"{missed}. Only one that is named {', '.join(COUNTERS)} or self.step would be set"
                 )
-                self._keep_files()
         return turn
 
     def _usual_batches(self) -> int:

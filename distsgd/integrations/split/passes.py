@@ -67,7 +67,6 @@ class Passes:
         self._read: deque[Any] = deque()
         self._tokens: list[list[int]] = []
         self._weights: list[float] = []
-        self._loss: Tensor | float = 0.0
 
     def attach(self, participant: Participant) -> dict[str, object]:
         """Return what must be the same on all machines, beside the step."""
@@ -119,7 +118,6 @@ class Passes:
         self._read.clear()
         self._weights = []
         self._tokens = []
-        self._loss = 0.0
         if self.split.needs_tokens:
             pairs = zip(self.read_ahead(self.left), work.batches, strict=True)
             self._tokens = [losses.tokens_of(each, self.split.dealer.agreed.cutting, len(own)) for each, own in pairs]
@@ -204,9 +202,7 @@ class Passes:
                 self.split.pass_without_samples()
             else:
                 backward(loss if weight == 1 else loss * weight)
-        self._loss = self._loss + loss.detach() * weight if weight else self._loss
-        if not self.is_free:
-            self.split.note_loss(loss, 0.0 if self.is_idle else weight)
+        self.split.note_loss(loss, 0.0 if self.is_idle else weight)
 
     def _weight_of(self, number: int) -> float:
         """This may wait for the others' counts of tokens, so it comes only once the script really computes."""
@@ -216,7 +212,7 @@ class Passes:
     def is_complete(self) -> bool:
         """Call this after the last pass. If a machine has failed, the step begins again, and passes are `left`."""
         self._weight_of(0)
-        if self.split.is_complete(float(self._loss)):
+        if self.split.is_complete():
             return True
         self.open(*self._place)
         return False

@@ -222,9 +222,8 @@ class Split:
             return self._loop.local.rows(torch.tensor([row], dtype=torch.float64, device="cpu")).sum(0).tolist()
 
     def note_loss(self, loss: Tensor, weight: float) -> None:
-        """If this mean is the step's only loss, it gets the whole batch's value in `take`. Scripts decide by it."""
-        is_mean = self.dealer.agreed.cutting.loss != Loss.SUM
-        if self._attempt and is_mean and self._shares_gradients and not self.is_alone:
+        """Note the script's own tensor, and the weight with which its backward pass has run."""
+        if self._attempt:
             self._attempt.losses.append((loss.data, weight))
 
     def pass_without_samples(self) -> None:
@@ -239,8 +238,8 @@ class Split:
             for each in self._stepper.flat.parameters:  # a GradScaler needs some
                 each.grad = torch.zeros_like(each) if each.grad is None else each.grad
 
-    def is_complete(self, loss: float = 0.0) -> bool:
-        """Call this after the last backward pass, with the sum of the weighted losses. False: begin the step again."""
+    def is_complete(self) -> bool:
+        """Call this after the last backward pass. If it returns False, begin the step again."""
         attempt = self._attempt
         stepper = self._stepper
         if attempt is None or attempt.checked_means == stepper.reduction.means:
@@ -249,6 +248,7 @@ class Split:
             stepper.reduction.complete()
         attempt.checked_means = stepper.reduction.means
         attempt.busy_s = busy_s(self._worker) - attempt.begun_s
+        loss = float(sum(each * weight for each, weight in attempt.losses if weight))
         if self.is_alone or not self._shares_gradients:
             self.loss = loss if attempt.own_samples else self.loss
             return True
@@ -277,12 +277,10 @@ class Split:
     def take(self, step: Callable[[bool], None]) -> None:
         """Take the optimizer's `step`, which may be empty, unless the script has to repeat it."""
         attempt = self._attempt
-        losses = attempt.losses if attempt and len(attempt.losses) == 1 else []
-        if attempt is None or not self.is_complete(sum(float(loss) * weight for loss, weight in losses if weight)):
+        if attempt is None or not self.is_complete():
             self.void()
             return
-        for loss, _ in losses:
-            loss.fill_(self.loss)
+        self._show_whole_loss(attempt)
         self._worker.quota = attempt.own_samples / attempt.samples
         self._random.use_scripts()
         step(not (attempt.own_samples or self._shares_gradients))
@@ -293,6 +291,12 @@ class Split:
             self._loop.transport.has_synchronized = True
         self._savings.count(attempt, self.deal)
         self._report(split=self._savings.figures(self.deal))
+
+    def _show_whole_loss(self, attempt: Attempt) -> None:
+        """If a mean is the step's only loss, give it the whole batch's value. Scripts decide by it."""
+        is_one_mean = len(attempt.losses) == 1 and self.dealer.agreed.cutting.loss != Loss.SUM
+        if is_one_mean and self._shares_gradients and not (self.is_alone or self.terms.is_free):
+            attempt.losses[0][0].fill_(self.loss)
 
     def void(self) -> None:
         """Note that the script believes in a step that was not taken. `must_repeat` undoes what it does next."""
