@@ -32,7 +32,8 @@ def table(races: pd.DataFrame) -> str:
     lines.append("|---|---|---|--:|--:|--:|--:|---|")
     for row in races.fillna({"chosen": ""}).to_dict("records"):
         result = f"{row['loss']:.4f} | {row['worth']:.2f} |" if pd.notna(row["loss"]) else "| | at most"
-        names = f"{WAYS[row['way']]} | {SECOND[row['slower']]} | {row['link']}"
+        way = WAYS.get(row["way"], f"distsgd start, {row['way']}")
+        names = f"{way} | {SECOND[row['slower']]} | {row['link']}"
         lines.append(f"| {names} | {row['sooner']:.2f} | {result} {row['speed']:.2f} | {row['chosen'].strip('; ')} |")
     return "\n".join(lines) + "\n"
 

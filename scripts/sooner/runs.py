@@ -24,6 +24,10 @@ TOKENS = 16  # in a sample
 TRAINING = 4096  # samples
 HELD_OUT = 512
 LINKS = {"1 Gbit/s": (1e9, 0.001), "100 Mbit/s, 60 ms": (100e6, 0.06), "20 Mbit/s, 60 ms": (20e6, 0.06)}
+BY_HAND = {  # flags for `start`, in place of "auto"
+    "period 2": "--method split_local_sgd --set period=2 --set overlap=1 --set compression=int8",
+    "allreduce with int4": "--method allreduce --set compression=int4",
+}
 SCRIPT = Path(__file__).with_name("train.py")
 DISTSGD = "-m", "distsgd.cli"
 
@@ -31,7 +35,7 @@ DISTSGD = "-m", "distsgd.cli"
 class Run(NamedTuple):
     """One training. With `timed_steps`, it is ended early, and its time is scaled up."""
 
-    way: str  # alone, start, grow or ddp
+    way: str  # alone, start, grow, ddp or one of BY_HAND
     steps: int  # of the script alone
     step_s: float
     link: str = "1 Gbit/s"
@@ -93,8 +97,19 @@ def _launcher(way: str, rank: int) -> list[object]:
         return []
     if way == "ddp":
         return ["-m", "torch.distributed.run", "--nnodes=2", f"--node-rank={rank}", f"--master-addr={address(0)}"]
-    name = "start" if way == "start" and rank == 0 else "join"
-    return [*DISTSGD, name, PLACE, "--machines", 2, "--restarts", 0, "--", sys.executable]
+    name = "start" if way != "grow" and rank == 0 else "join"
+    return [
+        *DISTSGD,
+        name,
+        PLACE,
+        "--machines",
+        2,
+        "--restarts",
+        0,
+        *BY_HAND.get(way, "").split(),
+        "--",
+        sys.executable,
+    ]
 
 
 def _times(machine: Machine) -> dict[int, float]:
