@@ -13,7 +13,7 @@ from distsgd.own_loop.auto.links import measure_link
 from distsgd.own_loop.averaging import put_average
 
 LOCAL = "split_local_sgd"
-INT8_WORTH = 0.96  # the part of the script's run in which it reaches the same loss alone
+INT8_WORTH = 0.99  # the part of the script's run in which it reaches the same loss alone
 LOCAL_WORTH = {2: 0.91, 4: 0.905, 8: 0.9, 16: 0.86, 32: 0.8, 64: 0.72}  # by period. Only that of 8 is measured
 OVERLAP_WORTH = 0.985  # a guessed factor for each of its steps
 CODING_S = 1e-8  # for each value on a CPU. A GPU's time hardly counts
