@@ -32,7 +32,7 @@ def runs(steps: int, step_s: float) -> Iterator[Run]:
     yield from (Run("alone", round(steps * part), 0) for part in SHORTER)
     yield Run("alone", steps, step_s, fastest)
     yield from (Run("start", steps, step_s, link, slower) for slower in (1, 3, 30) for link in LINKS)
-    yield from (Run(way, steps, step_s, middle) for way in BY_HAND)
+    yield from (Run(way, steps, step_s, middle if way == "period 2" else fastest) for way in BY_HAND)
     yield Run("alone", steps, step_s, slowest)
     yield from (Run("grow", steps, step_s, link) for link in LINKS)
     yield Run("ddp", steps, step_s, fastest)

@@ -26,7 +26,8 @@ HELD_OUT = 512
 LINKS = {"1 Gbit/s": (1e9, 0.001), "100 Mbit/s, 60 ms": (100e6, 0.06), "20 Mbit/s, 60 ms": (20e6, 0.06)}
 BY_HAND = {  # flags for `start`, in place of "auto"
     "period 2": "--method split_local_sgd --set period=2 --set overlap=1 --set compression=int8",
-    "allreduce with int4": "--method allreduce --set compression=int4",
+    "period 8": "--method split_local_sgd --set compression=int8",
+    "allreduce": "--method allreduce",  # its loss shows what rounding alone changes
 }
 SCRIPT = Path(__file__).with_name("train.py")
 DISTSGD = "-m", "distsgd.cli"
