@@ -21,7 +21,7 @@ from pathlib import Path
 
 from benchmark_join import apart
 
-from sooner.runs import BY_HAND, LINKS, Run, measure, prepare
+from sooner.runs import ALONE, BY_HAND, LINKS, Run, measure, prepare
 
 SHORTER = 0.25, 0.5, 0.75  # runs alone, which tell what a loss is worth
 
@@ -30,6 +30,7 @@ def runs(steps: int, step_s: float) -> Iterator[Run]:
     """The script runs alone before and after the races of `start`."""
     fastest, middle, slowest = LINKS
     yield from (Run("alone", round(steps * part), 0) for part in SHORTER)
+    yield from (Run(way, steps, 0) for way in [*ALONE][1:])
     yield Run("alone", steps, step_s, fastest)
     yield from (Run("start", steps, step_s, link, slower) for slower in (1, 3, 30) for link in LINKS)
     yield from (Run(way, steps, step_s, middle if way == "period 2" else fastest) for way in BY_HAND)

@@ -6,7 +6,7 @@ import numpy as np
 import pandas as pd
 from matplotlib.figure import Figure
 
-from sooner.runs import LINKS
+from sooner.runs import ALONE, LINKS
 
 WAYS = {"start": "distsgd start", "grow": "--batch grow", "ddp": "DDP"}
 COLOURS = "#0072b2", "#e69f00", "#999999"
@@ -18,9 +18,9 @@ def judged(rows: pd.DataFrame) -> pd.DataFrame:
 
     A worth above 1 counts as 1. A run that was ended early has no loss, and gets 1 too.
     """
-    alone = rows[rows.way == "alone"].groupby("steps").loss.mean()
+    alone = rows[rows.way.isin([*ALONE])].drop_duplicates(["way", "steps"]).groupby("steps").loss.mean()
     alone_s = rows[(rows.way == "alone") & (rows.step_s > 0)].seconds.mean()
-    races = rows[rows.way != "alone"].copy()
+    races = rows[~rows.way.isin([*ALONE])].copy()
     races["sooner"] = alone_s / races.seconds
     races["worth"] = np.exp(np.interp(-races.loss, -alone, np.log(alone.index))) / races.steps
     races["speed"] = races.sooner * races.worth.fillna(1)

@@ -27,8 +27,10 @@ LINKS = {"1 Gbit/s": (1e9, 0.001), "100 Mbit/s, 60 ms": (100e6, 0.06), "20 Mbit/
 BY_HAND = {  # flags for `start`, in place of "auto"
     "period 2": "--method split_local_sgd --set period=2 --set overlap=1 --set compression=int8",
     "period 8": "--method split_local_sgd --set compression=int8",
-    "allreduce": "--method allreduce",  # its loss shows what rounding alone changes
+    "allreduce": "--method allreduce",
 }
+RATE = 5e-4
+ALONE = {"alone": RATE} | {f"alone again {each}": RATE + each * 1e-7 for each in (1, 2, 3)}  # the loss is chaotic
 SCRIPT = Path(__file__).with_name("train.py")
 DISTSGD = "-m", "distsgd.cli"
 
@@ -36,7 +38,7 @@ DISTSGD = "-m", "distsgd.cli"
 class Run(NamedTuple):
     """One training. With `timed_steps`, it is ended early, and its time is scaled up."""
 
-    way: str  # alone, start, grow, ddp or one of BY_HAND
+    way: str  # start, grow, ddp, or one of ALONE or BY_HAND
     steps: int  # of the script alone
     step_s: float
     link: str = "1 Gbit/s"
@@ -71,14 +73,14 @@ def measure(run: Run, inputs: Path, folder: Path) -> dict[str, Any]:
     faster = REAL_STEP_S / (run.step_s or REAL_STEP_S)
     link = bits_per_s / 8 * TRAINED / REAL_TRAINED * faster, round_trip_s / faster
     once = folder / "host-0/times" if run.way == "ddp" else None  # it first sends the frozen model, which is not timed
-    with far_apart(1 if run.way == "alone" else 2, *link, once) as networks, ExitStack() as stack:
+    with far_apart(1 if run.way in ALONE else 2, *link, once) as networks, ExitStack() as stack:
         machines = [Machine(folder / f"host-{host}", each, address(host)) for host, each in enumerate(networks)]
         first = machines[0]
         for rank, each in enumerate(machines):
             stack.callback(each.kill)
             sample_s = run.step_s / SAMPLES * run.slower**rank
-            start(each, *_launcher(run.way, rank), SCRIPT, inputs, sample_s, run.steps)
-            until(lambda: run.way in ("alone", "ddp") or "this is machine" in first.output, machines)
+            start(each, *_launcher(run.way, rank), SCRIPT, inputs, sample_s, run.steps, ALONE.get(run.way, RATE))
+            until(lambda: run.way in (*ALONE, "ddp") or "this is machine" in first.output, machines)
         if run.timed_steps:
             until(lambda: run.timed_steps in _times(first), machines)
         else:
@@ -94,7 +96,7 @@ def measure(run: Run, inputs: Path, folder: Path) -> dict[str, Any]:
 
 
 def _launcher(way: str, rank: int) -> list[object]:
-    if way == "alone":
+    if way in ALONE:
         return []
     if way == "ddp":
         return ["-m", "torch.distributed.run", "--nnodes=2", f"--node-rank={rank}", f"--master-addr={address(0)}"]

@@ -1,4 +1,4 @@
-"""Fine-tunes with TRL and LoRA, and knows nothing of distsgd: `train.py FOLDER SECONDS STEPS`.
+"""Fine-tunes with TRL and LoRA, and knows nothing of distsgd: `train.py FOLDER SECONDS STEPS RATE`.
 
 FOLDER has the model and the data. A sleep fills the computing time up to SECONDS for each sample.
 The file `times` gets the start of the first step and the end of each. `end.json` tells when the model was saved.
@@ -47,7 +47,7 @@ def main() -> None:
         num_train_epochs=1,
         per_device_train_batch_size=2,
         gradient_accumulation_steps=4,
-        learning_rate=5e-4,
+        learning_rate=float(sys.argv[4]),
         warmup_steps=5,
         save_steps=100,
         use_cpu=True,
