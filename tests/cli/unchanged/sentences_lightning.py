@@ -3,6 +3,7 @@
 import lightning
 import sentences
 import torch
+from lightning.pytorch.plugins.precision import MixedPrecision
 
 
 class Module(lightning.LightningModule):
@@ -25,14 +26,16 @@ class Module(lightning.LightningModule):
 
 
 module = Module()
+scaler = torch.GradScaler("cpu", 2.0**50, backoff_factor=2.0**-20)  # two steps overflow
 trainer = lightning.Trainer(
     max_epochs=sentences.EPOCHS,
     accumulate_grad_batches=sentences.ACCUMULATION,
     gradient_clip_val=sentences.CLIP,
     devices=sentences.OPTIONS.get("devices", 1),
+    plugins=MixedPrecision("16-mixed", "cpu", scaler) if sentences.OPTIONS.get("fp16") else None,
     logger=False,
     enable_progress_bar=False,
     enable_model_summary=False,
 )
 trainer.fit(module, sentences.loader(), torch.utils.data.DataLoader(sentences.DATA[:6], 3))
-sentences.save_result(module.net, step=trainer.global_step)
+sentences.save_result(module.net, step=trainer.global_step, scale=scaler.get_scale())

@@ -1,0 +1,54 @@
+"""A split batch gives the script's own result with streams, FSDP2, fp16, a bucket, and the script's own resuming."""
+
+import json
+import sys
+
+import pytest
+from buckets import *  # noqa: F403
+from joined_machines import TORCHRUN, script
+from test_split_adapters import EXACT, alone, assert_own_result, command
+
+pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
+FLAGS = *EXACT, "--machines", "2", "--set", "quotas=[2,1]"
+ARGUMENTS = {"max_steps": 14, "gradient_accumulation_steps": 3, "optim": "sgd", "learning_rate": 0.3}
+
+
+def trainer(launcher=(sys.executable,), **options):
+    arguments = ARGUMENTS | {"save_total_limit": 9}
+    return script("with_trainer", json.dumps({"arguments": arguments} | options), launcher=launcher)
+
+
+def assert_pair_is_like_alone(machines, words, **tolerance):
+    expected = alone(machines, words)
+    pair = [machines.join(words, *FLAGS) for _ in range(2)]
+    assert_own_result(machines, expected, *pair, **tolerance)
+    assert len(pair[0].samples) > len(pair[1].samples) > 20
+    return expected, pair
+
+
+def test_a_stream(machines):
+    assert_pair_is_like_alone(machines, trainer(streams=True))
+
+
+def test_fsdp2(machines):
+    assert_pair_is_like_alone(machines, trainer([*TORCHRUN, "--standalone"], shards=True))
+
+
+def test_fp16_with_overflows(machines):
+    expected, _ = assert_pair_is_like_alone(machines, command("lightning", fp16=True), tolerance=3e-3)
+    assert expected["scale"] == 2.0**10
+
+
+def test_a_bucket(machines, url):
+    machines.place = url
+    assert_pair_is_like_alone(machines, command("own_loop", loaders=0, epochs=2))
+
+
+def test_trainer_resumes_from_its_own_checkpoint_under_a_new_name(machines):
+    expected, pair = assert_pair_is_like_alone(machines, trainer(saves_at=10))
+    machines.place += "-resumed"
+    for each in pair:
+        (each.folder / "batches").unlink()
+        machines.join(trainer(resumes=10), *FLAGS, on=each)
+    assert_own_result(machines, expected, *pair)
+    assert len(pair[0].samples + pair[1].samples) == 4 * 12
