@@ -5,7 +5,8 @@
 
 It needs no network, and exits with 1 if a result is wrong. programs/rows.py lists the programs. CHECKOUTS holds:
 
-    accelerate/, diffusers/, evaluate/, pytorch-lightning/, sentence-transformers/, transformers/
+    accelerate/, diffusers/, evaluate/, pytorch-lightning/, sentence-transformers/, transformers/,
+    examples/ (PyTorch's), nanoGPT/, pytorch-image-models/, vision/
                                their repositories; only the examples and evaluate's metrics are used
     packages/common/           what the programs import and this Python lacks, such as diffusers and evaluate
     packages/old-accelerate/   Accelerate 0.34
@@ -39,15 +40,15 @@ def check(runs: Runs, flags: list[str] | None) -> dict[str, Finding]:
         steps = sum(len(life.steps) for life in read_machine(runs.alone()).lives)
         findings[column] = Finding(steps > 0, str(steps))
         column = "steps with DDP"
-        ddp = read_machine(runs.ddp())
-        findings[column] = check_ddp(ddp, ends_equal=runs.program.is_like_ddp)
+        has_ddp = bool(runs.program.ddp_start)
+        is_like_ddp = has_ddp and runs.program.is_like_ddp
+        ddp = read_machine(runs.ddp() if has_ddp else runs.alone())
+        findings[column] = check_ddp(ddp, ends_equal=is_like_ddp) if has_ddp else Finding(True, "not run")
         if flags is not None and is_right(findings):
             column = "steps with join"
             run = runs.join(flags)
             machines = read_machine(run, 0), read_machine(run, 1)
-            findings |= compare(
-                ddp, *machines, stops_early=runs.program.stops_early, is_like_ddp=runs.program.is_like_ddp
-            )
+            findings |= compare(ddp, *machines, stops_early=runs.program.stops_early, is_like_ddp=is_like_ddp)
     except RunError as error:
         findings[column] = Finding(False, str(error))
     return findings

@@ -9,24 +9,22 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any
 
-from distsgd.core.joined import TAKES_PART, joined, noting_refusals
+from distsgd.core.joined import joined, noting_refusals
 from distsgd.core.output import reword, survive_lost_output
 from distsgd.core.script_process import has_ended_on_purpose
-from distsgd.errors import ConfigError
 from distsgd.integrations import first_seed, own_order
 from distsgd.integrations.patching import surround_in_class
+from distsgd.integrations.pytorch.calls import for_script
+from distsgd.integrations.pytorch.script import Script
 from distsgd.integrations.script_loop import exits
 
 TORCHRUN = "torch.distributed.elastic.multiprocessing.api"  # it calls a stopped script a failure
-ALONE = (
-    "takes optimizer steps that distsgd join cannot share, so this machine would train alone",
-    "train with Trainer, Accelerate or Lightning, or wrap your optimizer in distsgd.DistributedOptimizer",
-)
+SCRIPT = Script()
 
 
 def adapt(module: ModuleType) -> None:
     ADAPTERS[module.__name__](module)
-    if not module.__name__.startswith("torch."):
+    if not module.__name__.startswith(("torch.", "distsgd.")):
         first_seed.give_unless_seeded()
 
 
@@ -47,19 +45,30 @@ def _around(owner: Any, name: str, around: Callable[..., Any]) -> None:
     surround_in_class(owner, name, noting)
 
 
-def _torch(_: Any) -> None:
-    """The first step of any optimizer shows whether the script trains with the others."""
-
-    def check(*_: object) -> None:
-        if not TAKES_PART:
-            with noting_refusals():
-                raise ConfigError("COMMAND", ..., *ALONE)
-
+def _torch(module: Any) -> None:
     first_seed.remember()
     survive_lost_output()
     logging.getLogger("distsgd").addFilter(reword)
     logging.getLogger(TORCHRUN).addFilter(lambda _: not has_ended_on_purpose())
-    import_module("torch.optim.optimizer").register_optimizer_step_pre_hook(check)
+    import_module("torch.optim.optimizer").register_optimizer_step_pre_hook(SCRIPT.check_step)
+    surround_in_class(module.Optimizer, "__init__", for_script(SCRIPT.make_optimizer))
+    exits.noted_codes()
+
+
+def _loader(module: Any) -> None:
+    surround_in_class(module.DataLoader, "__iter__", for_script(SCRIPT.iterate))
+
+
+def _dataset(module: Any) -> None:
+    def random_split(split: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        first_seed.give_unless_seeded()
+        return split(*arguments, **options)
+
+    surround_in_class(module, "random_split", random_split)
+
+
+def _groups(module: Any) -> None:
+    surround_in_class(module, "destroy_process_group", for_script(SCRIPT.destroy_group))
 
 
 def _sampler(module: Any) -> None:
@@ -87,7 +96,6 @@ def _accelerate(module: Any) -> None:
             return original(accelerator, *objects, **options)
         return _ours("accelerate").make_elastic(accelerator, _method(), {}).prepare(*objects, **options)
 
-    exits.noted_codes()
     _around(module.Accelerator, "prepare", prepare)
 
 
@@ -109,6 +117,9 @@ def _deepspeed(module: Any) -> None:
 
 ADAPTERS: dict[str, Callable[[Any], None]] = {
     "torch.optim": _torch,
+    "torch.distributed.distributed_c10d": _groups,
+    "torch.utils.data.dataloader": _loader,
+    "torch.utils.data.dataset": _dataset,
     "torch.utils.data.distributed": _sampler,
     "transformers.modeling_utils": lambda _: None,  # it only needs the seed
     "transformers.trainer": _transformers,
@@ -116,4 +127,5 @@ ADAPTERS: dict[str, Callable[[Any], None]] = {
     "lightning.pytorch.trainer.trainer": _lightning,
     "pytorch_lightning.trainer.trainer": _lightning,
     "deepspeed": _deepspeed,
+    "distsgd.own_loop.optimizer": lambda _: SCRIPT.leave_alone(),
 }

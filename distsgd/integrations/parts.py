@@ -67,11 +67,14 @@ def all_averaged(optimizers: Iterable[DistributedOptimizer], *copies: nn.Module,
         return stack.pop_all()
 
 
-def with_outside(model: nn.Module, optimizer: Optimizer) -> nn.Module:
+def with_outside(model: nn.Module, optimizer: Optimizer | list[Optimizer]) -> nn.Module:
     """Add what the optimizer trains outside the model, such as the classifier of a loss."""
     inside = {*model.parameters()}
-    outside = [each for group in optimizer.param_groups for each in group["params"] if each not in inside]
-    trained = sum(len(group["params"]) for group in optimizer.param_groups)
+    groups = [
+        group for each in (optimizer if isinstance(optimizer, list) else [optimizer]) for group in each.param_groups
+    ]
+    outside = [each for group in groups for each in group["params"] if each not in inside]
+    trained = sum(len(group["params"]) for group in groups)
     if len(outside) in (0, trained) or not all(isinstance(each, nn.Parameter) for each in outside):
         return model  # an optimizer of another model is refused
     return nn.ModuleDict({"model": model, "outside": nn.ParameterList(outside)})

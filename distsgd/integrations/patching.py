@@ -49,6 +49,18 @@ def surround_in_class(kind: Any, name: str, around: Around) -> None:
 
 
 @contextmanager
+def surrounded(owner: Any, name: str, around: Around) -> Iterator[None]:
+    """Replace a method of a class or an object, or a function of a module, and restore it afterwards."""
+    before = vars(owner).get(name)
+    (surround_in_class if isinstance(owner, type) else surround)(owner, name, around)
+    yield
+    if before is None:
+        delattr(owner, name)
+    else:
+        setattr(owner, name, before)
+
+
+@contextmanager
 def patched(owner: Any, values: Mapping[str, Any]) -> Iterator[None]:
     """Set attributes of an object or entries of a function's globals, and restore them afterwards."""
     own = owner if isinstance(owner, dict) else vars(owner)

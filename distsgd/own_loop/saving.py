@@ -225,7 +225,7 @@ def _without_private(stepper: Stepper, ours: Saved) -> Saved:
         if name in flat.private
     }
     if any(each.shape != is_kept.shape for each in tree_leaves(ours["state"]) if isinstance(each, Tensor)):
-        _warn(stepper, f"DDP ignores some parameters of this state, so {stepper.method.name} starts a new interval")
+        _warn(stepper, f"DDP ignores some parameters of this state, so {stepper.method.name} starts a new round")
         ours = ours | {"state": None}
     vectors: Saved = tree_map_only(Tensor, lambda x: x[is_kept], {key: ours[key] for key in ("state", "x", "iterate")})
     changed: Saved = {

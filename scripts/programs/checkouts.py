@@ -45,6 +45,10 @@ class Checkouts:
 
     def _files(self, program: Program) -> dict[str, str]:
         files = {program.script: program.script} if program.script else {}
+        for name in (str(Path(program.script).with_name(each)) for each in program.beside.split()):
+            files[name] = name
+        if program.here:
+            files[Path(program.here).name] = program.here
         if program.metric:
             name = f"{program.metric}/{program.metric}.py"
             files[name] = f"evaluate/metrics/{name}"

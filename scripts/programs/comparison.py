@@ -95,21 +95,33 @@ class Comparison:
         return Finding(True, self.alike)
 
     def samples(self) -> Finding:
+        if not _samples(self.ddp.lives[0].steps):
+            return self._drawn_samples()
         same = sum(bool(one.samples) and one.samples == other.samples for one, other in self.pairs)
         if same > 1:  # one may have been read ahead of a return
             return Finding(False, f"the same batch in {same} steps")
         for end in range(1, len(self.before)):
-            if _shared(self.ddp.lives[0].steps[: end + 1], self.ddp.lives[1].steps[: end + 1]):
-                break  # the second epoch begins
+            if self._is_past_first_epoch(end + 1):
+                break
             if _shared(self.steps[:end], self.before[:end]):
                 return Finding(False, f"both machines have used a sample by step {end}")
         read = _samples(self.steps + self.before + self.after)
         ours = len({*read})
         theirs = len({sample for life in self.ddp.lives for sample in _samples(life.steps)})
-        return Finding(ours > 0 and ours >= min(theirs, NEW_SHARE * len(read)), f"{ours:,} (DDP: {theirs:,})")
+        return Finding(ours > 0 and ours >= min(theirs, NEW_SHARE * len(read)), f"{ours:,} of {theirs:,}")
+
+    def _is_past_first_epoch(self, steps: int) -> bool:
+        """Without DDP, `ddp` is the run alone, whose epochs have twice as many steps."""
+        first, *others = (each.steps for each in self.ddp.lives)
+        return bool(_shared(first[:steps], others[0][:steps] if others else first[steps : 2 * steps]))
+
+    def _drawn_samples(self) -> Finding:
+        return Finding(self._draws and self.noise().is_right, "drawn at random")
 
     def split_samples(self) -> Finding:
         """Each must be read as often as alone. Random numbers may change the order, and so a last partial epoch."""
+        if not _samples(self.expected):
+            return self._drawn_samples()
         expected = Counter(_samples(self.expected[: len(self.steps) - 1]))
         second = _samples(self.before + self.after)
         read = Counter(_samples(self.steps) + second)

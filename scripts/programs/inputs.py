@@ -5,6 +5,7 @@ Where a program names a model or a dataset of the Hub, a local folder of that na
 
 import io
 import json
+import pickle
 import random
 import string
 import struct
@@ -74,14 +75,31 @@ def language() -> None:
     _write_rows("instructions/dataset_info.json", [{"tiny": {"file_name": "train.json"}}])
 
 
-def digits() -> None:
-    """The script splits exactly 60,000 images. It looks in two places, and would download what it misses."""
-    for name, count in ("train", 60_000), ("t10k", 64):
+def digits(images_to_train: int = 60_000) -> None:
+    """The script splits exactly 60,000 images. Scripts look in three places, and would download what it misses."""
+    for name, count in ("train", images_to_train), ("t10k", 64):
         images = struct.pack(">4I", 2051, count, 28, 28) + random.randbytes(count * 28 * 28)
         labels = struct.pack(">2I", 2049, count) + bytes(random.choices(range(10), k=count))
-        for place in "data", "pytorch-lightning/examples/Datasets":
+        for place in "data", "pytorch-lightning/examples/Datasets", "pytorch-lightning/Datasets":
             _file(f"{place}/MNIST/raw/{name}-images-idx3-ubyte").write_bytes(images)
             _file(f"{place}/MNIST/raw/{name}-labels-idx1-ubyte").write_bytes(labels)
+
+
+def few_digits() -> None:
+    digits(2 * SAMPLES)
+
+
+def pictures() -> None:
+    for split, count in ("train", SAMPLES), ("val", 8):
+        for number in range(count):
+            image = Image.frombytes("RGB", (16, 16), random.randbytes(16 * 16 * 3))
+            image.save(_file(f"pictures/{split}/{number % 8}/{number}.png"))
+
+
+def letters() -> None:
+    for split in "train", "val":
+        _file(f"data/letters/{split}.bin").write_bytes(struct.pack("<4096H", *random.choices(range(26), k=4096)))
+    _file("data/letters/meta.pkl").write_bytes(pickle.dumps({"vocab_size": 26}))
 
 
 def diffusion() -> None:

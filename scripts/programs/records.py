@@ -9,6 +9,8 @@ from pathlib import Path
 import torch
 
 OUTPUTS = "out", "output", "lightning_logs"
+LAST_CHECKPOINTS = "checkpoint.pth", "checkpoint.pth.tar", "last.pth.tar", "ckpt.pt"  # of the plain scripts
+MODELS = "model", "model_ema", "state_dict", "state_dict_ema"  # in those
 PER_PROCESS = re.compile(r"rng_state|random_states|tfevents|hparams\.yml|distsgd")
 PER_START = re.compile(r"version_\d+|\d{4}-\d\d-\d\d_\d\d-\d\d-\d\d")  # parts of folders' names
 
@@ -60,7 +62,10 @@ def _checksum(path: Path) -> int | None:
         return zlib.crc32(content[8 + int.from_bytes(content[:8], "little") :])  # the header's order varies
     if path.suffix == ".ckpt":
         tensors = torch.load(path, weights_only=False)["state_dict"]
-    elif path.suffix in {".bin", ".pt", ".pth"} and "model" in path.stem:
+    elif path.name in LAST_CHECKPOINTS:
+        saved = torch.load(path, weights_only=False)
+        tensors = {(key, name): each for key in MODELS for name, each in saved.get(key, {}).items()}
+    elif path.suffix in {".bin", ".pt"} and re.search("model|cnn", path.stem):
         tensors = torch.load(path)
     else:
         return None

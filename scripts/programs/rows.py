@@ -5,7 +5,10 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Program:
-    """A public program and its command: `start` or `ddp_start`, then `script`, then `arguments`."""
+    """A public program and its command: `start` or `ddp_start`, then `script`, then `arguments`.
+
+    One without a `ddp_start` is not run with DDP, which most plain scripts only offer on GPUs.
+    """
 
     name: str
     inputs: str  # the function of `inputs.py` that makes its model and data
@@ -14,6 +17,9 @@ class Program:
     arguments: str = ""
     start: str = "python"
     ddp_start: str = "torchrun --nproc-per-node 2 --master-addr 127.0.0.1 --master-port {port}"
+    beside: str = ""  # the files that the script imports from its folder
+    here: str = ""  # a file that it reads from its working folder
+    saves_here: bool = False  # into its working folder, so it runs in out/
     ddp_arguments: str = ""  # added for DDP
     metric: str = ""  # it loads this one from the checkout of `evaluate`
     packages: str = ""  # a folder in `packages/` with versions that only this program needs
@@ -30,6 +36,7 @@ STABLE_DIFFUSION = (
     "--pretrained_model_name_or_path model --output_dir out --resolution 16 --train_batch_size 2 --seed 0 "
     "--max_train_steps 48 --lr_scheduler linear --lr_warmup_steps 4 --checkpointing_steps 10"
 )
+PICTURES = "--device cpu --workers 0 --batch-size 4 --epochs 4 --lr 0.003 --model-ema"
 TEXTS = "--train_file texts/train.json --validation_file texts/test.json --block_size 16"
 
 PROGRAMS = (
@@ -141,5 +148,63 @@ PROGRAMS = (
         libraries="sentence-transformers transformers",
         kill_at=114,  # it always takes 312 steps, and saves every 100
         is_like_ddp=False,  # with DDP, it drops its last batch, and its processes end with different weights
+    ),
+    Program(
+        name="mnist",
+        script="examples/mnist/main.py",
+        arguments="--batch-size 4 --epochs 3 --save-model",
+        ddp_start="",
+        saves_here=True,
+        inputs="few_digits",
+        libraries="torchvision",
+    ),
+    Program(
+        name="imagenet",
+        script="examples/imagenet/main.py",
+        arguments="../pictures --arch shufflenet_v2_x0_5 --workers 0 --batch-size 4 --epochs 4 --lr 0.003 --seed 0",
+        ddp_start="",
+        saves_here=True,
+        inputs="pictures",
+        libraries="torchvision",
+    ),
+    Program(
+        name="torchvision",
+        script="vision/references/classification/train.py",
+        beside="presets.py sampler.py transforms.py utils.py",
+        arguments=f"{PICTURES} --data-path pictures --model shufflenet_v2_x0_5 --output-dir out --model-ema-steps 2 "
+        "--lr-warmup-epochs 1 --clip-grad-norm 1 --train-crop-size 64 --val-crop-size 64 --val-resize-size 64",
+        ddp_start="",
+        inputs="pictures",
+        libraries="torchvision",
+    ),
+    Program(
+        name="timm",
+        script="pytorch-image-models/train.py",
+        arguments=f"{PICTURES} --data-dir pictures --model test_resnet --num-classes 8 --img-size 64 --output out "
+        "--experiment run --warmup-epochs 1 --sched-on-updates --model-ema-decay 0.9",
+        ddp_start="",
+        inputs="pictures",
+        libraries="timm",
+    ),
+    Program(
+        name="nanoGPT",
+        script="nanoGPT/train.py",
+        beside="model.py",
+        arguments="--device=cpu --compile=False --dataset=letters --n_layer=1 --n_head=2 --n_embd=16 --block_size=16 "
+        "--batch_size=2 --gradient_accumulation_steps=2 --max_iters=50 --lr_decay_iters=50 --warmup_iters=4 "
+        "--eval_interval=10 --eval_iters=2",
+        here="nanoGPT/configurator.py",
+        ddp_start="",
+        inputs="letters",
+        libraries="torch",
+    ),
+    Program(
+        name="train_fabric",
+        script="pytorch-lightning/examples/fabric/image_classifier/train_fabric.py",
+        arguments="--batch-size 4 --epochs 3 --save-model",
+        ddp_start="fabric run --accelerator cpu --devices 2 --main-port {port}",
+        saves_here=True,
+        inputs="few_digits",
+        libraries="lightning",
     ),
 )

@@ -58,6 +58,8 @@ class Runs:
         return run
 
     def _command(self, start: str) -> str:
+        if self.program.saves_here:
+            return f"env -C out {start} ../{self.program.script} {self.program.arguments}"
         return f"{start} {self.program.script} {self.program.arguments}"
 
     def _kept(self, way: str, command: str) -> Path:
@@ -91,6 +93,8 @@ class Runs:
         folder = run / f"machine-{machine}"
         shutil.copytree(inputs, folder)
         self.checkouts.copy(self.program, folder)
+        if self.program.saves_here:
+            (folder / "out").mkdir()
         return folder
 
     def _variables(self) -> dict[str, str]:

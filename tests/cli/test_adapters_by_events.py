@@ -25,6 +25,7 @@ class Adapter(NamedTuple):
     accumulation: int = 1
     idle_batches: int = 0  # in each completed epoch, after a return
     ends_at_once: bool = False  # it cannot take more steps after its script has decided to end
+    is_plain: bool = False  # after a return, it computes one idle batch in all. It saves only after its epochs
 
     def steps(self, epochs):
         return epochs * BATCHES // self.accumulation
@@ -38,10 +39,15 @@ class Adapter(NamedTuple):
             },
             "with_trainer": {"arguments": {"num_train_epochs": epochs, "save_total_limit": 9}},
             "with_accelerate": {"epochs": epochs},
+            "with_pytorch": {"epochs": epochs},
+            "with_fabric": {"epochs": epochs, "fabric": True, "devices": processes},
             "with_lightning": {"arguments": {"max_epochs": epochs, "devices": processes}},
         }[self.name]
-        launcher = TORCHRUN if processes > 1 and self.name != "with_lightning" else [sys.executable]
-        return script(self.name, json.dumps({"averages": True} | options), launcher=launcher)
+        launcher = (
+            TORCHRUN if processes > 1 and self.name not in ("with_lightning", "with_fabric") else [sys.executable]
+        )
+        name = "with_pytorch" if self.is_plain else self.name
+        return script(name, json.dumps({"averages": True} | options), launcher=launcher)
 
 
 ADAPTERS = [
@@ -49,6 +55,8 @@ ADAPTERS = [
     Adapter("with_accelerate", accumulation=2, idle_batches=1, ends_at_once=True),
     Adapter("with_lightning"),
     Adapter("own_loop", ends_at_once=True),
+    Adapter("with_pytorch", ends_at_once=True, is_plain=True),
+    Adapter("with_fabric", ends_at_once=True, is_plain=True),
 ]
 
 
@@ -73,11 +81,11 @@ class Cell:
         assert len(first["average"]) == len(first["weights"])
         ours, theirs = ({*(each.folder / "noise.log").read_text().splitlines()} for each in self.pair)
         assert ours
-        assert len(ours & theirs) <= self.adapter.idle_batches  # which train nothing
+        assert len(ours & theirs) <= self.adapter.idle_batches + self.adapter.is_plain  # which train nothing
         return first
 
     def check_schedule(self):
-        if self.adapter.name == "with_accelerate":  # the others' schedules need no fitting
+        if self.adapter.name == "with_accelerate" or self.adapter.is_plain:  # the others' schedules need no fitting
             assert all("the last learning rate is 0.0\n" in each.output for each in self.pair)
 
     def samples_of(self, epoch):
@@ -119,7 +127,7 @@ def return_and_stop(cell, machines):
         machines.until_batches(b, 6)
         assert machines.type_in("stop").returncode == 0
     assert (machines.ends(a, b), (a.folder / "result.pt").exists()) == ([0, 0], False), machines.outputs
-    idle = len(a.batches) // BATCHES * cell.adapter.idle_batches
+    idle = len(a.batches) // BATCHES * cell.adapter.idle_batches + cell.adapter.is_plain
     cell.start(20, flags=flags)
     cell.result()
     assert len(a.batches) == 20 * BATCHES + idle
@@ -138,6 +146,9 @@ def late_arrival(cell, machines):
 
 def own_resume(cell, machines):
     """The script resumes in the middle of an epoch, under a new name."""
+    if cell.adapter.is_plain:
+        own_resume_after_a_crash(cell, machines)
+        return
     a, b = cell.start(4, "allreduce", saves_at=15)
     unbroken = cell.result()
     machines.place += "-resumed"
@@ -145,6 +156,17 @@ def own_resume(cell, machines):
     torch.testing.assert_close(cell.result(["weights", "average"])["weights"], unbroken["weights"], rtol=0, atol=0)
     for each in (a, b):
         assert each.batches[4 * BATCHES :] == each.batches[15 * cell.adapter.accumulation : 4 * BATCHES]
+
+
+def own_resume_after_a_crash(cell, machines):
+    with machines.slowly():
+        a, b = cell.start(20, keeps_checkpoint=True)
+        machines.until_batches(b, 2 * BATCHES + 3)
+        b.signal_command()
+        machines.until_said(b, "has joined")
+    assert cell.result()["step"] == cell.adapter.steps(20) == len(a.batches)
+    assert "resumes by itself" in b.output
+    cell.check_schedule()
 
 
 def early_end(cell, machines):

@@ -24,13 +24,14 @@ ADAPTERS = {
     "by_hand": ("accelerate", {"by_hand": True}),
     "lightning": ("lightning", {}),
     "own_loop": ("own_loop", {"loaders": 1}),
+    "pytorch": ("pytorch", {}),
 }
 FRAMEWORKS = "trainer", "accelerate", "lightning"
 
 
 def command(adapter, processes=1, **options):
     name, own = ADAPTERS[adapter]
-    has_launcher = processes > 1 and adapter != "lightning"
+    has_launcher = (processes > 1 and adapter != "lightning") or options.get("needs_ddp")
     launcher = [*TORCHRUN[:-1], "--standalone", f"--nproc-per-node={processes}"] if has_launcher else [sys.executable]
     return script(f"sentences_{name}", json.dumps(own | options | {"devices": processes}), launcher=launcher)
 
@@ -75,7 +76,7 @@ def test_a_machine_is_added_and_the_first_is_killed(machines, adapter):
     assert max(len(first.samples), len(second.samples)) < 0.9 * len(machines.all[0].samples)
 
 
-@pytest.mark.parametrize("adapter", [*FRAMEWORKS, "own_loop"])
+@pytest.mark.parametrize("adapter", [*FRAMEWORKS, "own_loop", "pytorch"])
 def test_alone_it_gives_the_same_bits_with_dropout_also_after_a_stop(machines, adapter):
     words = command(adapter, epochs=5, dropout=0.3, own_model=True)
     expected = alone(machines, words)

@@ -23,13 +23,13 @@ from torch.optim.swa_utils import AveragedModel
 from distsgd import DistributedOptimizer
 from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.joined import Joined
+from distsgd.core.variables import set_counter, variables
 from distsgd.integrations.schedule_lengths import check_ends, likely_length
 from distsgd.integrations.script_loop.earlier_files import keeping
 from distsgd.own_loop.elastic.side_state import SideState
 from distsgd.own_loop.optimizer import participant_of
 from distsgd.own_loop.participant.randomness import Randomness
 from distsgd.own_loop.participant.terms import Plan
-from distsgd.own_loop.variables import set_counter, variables
 
 
 def test_only_a_counter_with_a_usual_name_and_the_expected_value_is_set():

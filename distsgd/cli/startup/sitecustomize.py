@@ -17,6 +17,9 @@ from typing import Any
 
 WATCHED = {
     "torch.optim",
+    "torch.distributed.distributed_c10d",
+    "torch.utils.data.dataloader",
+    "torch.utils.data.dataset",
     "torch.utils.data.distributed",
     "transformers.modeling_utils",
     "transformers.trainer",
@@ -24,6 +27,7 @@ WATCHED = {
     "lightning.pytorch.trainer.trainer",
     "pytorch_lightning.trainer.trainer",
     "deepspeed",
+    "distsgd.own_loop.optimizer",
 }
 
 

@@ -14,6 +14,7 @@ from torch.utils.data import DataLoader, SequentialSampler
 
 from distsgd.core.choosing import USUAL_STEPS
 from distsgd.core.joined import noting_refusals
+from distsgd.core.variables import variables
 from distsgd.errors import ConfigError, require
 from distsgd.integrations.accelerate.schedules import fit_schedules, schedulers_of
 from distsgd.integrations.accelerate.split import SplitAccelerator, as_on_first_machine
@@ -25,10 +26,9 @@ from distsgd.integrations.patching import surround, surround_all
 from distsgd.integrations.script_loop import ending
 from distsgd.integrations.script_loop.feeds import SplitBatches, feed_of
 from distsgd.integrations.script_loop.loaders import ScriptLoader
-from distsgd.integrations.script_loop.loop import TOTAL, Place, ScriptLoop
+from distsgd.integrations.script_loop.loop import TOTAL, ScriptLoop
 from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
 from distsgd.own_loop.participant.terms import Phase, Plan
-from distsgd.own_loop.variables import variables
 from distsgd.own_loop.watch import log
 
 ACCUMULATION = "gradient_accumulation_steps"
@@ -182,7 +182,7 @@ class ElasticAccelerator:
 
     @property
     def _is_idle(self) -> bool:
-        return self.loop is not None and self.loop.place is Place.IN_IDLE_BATCH
+        return self.loop is not None and self.loop.is_idle
 
     def _unless_idle(self, call: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         return None if self._is_idle else call(*arguments, **options)

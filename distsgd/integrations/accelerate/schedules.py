@@ -6,11 +6,11 @@ from typing import Any
 
 from torch.optim.lr_scheduler import LRScheduler
 
+from distsgd.core.variables import number_named
 from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.patching import surround
 from distsgd.integrations.schedule_lengths import SLACK, check_ends, likely_length, stated_length
 from distsgd.integrations.script_loop.loop import TOTAL, Length
-from distsgd.own_loop.variables import number_named
 from distsgd.own_loop.watch import log
 
 STEPS = "max_train_steps", "max_training_steps", "MAX_TRAIN_STEPS"  # the usual names in a script

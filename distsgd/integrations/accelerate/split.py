@@ -14,13 +14,13 @@ from accelerate import PartialState
 from torch import Tensor
 
 from distsgd.core.joined import noting_refusals
+from distsgd.core.variables import uses
 from distsgd.errors import require
 from distsgd.integrations.patching import patched, surround, surround_in_class
 from distsgd.integrations.schedule_lengths import stated_length
 from distsgd.integrations.script_loop.feeds import SplitBatches
 from distsgd.integrations.script_loop.loop import ScriptLoop
 from distsgd.integrations.split.passes import Passes
-from distsgd.own_loop.variables import uses
 
 BY_BATCH = "moves after each batch, and this machine gets fewer", "step it only if accelerator.sync_gradients"
 

@@ -1,6 +1,7 @@
 """Takes the place of a framework's training loader, and yields this machine's share of it."""
 
 import itertools
+import weakref
 import zlib
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -9,7 +10,7 @@ from typing import Any
 import numpy as np
 import torch
 
-from distsgd.integrations.elastic.sources import Indexed, Streamed, length_of
+from distsgd.integrations.elastic.sources import Indexed, Peekable, Streamed, length_of
 from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.patching import pickled_as
 from distsgd.integrations.schedule_lengths import check_ends
@@ -38,6 +39,7 @@ class SharedLoader:
         self._participant: Participant | None = None
         self._skipped = 0  # of the next epoch's batches
         self.is_over = False
+        self._reading: Any = None  # weak, so that the loader's workers end with a `take`
         self.is_endless = False  # the framework counts the batches of an epoch
         batches, drops_last = length_of(loader), _drops_last(loader)
         self.length = team.epoch_length(batches, drops_last) if batches else batches
@@ -99,10 +101,15 @@ class SharedLoader:
         """Yield the next batches. Each counts as used once a step has ended."""
         self.shares.put_back()
         self._separate()
-        for place, batch in enumerate(() if self.is_over else self._source.take(self.shares, count)):
+        reading = Peekable(() if self.is_over else self._source.take(self.shares, count))
+        self._reading = weakref.proxy(reading)
+        for place, batch in enumerate(reading):
             self.shares.taken += place % self._source.repeats == 0
             yield batch
             self._separate()
+
+    def peek(self) -> Any:
+        return self._reading.peek()
 
     def _separate(self) -> None:
         """A framework may fetch its batches before their step begins."""

@@ -37,6 +37,21 @@ def parts_of(sampler: Any) -> Iterator[Any]:
             yield from parts_of(inner)
 
 
+class Peekable(Iterator[Any]):
+    """An iterator that can show its next value."""
+
+    def __init__(self, values: Iterable[Any]) -> None:
+        self._values = iter(values)
+        self._next: list[Any] = []
+
+    def __next__(self) -> Any:
+        return self._next.pop() if self._next else next(self._values)
+
+    def peek(self) -> Any:
+        self._next = [next(self)]
+        return self._next[0]
+
+
 class Indexed:
     """A `DataLoader` whose sampler names the samples of each batch. It reads only those of this machine.
 

@@ -72,7 +72,7 @@ class Team:
             return max(1, batches // self.machines if drops_last else -(-batches // self.machines))
         return batches if self.joined is None else _mean_length(self.joined, batches, self._all.get("timeout_s"))
 
-    def wrap(self, optimizer: Optimizer, model: nn.Module, steps: int | None) -> DistributedOptimizer:
+    def wrap(self, optimizer: Optimizer | list[Optimizer], model: nn.Module, steps: int | None) -> DistributedOptimizer:
         settings = with_length(self.method, self.settings, steps)
         if self.method != "auto":
             settings.pop("total_steps", None)

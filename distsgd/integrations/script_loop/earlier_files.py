@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -14,27 +15,32 @@ from distsgd.integrations import rank_files
 from distsgd.integrations.patching import Around, patched
 from distsgd.own_loop.watch import log
 
+FABRIC = "lightning.fabric.plugins.io.torch_io"
+
 
 class EarlierFiles:
     """The guard of one script's files, from its machine's first return until the end of the training."""
 
     def __init__(self, must_stay: Callable[[Path], bool]) -> None:
         self._must_stay = must_stay
-        self._prepare: Callable[[], None] = lambda: None
+        self.prepare: Callable[[], None] = lambda: None
         self._guarding = ExitStack()
         self._loans = ExitStack()
 
     def guard(self) -> None:
+        self.stop_guarding()
+        self._guarding.enter_context(keeping(self._must_stay, lambda: self.prepare()))
+
+    def stop_guarding(self) -> None:
         self._guarding.close()
-        self._guarding.enter_context(keeping(self._must_stay, lambda: self._prepare()))
 
     @contextmanager
     def before_writing(self, prepare: Callable[[], None]) -> Iterator[None]:
-        self._prepare = prepare
+        self.prepare = prepare
         try:
             yield
         finally:
-            self._prepare = lambda: None
+            self.prepare = lambda: None
 
     def lend_folder(self, folder: Path) -> None:
         """Make the folder of a save that is left out, until the next epoch. The script may add files of its own."""
@@ -47,7 +53,7 @@ class EarlierFiles:
 
     def close(self) -> None:
         self.end_loans()
-        self._guarding.close()
+        self.stop_guarding()
 
 
 @contextmanager
@@ -60,12 +66,13 @@ def keeping(must_stay: Callable[[Path], bool], before_writing: Callable[[], None
             log.warning("distsgd: keeps the earlier %s, because the training is already past that point", target)
         return is_kept
 
-    def write(original: Callable[..., None], *arguments: Any, **options: Any) -> None:
+    def write(original: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         target = arguments[1] if len(arguments) > 1 else options.get("f")
         drafts.add(str(target))
-        if not stays(target):
-            before_writing()
-            original(*arguments, **options)
+        if stays(target):
+            return None
+        before_writing()
+        return original(*arguments, **options)
 
     def move(original: Callable[..., None], src: Any, dst: Any, **options: Any) -> None:
         if str(src) in drafts and stays(dst):
@@ -78,7 +85,8 @@ def keeping(must_stay: Callable[[Path], bool], before_writing: Callable[[], None
             original(path, *arguments, **options)
 
     arounds: dict[str, Around] = {"torch.save": write, "safetensors.torch.serialize_file": write}
-    arounds |= {"os.replace": move, "os.rename": move, "shutil.rmtree": delete}
+    arounds |= {"os.replace": move, "os.rename": move, "shutil.rmtree": delete, "shutil.copyfile": write}
+    arounds |= {f"{FABRIC}._atomic_save": write} if FABRIC in sys.modules else {}
     with ExitStack() as stack:
         for path, around in arounds.items():
             package, _, name = path.rpartition(".")

@@ -32,7 +32,11 @@ def end_training() -> None:
     """End the running training, if any. In the handler of an error, the script only cleans up."""
     for loop in [*_RUNNING] if sys.exc_info()[0] is None else ():
         participant = loop.participant
-        if loop.has_stepped and participant.takes_local_steps and not participant.shows_average:
+        if (
+            loop.has_stepped
+            and participant.takes_local_steps
+            and not (participant.shows_average or loop.sees_all_saves)
+        ):
             participant.say(f"has the MEAN MODEL ONLY NOW. If the script has saved it before, {TOTAL}")
         if not (participant.shows_average or participant.is_over):
             loop.show_average()

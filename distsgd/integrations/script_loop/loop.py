@@ -4,27 +4,29 @@ The script's own loops cannot be moved. So a returning machine passes through th
 Nothing marks the end of such a script either. So the model shows the average whenever the script leaves its loader.
 """
 
+import copy
 import sys
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from enum import Enum, auto
-from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from distsgd.core.joined import joined
+from distsgd.core.variables import COUNTERS, number_named, set_counter
 from distsgd.errors import LoopError
 from distsgd.integrations.script_loop.earlier_files import EarlierFiles, numbers_in
 from distsgd.integrations.script_loop.feeds import Feed
 from distsgd.integrations.script_loop.feeds import Position as Position
+from distsgd.integrations.script_loop.replay import Replay
 from distsgd.own_loop.averaging import Copy
 from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.participant.terms import Phase, Turn
-from distsgd.own_loop.variables import COUNTERS, number_named, set_counter
 from distsgd.own_loop.watch import log
 
 MOST_PASSED_EPOCHS = 1000  # after the end of the training
 MOST_EMPTY_EPOCHS = 100_000
+MOST_LATE_BATCHES = 10_000_000
 SAVE_PERIODS = "checkpointing_steps", "save_steps"  # the usual names in a script
 TOTAL = f"give the number of steps as {'--set ' if joined() else ''}total_steps=N"
 OVERRUN = (
@@ -52,7 +54,9 @@ class Place(Enum):
 class ScriptLoop:
     """One training of a script that owns its loop. Its `position` must be among the plan's shared objects."""
 
-    def __init__(self, participant: Participant, feed: Feed, length: Length, accumulation: int) -> None:
+    def __init__(
+        self, participant: Participant, feed: Feed, length: Length, accumulation: int, replay: Replay | None = None
+    ) -> None:
         self.participant = participant
         self.feed = feed
         self.length = length
@@ -61,10 +65,14 @@ class ScriptLoop:
         self.on_batch: Callable[[bool], None] = lambda is_last: None
         self.files = EarlierFiles(self._must_stay)
         self.jumped_to: int | None = None  # the step of its last return
+        self.counters: tuple[str, ...] = COUNTERS  # the names under which the script may count its steps
+        self.sees_all_saves = False  # its adapter shows the average before each
+        self._replay = replay
+        self._idle_batch: Any = None
         self._accumulation = accumulation
         self._per_epoch = feed.length or sys.maxsize
         self._epoch = 0  # of the script
-        self._counted = 0  # the steps that the script has seen
+        self.counted = 0  # the steps that the script has seen
         self._entered_at = 0  # the step of its start, its checkpoint or its last return
         self._yielded = 0  # the batches of the script's current loop
         self._may_skip = 0  # the batches that a script may pass over by itself, after it has resumed
@@ -75,6 +83,10 @@ class ScriptLoop:
     def has_stepped(self) -> bool:
         """Whether it has taken a step with the others since it entered. Only then is it at their line of the script."""
         return self.participant.completed_steps > self._entered_at
+
+    @property
+    def is_idle(self) -> bool:
+        return self.place is Place.IN_IDLE_BATCH
 
     @property
     def is_behind(self) -> bool:
@@ -92,7 +104,7 @@ class ScriptLoop:
 
     def resume(self, batches: int | None) -> None:
         """Note that the script has loaded a checkpoint. One that distsgd has not written lacks the `batches`."""
-        self._counted = self._entered_at = self.participant.completed_steps
+        self.counted = self._entered_at = self.participant.completed_steps
         self.position.batches = self._usual_batches() if batches is None else batches
         self._epoch, self._may_skip = divmod(self.position.batches, self._per_epoch)
 
@@ -104,16 +116,16 @@ class ScriptLoop:
 
     def step(self, take: Callable[[], Any]) -> Any:
         """`take` the script's step. Where it will save next, show the average, since it may save in any way."""
-        self._counted += 1
-        if self.place is Place.IN_IDLE_BATCH:
+        self.counted += 1
+        if self.is_idle:
             return None
         if self.participant.shows_average:
             raise LoopError("the script has evaluated between backward() and step(); evaluate after the step")
         before = self.participant.completed_steps
         result = take()
         if self.participant.completed_steps == before:
-            self._counted -= 1
-            if not set_counter(self._counted, self._counted - 1):
+            self.counted -= 1
+            if not set_counter(self.counted, self.counted - 1, self.counters):
                 self.participant.say(f"repeats step {before + 1}, which its script's own counters count twice")
             return result
         will_save = any(self.participant.completed_steps % period == 0 for period in self._save_periods)
@@ -121,13 +133,13 @@ class ScriptLoop:
             self.participant.show_average()
         return result
 
-    def batches(self) -> Iterator[Any]:
+    def batches(self) -> Generator[Any, None, None]:
         """Yield the rest of the script's epoch."""
         self.files.end_loans()
         if self.place is Place.AFTER_BREAK and self.feed.length:
             self._epoch += 1
             self.position.batches = max(self.position.batches, self._epoch * self._per_epoch)
-        counted = self._counted
+        counted = self.counted
         is_finalizing = sys.is_finalizing  # Python may close this generator after it has emptied the modules
         self._yielded = 0
         try:
@@ -137,13 +149,17 @@ class ScriptLoop:
                     yield batch
         except GeneratorExit:
             if not is_finalizing():
-                self._break_off(has_trained=self._counted != counted)
+                self._break_off(has_trained=self.counted != counted)
             raise
         self._epoch += 1
         self.place = Place.BETWEEN_EPOCHS
         if self._epoch > self.position.batches // self._per_epoch + MOST_EMPTY_EPOCHS:
             raise LoopError("the training is over, but the script has missed some steps, and waits for them")
         self.show_average()
+
+    def peek(self) -> Any:
+        """Return the batch that will follow the current one, unless the machines or their quotas change."""
+        return copy.deepcopy(self._idle_batch) if self.is_idle else self.feed.peek()
 
     def apparent_length(self) -> int:
         """A script that accumulates by hand finds an epoch's last batch by `len(loader)`, also in a partial epoch."""
@@ -188,23 +204,36 @@ class ScriptLoop:
     def _must_stay(self, path: Path) -> bool:
         """A script may also save under the name of a step that it counts again."""
         is_inside = self.place in (Place.IN_BATCH, Place.IN_IDLE_BATCH)
-        is_recounted = is_inside and self._lags and self._counted in numbers_in(Path(path.name))
+        is_recounted = is_inside and self._lags and self.counted in numbers_in(Path(path.name))
         return is_recounted or (not self.has_stepped and self.must_keep(path))
 
     @property
     def _lags(self) -> bool:
-        return self.jumped_to is not None and self._counted < self.participant.completed_steps
+        return self.jumped_to is not None and self.counted < self.participant.completed_steps
+
+    @property
+    def _end(self) -> int:
+        """The position at the end of the script's epoch."""
+        return (self._epoch + 1) * self._per_epoch
+
+    @property
+    def _missed(self) -> range:
+        """What the script must replay of its epoch. After the training, it goes on until it ends by itself."""
+        has_own_end = self.participant.is_over and self.length.steps is None
+        end = min(self._end, self.position.batches + MOST_LATE_BATCHES * has_own_end)
+        return self._replay.missed(self._end - self._per_epoch, end) if self._replay else range(0)
 
     def _rest_of_epoch(self) -> Generator[Any, None, None]:
         position = self.position
-        end = (self._epoch + 1) * self._per_epoch
         self.place = Place.BETWEEN_EPOCHS
-        while self._may_train(end):
-            if self._turn is Turn.TRIAL:
+        while self._may_train() or self._missed:
+            if self._replay and self._missed:
+                yield from self._replayed(self._replay)
+            elif self._turn is Turn.TRIAL:
                 yield from self.feed.trial()
-                continue
-            for batch in self.feed.take(self._epoch, partial(self._may_train, end)):
-                yield from self._offer(batch, position.batches == end)
+            else:
+                for batch in self.feed.take(self._epoch, self._may_train):
+                    yield from self._offer(batch, position.batches == self._end)
         self.feed.close()
         is_near = self._epoch < position.batches // self._per_epoch + MOST_PASSED_EPOCHS
         if self.place is Place.BETWEEN_EPOCHS and self.feed.length and is_near:
@@ -228,6 +257,15 @@ class ScriptLoop:
                 self.on_batch(True)
                 yield batch
 
+    def _replayed(self, replay: Replay) -> Iterator[Any]:
+        self.place = Place.IN_IDLE_BATCH
+        if self._idle_batch is None:
+            [self._idle_batch] = self.feed.idle_batch()
+        with self.participant.idle() as undo, self.files.before_writing(undo):
+            for replay.place in self._missed:
+                self.on_batch(replay.place == self._end)
+                yield self.peek()
+
     def _break_off(self, has_trained: bool) -> None:
         """Without a step, the script has only looked at a batch."""
         self.feed.close()
@@ -235,12 +273,14 @@ class ScriptLoop:
             self.feed.put_back()
             self.place = Place.BETWEEN_EPOCHS
             return
+        if self.is_idle and not has_trained and self._replay and self._replay.place:
+            self._replay.place -= self._yielded
         self.place = Place.AFTER_BREAK if has_trained else Place.BETWEEN_EPOCHS
         self.show_average()
 
-    def _may_train(self, end: int) -> bool:
-        """Return whether the script gets another batch of the epoch that ends there."""
-        while self.position.batches < end:
+    def _may_train(self) -> bool:
+        """Return whether the script trains on another batch of its epoch now."""
+        while self.position.batches < self._end and not self._missed:
             if self.is_at_total and self.participant.phase is not Phase.WAITING:
                 return self._may_exceed_total()
             if (turn := self._begin_step()) is not Turn.JUMP:
@@ -260,6 +300,7 @@ class ScriptLoop:
 
     def _begin_step(self) -> Turn:
         before = self.participant.phase
+        place = self.position.batches
         self._turn = turn = self.participant.begin_step()
         steps = self.participant.completed_steps
         if turn in (Turn.JUMP, Turn.END) and before not in (Phase.FINISHED, Phase.LEFT):
@@ -267,12 +308,18 @@ class ScriptLoop:
             self.files.guard()
             if turn is Turn.END:
                 self.position.batches = self._usual_batches()
-        elif before is Phase.BEHIND and self._counted != steps:
-            if name := set_counter(self._counted, steps):
+            if self._replay:
+                place = self._replay.begin(place, is_start=before is Phase.WAITING)
+                self._epoch = max(self._epoch, place // self._per_epoch) if before is Phase.WAITING else self._epoch
+        elif before is Phase.BEHIND and self._replay:
+            self._replay.place = self._idle_batch = None
+            self.counted = steps
+        elif before is Phase.BEHIND and self.counted != steps:
+            if name := set_counter(self.counted, steps):
                 self.participant.say(f"has set its script's {name} to {steps}")
-                self._counted = steps
+                self.counted = steps
             else:
-                missed = f"has missed {steps - self._counted} steps, and so have its script's own counters"
+                missed = f"has missed {steps - self.counted} steps, and so have its script's own counters"
                 self.participant.say(
                     f"{missed}. Only one that is named {', '.join(COUNTERS)} or self.step would be set"
                 )

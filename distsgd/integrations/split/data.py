@@ -10,7 +10,7 @@ import torch
 
 from distsgd.core.quotas import Batch
 from distsgd.errors import ConfigError
-from distsgd.integrations.elastic.sources import Streamed, length_of, parts_of, with_own_batches
+from distsgd.integrations.elastic.sources import Peekable, Streamed, length_of, parts_of, with_own_batches
 from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.split.shape import Shape
 from distsgd.own_loop.split.split import Split
@@ -29,13 +29,14 @@ class IndexedData:
         vars(self.loader)["rng_types"] = None
         self.repeats: int = max(getattr(each, "repeat_count", 1) for each in self._samplers)
         self.has_groups = any(getattr(each, "mini_repeat_count", 1) > 1 for each in self._samplers)
+        self.sets_epochs = True  # a plain script does that by itself
         self._samples = length_of(self._inner.dataset) or len(loader)
         self._epoch = -1
         self._order = torch.zeros(0, dtype=torch.int64, device=CPU)  # the borders of the batches, then their samples
         self._ahead: deque[Batch] = deque()  # all that is planned and not read yet
         self._next: deque[Batch] = deque()  # the end of that, which the loader has not asked for
         self._coming: Iterator[Batch] = iter(())
-        self._reading: Iterator[Any] | None = None
+        self._reading: Peekable | None = None
 
     @property
     def batch_size(self) -> int:
@@ -82,7 +83,7 @@ class IndexedData:
         if hasattr(self.loader, "iteration"):
             self.loader.iteration = epoch
         for each in self._samplers:
-            if hasattr(each, "set_epoch"):
+            if self.sets_epochs and hasattr(each, "set_epoch"):
                 each.set_epoch(epoch)
         if (common := getattr(self.loader, "synchronized_generator", None)) is not None:
             common.set_state(participant.processes.of_first(common.get_state()))
@@ -120,7 +121,7 @@ class IndexedData:
         self._next = deque(batches)
         self._coming = iter(later())
         self._due.due = self._feed()
-        self._reading = iter(self.loader)
+        self._reading = Peekable(self.loader)
 
     def _feed(self) -> Iterator[Batch]:
         while True:
@@ -135,6 +136,10 @@ class IndexedData:
         assert self._reading is not None
         self._ahead.popleft()
         return next(self._reading)
+
+    def peek(self) -> Any:
+        assert self._reading is not None
+        return self._reading.peek()
 
     def close(self) -> None:
         """End the loader's workers. Accelerate keeps a list of the loaders that are being read."""
@@ -156,6 +161,7 @@ class StreamedData:
     batch_size = 1
     repeats = 1
     has_groups = False
+    sets_epochs = True
 
     def __init__(self, loader: Any) -> None:
         self.loader = loader
@@ -189,6 +195,10 @@ class StreamedData:
     def read(self) -> Any:
         [number] = self._next.popleft()
         return self._stream.batch(number, number - self._kept)
+
+    def peek(self) -> Any:
+        """The stream keeps its last batches."""
+        return self.read()
 
     def close(self) -> None:
         """The stream goes on into the next epoch."""

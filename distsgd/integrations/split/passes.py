@@ -54,7 +54,9 @@ class Passes:
         self.own = Shape(length, self.data.batch_size, accumulation, processes)
         self.shape = agreed_shape(self.own, launcher)
         self.length = self.shape.length_with(accumulation)
-        self.is_free = True  # see `Terms`
+        self.is_free = True  # see `Terms` for these two
+        self.may_repeat = True
+        self.reads_ahead = False  # the script computes what `peek` has returned
         self.find_cutting: Callable[[], Cutting] = lambda: self._seen
         self.scale = accumulation / self.shape.accumulation  # the framework divides each loss by its own accumulation
         self.current: Pass | None = None
@@ -64,6 +66,7 @@ class Passes:
         self._settings = Settings.of(launcher.settings)
         self._seen = Cutting()
         self._place = 0, 0, 0
+        self._forecast: Callable[[], Iterator[Batch]] = lambda: iter(())
         self._read: deque[Any] = deque()
         self._tokens: list[list[int]] = []
         self._weights: list[float] = []
@@ -80,6 +83,7 @@ class Passes:
             shape=self.shape,
             own=self.own,
             is_free=self.is_free,
+            may_repeat=self.may_repeat,
             find_cutting=self.find_cutting,
             grain=0 if self._is_stream else 1,
             together=together,
@@ -109,9 +113,9 @@ class Passes:
 
         self._place = epoch, place, length or 0
         self.data.enter(epoch, self.split, self.participant)
-        self.work = work = self.split.share(step_at(first))
-        later = map(step_at, range(first + count, end, count))
-        self.data.expect(work.batches, lambda: self.split.forecast(later), self.split.is_plain)
+        self.work = work = self.split.share(step_at(first), was_read=self.reads_ahead and place > 0)
+        self._forecast = lambda: self.split.forecast(map(step_at, range(first + count, end, count)))
+        self.data.expect(work.batches, self._forecast, self.split.is_plain)
         self.accumulated = min(count, end - first)
         self.left = len(work.batches)
         self.current = None
@@ -127,6 +131,12 @@ class Passes:
         while len(self._read) < count:
             self._read.append(self.data.read())
         return [*self._read][:count]
+
+    def peek(self) -> Any:
+        """Return the first batch of the next `open`, if the deal stays."""
+        coming = self._forecast()
+        self.data.expect([next(coming)], lambda: coming, self.split.is_plain)
+        return self.data.peek()
 
     def take(self) -> Any:
         """Begin the next pass, and return its batch."""

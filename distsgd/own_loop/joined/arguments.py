@@ -10,6 +10,8 @@ from distsgd.errors import require
 from distsgd.own_loop.method import AUTO
 from distsgd.own_loop.split.settings import Settings
 
+GUESSES = "model", "loader"  # these keys name the variables of a plain script
+
 
 def with_flags(joined: Joined, method: str | Algorithm, settings: Mapping[str, Any], **named: Any) -> list[Any]:
     """Return the method's settings, and then the values of the `named` arguments. Those of `--set` win."""
@@ -18,7 +20,7 @@ def with_flags(joined: Joined, method: str | Algorithm, settings: Mapping[str, A
     name = method if isinstance(method, str) else type(method).__name__
     problem, remedy = f"the script itself asks for {name}", "leave out the flag, or change the script"
     require(joined.method in (None, name), "--method", joined.method, problem, remedy)
-    merged = {**settings, **named, **joined.settings}
+    merged = {**settings, **named, **{key: each for key, each in joined.settings.items() if key not in GUESSES}}
     if name != AUTO and "total_steps" in joined.settings:  # it may only say where a script of Accelerate ends
         del merged["total_steps"]
     if joined.batch == SPLIT:

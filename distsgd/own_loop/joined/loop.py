@@ -4,6 +4,7 @@ So a script that saves nothing can still be stopped and continued. All processes
 """
 
 import os
+import threading
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack, suppress
 from enum import IntEnum
@@ -60,6 +61,7 @@ class JoinedLoop:
         self._save_at_s = self._retry_at_s = float("-inf")
         self._sender = Sender(loop, calls.averaged)
         self.on_stop: Callable[[], None] | None = None  # writes a framework's own checkpoint of the average
+        self.wish_to_save = threading.Event()
         loop.save_by_s = None
         loop.notices.is_patient = loop.notices.always_saves = True
         loop.exit_while_joining = self._exit_while_joining
@@ -125,7 +127,7 @@ class JoinedLoop:
             is_agreed = is_last(membership, seats.STOP, self.worker.step, must_stop)
             order = Order.STOP if is_agreed else Order.LEAVE if self.joined.must_leave else order
         must_send = bool(self._sender.requests) and membership.leads
-        must_save = self.reporter.steps > 0 and env.now() > self._save_at_s
+        must_save = self.reporter.steps > 0 and (env.now() > self._save_at_s or self.wish_to_save.is_set())
         return flags._replace(order=order, must_send=must_send, must_save=must_save)
 
     def obey(self, flags: Flags) -> None:
@@ -218,6 +220,7 @@ class JoinedLoop:
 
     def _save_alone(self) -> bool:
         start_s = env.now()
+        self.wish_to_save.clear()
         with self.loop.alone():
             is_saved = self._save()
         self._pause_s = min(4 * self._pause_s, self.joined.save_every_s)

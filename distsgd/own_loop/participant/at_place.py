@@ -11,6 +11,7 @@ from torch import Tensor, nn
 from distsgd.core.elastic.last_step import is_last
 from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.joined import SPLIT
+from distsgd.core.variables import variables
 from distsgd.errors import LoopError
 from distsgd.own_loop import checkpoints
 from distsgd.own_loop.auto.chooser import Chooser
@@ -28,7 +29,6 @@ from distsgd.own_loop.split.settings import Settings
 from distsgd.own_loop.split.split import Split
 from distsgd.own_loop.split.terms import Terms
 from distsgd.own_loop.steps import plain_arithmetic
-from distsgd.own_loop.variables import variables
 
 END = "end"
 NO_SAMPLER = (
@@ -82,6 +82,7 @@ class AtPlace:
         self.side.watch(plan.variables)
         if self.joined:
             self.joined.on_stop = plan.on_stop
+            self.joined.wish_to_save = plan.wish_to_save
             self.joined.reporter.note_output(str(plan.output or ""))
         if self.joined and plan.own_data is not None:
             self.joined.note_data(plan.own_data, None)
@@ -93,7 +94,7 @@ class AtPlace:
         self.side.watch_frozen()
         loop.share(shared)
         if self.joined and not self.worker.is_over:
-            if not (loop.has_begun or loop.has_own_data or self.stepper.shares.is_used or loop.is_split):
+            if not (loop.has_begun or loop.has_own_data or self.stepper.shares.is_used or loop.is_split or self._plan):
                 loop.peer.say(NO_SAMPLER + GROWS * (self.joined.joined.batch == SPLIT))
             for name in () if loop.has_begun else own_generators(variables()):
                 loop.peer.say(f"leaves the generator {name} as it is. With one seed, all workers get THE SAME NUMBERS")

@@ -1,5 +1,6 @@
 """What an adapter and a `Participant` tell each other."""
 
+import threading
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
@@ -19,6 +20,7 @@ class Plan:
     variables: Callable[[], Mapping[str, Any]] = dict  # where to search for moving averages
     output: str | None = None  # the folder for its results
     on_stop: Callable[[], None] | None = None  # writes the framework's own checkpoint after `distsgd stop`
+    wish_to_save: threading.Event = field(default_factory=threading.Event)  # asks for a checkpoint soon
 
 
 class Turn(Enum):

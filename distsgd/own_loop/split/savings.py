@@ -22,7 +22,7 @@ class Attempt:
     samples: int = 0  # of all machines
     own_samples: int = 0
     longest: int = 0  # the samples of this machine's busiest process
-    unmerged: list[tuple[int, int, Batch]] = field(default_factory=list)
+    dealt: list[tuple[int, int, Batch]] = field(default_factory=list)  # each with its step and machine
     losses: list[tuple[Tensor, float]] = field(default_factory=list)  # the script's own tensors, with their weights
 
 

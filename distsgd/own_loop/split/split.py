@@ -28,6 +28,7 @@ from distsgd.own_loop.steps import plain_arithmetic
 
 PROVEN_STEPS = 8  # a machine that has worked for so long has probably slowed down only for a while
 MADE_UP = 1 / 8  # a step grows by this part while lost samples are made up
+NOT_REPEATED = "cannot make its script repeat this step, which is NOT EXACT. The next steps make up the lost samples"
 
 
 class Split:
@@ -52,6 +53,7 @@ class Split:
         self._random = RandomNumbers(loop.worker.rank, loop.local.rank, loop.stepper.flat.device)
         self._process = loop.local.rank % terms.own.processes  # all processes read a stream's batch as one
         self._attempt: Attempt | None = None
+        self._changes = 0  # of the deal, until the last `share`
         self._calls = 1  # of `share` in the last step
         self._before_repeat: list[Any] | None = None  # the shared objects' states
         self._savings = Savings(self.dealer)
@@ -152,21 +154,31 @@ class Split:
 
     # -- inside a step -------------------------------------------------------------------------------------------------
 
-    def share(self, batches: Sequence[Batch]) -> Work:
-        """Return this process's work on a step's batches, or on those of one pass if the script sets their number."""
+    def share(self, batches: Sequence[Batch], was_read: bool = False) -> Work:
+        """Return this process's work on a step's batches, or on those of one pass if the script sets their number.
+
+        If a pass `was_read` ahead for another deal, the script computes the wrong samples, so they come again.
+        """
         step = self._worker.step
         self._attempt = attempt = self._attempt or Attempt(busy_s(self._worker), [*self.dealer.agreed.debts.owed])
         if not self.is_alone:
             self._random.use_own(step)
-        parts, work = self._divide(batches, self.dealer.agreed.debts, step)
+        is_stale = was_read and self._changes != self.dealer.changes
+        self._changes = self.dealer.changes
+        parts, work = self._divide(batches, Debts() if is_stale else self.dealer.agreed.debts, step)
+        if is_stale:
+            self._owe(batches)
         counts = {rank: [sum(len(part.samples) for part in own) for own in each] for rank, each in parts.items()}
         attempt.calls += 1
         attempt.samples += sum(map(sum, counts.values()))
         attempt.own_samples += sum(counts.get(self._worker.rank, ()))
         attempt.longest += max(counts.get(self._worker.rank, [0]))
-        if not self._shares_gradients:
-            attempt.unmerged += [(step, rank, part.samples) for rank in parts for own in parts[rank] for part in own]
+        attempt.dealt += [(step, rank, part.samples) for rank in parts for own in parts[rank] for part in own]
         return work
+
+    def _owe(self, batches: Iterable[Batch]) -> None:
+        self.dealer.agreed.debts.owed += batches
+        self.dealer.agreed.was_exact = False
 
     def forecast(self, later: Iterable[Sequence[Batch]]) -> Iterator[Batch]:
         """Yield what the next calls of `share` will need if nothing changes, for a loader that reads ahead."""
@@ -254,7 +266,10 @@ class Split:
             return True
         unused = stepper.reduction.unused
         rows = poll(stepper, [each / self._loop.local.size for each in self._inside([loss, any(unused)])])
-        if [*rows] != self.deal.ranks:
+        if [*rows] != self.deal.ranks and not self.terms.may_repeat:
+            self._loop.peer.say(NOT_REPEATED)
+            self._owe(batch for _, rank, batch in attempt.dealt if rank not in rows)
+        elif [*rows] != self.deal.ranks:
             self.abandon()
             self.begin_step(is_repeat=True)
             return False
@@ -286,7 +301,8 @@ class Split:
         step(not (attempt.own_samples or self._shares_gradients))
         self._attempt = None
         self._calls = attempt.calls
-        self.dealer.agreed.debts.unmerged += attempt.unmerged
+        if not self._shares_gradients:
+            self.dealer.agreed.debts.unmerged += attempt.dealt
         if self.is_alone and self._shares_gradients and self._loop.transport:
             self._loop.transport.has_synchronized = True
         self._savings.count(attempt, self.deal)

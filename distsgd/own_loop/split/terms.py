@@ -35,5 +35,6 @@ class Terms:
     own: Shape  # of this machine's script
     is_free: bool  # a step may have any number of passes. Otherwise each of the script's batches gets exactly one
     find_cutting: Callable[[], Cutting]
+    may_repeat: bool = True  # a step, after a failure. Otherwise later steps make up the lost samples
     grain: int = 1  # see `quotas.Step` for these two
     together: int = 0

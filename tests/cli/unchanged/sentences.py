@@ -16,7 +16,7 @@ EPOCHS = OPTIONS.get("epochs", 3)
 CLIP = 0.2
 torch.manual_seed(0)
 WORDS = torch.randint(1, 16, (OPTIONS.get("samples", 77), 10))
-LABELS = WORDS.masked_fill(torch.arange(10) >= torch.randint(2, 11, (len(WORDS), 1)), -100)
+LABELS = WORDS.masked_fill(torch.arange(10) >= torch.randint(OPTIONS.get("shortest", 2), 11, (len(WORDS), 1)), -100)
 DATA = [{"input_ids": words, "labels": labels} for words, labels in zip(WORDS, LABELS, strict=True)]
 
 

@@ -13,10 +13,10 @@ COUNTERS = "global_step", "global_steps", "completed_steps", "overall_step"  # a
 HOLDERS = "self", "args", "config", "cfg"
 
 
-def variables() -> dict[str, Any]:
+def variables(frames: Sequence[FrameType] = ()) -> dict[str, Any]:
     """Return those of all the script's running functions. Of two with one name, the inner one counts."""
     found: dict[str, Any] = {}
-    for frame in _frames():
+    for frame in frames or script_frames():
         with _locals_of(frame) as own:
             found = dict(own) | found
     return {name: found[name] for name in sorted(found) if not name.startswith(("__", "."))}
@@ -28,11 +28,21 @@ def number_named(names: Sequence[str]) -> int | None:
     return next((each for each in found if type(each) is int and each > 0), None)
 
 
-def set_counter(counted: int, steps: int) -> str | None:
-    """Set the variable that has one of the usual names and has `counted` just so many steps. Return its name."""
-    for frame in _frames():
+def counts_named(names: Sequence[str] = ()) -> dict[str, int]:
+    """Return the whole numbers with these names, or all, as `number_named` finds them."""
+    found: dict[str, int] = {}
+    for frame in script_frames():
         with _locals_of(frame) as own:
-            places = [(scope, name) for scope in _scopes(own) for name in COUNTERS]
+            for scope in _scopes(own):
+                found = {str(name): scope[name] for name in names or scope if type(scope.get(name)) is int} | found
+    return found
+
+
+def set_counter(counted: int, steps: int, names: Sequence[str] = COUNTERS) -> str | None:
+    """Set the variable that has one of the usual names and has `counted` just so many steps. Return its name."""
+    for frame in script_frames():
+        with _locals_of(frame) as own:
+            places = [(scope, name) for scope in _scopes(own) for name in names]
             for scope, name in [*places, (getattr(own.get("self"), "__dict__", {}), "step")]:
                 if type(scope.get(name)) is int and scope[name] == counted:
                     scope[name] = steps
@@ -44,7 +54,7 @@ def set_counter(counted: int, steps: int) -> str | None:
 
 def uses(name: str) -> bool:
     """Return whether a running function of the script has an attribute or a global of this name in its code."""
-    return any(name in frame.f_code.co_names for frame in _frames())
+    return any(name in frame.f_code.co_names for frame in script_frames())
 
 
 def _scopes(own: dict[str, Any]) -> Iterator[dict[str, Any]]:
@@ -54,7 +64,7 @@ def _scopes(own: dict[str, Any]) -> Iterator[dict[str, Any]]:
             yield own[name] if type(own[name]) is dict else vars(own[name])
 
 
-def _frames() -> Iterator[FrameType]:
+def script_frames() -> Iterator[FrameType]:
     frame: FrameType | None = sys._getframe()
     frames = []
     while frame is not None:

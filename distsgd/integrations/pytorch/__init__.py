@@ -1,0 +1,1 @@
+"""Trains an unchanged script with plain PyTorch or Fabric. Start reading at `script.py`."""

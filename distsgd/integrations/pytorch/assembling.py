@@ -1,0 +1,138 @@
+"""Hands a plain script's objects to a `ScriptLoop`, and says what it has taken them for."""
+
+import threading
+from collections.abc import Iterator
+from functools import partial
+from typing import Any, NamedTuple
+
+import torch
+from torch import nn
+from torch.optim import Optimizer
+from torch.utils.data import DataLoader
+
+from distsgd.core.choosing import USUAL_STEPS
+from distsgd.core.joined import joined
+from distsgd.core.variables import COUNTERS, variables
+from distsgd.errors import require
+from distsgd.integrations.elastic.loader import SharedLoader
+from distsgd.integrations.elastic.sources import length_of
+from distsgd.integrations.elastic.team import Team
+from distsgd.integrations.pytorch import finding
+from distsgd.integrations.pytorch.drawing import Drawn, NoBatches
+from distsgd.integrations.pytorch.loops import Loop
+from distsgd.integrations.pytorch.progress import Progress
+from distsgd.integrations.pytorch.reading import FromLoader
+from distsgd.integrations.pytorch.schedules import Schedules, schedulers_of
+from distsgd.integrations.pytorch.showing import Showing
+from distsgd.integrations.pytorch.stepping import Stepping
+from distsgd.integrations.script_loop import ending
+from distsgd.integrations.script_loop.feeds import Feed, feed_of
+from distsgd.integrations.script_loop.loop import TOTAL, Length, ScriptLoop
+from distsgd.integrations.script_loop.replay import Replay
+from distsgd.own_loop.optimizer import participant_of
+from distsgd.own_loop.participant.terms import Plan
+
+SIZES = *finding.ACCUMULATION, "batch_size"
+KEEPS_STEPS = (
+    "keeps the steps of each epoch, because the script sets its learning rate by hand. So an epoch goes through the "
+    "data once for each machine. To end sooner, divide the epochs by their number, or use distsgd start"
+)
+
+
+class Found(NamedTuple):
+    """The objects of one training. Without a loader, it `is_vouched` if the machines surely draw other batches."""
+
+    optimizers: list[Optimizer]
+    models: dict[str, nn.Module]  # by their variables
+    loader: DataLoader[Any] | None
+    loop: Loop
+    is_vouched: bool
+
+
+class Parts(NamedTuple):
+    """What serves that training."""
+
+    reading: FromLoader | Drawn
+    stepping: Stepping
+    schedules: Schedules
+    showing: Showing
+    scalers: list[torch.GradScaler]
+    wish_to_save: threading.Event
+
+
+def assemble(found: Found) -> Parts:
+    launcher = joined()
+    team = Team((launcher and launcher.method) or "auto", {})
+    schedulers = schedulers_of(found.optimizers)
+    scalers = [each for each in finding.living(torch.GradScaler) if each.is_enabled()]
+    sets_rate = "param_groups" in found.loop.names and not schedulers
+    keeps_steps = sets_rate and found.loop.takes_epoch and team.machines > 1 and not team.has_own_data
+    if keeps_steps:
+        team.machines = 1
+    loader = None if found.loader is None else SharedLoader(found.loader, team, seed=0)
+    if passes := loader.passes if loader else None:
+        passes.is_free = False
+        passes.may_repeat = found.loop.takes_epoch and not sets_rate
+        passes.data.sets_epochs = False
+    feed: Feed = feed_of(loader) if loader else NoBatches()
+    total = team.total_steps or finding.length_of_training(feed.length)
+    never_ends = loader is not None and feed.length is None and found.loop.takes_epoch
+    require(team.total_steps or not never_ends, "the training data", ..., "has no length, so it would never end", TOTAL)
+
+    models = [*found.models.values()]
+    optimizer = team.wrap(found.optimizers, nn.ModuleList(models) if models[1:] else models[0], total or USUAL_STEPS)
+    participant = participant_of(optimizer)
+    participant.expect_state_dict()
+    for text in [*_guesses(found, total), *[KEEPS_STEPS] * keeps_steps]:
+        participant.say(text)
+
+    progress = Progress(feed, found.optimizers, found.loop.takes_epoch)
+    length = Length(total if never_ends else None, is_guess=False)
+    accumulation = (loader and finding.number(finding.ACCUMULATION)) or 1
+    loop = ScriptLoop(participant, feed, length, accumulation, Replay(progress.resumed_at))
+    loop.sees_all_saves = True
+    loop.counters = *COUNTERS, *found.loop.counters
+    stepping = Stepping(loop, passes, found.optimizers)
+    loop.on_batch = partial(setattr, stepping, "ends_epoch")
+    wish_to_save = threading.Event()
+    shared = [*schedulers, feed.position, progress, stepping.accumulation, *scalers]
+    compared = {"number of steps": total, "accumulation": accumulation}
+    plan = Plan(total=total, shared=shared, compared=compared, variables=variables, wish_to_save=wish_to_save)
+    reading: FromLoader | Drawn
+    if loader:
+        loader.begin(participant, plan)
+        reading = FromLoader(stepping, loader.loader, progress.note)
+    else:
+        participant.begin(plan)
+        participant.shares.is_used = False
+        reading = Drawn(stepping, found.is_vouched or team.has_own_data, progress.note)
+    ending.watch(loop, optimizer)
+    schedules = Schedules(loop, schedulers, 1.0 if team.splits else _shortening(found, feed, total))
+    return Parts(reading, stepping, schedules, Showing(stepping, total), scalers, wish_to_save)
+
+
+def _shortening(found: Found, feed: Feed, total: int | None) -> float:
+    """Return how many times as many steps the script would take alone. That is 1 if it counts them by itself."""
+    alone = finding.length_of_training(length_of(found.loader))
+    return max(1.0, alone / total) if alone and total and total == finding.length_of_training(feed.length) else 1.0
+
+
+def _guesses(found: Found, total: int | None) -> Iterator[str]:
+    models = " and ".join(f"{name} ({type(each).__name__})" for name, each in found.models.items())
+    optimizers = " and ".join(type(each).__name__ for each in found.optimizers)
+    data = "batches that the script draws by itself"
+    if found.loader is not None:
+        name = next((name for name, each in finding.named(DataLoader).items() if each is found.loader), "a DataLoader")
+        samples = length_of(found.loader.dataset)
+        data = f"{name} ({'a stream' if samples is None else f'{samples:,} samples'})"
+    steps = f"about {total:,}" if total else "an unknown number of"
+    yield (
+        f"trains {models} with {optimizers}, on {data}, for {steps} steps. "
+        "To correct that, use --set model=NAME, --set loader=NAME or --set total_steps=N"
+    )
+    if found.loader is None:
+        setting = next((name for name in SIZES if (finding.number([name]) or 0) > 1), "batch size")
+        yield (
+            "cannot split such batches, so each machine draws its own, and THE BATCH GROWS with the machines. "
+            f"To keep it and end sooner, divide the script's {setting} by their number"
+        )

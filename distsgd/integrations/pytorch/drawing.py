@@ -1,0 +1,97 @@
+"""Serves a script that draws its batches by itself, as nanoGPT does. Each machine gets other random numbers."""
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import torch
+
+from distsgd.integrations.pytorch.loops import Loop
+from distsgd.integrations.pytorch.refusals import NO_LOADER, refusal
+from distsgd.integrations.pytorch.stepping import Stepping
+from distsgd.integrations.script_loop.feeds import Position
+from distsgd.own_loop import random_states
+from distsgd.own_loop.fingerprints import checksum
+
+CHECKED_STEPS = 3
+SAME = "has no DataLoader, and does not draw each batch with a global generator. All machines would do THE SAME WORK"
+
+
+class NoBatches:
+    """A `Feed` that only counts the steps."""
+
+    length: int | None = None
+    has_batch = True
+
+    def __init__(self) -> None:
+        self.position = Position()
+
+    def take(self, epoch: int, may_go_on: Callable[[], bool]) -> Iterator[None]:
+        self.position.batches += 1
+        yield None
+
+    def trial(self) -> Iterator[None]:
+        return iter(())
+
+    def idle_batch(self) -> Iterator[None]:
+        yield None
+
+    def peek(self) -> None:
+        pass
+
+    def put_back(self) -> None:
+        self.position.batches -= 1
+
+    def close(self) -> None:
+        pass
+
+
+class Drawn:
+    """The reading of such a script. A step begins with its first forward pass, after a call of `on_step`."""
+
+    loader = None
+    is_shared = False
+
+    def __init__(self, stepping: Stepping, is_vouched: bool, on_step: Callable[[], None]) -> None:
+        self.loop = stepping.loop
+        self.on_step = on_step
+        self._steps = self.loop.batches()
+        self._has_begun = False  # a step
+        self._is_in_doubt = not is_vouched and self.loop.participant.rank > 0  # that its batches are random
+        self._checked_steps = 0
+        self._generators: object = None  # after the last forward pass, whose dropout does not count
+
+    def batches(self, loader: Any, loop: Loop | None, is_in_train_mode: bool) -> None:
+        if loop is not None and loop.trains:
+            self.loop.participant.draw_alike(False)
+
+    def before_forward(self) -> None:
+        if self._is_in_doubt and self._generators is not None and not self.loop.participant.shows_average:
+            self._is_in_doubt = self._read_generators() == self._generators
+            if self._is_in_doubt and self._checked_steps >= CHECKED_STEPS:
+                raise refusal(SAME, "take the batches from a DataLoader", NO_LOADER)
+        self._generators = None
+        self._begin_step()
+
+    def after_forward(self) -> None:
+        if self._is_in_doubt:
+            self._generators = self._read_generators()
+
+    def before_backward(self) -> None:
+        self._begin_step()
+
+    def _begin_step(self) -> None:
+        if not self._has_begun:
+            self._has_begun = True
+            self.on_step()
+            next(self._steps)
+
+    def after_step(self) -> None:
+        self._has_begun = False
+        self._checked_steps += 1
+
+    def close(self) -> None:
+        self._steps.close()
+
+    def _read_generators(self) -> object:
+        device = torch.device("cuda" if torch.cuda.is_initialized() else "cpu")
+        return [checksum(each) if torch.is_tensor(each) else each for each in random_states.read(device).values()]

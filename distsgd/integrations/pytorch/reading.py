@@ -1,0 +1,123 @@
+"""Hands a plain script the batches of a `ScriptLoop`, and checks that it trains on them."""
+
+import weakref
+from collections.abc import Callable, Generator, Iterator
+from typing import Any
+
+from torch.utils.data import DataLoader, RandomSampler, SequentialSampler
+
+from distsgd.integrations.pytorch.loops import Loop, call_site
+from distsgd.integrations.pytorch.refusals import NAME_LOADER, NO_LOADER, refusal
+from distsgd.integrations.pytorch.stepping import Stepping
+from distsgd.integrations.script_loop import ending
+
+UNUSED = "does not train on the first batch of the loader that distsgd has taken for its training data"
+AHEAD = "finds that the script reads one batch ahead. So when the machines or their quotas change, a step is NOT EXACT"
+
+
+class FromLoader:
+    """The reading of a script with a training loader. `on_step` is called before each step begins."""
+
+    def __init__(self, stepping: Stepping, loader: DataLoader[Any], on_step: Callable[[], None]) -> None:
+        self.stepping = stepping
+        self.loop = stepping.loop
+        self.loader = loader
+        self.on_step = on_step
+        self.is_shared = True  # in the script's latest pass over the loader
+        self.reads_ahead = False
+        self._sites: set[object] = set()  # from which it has trained
+        self._has_forward = False
+        self._has_backward = False
+        self._epoch: Callable[[], Epoch | None] = lambda: None  # weak, so that a `break` ends it
+        self._ending: Epoch | None = None  # its end was read ahead
+
+    def batches(self, loader: DataLoader[Any], loop: Loop | None, is_in_train_mode: bool) -> "Epoch | None":
+        """Return None if the script reads this loader for something else."""
+        trains = loop is not None and loop.trains and (is_in_train_mode or "train" in loop.names)
+        if not _is_like(loader, self.loader):
+            if trains and self._epoch() and not (self._has_backward or self._has_forward):
+                raise refusal("reads two loaders in each step", "join them into one dataset", NO_LOADER)
+            return None
+        self.is_shared = trains or not self._sites or (loop is not None and call_site() in self._sites)
+        if not self.is_shared:
+            return None
+        self._sites.add(call_site())
+        self.close()
+        epoch = Epoch(self, self.loop.batches())
+        self._epoch = weakref.ref(epoch)
+        return epoch
+
+    def next_of(self, epoch: "Epoch") -> Any:
+        """A script that reads ahead gets a forecast of its next batch, when it begins to compute the last one."""
+        if epoch.count and not self._has_backward:
+            self._note_reading_ahead(epoch)
+        epoch.count += 1
+        if not (self.reads_ahead and epoch.count == 2):
+            if not self.stepping.backward_passes:
+                self.on_step()
+            batch = next(epoch.batches)
+            if epoch.count == 1 or not self.reads_ahead:
+                return batch
+        if self.stepping.ends_epoch:
+            self._ending = epoch
+            raise StopIteration
+        return self.loop.peek()
+
+    def _note_reading_ahead(self, epoch: "Epoch") -> None:
+        if self._has_forward or epoch.count > 1:
+            raise refusal(f"{UNUSED}, or reads more than one batch ahead", NAME_LOADER, NO_LOADER)
+        self.reads_ahead = True
+        if passes := self.stepping.passes:
+            passes.split.terms.may_repeat = False
+            passes.reads_ahead = True
+            self.loop.participant.say(AHEAD)
+
+    def before_forward(self) -> None:
+        self._has_forward = True
+
+    def after_forward(self) -> None:
+        pass
+
+    def before_backward(self) -> None:
+        self._has_backward = True
+        if not (self.loop.is_idle or self.loop.feed.has_batch):
+            problem = "calls backward() without a new batch from the loader that distsgd shares out"
+            raise refusal(problem, NAME_LOADER, NO_LOADER)
+
+    def after_step(self) -> None:
+        if not self.loop.is_idle:
+            self._complete_epoch()
+
+    def _complete_epoch(self) -> None:
+        if self._ending is not None:
+            next(self._ending.batches, None)
+            self._ending = None
+
+    def close(self) -> None:
+        self._complete_epoch()
+        if epoch := self._epoch():
+            epoch.batches.close()
+
+
+class Epoch(Iterator[Any]):
+    """One pass of the script over its training loader."""
+
+    def __init__(self, reading: FromLoader, batches: Generator[Any, None, None]) -> None:
+        self.reading = reading
+        self.batches = batches
+        self.count = 0
+
+    @property
+    def is_outdated(self) -> bool:
+        return not ending.is_running(self.reading.loop)
+
+    def __next__(self) -> Any:
+        return self.reading.next_of(self)
+
+
+def _is_like(loader: DataLoader[Any], other: DataLoader[Any]) -> bool:
+    """Some scripts make their loader anew for each epoch."""
+    is_plain = type(loader.sampler) is type(other.sampler) in (RandomSampler, SequentialSampler)
+    settings = "batch_size", "drop_last", "collate_fn", "generator"
+    is_same = loader.dataset is other.dataset and all(getattr(loader, key) == getattr(other, key) for key in settings)
+    return loader is other or (is_plain and is_same and loader.batch_size is not None)

@@ -1,0 +1,17 @@
+"""Why a plain script cannot be trained on several machines, and what to do about it."""
+
+from distsgd.errors import ConfigError
+
+WRAP = """add these lines, as docs/elastic-loop.md explains:
+    optimizer = distsgd.DistributedOptimizer(optimizer, model, "auto", total_steps=STEPS)
+    loader = DataLoader(dataset, batch_sampler=optimizer.sampler(dataset, BATCH_SIZE))
+    for step, batch in zip(optimizer.steps(STEPS, scheduler), loader):
+        ...  # your step
+    optimizer.finish()"""
+NAME_LOADER = "name the training loader's variable with --set loader=NAME"
+NAME_MODEL = "name its variable with --set model=NAME"
+NO_LOADER = "if each machine draws other batches anyway, pass --set loader=none"
+
+
+def refusal(problem: str, *remedies: str) -> ConfigError:
+    return ConfigError("the script", ..., problem, "; or ".join([*remedies, WRAP]))

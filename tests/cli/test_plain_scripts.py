@@ -1,0 +1,135 @@
+"""What only plain PyTorch scripts need. They also have their rows in the tables of the other adapters."""
+
+import json
+import sys
+import textwrap
+
+import pytest
+from joined_machines import TORCHRUN, script
+from test_split_adapters import EXACT, SPLIT, alone, assert_own_result, command
+
+pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
+PAIR = *EXACT, "--machines", "2", "--set", "quotas=[2,1]"
+SETUP = """
+import itertools, torch
+from torch.utils.data import DataLoader
+model, other = torch.nn.Linear(2, 1), torch.nn.Linear(2, 1)
+data = DataLoader(torch.arange(48.0).view(24, 2), 4, shuffle=True)
+more = DataLoader(torch.ones(24, 2), 4)
+optimizer = torch.optim.SGD(model.parameters(), 0.001)
+def learn(x):
+    model(x).mean().backward()
+    optimizer.step()
+"""
+REFUSED = {
+    "itertools.cycle": "for x in itertools.cycle(data): learn(x)",
+    "two loaders": "for x, y in zip(data, more): learn(x + y)",
+    "without a new batch": "for x in data: learn(x); learn(x)",
+    "does not train on the first batch": "for i, x in enumerate(data): i < 3 or learn(x)",
+    "does not read its loader inside": "rest = iter(data); next(rest)\nfor x in rest: learn(x)",
+    "cannot train a GAN": """
+        second = torch.optim.SGD(other.parameters())
+        for x in data: learn(x); other(x).mean().backward(); second.step()
+    """,
+}
+
+
+def written(machines, code):
+    (file := machines.folder / "train.py").write_text(SETUP + textwrap.dedent(code))
+    return [sys.executable, str(file)]
+
+
+@pytest.mark.gate
+def test_a_split_batch_gives_the_scripts_own_result(machines):
+    words = command("pytorch", scales=True, two_optimizers=True, sets_rate=True)
+    expected = alone(machines, words)
+    pair = [machines.join(words, *PAIR) for _ in range(2)]
+    assert_own_result(machines, expected, *pair)
+    assert len(pair[1].samples) > 20
+    assert pair[0].output.count("(77 samples), for about 21 steps") == 1
+
+
+def test_a_compiled_model(machines):
+    """Its loss is compiled too, and does not show which tokens it counts. So all samples have equally many."""
+    words = command("pytorch", compiles=True, shortest=10)
+    expected = alone(machines, command("pytorch", shortest=10))
+    assert_own_result(machines, expected, *(machines.join(words, *PAIR) for _ in range(2)))
+
+
+def test_alone_a_script_that_reads_ahead_keeps_its_bits(machines):
+    words = command("pytorch", reads_ahead=True, dropout=0.3, loaders=1)
+    expected = alone(machines, words)
+    assert_own_result(machines, expected, machines.join(words, *SPLIT), tolerance=0)
+
+
+def test_ddp_with_three_processes_beside_one(machines):
+    expected = alone(machines, command("pytorch", 3))
+    flags = *PAIR, "--set", "quotas=[3,1]"
+    pair = [machines.join(command("pytorch", count, needs_ddp=True), *flags) for count in (3, 1)]
+    assert_own_result(machines, expected, *pair)
+
+
+@pytest.mark.parametrize("habit", ["sets_rate", "reads_ahead"])
+def test_a_step_that_cannot_be_repeated_is_made_up(machines, habit):
+    words = command("pytorch", epochs=10, **{habit: True})
+    with machines.slowly():
+        first, second = (machines.join(words, *PAIR) for _ in range(2))
+        machines.until_batches(second, 30)
+        second.signal_command()
+        (machines.folder / "pause").touch()
+        machines.until_said(second, "has joined")
+    assert machines.one_result(first, second)["step"] == 70
+    assert len(first.samples + second.samples) >= 10 * 77
+    assert "is not exact" in first.output
+
+
+def test_gossip_in_two_trainings_in_a_row(machines):
+    pair = machines.pair(command("pytorch", trainings=2), "--method", "sgp")
+    assert machines.one_result(*pair)["step"] == 3 * 4
+    assert pair[0].output.count("To correct that") == 2
+
+
+@pytest.mark.parametrize("launcher", [[sys.executable], TORCHRUN], ids=["python", "torchrun"])
+def test_a_script_without_a_loader_draws_its_own_batches_and_returns(machines, launcher):
+    flags = "--batch", "split", "--method", "local_sgd", "--set", "period=4"
+    with machines.slowly():
+        first, second = machines.pair(script("without_loader", launcher=launcher), *flags)
+        machines.until_batches(second, 20)
+        second.signal_command()
+        machines.until_said(second, "has joined")
+    assert machines.one_result(first, second)["step"] == 150
+    assert len({*map(tuple, first.batches)} & {*map(tuple, second.batches)}) <= 2  # drawn before the first step
+    assert "divide the script's gradient_accumulation_steps" in first.output
+
+
+def test_batches_in_a_fixed_order_refuse_only_the_added_machine(machines):
+    pair = machines.pair(script("without_loader", json.dumps({"is_fixed": True})))
+    assert machines.ends(*pair) == [0, 2], machines.outputs
+    assert "THE SAME WORK" in pair[1].output
+    assert len(pair[1].batches) < 10
+
+
+@pytest.mark.parametrize("reason", REFUSED)
+def test_a_wrong_guess_is_refused_with_the_lines_to_add(machines, reason):
+    only = machines.join(written(machines, REFUSED[reason]), *SPLIT)
+    assert machines.ends(only) == [2], only.output
+    assert reason in only.output
+    assert "optimizer = distsgd.DistributedOptimizer(" in only.output
+    assert "Traceback" not in only.output
+
+
+def test_settings_correct_the_guesses(machines):
+    words = written(machines, "both = torch.nn.Sequential(model)\nhidden = [learn]\nfor x in more: hidden[0](x)")
+    only = machines.join(words, *SPLIT, "--set", "loader=mor")
+    assert machines.ends(only) == [2]
+    assert "use one of: data, more" in only.output
+    machines.join(words, *SPLIT, "--set=loader=more", "--set=model=both", "--set=total_steps=6", on=only)
+    assert machines.ends(only) == [0], only.output
+    assert "trains both (Sequential) with SGD, on more (24 samples), for about 6 steps" in only.output
+
+
+def test_a_process_that_trains_nothing_stays_as_it_is(machines):
+    code = "import sys, torch; print(type(iter(torch.utils.data.DataLoader([1]))), 'distsgd.own_loop' in sys.modules)"
+    only = machines.join([sys.executable, "-c", code], *SPLIT)
+    machines.ends(only)
+    assert "_SingleProcessDataLoaderIter'> False" in only.output
