@@ -1,5 +1,6 @@
-"""Redraw the pages, tables and figures in results/showcase from its archived runs. This trains nothing.
+"""Redraw the tables and figures in results/showcase from its archived runs. This trains nothing.
 
+It also writes each paper's report, with all its figures, into results/showcase/reports, which git ignores.
 Run `python scripts/draw_showcase.py` for everything, or name the parts: `python scripts/draw_showcase.py sgp text`.
 """
 
@@ -50,6 +51,7 @@ def export(name: str, table: Table, figures: list[tuple[str, Figure]]) -> None:
 def redraw(part: str) -> None:
     if part in TITLES:
         page = page_of(part, "virtual", SHOWCASE.parent, export)
+        (SHOWCASE / "reports").mkdir(exist_ok=True)
         (SHOWCASE / "reports" / f"{part}.html").write_text(page, encoding="utf-8")
         return
     study = catalogue.load(STUDIES[part])

@@ -34,7 +34,7 @@ from distsgd.runner.studies.study_runs import cells_of, found
 
 RESULTS = Path(__file__).parents[3] / "results"
 CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
-PAPERS = sorted(path.stem for path in (RESULTS / "showcase/reports").glob("*.html"))
+PAPERS = sorted(report.TITLES)
 WIDTHS = [1280, 400]
 MEASURE = """<script>onload = () => {
   const found = {};
@@ -329,7 +329,7 @@ def layouts(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[int]]:
     """Measure every page at every width in one browser, which must log no complaint."""
     tmp_path = tmp_path_factory.mktemp("browser")
     outer = tmp_path / "outer.html"
-    pages = {paper: html.escape((RESULTS / f"showcase/reports/{paper}.html").read_text()) for paper in PAPERS}
+    pages = {paper: html.escape(report.page_of(paper, "virtual", RESULTS / "showcase", None)) for paper in PAPERS}
     frames = [f'<iframe id="{paper}" height="900" srcdoc="{page}"></iframe>' for paper, page in pages.items()]
     outer.write_text(f"<body>{MEASURE}{''.join(frames)}</body>")
     command = [str(CHROMIUM), "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"]
@@ -347,6 +347,7 @@ def layouts(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[int]]:
     return json.loads(re.findall("<pre>(.*)</pre>", done.stdout)[0])
 
 
+@pytest.mark.slow
 @pytest.mark.needs("browser")
 @pytest.mark.parametrize("width", WIDTHS)
 @pytest.mark.parametrize("paper", PAPERS)
