@@ -18,7 +18,7 @@ def refuse_blocks(base: Stepwise) -> None:
     """Refuse a base method that needs equal models at its start, for an outer method that lets them differ."""
     if base.begins_alike:
         problem = "needs the same model on all workers, but the outer method lets them differ"
-        remedy = "use a method without blocks, such as LocalSteps or SGP"
+        remedy = "use a method whose workers may differ, such as LocalSteps or SGP"
         raise ConfigError("algorithm.base", type(base).__name__, problem, remedy)
 
 

@@ -42,7 +42,7 @@ def summary(typed: str, folder: Path, epochs: int = 2) -> dict[str, object]:
 @pytest.mark.multiproc
 @pytest.mark.parametrize("named", [False, True], ids=["by its class", "by its file"])
 def test_the_example_algorithm_runs_from_outside_the_checkout(named: bool, tmp_path: Path) -> None:
-    [code] = [block for block in blocks("python", README) if "Stepwise" in block]
+    [code] = [block for block in blocks("python", EXTENDING) if "class PeriodicAveraging" in block]
     assert len([line for line in code.splitlines() if line.strip()]) <= 20
     (tmp_path / "periodic_averaging.py").write_text(code)
     (tmp_path / "conf/algorithm").mkdir(parents=True)
@@ -51,7 +51,7 @@ def test_the_example_algorithm_runs_from_outside_the_checkout(named: bool, tmp_p
         "run-experiment algorithm=periodic_averaging .* conf"
         if named
         else "run-experiment algorithm=periodic_averaging:.*",
-        EXTENDING if named else README,
+        EXTENDING,
     )
     result = summary(typed, tmp_path)
     assert result["top1_mean_model"] > 0.5
@@ -121,12 +121,11 @@ def test_the_race_quotes_the_kept_runs():
     assert all(f"reached {row[1]}" in (ROOT / "docs/race.md").read_text() for row in rematch.rows(standings)[1:])
 
 
-def test_the_readme_and_the_benchmark_of_learning_quote_the_kept_runs():
+def test_the_benchmark_of_learning_quotes_the_kept_runs():
     kept, page = KeptTrainings(ROOT / "results/learning/runs.jsonl"), (ROOT / "docs/learning.md").read_text()
     assert learning.with_tables(page, kept) == page
     found = [learning.speedup(kept, HELD_OUT, training, OURS[0]) for training in HELD_OUT.trainings]
-    for text in (README.partition("\n## Compare or add methods")[2].partition("\n##")[0], page):
-        assert f"{min(found):.1f} to {max(found):.1f} times fewer steps" in text
+    assert f"{min(found):.1f} to {max(found):.1f} times fewer steps" in page
     assert f"That is {learning.share(kept, HELD_OUT, OURS[0]):.2f} of AllReduce's speed-up" in page
     assert max(end.traffic for t in HELD_OUT.trainings for end in kept.together(t, OURS[0], HELD_OUT.seeds)) < 1 / 200
 

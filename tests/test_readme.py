@@ -1,6 +1,6 @@
 """The README's commands run as they are typed, and in their order. Only the slow ones are shortened.
 
-Its new method runs in test_manual.py, `distsgd` in cli/test_split_adapters.py, and `make` in .ci/run.
+So do those of the pages that it leads to. `distsgd` runs in cli/test_split_adapters.py, and `make` in .ci/run.
 """
 
 import re
@@ -14,7 +14,6 @@ from test_manual import README, ROOT, blocks
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 COMMANDS = "run-experiment", "experiments"
 SHORTER = {
-    r"algorithm=sgp nodes=32 launcher=simulated": "epochs=1",
     r"scale=timing": "launcher=slurm dry_run=true dataset=synthetic",  # the group `slurm` submits its jobs
     r"recommend": "--minutes 0.5",
 }
@@ -31,10 +30,14 @@ STEP = (
 
 def commands_in(block):
     lines = [shlex.split(line, comments=True) for line in block.replace("\\\n", " ").splitlines()]
-    return [words for words in lines if words and words[0] in COMMANDS and "periodic_averaging" not in block]
+    return [words for words in lines if words and words[0] in COMMANDS]
 
 
-BLOCKS = [lines for block in blocks(r"\w*", README) if (lines := commands_in(block))]
+PAGES = {name: (ROOT / f"docs/{name}.md").read_text() for name in ("guide", "recommend", "own-loop")}
+ON_OWN_TEXT = [
+    next(block for block in blocks(r"\w*", PAGES[name]) if "mine.txt" in block) for name in ("guide", "recommend")
+]
+BLOCKS = [lines for block in [*blocks(r"\w*", README), *ON_OWN_TEXT] if (lines := commands_in(block))]
 
 
 @pytest.mark.parametrize("lines", BLOCKS, ids=lambda lines: lines[0][1])
@@ -48,7 +51,7 @@ def test_a_block_of_commands_runs(lines, tmp_path):
 
 
 def test_the_own_loop_learns_and_saves(tmp_path):
-    [code] = [block for block in blocks("python", README) if "DistributedOptimizer" in block]
+    [code] = [block for block in blocks("py", PAGES["own-loop"]) if "your step, unchanged" in block]
     (tmp_path / "train.py").write_text(BEFORE_THE_LOOP + code.replace("...  #", f"{STEP}  #").replace("10_000", "2000"))
     options = "--standalone", "--local-addr=127.0.0.1", "--nproc-per-node=2"
     done = type_in(*options, "train.py", cwd=tmp_path, command="torchrun")

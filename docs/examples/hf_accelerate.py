@@ -1,4 +1,4 @@
-"""Trains a small Llama on the bytes of a text file, with DiLoCo and Hugging Face's Accelerate.
+"""Trains a small Llama on the bytes of a text file, with SparseLoCo and Hugging Face's Accelerate.
 
     torchrun --nproc-per-node=2 hf_accelerate.py input.txt out
 
@@ -36,9 +36,7 @@ sizes = {"hidden_size": 64, "intermediate_size": 128, "num_hidden_layers": 2, "n
 model = LlamaForCausalLM(LlamaConfig(vocab_size=256, tie_word_embeddings=True, **sizes))
 optimizer = torch.optim.AdamW(model.parameters(), lr=3e-3)
 scheduler = get_cosine_schedule_with_warmup(optimizer, 5, STEPS)
-model, optimizer, scheduler = prepare(
-    accelerator, model, optimizer, scheduler, method="diloco", period=10, outer_momentum=0.5
-)
+model, optimizer, scheduler = prepare(accelerator, model, optimizer, scheduler, method="sparseloco")
 
 done = max((int(folder.name.removeprefix("checkpoint-")) for folder in out.glob("checkpoint-*")), default=0)
 if done:

@@ -1,4 +1,4 @@
-"""Trains a small Llama on the bytes of a text file, with DiLoCo and Hugging Face's Trainer.
+"""Trains a small Llama on the bytes of a text file, with SparseLoCo and Hugging Face's Trainer.
 
     torchrun --nproc-per-node=2 hf_trainer.py input.txt out
 
@@ -39,7 +39,7 @@ arguments = TrainingArguments(
     report_to="none",
 )
 trainer = Trainer(model, arguments, train_dataset=rows[:-64], eval_dataset=rows[-64:])
-distribute(trainer, "diloco", period=10, outer_momentum=0.5)
+distribute(trainer, "sparseloco")
 trainer.train(resume_from_checkpoint=get_last_checkpoint(out))
 
 trainer.accelerator.print(f"final model: validation loss {trainer.evaluate()['eval_loss']}")

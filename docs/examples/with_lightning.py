@@ -1,4 +1,4 @@
-"""Trains a small model to predict the next byte of a text file, with DiLoCo and Lightning.
+"""Trains a small model to predict the next byte of a text file, with SparseLoCo and Lightning.
 
     torchrun --nproc-per-node=2 with_lightning.py input.txt out
 
@@ -48,7 +48,7 @@ training, validation = DataLoader(rows[:-2048], BATCH, shuffle=True), DataLoader
 lightning.seed_everything(0)
 model = NextByte()
 trainer = lightning.Trainer(
-    strategy=DistributedStrategy("diloco", period=10, outer_momentum=0.5),
+    strategy=DistributedStrategy("sparseloco"),
     devices=int(os.environ["LOCAL_WORLD_SIZE"]),
     num_nodes=int(os.environ["WORLD_SIZE"]) // int(os.environ["LOCAL_WORLD_SIZE"]),
     max_steps=STEPS,

@@ -105,7 +105,7 @@ def cluster_overrides(
     for word in words:
         key, _, value = word.partition("=")
         if key == "algorithm" or (key.startswith("algorithm") and not has_method):
-            raise ConfigError(key, value, "choose methods with --methods, and their intervals with --intervals")
+            raise ConfigError(key, value, "choose methods with --methods, and their periods with --intervals")
     defaults = {"cluster": "cloud_10g", "gpus_per_node": 1, "nodes": nodes}
     words += [f"{key}={value}" for key, value in defaults.items() if key not in keys]
     words += flags
@@ -252,7 +252,7 @@ def plan(
     restart_seconds: RestartSeconds = None,
     checkpoint_seconds: CheckpointSeconds = None,
     gpu_memory: GpuMemory = None,
-    all_rows: Annotated[bool, Option("--all", help="Show every method and interval. CSV and JSON always do.")] = False,
+    all_rows: Annotated[bool, Option("--all", help="Show every method and period. CSV and JSON always do.")] = False,
 ) -> None:
     """Estimate each method's time per step, memory, required bandwidth and total cost on a cluster.
 
@@ -310,7 +310,7 @@ def plan(
         table = planning.table(ways if is_data else led, config.nodes, budget, title, question.left_out, hazard)
         table.notes[:0] = [auto.note()] if auto else []
         table.notes.extend([ASSUMED_LAYERS] * (is_open and not knows_layers))
-        table.notes.extend(["These are the usual methods. --all shows every method and interval."] * is_short)
+        table.notes.extend(["These are the usual methods. --all shows every method and period."] * is_short)
         is_prose = table_format in (Format.terminal, Format.markdown)
         typer.echo(prose(advice, table_format) + "\n", err=not is_prose)
         typer.echo(text_of(table, table_format), nl=False)

@@ -156,7 +156,7 @@ def ways(
                 alike.fixed.append(name)
     if not found:
         problem = f"{', '.join(chosen or ())} cannot synchronize this often"
-        raise ConfigError("--intervals", ",".join(map(str, intervals)), problem, "use a longer interval")
+        raise ConfigError("--intervals", ",".join(map(str, intervals)), problem, "use a longer period")
     for way in found:
         way.names.sort(key=lambda name: (WELL_KNOWN.index(name) if name in WELL_KNOWN else len(WELL_KNOWN), name))
     return sorted(found, key=lambda way: (way.step_s, way.interval or 0))
@@ -219,7 +219,7 @@ def _sentence(way: Way, nodes: int) -> str:
 
 def with_settings(way: Way) -> str:
     """Name a row's first method, its interval and the settings that it needs."""
-    parts = [f"an interval of {way.interval}" if way.interval else "", " ".join(way.settings)]
+    parts = [f"a period of {way.interval}" if way.interval else "", " ".join(way.settings)]
     return way.named(way.names[:1]) + " with " * any(parts) + " and ".join(filter(None, parts))
 
 
@@ -239,7 +239,7 @@ def table(
 ) -> Table:
     columns = [
         Column("methods", "methods", wraps=True),
-        Column("interval", "interval", "count"),
+        Column("interval", "period", "count"),
         Column("step_s", "step (ms)", "milliseconds"),
         Column("computing", "computing (%)", "share"),
         Column("gain", "gain", "number"),
@@ -267,7 +267,7 @@ def table(
     notes = [
         "The interval is the number of steps between synchronizations.",
         "Computing is the share of the time that workers compute instead of waiting for the network.",
-        "Gain is throughput relative to one machine. It ignores accuracy: longer intervals often learn less per step.",
+        "Gain is throughput relative to one machine. It ignores accuracy: longer periods often learn less per step.",
         "Columns 50% to 99% give the bandwidth in Gbit/s needed to compute for that share of the time (–: impossible).",
     ]
     notes += memory.notes([each for way in ways for each in way.footprints.items()], gpu_bytes)
@@ -278,7 +278,7 @@ def table(
         notes.append(f"Gain with failures uses the best strategy{totals}. It compares with a machine that never fails.")
         notes += hazard.notes()
     if fixed := [name for way in ways for name in way.fixed]:
-        notes.append(f"These methods use their configured interval, not --intervals: {', '.join(sorted(fixed))}.")
+        notes.append(f"These methods use their configured period, not --intervals: {', '.join(sorted(fixed))}.")
     if any(ACCUMULATION in way.names for way in ways):
         notes.append(
             "Accumulation is allreduce that adds up k gradients, each counted as a step. Use problem.accumulate=k "
@@ -288,7 +288,7 @@ def table(
         notes.append("adpsgd never waits. On slow links it averages less often instead, and so learns less.")
     if (found := smallest_interval(ways, TARGET)) is not None:
         notes.append(
-            f"To compute {TARGET:.0%} of the time, {found[0].names[0]} needs an interval of {found[1]} or more."
+            f"To compute {TARGET:.0%} of the time, {found[0].names[0]} needs a period of {found[1]} or more."
         )
     if any(way.asked.config.compression for way in ways):
         notes.append(described(make.cost(ways[0].asked.config)))

@@ -82,7 +82,7 @@ class Answer:
         is_slow = 4 * min(SHARES.values()) * self.task.sync_steps > longest  # workers wait a fifth of the time
         if is_slow or TOO_LARGE in self.race.dropped.values():
             return (
-                f"Use one machine for a short run: {why}. A long run may gain from intervals above {longest} steps, "
+                f"Use one machine for a short run: {why}. A long run may gain from periods above {longest} steps, "
                 "but this race was too short to try them; add --minutes."
             )
         return f"Use one machine: {why}."
@@ -154,7 +154,7 @@ class Answer:
         if (alone := self.means.get(self.race.alone)) and (together := self.means.get(self.race.allreduce)):
             notes.append(
                 f"On infinitely fast links, AllReduce would be {_short(alone.steps / together.steps)} times as fast as "
-                "one machine. Longer runs usually gain more and allow longer intervals."
+                "one machine. Longer runs usually gain more and allow longer periods."
             )
         if hazard := self.race.track.hazard:
             notes += ["The runs had no failures. Their times include what the better strategy loses on average."]

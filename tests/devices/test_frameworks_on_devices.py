@@ -64,6 +64,7 @@ def run_script(machine, folder, port):
 @pytest.mark.parametrize("script", ["hf_trainer", "hf_accelerate", "with_lightning"])
 def test_a_script_trains_one_model_and_resumes_to_the_same_bits(machines, tmp_path, script):
     source = (ROOT / f"docs/examples/{script}.py").read_text().replace("= 200, 20", f"= {STEPS}, {SAVE_EVERY}")
+    source = source.replace('"sparseloco"', '"diloco", period=10, outer_momentum=0.5')
     in_order = 'sampler=torch.utils.data.DistributedSampler(rows[:-2048], 2, int(os.environ["RANK"]), False)'
     (tmp_path / "train.py").write_text(source.replace("shuffle=True", in_order))  # Lightning would shuffle anew
     with bz2.open(ROOT / "runner/data/shakespeare.txt.bz2") as text:

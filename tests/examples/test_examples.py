@@ -26,6 +26,7 @@ ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "docs/examples"
 STEPS, SAVE_EVERY, PERIOD = 26, 13, 10  # the checkpoint and the end both fall between two of DiLoCo's means
 DILOCO = f'"diloco", period={PERIOD}, outer_momentum=0.5'
+RECOMMENDED = '"sparseloco"'
 ALLREDUCE = {DILOCO: '"allreduce"'}
 PLAIN_DDP = {
     "import distsgd\n": (
@@ -64,7 +65,7 @@ def source_of(script):
 
 def prepare(folder, script, edits):
     """Write the edited script and its text into a folder, and return the script's command line."""
-    source = source_of(script)
+    source = source_of(script).replace(RECOMMENDED, DILOCO)  # its workers are equal after a mean, which tests can see
     for old, new in ({"= 200, 20": f"= {STEPS}, {SAVE_EVERY}"} | edits).items():
         assert old in source
         source = source.replace(old, new)
@@ -116,6 +117,12 @@ def test_diloco_adds_three_lines_to_the_ddp_script():
 @every_script
 def test_the_loss_falls_well_below_that_of_guessing(run, script):
     assert run(script).loss < math.log(256) - 1.5
+
+
+@every_framework
+def test_the_loss_falls_with_the_scripts_own_method(run, script):
+    assert RECOMMENDED in source_of(script)
+    assert run(script, {DILOCO: RECOMMENDED}).loss < math.log(256) - 1
 
 
 @pytest.mark.gate

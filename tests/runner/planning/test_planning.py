@@ -339,7 +339,7 @@ def test_the_time_of_a_gradient_decides_between_allreduce_and_sgp(tmp_path, no_f
 
 
 def test_the_advice_is_the_shortest_interval_that_keeps_the_machines_busy():
-    assert "local_sgd with an interval of 200" in advice(ways(CLUSTER, ["allreduce", "local_sgd"], [10, 200, 500]), 4)
+    assert "local_sgd with a period of 200" in advice(ways(CLUSTER, ["allreduce", "local_sgd"], [10, 200, 500]), 4)
     assert advice(ways(CLUSTER, ["allreduce"], [10]), 4).startswith("Use one machine")
 
 

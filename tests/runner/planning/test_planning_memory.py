@@ -139,9 +139,9 @@ def test_the_advice_names_only_what_fits():
     def advised(gigabytes, *methods):
         return advice(ways(CLUSTER, methods, [100], gpu_bytes=gigabytes * GB), 4)
 
-    assert "use diloco with an interval of 100:" in advised(7, "diloco", "noloco")
-    assert "use diloco with an interval of 100 and offload=true:" in advised(5, "diloco", "noloco")
-    assert "use qsr with an interval of 100:" in advised(5, "diloco", "qsr")
+    assert "use diloco with a period of 100:" in advised(7, "diloco", "noloco")
+    assert "use diloco with a period of 100 and offload=true:" in advised(5, "diloco", "noloco")
+    assert "use qsr with a period of 100:" in advised(5, "diloco", "qsr")
     assert "noloco" not in advised(5, "noloco", "allreduce")
     assert advised(3, "diloco", "noloco").startswith("No method fits into 3 GB")
 
