@@ -24,7 +24,7 @@ SCRIPT = Script()
 
 def adapt(module: ModuleType) -> None:
     ADAPTERS[module.__name__](module)
-    if not module.__name__.startswith(("torch.", "distsgd.")):
+    if not module.__name__.startswith(("torch", "distsgd.")):
         first_seed.give_unless_seeded()
 
 
@@ -116,6 +116,7 @@ def _deepspeed(module: Any) -> None:
 
 
 ADAPTERS: dict[str, Callable[[Any], None]] = {
+    "torch": lambda _: first_seed.give_to_plain_script(),
     "torch.optim": _torch,
     "torch.distributed.distributed_c10d": _groups,
     "torch.utils.data.dataloader": _loader,

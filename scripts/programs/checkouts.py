@@ -45,8 +45,8 @@ class Checkouts:
 
     def _files(self, program: Program) -> dict[str, str]:
         files = {program.script: program.script} if program.script else {}
-        for name in (str(Path(program.script).with_name(each)) for each in program.beside.split()):
-            files[name] = name
+        beside = (str(Path(program.script).with_name(each)) for each in program.beside.split())
+        files |= {name: name for name in beside}
         if program.here:
             files[Path(program.here).name] = program.here
         if program.metric:

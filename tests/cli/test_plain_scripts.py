@@ -27,6 +27,9 @@ REFUSED = {
     "without a new batch": "for x in data: learn(x); learn(x)",
     "does not train on the first batch": "for i, x in enumerate(data): i < 3 or learn(x)",
     "does not read its loader inside": "rest = iter(data); next(rest)\nfor x in rest: learn(x)",
+    "from 6 to 2 batches": "for _ in 1, 2:\n for x in data: learn(x)\n data.dataset.resize_(8, 2)",
+    "has replaced its training loader": "for each in data, more:\n for x in each: learn(x)",
+    "has unfrozen": "model.bias.requires_grad_(False)\nfor x in data: learn(x); model.bias.requires_grad_(True)",
     "cannot train a GAN": """
         second = torch.optim.SGD(other.parameters())
         for x in data: learn(x); other(x).mean().backward(); second.step()
@@ -47,6 +50,53 @@ def test_a_split_batch_gives_the_scripts_own_result(machines):
     assert_own_result(machines, expected, *pair)
     assert len(pair[1].samples) > 20
     assert pair[0].output.count("(77 samples), for about 21 steps") == 1
+
+
+def test_odd_steps_give_the_scripts_own_result(machines):
+    """The first training ends inside a step. The second takes each epoch's last step after its loop."""
+    code = """
+        torch.manual_seed(0)
+        for flushes in False, True:
+            model = torch.nn.Linear(2, 1)
+            optimizer = torch.optim.SGD(model.parameters(), 0.001)
+            for epoch in range(4):
+                for place, x in enumerate(data, 1):
+                    (model(x.requires_grad_() / 9).square().sum() / data.batch_size).backward()
+                    assert x.grad is not None
+                    if place % 4 == 0:
+                        optimizer.step()
+                        optimizer.zero_grad()
+                if flushes:
+                    optimizer.step()
+                    optimizer.zero_grad()
+            other.add_module(str(flushes), model)
+            torch.manual_seed(1)
+        model(x := torch.ones(2, requires_grad=True)).backward()
+        torch.save([x.grad, *(each.state_dict() for each in other.children())], "result.pt")
+    """
+    expected = alone(machines, words := written(machines, code))
+    assert_own_result(machines, expected, *(machines.join(words, *PAIR) for _ in range(2)))
+    assert "cuts the batches" in machines.outputs
+
+
+def test_a_growing_batch_keeps_an_unseeded_split_alike_and_schedules_whole(machines):
+    code = """
+        import numpy, random
+        split = torch.randperm(9), numpy.random.rand(), random.random()
+        scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, 2 * len(data))
+        count = 0
+        for epoch in range(2):
+            for x in data:
+                learn(x)
+                scheduler.step(count := count + 1)
+        rates = scheduler.get_last_lr()
+        optimizer = torch.optim.SGD(model.parameters(), 0.001)
+        batches = iter(data)
+        for _ in range(len(data)):
+            learn(next(batches))
+        torch.save([count, rates, split], "result.pt")
+    """
+    assert machines.one_result(*machines.pair(written(machines, code), "--method", "allreduce"))[:2] == [6, [0.0]]
 
 
 def test_a_compiled_model(machines):

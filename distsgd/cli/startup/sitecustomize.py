@@ -16,6 +16,7 @@ from types import ModuleType
 from typing import Any
 
 WATCHED = {
+    "torch",
     "torch.optim",
     "torch.distributed.distributed_c10d",
     "torch.utils.data.dataloader",

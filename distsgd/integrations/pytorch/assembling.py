@@ -1,5 +1,6 @@
 """Hands a plain script's objects to a `ScriptLoop`, and says what it has taken them for."""
 
+import re
 import threading
 from collections.abc import Iterator
 from functools import partial
@@ -19,7 +20,7 @@ from distsgd.integrations.elastic.sources import length_of
 from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.pytorch import finding
 from distsgd.integrations.pytorch.drawing import Drawn, NoBatches
-from distsgd.integrations.pytorch.loops import Loop
+from distsgd.integrations.pytorch.loops import SETS_RATE, Loop
 from distsgd.integrations.pytorch.progress import Progress
 from distsgd.integrations.pytorch.reading import FromLoader
 from distsgd.integrations.pytorch.schedules import Schedules, schedulers_of
@@ -33,6 +34,7 @@ from distsgd.own_loop.optimizer import participant_of
 from distsgd.own_loop.participant.terms import Plan
 
 SIZES = *finding.ACCUMULATION, "batch_size"
+SAMPLE_COUNT = re.compile("tokens|seen|nimg|consumed")
 KEEPS_STEPS = (
     "keeps the steps of each epoch, because the script sets its learning rate by hand. So an epoch goes through the "
     "data once for each machine. To end sooner, divide the epochs by their number, or use distsgd start"
@@ -65,14 +67,15 @@ def assemble(found: Found) -> Parts:
     team = Team((launcher and launcher.method) or "auto", {})
     schedulers = schedulers_of(found.optimizers)
     scalers = [each for each in finding.living(torch.GradScaler) if each.is_enabled()]
-    sets_rate = "param_groups" in found.loop.names and not schedulers
+    sets_rate = SETS_RATE in found.loop.names and not schedulers
     keeps_steps = sets_rate and found.loop.takes_epoch and team.machines > 1 and not team.has_own_data
-    if keeps_steps:
+    if keeps_steps or not found.loop.takes_epoch:
         team.machines = 1
     loader = None if found.loader is None else SharedLoader(found.loader, team, seed=0)
     if passes := loader.passes if loader else None:
         passes.is_free = False
         passes.may_repeat = found.loop.takes_epoch and not sets_rate
+        passes.needs_graph = found.loop.needs_graph
         passes.data.sets_epochs = False
     feed: Feed = feed_of(loader) if loader else NoBatches()
     total = team.total_steps or finding.length_of_training(feed.length)
@@ -107,7 +110,7 @@ def assemble(found: Found) -> Parts:
         participant.shares.is_used = False
         reading = Drawn(stepping, found.is_vouched or team.has_own_data, progress.note)
     ending.watch(loop, optimizer)
-    schedules = Schedules(loop, schedulers, 1.0 if team.splits else _shortening(found, feed, total))
+    schedules = Schedules(loop, schedulers, 1.0 if team.splits else _shortening(found, feed, total), total or 0)
     return Parts(reading, stepping, schedules, Showing(stepping, total), scalers, wish_to_save)
 
 
@@ -130,6 +133,8 @@ def _guesses(found: Found, total: int | None) -> Iterator[str]:
         f"trains {models} with {optimizers}, on {data}, for {steps} steps. "
         "To correct that, use --set model=NAME, --set loader=NAME or --set total_steps=N"
     )
+    for name in filter(SAMPLE_COUNT.search, found.loop.sums):
+        yield f"finds that {name} counts only THIS MACHINE'S SAMPLES. Let no learning rate or end depend on it"
     if found.loader is None:
         setting = next((name for name in SIZES if (finding.number([name]) or 0) > 1), "batch size")
         yield (

@@ -5,7 +5,7 @@ from typing import Any
 
 import torch
 
-from distsgd.integrations.pytorch.loops import Loop
+from distsgd.integrations.pytorch.loops import Loop, running_loops
 from distsgd.integrations.pytorch.refusals import NO_LOADER, refusal
 from distsgd.integrations.pytorch.stepping import Stepping
 from distsgd.integrations.script_loop.feeds import Position
@@ -76,8 +76,11 @@ class Drawn:
         if self._is_in_doubt:
             self._generators = self._read_generators()
 
-    def before_backward(self) -> None:
-        self._begin_step()
+    def before_backward(self) -> bool:
+        """Return whether this pass belongs to a step. Its forward pass may have been compiled, or in eval mode."""
+        if not self._has_begun and any(each.trains for each in running_loops()):
+            self._begin_step()
+        return self._has_begun
 
     def _begin_step(self) -> None:
         if not self._has_begun:

@@ -17,6 +17,7 @@ T = TypeVar("T")
 WRAPPERS = {"DistributedDataParallel", "DataParallel", "OptimizedModule", "_FabricModule"}
 MOST_ITEMS = 200  # of a dictionary or an object that is searched
 STEPS = "max_steps", "max_iters", "max_iter", "max_train_steps", "train_steps", "num_iterations", "num_iters"
+TOTALS = "total_steps", "num_training_steps"  # unless the script counts with them
 EPOCHS = "num_epochs", "epochs", "n_epochs", "max_epochs"
 ACCUMULATION = "gradient_accumulation_steps", "grad_accum_steps", "accumulation_steps", "accum_iter", "accumulation"
 
@@ -88,7 +89,7 @@ def number(names: Sequence[str]) -> int | None:
 def length_of_training(batches: int | None) -> int | None:
     """Estimate the steps, from the `batches` of an epoch if the script goes through epochs."""
     loops = [each for each in running_loops() if each.trains]
-    steps = number(STEPS)
+    steps = number([*STEPS, *(name for name in TOTALS if not any(name in each.counters for each in loops))])
     if not (loops and loops[0].takes_epoch and batches):
         return steps or next((each.passes for each in loops[:1]), None)
     epochs = (loops[1].passes or number(EPOCHS)) if loops[1:] else 1

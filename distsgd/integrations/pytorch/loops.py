@@ -4,6 +4,7 @@ A loader must be shared out before its first batch. So it is too late to wait un
 """
 
 import ast
+import dis
 import inspect
 import linecache
 import sys
@@ -19,6 +20,8 @@ from distsgd.core.variables import LIBRARIES, script_frames, variables
 LOOPS = ast.For, ast.While, ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp
 COUNTING = {"range", "trange", "zip", "islice"}
 NOT_FOLLOWED = LIBRARIES | sys.stdlib_module_names | {"numpy", "wandb", "lightning", "lightning_fabric"}
+SETS_RATE = "param_groups[...] ="  # among the names of code that assigns to them
+NEW_LEAF = "requires_grad", "requires_grad_"
 DEPTH = 6  # of attributes and calls, as from self.run_batch to self.scaler.step
 MOST_OBJECTS = 500
 _KNOWN: dict[tuple[str, int, ast.AST], "Loop"] = {}
@@ -29,12 +32,18 @@ class Loop(NamedTuple):
 
     names: frozenset[str]  # in its body, and in the functions that this may call
     counters: tuple[str, ...]  # what it raises with += 1
+    sums: tuple[str, ...]  # what it raises by other amounts
     takes_epoch: bool  # it is like `for batch in loader`, and is asking for a batch
     passes: int | None  # if it goes over a range
 
     @property
     def trains(self) -> bool:
         return {"backward", "step"} <= self.names
+
+    @property
+    def needs_graph(self) -> bool:
+        """Whether it may take gradients of its inputs, as for adversarial examples."""
+        return "autograd" in self.names or ("grad" in self.names and not self.names.isdisjoint(NEW_LEAF))
 
 
 def running_loops() -> Iterator[Loop]:
@@ -78,12 +87,15 @@ def _loops_around(file: str, line: int) -> list[ast.AST]:
 
 def _read(node: ast.AST, frame: FrameType) -> Loop:
     scope = variables() | frame.f_globals | variables([frame])
-    raised = [each for each in ast.walk(node) if isinstance(each, ast.AugAssign) and ast.unparse(each.value) == "1"]
+    raised = [each for each in ast.walk(node) if isinstance(each, ast.AugAssign)]
     source = node.iter if isinstance(node, ast.For) else None
     is_asking = source is not None and frame.f_lineno <= (source.end_lineno or 0)
     return Loop(
         names=frozenset(_reached(_names_in(*getattr(node, "body", [node])), scope, frame)),
-        counters=tuple(ast.unparse(each.target).rpartition(".")[2] for each in raised),
+        counters=tuple(
+            ast.unparse(each.target).rpartition(".")[2] for each in raised if ast.unparse(each.value) == "1"
+        ),
+        sums=tuple(ast.unparse(each.target) for each in raised if ast.unparse(each.value) != "1"),
         takes_epoch=source is not None and is_asking and COUNTING.isdisjoint(_names_in(source)),
         passes=_passes_of(source, scope) if source else None,
     )
@@ -91,7 +103,13 @@ def _read(node: ast.AST, frame: FrameType) -> Loop:
 
 def _names_in(*nodes: ast.AST) -> set[str]:
     named = (each for node in nodes for each in ast.walk(node) if isinstance(each, ast.Name | ast.Attribute))
-    return {each.id if isinstance(each, ast.Name) else each.attr for each in named}
+    names = {each.id if isinstance(each, ast.Name) else each.attr for each in named}
+    names |= {
+        each.arg for node in nodes for each in ast.walk(node) if isinstance(each, ast.keyword) and each.arg in NEW_LEAF
+    }
+    items = (each for node in nodes for each in ast.walk(node) if isinstance(each, ast.Subscript))
+    sets_rate = "param_groups" in names and any(isinstance(each.ctx, ast.Store) for each in items)
+    return names | {SETS_RATE} if sets_rate else names
 
 
 def _passes_of(source: ast.AST, scope: dict[str, Any]) -> int | None:
@@ -140,4 +158,5 @@ def _is_followed(value: Any) -> bool:
 @cache
 def _names_of(code: CodeType) -> frozenset[str]:
     inner = (_names_of(each) for each in code.co_consts if isinstance(each, CodeType))
-    return frozenset((*code.co_names, *code.co_freevars)).union(*inner)
+    sets_rate = "param_groups" in code.co_names and dis.opmap["STORE_SUBSCR"] in code.co_code[::2]
+    return frozenset((*code.co_names, *code.co_freevars, *[SETS_RATE] * sets_rate)).union(*inner)

@@ -4,13 +4,18 @@ import weakref
 from collections.abc import Callable, Generator, Iterator
 from typing import Any
 
+import torch
 from torch.utils.data import DataLoader, RandomSampler, SequentialSampler
 
+from distsgd.integrations.elastic.sources import length_of
 from distsgd.integrations.pytorch.loops import Loop, call_site
 from distsgd.integrations.pytorch.refusals import NAME_LOADER, NO_LOADER, refusal
 from distsgd.integrations.pytorch.stepping import Stepping
 from distsgd.integrations.script_loop import ending
+from distsgd.integrations.script_loop.loop import Place
 
+SLACK = 0.02  # of the batches in an epoch. Samplers that sort by length vary a little
+NEXT_TRAINING = "keep one loader, or make a new optimizer with each"
 UNUSED = "does not train on the first batch of the loader that distsgd has taken for its training data"
 AHEAD = "finds that the script reads one batch ahead. So when the machines or their quotas change, a step is NOT EXACT"
 
@@ -26,6 +31,7 @@ class FromLoader:
         self.is_shared = True  # in the script's latest pass over the loader
         self.reads_ahead = False
         self._sites: set[object] = set()  # from which it has trained
+        self._length = length_of(loader) or 0
         self._has_forward = False
         self._has_backward = False
         self._epoch: Callable[[], Epoch | None] = lambda: None  # weak, so that a `break` ends it
@@ -37,10 +43,14 @@ class FromLoader:
         if not _is_like(loader, self.loader):
             if trains and self._epoch() and not (self._has_backward or self._has_forward):
                 raise refusal("reads two loaders in each step", "join them into one dataset", NO_LOADER)
+            if trains and is_in_train_mode and call_site() in self._sites:
+                raise refusal("has replaced its training loader by another", NEXT_TRAINING)
             return None
         self.is_shared = trains or not self._sites or (loop is not None and call_site() in self._sites)
         if not self.is_shared:
             return None
+        if abs((length := length_of(loader) or 0) - self._length) > SLACK * self._length:
+            raise refusal(f"has changed its training loader from {self._length} to {length} batches", NEXT_TRAINING)
         self._sites.add(call_site())
         self.close()
         epoch = Epoch(self, self.loop.batches())
@@ -49,6 +59,8 @@ class FromLoader:
 
     def next_of(self, epoch: "Epoch") -> Any:
         """A script that reads ahead gets a forecast of its next batch, when it begins to compute the last one."""
+        if not torch.is_grad_enabled():
+            raise refusal("evaluates on batches from its training iterator", "give the evaluation its own iter(loader)")
         if epoch.count and not self._has_backward:
             self._note_reading_ahead(epoch)
         epoch.count += 1
@@ -78,11 +90,11 @@ class FromLoader:
     def after_forward(self) -> None:
         pass
 
-    def before_backward(self) -> None:
+    def before_backward(self) -> bool:
+        """Return whether this pass belongs to a step."""
+        place = self.loop.place
         self._has_backward = True
-        if not (self.loop.is_idle or self.loop.feed.has_batch):
-            problem = "calls backward() without a new batch from the loader that distsgd shares out"
-            raise refusal(problem, NAME_LOADER, NO_LOADER)
+        return place is Place.IN_IDLE_BATCH or (place is Place.IN_BATCH and self.loop.feed.has_batch)
 
     def after_step(self) -> None:
         if not self.loop.is_idle:
@@ -118,6 +130,7 @@ class Epoch(Iterator[Any]):
 def _is_like(loader: DataLoader[Any], other: DataLoader[Any]) -> bool:
     """Some scripts make their loader anew for each epoch."""
     is_plain = type(loader.sampler) is type(other.sampler) in (RandomSampler, SequentialSampler)
-    settings = "batch_size", "drop_last", "collate_fn", "generator"
+    is_plain &= len({getattr(each.collate_fn, "__code__", id(each.collate_fn)) for each in (loader, other)}) == 1
+    settings = "batch_size", "drop_last", "generator"
     is_same = loader.dataset is other.dataset and all(getattr(loader, key) == getattr(other, key) for key in settings)
     return loader is other or (is_plain and is_same and loader.batch_size is not None)

@@ -9,6 +9,7 @@ from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
 
 from distsgd.integrations.parts import mean_of
 from distsgd.integrations.pytorch import finding
+from distsgd.integrations.schedule_lengths import likely_length
 from distsgd.integrations.script_loop.loop import Place, ScriptLoop
 
 FASTER = "moves the schedule %.3g times in each step, because the machines share each epoch. If the script counts steps"
@@ -26,10 +27,13 @@ def schedulers_of(optimizers: Sequence[Optimizer]) -> list[Any]:
 class Schedules:
     """The replacement of their `step`. If epochs are `shorter` by some factor, a schedule by steps moves faster."""
 
-    def __init__(self, loop: ScriptLoop, schedulers: Sequence[Any], shorter: float) -> None:
+    def __init__(self, loop: ScriptLoop, schedulers: Sequence[Any], shorter: float, total: int) -> None:
         self.loop = loop
         self.schedulers = schedulers
         self.shorter = shorter
+        alone = round(total * shorter)
+        lengths = {each: likely_length(each, alone) or alone for each in schedulers if shorter > 1}
+        self._too_long = [each for each, length in lengths.items() if length > total]
         self._has_said = False
 
     def step(self, step: Callable[..., None], scheduler: Any, *arguments: Any, **options: Any) -> None:
@@ -42,8 +46,11 @@ class Schedules:
         if isinstance(scheduler, ReduceLROnPlateau) and arguments:  # a training loss differs between machines
             mean = mean_of(loop.participant, {"metric": float(arguments[0])})
             arguments = mean.get("metric", arguments[0]), *arguments[1:]
+        must_hurry = scheduler in self._too_long and loop.place in (Place.IN_BATCH, Place.IN_IDLE_BATCH)
+        if must_hurry and arguments and type(arguments[0]) is int and abs(arguments[0] - loop.counted) <= 1:
+            arguments = (round(arguments[0] * self.shorter),)
         step(scheduler, *arguments, **options)
-        if self.shorter > 1 and loop.place in (Place.IN_BATCH, Place.IN_IDLE_BATCH) and not (arguments or options):
+        if must_hurry and not (arguments or options):
             self._catch_up(step, scheduler)
 
     def _catch_up(self, step: Callable[..., None], scheduler: Any) -> None:

@@ -7,16 +7,18 @@ import torch
 from torch import Tensor
 from torch.utils._pytree import tree_leaves, tree_map_only
 
+from distsgd.integrations.pytorch.loops import Loop
+
 MOST_OUTPUTS = 4
 
 
 class Shortcuts:
-    """The outputs and gradients that such a script gets. The `names` in its loop tell what it needs."""
+    """The outputs and gradients that such a script gets. Its `loop` tells what it needs."""
 
-    def __init__(self, parameters: Collection[Tensor], names: Collection[str]) -> None:
+    def __init__(self, parameters: Collection[Tensor], loop: Loop) -> None:
         self.parameters = parameters
-        self.reads_gradients = "grad" in names
-        self.needs_graph = "autograd" in names
+        self.reads_gradients = "grad" in loop.names
+        self.needs_graph = loop.needs_graph
         self._outputs: dict[str, Any] = {}  # by the shapes of the inputs
 
     def forward(self, forward: Callable[[], Any], inputs: object) -> Any:
@@ -29,7 +31,9 @@ class Shortcuts:
             self._outputs[key] = tree_map_only(Tensor, _without_graph, forward())
         return tree_map_only(Tensor, Tensor.clone, self._outputs[key])
 
-    def backward(self) -> None:
+    def backward(self, backward: Callable[[], None]) -> None:
+        if self.needs_graph:
+            backward()
         for each in self.parameters if self.reads_gradients else ():
             if each.requires_grad and each.grad is None:
                 each.grad = torch.zeros_like(each)

@@ -11,11 +11,12 @@ from torch.optim import Optimizer
 
 from distsgd.core.torch_shortcuts import version
 from distsgd.integrations.pytorch.finding import parameters_of
-from distsgd.integrations.pytorch.refusals import refusal
+from distsgd.integrations.pytorch.refusals import NAME_LOADER, NO_LOADER, refusal
 from distsgd.integrations.script_loop.loop import ScriptLoop
 from distsgd.integrations.split.passes import Passes
 from distsgd.own_loop.steps import Scaling
 
+NO_BATCH = "takes a step without a new batch from the loader that distsgd shares out, or without loss.backward()"
 TOGETHER = "step all optimizers right after each other, as for one model. distsgd cannot train a GAN"
 
 
@@ -49,10 +50,17 @@ class Stepping:
         self.accumulation = Accumulation()
         self.backward_passes = 0
         self.ends_epoch = False  # the current batch
+        self._trainable = self._count_trainable()
         self._is_held_back = False  # the gradient of the last pass
         self._uncalled: dict[Optimizer, object] = {}  # that have stepped already, with what they have used
 
+    def _count_trainable(self) -> int:
+        groups = (group for optimizer in self.optimizers for group in optimizer.param_groups)
+        return sum(each.requires_grad for group in groups for each in group["params"])
+
     def check_last_step(self) -> None:
+        if self._count_trainable() > self._trainable:
+            raise refusal("has unfrozen or added weights during its training", "make a new optimizer at that point")
         if self._uncalled:
             name = type(next(iter(self._uncalled))).__name__
             raise refusal(f"has several optimizers, and has left out a step of its {name}", TOGETHER)
@@ -87,7 +95,8 @@ class Stepping:
         if not self.backward_passes:
             if all(each.grad is None for each in parameters_of(optimizer)):
                 return False  # as in torch, this does nothing
-            raise refusal("takes a step whose gradients do not come from loss.backward()")
+            raise refusal(NO_BATCH, NAME_LOADER, NO_LOADER)
+        self.loop.participant.hide_average()  # the end of an epoch has shown it, if the step follows the loop
         self.settle()
         if not (self.ends_epoch or self.loop.is_idle):
             self.accumulation.note(self.backward_passes)

@@ -21,6 +21,7 @@ from distsgd.integrations.pytorch.loops import Loop, running_loops, takes_one_ba
 from distsgd.integrations.pytorch.refusals import refusal
 from distsgd.integrations.pytorch.shortcuts import Shortcuts
 from distsgd.integrations.script_loop import ending
+from distsgd.integrations.script_loop.loop import Place
 from distsgd.own_loop.participant.terms import Phase
 
 
@@ -34,7 +35,7 @@ class Training:
         self._found = found
         self._on_backward = on_backward
         self._trained = finding.parameters_of(*found.optimizers)
-        self._shortcuts = Shortcuts(self._trained, found.loop.names)
+        self._shortcuts = Shortcuts(self._trained, found.loop)
         self._learns_in_train_mode = self._is_in_train_mode  # at its last backward pass
         self._patches = ExitStack()
         arounds: list[tuple[Any, str, Around]] = [
@@ -56,7 +57,7 @@ class Training:
 
     @property
     def is_in_step(self) -> bool:
-        return self.participant.phase is Phase.COMPUTING and self.loop.feed.has_batch
+        return self.participant.phase is Phase.COMPUTING and self.loop.place is Place.IN_BATCH
 
     def end(self) -> None:
         """In the handler of an error, the script only cleans up."""
@@ -116,12 +117,15 @@ class Training:
 
     def _backward(self, backward: Callable[..., None], loss: Tensor, *arguments: Any, **options: Any) -> None:
         self._on_backward()
-        self._learns_in_train_mode = self._is_in_train_mode
         self.parts.stepping.check_last_step()
-        self.parts.reading.before_backward()
+        if not self.parts.reading.before_backward():  # as for a saliency map
+            with self.participant.accumulating():
+                backward(loss, *arguments, **options)
+            return
+        self._learns_in_train_mode = self._is_in_train_mode
         self.participant.hide_average()
         if self.loop.is_idle:
-            self._shortcuts.backward()
+            self._shortcuts.backward(partial(backward, loss, *arguments, **options))
         elif loss.numel() == 1:
             scale = math.prod(each.scale(torch.ones_like(loss)) for each in self.parts.scalers)
             self.participant.note_loss(loss.detach() / scale)

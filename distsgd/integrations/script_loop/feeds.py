@@ -145,6 +145,7 @@ class SplitBatches:
         """A script may `break` before it has computed the first batch of a step."""
         passes = self.passes
         passes.data.close()
+        passes.split.leave_epoch()
         if passes.current and not passes.current.has_backward and self.position.batches == self._first_of_step + 1:
             passes.current = None
             passes.split.abandon()

@@ -86,7 +86,8 @@ class ScriptLoop:
 
     @property
     def is_idle(self) -> bool:
-        return self.place is Place.IN_IDLE_BATCH
+        """Whether a step would train nothing. A script may take its epoch's last one after the loop."""
+        return self.place is Place.IN_IDLE_BATCH or (self._replay is not None and self._replay.place is not None)
 
     @property
     def is_behind(self) -> bool:
@@ -273,7 +274,7 @@ class ScriptLoop:
             self.feed.put_back()
             self.place = Place.BETWEEN_EPOCHS
             return
-        if self.is_idle and not has_trained and self._replay and self._replay.place:
+        if not has_trained and self._replay and self._replay.place:
             self._replay.place -= self._yielded
         self.place = Place.AFTER_BREAK if has_trained else Place.BETWEEN_EPOCHS
         self.show_average()

@@ -20,7 +20,7 @@ from distsgd.integrations.elastic.sources import Indexed, length_of
 from distsgd.integrations.split.data import IndexedData, StreamedData
 from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.split import losses
-from distsgd.own_loop.split.loss_graph import by_its_graph
+from distsgd.own_loop.split.loss_graph import by_its_graph, is_sum_divided_by
 from distsgd.own_loop.split.settings import Settings
 from distsgd.own_loop.split.shape import Shape, agreed_shape
 from distsgd.own_loop.split.terms import Cutting, Loss, Terms
@@ -56,6 +56,7 @@ class Passes:
         self.length = self.shape.length_with(accumulation)
         self.is_free = True  # see `Terms` for these two
         self.may_repeat = True
+        self.needs_graph = False  # the script reads gradients of its inputs
         self.reads_ahead = False  # the script computes what `peek` has returned
         self.find_cutting: Callable[[], Cutting] = lambda: self._seen
         self.scale = accumulation / self.shape.accumulation  # the framework divides each loss by its own accumulation
@@ -65,6 +66,7 @@ class Passes:
         self.accumulated = 0  # the batches of this step on each process of the first machine
         self._settings = Settings.of(launcher.settings)
         self._seen = Cutting()
+        self._divides_by_setting: bool | None = None  # only a part of a batch shows that
         self._place = 0, 0, 0
         self._forecast: Callable[[], Iterator[Batch]] = lambda: iter(())
         self._read: deque[Any] = deque()
@@ -194,8 +196,15 @@ class Passes:
 
     def look_at(self, loss: Tensor) -> None:
         """Learn from the script's own loss how its batches can be cut."""
-        if self._seen.loss == Loss.UNKNOWN and self.current is not None and self.current.samples > 1 and loss.grad_fn:
-            self._seen = by_its_graph(loss, self.current.batch, self.current.samples)
+        if (current := self.current) is None or not loss.grad_fn:
+            return
+        size = self.shape.batch_size
+        if self._seen.loss == Loss.UNKNOWN and current.samples > 1:
+            self._seen = by_its_graph(loss, current.batch, current.samples)
+        is_mean = self.split.dealer.agreed.cutting.loss == Loss.MEAN
+        if is_mean and current.samples != size and self._divides_by_setting is None:
+            self._divides_by_setting = is_sum_divided_by(loss, size)
+            self._weights = []
 
     def backward(self, backward: Callable[[Tensor], object], loss: Tensor) -> None:
         """Run the current pass's `backward` on its weighted loss."""
@@ -207,7 +216,9 @@ class Passes:
         self.current.has_backward = True
         weight = self._weight_of(self.current.number)
         with self.participant.accumulating() if self.left else nullcontext():
-            if self.is_idle:
+            if self.is_idle and self.needs_graph:
+                backward(loss * 0)
+            elif self.is_idle:
                 backward(torch.zeros((), device=loss.device, requires_grad=True))
                 self.split.pass_without_samples()
             else:
@@ -216,7 +227,7 @@ class Passes:
 
     def _weight_of(self, number: int) -> float:
         """This may wait for the others' counts of tokens, so it comes only once the script really computes."""
-        self._weights = self._weights or self.split.weights(self.work, self._tokens)
+        self._weights = self._weights or self.split.weights(self.work, self._tokens, bool(self._divides_by_setting))
         return self.scale * self._weights[number]
 
     def is_complete(self) -> bool:

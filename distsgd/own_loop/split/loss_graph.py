@@ -34,6 +34,19 @@ def by_its_graph(loss: Tensor, batch: Any, samples: int) -> Cutting:
     return terms[0] if len({each.loss for each in terms}) == 1 else JOINT if terms else Cutting(Loss.MEAN)
 
 
+def is_sum_divided_by(loss: Tensor, number: int) -> bool:
+    """On a whole batch, a sum that is divided by the configured batch size looks like a mean."""
+    try:
+        terms = [(node, divisor) for node, divisor in _terms(loss) if _is_computed(node)]
+    except (AttributeError, RuntimeError):
+        return False
+    return bool(terms) and all(_is_sum(node) and math.isclose(divisor, number, rel_tol=1e-6) for node, divisor in terms)
+
+
+def _is_sum(node: Any) -> bool:
+    return bool(node.name().startswith("Sum") or getattr(node, "_saved_reduction", None) == SUM)
+
+
 def _inputs(node: Any) -> list[Any]:
     return [each for each, _ in node.next_functions if each is not None]
 
@@ -109,7 +122,7 @@ def _kind_of(node: Any, divisor: float, batch: Any, samples: int) -> Cutting:
         return _mean_over(float(node._saved_total_weight), values, batch, samples, ignored) if is_plain else JOINT
     if name.startswith("Mean") or reduction == MEAN:
         return Cutting(Loss.MEAN) if values % samples == 0 else JOINT
-    if name.startswith("Sum") or reduction == SUM:
+    if _is_sum(node):
         is_sum = divisor <= 2 and divisor != samples  # as with the usual half of a square
         return Cutting(Loss.SUM) if is_sum else _mean_over(divisor, values, batch, samples, ignored)
     return JOINT

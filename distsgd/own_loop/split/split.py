@@ -205,11 +205,11 @@ class Split:
             return math.ceil(max(MADE_UP * usual.samples, debts.samples / steps_left))
         return usual.grain and usual.grain * math.ceil(MADE_UP * usual.samples / usual.grain)
 
-    def weights(self, work: Work, tokens: Sequence[Sequence[int]] = ()) -> list[float]:
+    def weights(self, work: Work, tokens: Sequence[Sequence[int]] = (), is_sum: bool = False) -> list[float]:
         """Return the factor for each pass's loss. `tokens` counts those of each sample, if `needs_tokens`."""
         machines = len(self.deal.machines) if self._shares_gradients else 1 / (work.fraction or 1)
         factor = machines * self.terms.own.processes / self.terms.shape.processes
-        if self.dealer.agreed.cutting.loss == Loss.SUM:
+        if is_sum or self.dealer.agreed.cutting.loss == Loss.SUM:
             return [factor * bool(parts) for parts in work.parts]
         counts = work.counts(tokens)
         sizes: Sequence[float] = work.sizes
@@ -280,6 +280,10 @@ class Split:
             for parameter, count in zip(stepper.reduction.parameters, users, strict=True):
                 parameter.grad = parameter.grad if count else None
         return True
+
+    def leave_epoch(self) -> None:
+        """A step may go on into the next epoch, which the script's own random numbers must shuffle."""
+        self._random.use_scripts()
 
     def abandon(self) -> None:
         """Forget the running step's work and gradients."""
