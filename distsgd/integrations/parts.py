@@ -81,11 +81,16 @@ def with_outside(model: nn.Module, optimizer: Optimizer | list[Optimizer]) -> nn
 
 
 def mean_of(participant: Participant, metrics: Mapping[str, Any]) -> dict[str, float]:
-    """Return the machines' mean of each number, so that all decide alike."""
+    """Return the machines' mean of each number, so that all decide alike. With a split batch, it goes by quota."""
     own = {key: float(value) for key, value in metrics.items() if _is_number(value)}
     theirs = participant.gather(own)
-    found = {key: [each[key] for each in theirs.values() if key in each] for key in own}
-    return {key: each[0] if len({*each}) == 1 else sum(each) / len(each) for key, each in found.items()}
+    means = {}
+    for key in own:
+        values = {rank: each[key] for rank, each in theirs.items() if key in each}
+        weights = [max(participant.quota_of(rank), 1e-9) for rank in values]
+        total = sum(weight * value for weight, value in zip(weights, values.values(), strict=True))
+        means[key] = own[key] if len({*values.values()}) == 1 else total / sum(weights)
+    return means
 
 
 def _is_number(value: Any) -> bool:

@@ -25,7 +25,7 @@ class Adapter(NamedTuple):
     accumulation: int = 1
     idle_batches: int = 0  # in each completed epoch, after a return
     ends_at_once: bool = False  # it cannot take more steps after its script has decided to end
-    is_plain: bool = False  # after a return, it computes one idle batch in all. It saves only after its epochs
+    is_plain: bool = False  # after a return, it computes two idle batches in all. It saves only after its epochs
 
     def steps(self, epochs):
         return epochs * BATCHES // self.accumulation
@@ -127,7 +127,7 @@ def return_and_stop(cell, machines):
         machines.until_batches(b, 6)
         assert machines.type_in("stop").returncode == 0
     assert (machines.ends(a, b), (a.folder / "result.pt").exists()) == ([0, 0], False), machines.outputs
-    idle = len(a.batches) // BATCHES * cell.adapter.idle_batches + cell.adapter.is_plain
+    idle = len(a.batches) // BATCHES * cell.adapter.idle_batches + 2 * cell.adapter.is_plain
     cell.start(20, flags=flags)
     cell.result()
     assert len(a.batches) == 20 * BATCHES + idle

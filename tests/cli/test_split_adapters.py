@@ -209,6 +209,15 @@ def test_a_schedule_that_counts_batches_refuses_only_the_added_machine(machines)
     assert machines.ends(first, second) == [0, 2]
 
 
+def test_a_script_that_takes_a_steps_batches_first_refuses_only_the_added_machine(machines):
+    words = command("by_hand", gathers=True, samples=72)
+    expected = alone(machines, words)
+    first, second = (machines.join(words, *EXACT, "--machines", "2", "--set", "quotas=[1,1]") for _ in range(2))
+    assert machines.ends(first, second) == [0, 2], machines.outputs
+    assert "take each batch just before" in second.output
+    assert_own_result(machines, expected, first)
+
+
 def test_grpo_keeps_its_groups_on_one_machine(machines):
     words = command("trl", grpo=True, batch=2, accumulation=2, samples=8, epochs=2)
     pair = [machines.join(words, *SPLIT, "--machines", "2", "--set", "quotas=[1,1]") for _ in range(2)]

@@ -147,8 +147,7 @@ class SplitBatches:
         passes.data.close()
         passes.split.leave_epoch()
         if passes.current and not passes.current.has_backward and self.position.batches == self._first_of_step + 1:
-            passes.current = None
-            passes.split.abandon()
+            passes.abandon()
 
 
 def feed_of(loader: SharedLoader) -> WholeBatches | SplitBatches:

@@ -13,7 +13,7 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
-from distsgd.core.joined import Joined
+from distsgd.core.joined import Joined, noting_refusals
 from distsgd.core.quotas import Batch
 from distsgd.errors import LoopError, require
 from distsgd.integrations.elastic.sources import Indexed, length_of
@@ -29,6 +29,10 @@ from distsgd.own_loop.split.work import Work
 TRIAL_PASSES = 2  # the first one loads kernels
 MOST_STAND_INS = 20
 DROPPED = "the script has dropped a batch that the other machines wait for; run backward on 0 times its loss instead"
+GATHERS = (
+    "cannot weight the losses of a script that takes several batches before it computes them",
+    "take each batch just before its backward pass, or use --batch grow",
+)
 
 
 @dataclass
@@ -65,6 +69,8 @@ class Passes:
         self.left = 0
         self.accumulated = 0  # the batches of this step on each process of the first machine
         self._settings = Settings.of(launcher.settings)
+        self._latest: deque[Pass] = deque(maxlen=2)
+        self._gathers = False  # the script takes all batches of a step first
         self._seen = Cutting()
         self._divides_by_setting: bool | None = None  # only a part of a batch shows that
         self._place = 0, 0, 0
@@ -146,26 +152,32 @@ class Passes:
         self.read_ahead(1)
         self.left -= 1
         self.current = Pass(self._read.popleft(), len(self.work.batches[number]), number)
+        self._latest.append(self.current)
         return self.current.batch
 
     def stand_ins(self) -> Iterator[Any]:
         """Yield batches that train nothing, if the script has dropped its last one. The others wait for its step."""
-        for attempt in itertools.count(1):
+        for attempt in () if self._gathers else itertools.count(1):
             if (last := self.current) is None or last.has_backward or not self.split.has_work or self.split.is_alone:
                 return
             if attempt > MOST_STAND_INS or self.split.accumulates_by_hand:
                 raise LoopError(DROPPED)
             [batch] = self.examples(self.data.examples((attempt + 1) * last.samples)[-last.samples :])
             self.current = Pass(batch, last.samples, last.number, is_stand_in=True)
+            self._latest.append(self.current)
             yield batch
 
     def put_back(self) -> None:
         """Forget a step at whose first batch the script has only looked. Alone, it would now shuffle again."""
-        self.current = None
-        self.left = 0
-        self.split.abandon()
+        self.abandon()
         if self.participant.completed_steps == 0:
             self.data.forget_epoch()
+
+    def abandon(self) -> None:
+        self.current = None
+        self.left = 0
+        self._latest.clear()
+        self.split.abandon()
 
     def examples(self, *batches: Batch) -> list[Any]:
         """Read batches outside of any step."""
@@ -213,6 +225,8 @@ class Passes:
         if self.current is None or self.current.is_trial:
             backward(loss)
             return
+        if self.current.has_backward and not (self._latest[0].has_backward or self._gathers):
+            self._refuse_other_machines()
         self.current.has_backward = True
         weight = self._weight_of(self.current.number)
         with self.participant.accumulating() if self.left else nullcontext():
@@ -224,6 +238,13 @@ class Passes:
             else:
                 backward(loss if weight == 1 else loss * weight)
         self.split.note_loss(loss, 0.0 if self.is_idle else weight)
+
+    def _refuse_other_machines(self) -> None:
+        """One batch has had no backward pass, and the next has its second. The first machine can train on alone."""
+        self._gathers = True
+        with noting_refusals():
+            require(self.participant.rank == 0, "--batch", "split", *GATHERS)
+        self.participant.say(f"TRAINS ALONE, because it {'; '.join(GATHERS)}")
 
     def _weight_of(self, number: int) -> float:
         """This may wait for the others' counts of tokens, so it comes only once the script really computes."""

@@ -131,6 +131,11 @@ class Participant:
         chosen = self._chooser.choice if self._chooser else None
         return None if chosen is None else {"method": chosen.method, **chosen.arguments}
 
+    def quota_of(self, rank: int) -> float:
+        """Return that machine's part of the script's batch."""
+        deal = self._split.dealer.agreed.deal if self._split else None
+        return deal.quotas().get(rank, 0.0) if deal else 1.0
+
     def __str__(self) -> str:
         return f"{self._stepper.method.description}, workers={self.workers}"
 

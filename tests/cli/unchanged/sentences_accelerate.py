@@ -1,5 +1,6 @@
 """Accelerate, with its `accumulate` or by hand. The schedule of the latter is not prepared."""
 
+import itertools
 import math
 
 import sentences
@@ -28,11 +29,17 @@ def inside_accumulate():
     return completed_steps
 
 
+def gathered(batches):
+    rest = iter(batches)
+    while some := [*itertools.islice(rest, ACCUMULATION)]:
+        yield from some
+
+
 def by_hand():
     completed_steps = 0
     schedule = torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0, EPOCHS * math.ceil(len(loader) / ACCUMULATION))
     for _ in range(EPOCHS):
-        for place, batch in enumerate(loader, start=1):
+        for place, batch in enumerate(gathered(loader) if OPTIONS.get("gathers") else loader, start=1):
             loss = model(**batch)["loss"] / ACCUMULATION
             accelerator.backward(loss)
             if place % ACCUMULATION == 0 or place == len(loader):
