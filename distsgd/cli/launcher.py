@@ -189,6 +189,8 @@ class Launcher:
         require(self.plan.batch in (None, batch), "--batch", self.plan.batch, problem, remedy)
         problem += ", which needs the same data on all machines"
         require(batch == GROW or not self.plan.own_data, "--own-data", ..., problem, remedy)
+        if batch == GROW and self.plan.first_batch == SPLIT:
+            say(f"this run has begun with --batch grow, so it DOES NOT SPLIT. For one that does, {self._another_run}")
 
     def _take_rank(self) -> None:
         self._patiently(self.seat.take)

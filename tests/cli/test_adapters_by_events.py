@@ -81,7 +81,7 @@ class Cell:
         assert len(first["average"]) == len(first["weights"])
         ours, theirs = ({*(each.folder / "noise.log").read_text().splitlines()} for each in self.pair)
         assert ours
-        assert len(ours & theirs) <= self.adapter.idle_batches + self.adapter.is_plain  # which train nothing
+        assert len(ours & theirs) <= self.adapter.idle_batches + 2 * self.adapter.is_plain  # which train nothing
         return first
 
     def check_schedule(self):

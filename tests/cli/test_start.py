@@ -163,6 +163,7 @@ def test_later_machines_follow_a_run_that_join_has_begun(machines, flags, batch)
     b = start(machines, machines.place, secret=VARIABLES["DISTSGD_SECRET"])
     assert told(a, "batch", "shares") == told(b, "batch", "shares") == [batch, 2]
     assert ("an epoch has 1/2 of the script's steps" in a.output) == (batch == "grow")
+    assert ("DOES NOT SPLIT" in b.output) == (batch == "grow")
 
 
 def test_the_others_say_once_why_a_machine_is_idle_and_so_do_status_and_the_summary(machines):

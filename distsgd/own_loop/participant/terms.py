@@ -7,6 +7,7 @@ from enum import Enum, auto
 from typing import Any
 
 from distsgd.own_loop.elastic.handover import Stateful as Stateful
+from distsgd.own_loop.steps import Scaling as Scaling
 
 
 @dataclass(kw_only=True)
