@@ -23,6 +23,7 @@ from distsgd.own_loop.together import say
 
 UNTIMED = 3  # a machine that could not time itself begins as if it were so many times slower than the fastest
 USUAL_TURNS = 8  # of the local steps that "auto" would choose
+LONE_STEPS = 32  # between two deals of a machine that is alone
 DRIFT = 1.5  # "auto" chooses again once a step's computing time has changed so much
 
 
@@ -134,6 +135,19 @@ class Dealer:
             return False
         parts = deal.parts([[0] * deal.step.batch_size] * deal.step.batches, self.stepper.worker.step)
         return any(len(own) > 1 for each in parts.values() for own in each)
+
+    def stays_alone(self) -> bool:
+        """Return whether this machine's only process can keep its deal without a poll. That takes milliseconds."""
+        stepper = self.stepper
+        transport = stepper.reduction.transport
+        assert transport is not None
+        is_settled = self.speed.is_settled and len(self.spent_s) < LONE_STEPS and not self.agreed.debts.owed
+        is_simple = transport.local.size == 1 and stepper.method.shares_gradients
+        if not (self.agreed.deal and is_settled and is_simple and self._life == transport.membership.name):
+            return False
+        if is_alone := self.agreed.arrivals == [*transport.membership.view.members] == [stepper.worker.rank]:
+            self.machines = [self.own]
+        return is_alone and not (self.chooser and not self.agreed.chosen_for_s)
 
     def deal(self, is_repeat: bool = False) -> str | None:
         """Return why this machine gets no work. The repeat of a step keeps all machines, and the method."""

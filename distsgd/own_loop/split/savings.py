@@ -25,6 +25,9 @@ class Attempt:
     dealt: list[tuple[int, int, Batch]] = field(default_factory=list)  # each with its step and machine
     losses: list[tuple[Tensor, float]] = field(default_factory=list)  # the script's own tensors, with their weights
 
+    def loss(self) -> float:
+        return float(sum(each * weight for each, weight in self.losses if weight))
+
 
 class Savings:
     """One machine's account. The time alone is estimated from the measured speeds."""

@@ -135,6 +135,9 @@ class Split:
     def begin_step(self, is_repeat: bool = False) -> bool:
         """Agree on the deal if that is due. Return False if this machine has left the others, and must join again."""
         dealer = self.dealer
+        if dealer.stays_alone():
+            self._standby.publish(dealer.machines, dealer.step, self.total)
+            return True
         with plain_arithmetic(self._stepper.flat.device), self._stepper.watch:
             why = dealer.deal(is_repeat) if dealer.is_due else None
             if why is None:
@@ -260,12 +263,12 @@ class Split:
             stepper.reduction.complete()
         attempt.checked_means = stepper.reduction.means
         attempt.busy_s = busy_s(self._worker) - attempt.begun_s
-        loss = float(sum(each * weight for each, weight in attempt.losses if weight))
         if self.is_alone or not self._shares_gradients:
-            self.loss = loss if attempt.own_samples else self.loss
+            if attempt.own_samples and self.terms.is_free:  # no other loop needs it, and it waits for the GPU
+                self.loss = attempt.loss()
             return True
         unused = stepper.reduction.unused
-        rows = poll(stepper, [each / self._loop.local.size for each in self._inside([loss, any(unused)])])
+        rows = poll(stepper, [each / self._loop.local.size for each in self._inside([attempt.loss(), any(unused)])])
         if [*rows] != self.deal.ranks and not self.terms.may_repeat:
             self._loop.peer.say(NOT_REPEATED)
             self._owe(batch for _, rank, batch in attempt.dealt if rank not in rows)
