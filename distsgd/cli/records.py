@@ -84,11 +84,12 @@ class Records:
             overwrite_json(self.folder / RECORD, record | {"rank": self.seat.rank, "place": str(self.seat.store)})
 
     def _read_others(self) -> bool:
-        """Return whether all members have left the training."""
+        """Return whether all members have left the training. `distsgd stop` also ends the machines that stand by."""
         ranks = [rank for rank in self.seat.seats.ranks() if rank != self.seat.rank]
         self.others = self.others | {rank: get_json(self.seat.store, key_of(rank)) for rank in ranks}
         self._look_at_s = env.now() + LOOK_S * max(1, len(ranks))
-        members = [record for rank, record in self.others.items() if str(rank) in self.report.get("members", ())]
+        awaited = [*map(str, ranks)] if self.seat.seats.must_stop else self.report.get("members", ())
+        members = [record for rank, record in self.others.items() if str(rank) in awaited]
         return all(each.get("state") not in (Outcome.STARTING, Outcome.WAITING, Outcome.TRAINING) for each in members)
 
     def _say_who_is_idle(self) -> None:

@@ -269,13 +269,13 @@ class Split:
             return True
         unused = stepper.reduction.unused
         rows = poll(stepper, [each / self._loop.local.size for each in self._inside([attempt.loss(), any(unused)])])
-        if [*rows] != self.deal.ranks and not self.terms.may_repeat:
+        if [*rows] != self.deal.ranks:
+            if self.terms.may_repeat:
+                self.abandon()
+                self.begin_step(is_repeat=True)
+                return False
             self._loop.peer.say(NOT_REPEATED)
             self._owe(batch for _, rank, batch in attempt.dealt if rank not in rows)
-        elif [*rows] != self.deal.ranks:
-            self.abandon()
-            self.begin_step(is_repeat=True)
-            return False
         total, lacking = added_up(rows)
         self.loss = total / len(rows)
         if lacking == len(rows):  # the optimizer must pass over a parameter that no sample has used
