@@ -287,9 +287,7 @@ def table(
     if any(way.asked.never_waits for way in ways):
         notes.append("adpsgd never waits. On slow links it averages less often instead, and so learns less.")
     if (found := smallest_interval(ways, TARGET)) is not None:
-        notes.append(
-            f"To compute {TARGET:.0%} of the time, {found[0].names[0]} needs a period of {found[1]} or more."
-        )
+        notes.append(f"To compute {TARGET:.0%} of the time, {found[0].names[0]} needs a period of {found[1]} or more.")
     if any(way.asked.config.compression for way in ways):
         notes.append(described(make.cost(ways[0].asked.config)))
     notes += [f"Cannot run with {setting}: {', '.join(names)}." for setting, names in (left_out or {}).items()]
