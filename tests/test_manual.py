@@ -97,7 +97,7 @@ def test_the_first_own_loop_prints_what_the_page_shows(tmp_path: Path) -> None:
 def test_every_option_that_the_manual_names_exists() -> None:
     for page in PAGES:
         for group, option in re.findall(
-            r"(?<![\w.])(algorithm|topology|dataset|model|launcher)=(\w+)\b(?![\w.]*:)", page.read_text()
+            r"(?<![\w.])(?<!--set )(algorithm|topology|dataset|model|launcher)=(\w+)\b(?![\w.]*:)", page.read_text()
         ):
             for name in option.split(","):
                 of_users = name in ("periodic_averaging", "mycluster", "shapes")

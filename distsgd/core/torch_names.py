@@ -46,6 +46,7 @@ NEEDED = {  # by feature and by owner. An owner is a path, a class to call, or a
         "torch.distributed.algorithms.join._JoinConfig": "construct_disabled_join_config",
         "wrapper": "_join_config",
     },
+    "a plain script": {"torch.nn.Module": "_call_impl", "torch.amp.GradScaler": "_found_inf_per_device"},
     "replicate()": {"state": "_param_list _init_args"},
 }
 

@@ -16,7 +16,7 @@ from distsgd.own_loop.checks import check_same
 ROOT = Path(__file__).parents[2]
 OPTIONAL = "_drop_last _sampler _iterator _milestones _on_before_batch_transfer"  # they have a fallback, or are torch's
 OPTIONAL += " _metrics _total_train_tokens _buffered_inputs _step"  # only some of TRL's trainers have these
-OPTIONAL += " _call_impl _found_inf_per_device"  # torch's; the tests of plain scripts need both
+OPTIONAL += " _call_impl _found_inf_per_device"  # torch's; core/torch_names.py checks them
 PYTHONS = "_getframe _current_frames"
 
 

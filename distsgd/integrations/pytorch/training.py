@@ -12,6 +12,7 @@ from torch import Tensor, nn
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
+from distsgd.core import torch_names
 from distsgd.core.joined import noting_refusals
 from distsgd.integrations.patching import Around, surrounded
 from distsgd.integrations.pytorch import finding
@@ -29,6 +30,7 @@ class Training:
     """The replacements of torch's functions while a script trains. `on_backward` is called in each backward pass."""
 
     def __init__(self, found: Found, on_backward: Callable[[], None]) -> None:
+        torch_names.check("a plain script")
         self.parts = parts = assemble(found)
         self.loop = parts.stepping.loop
         self.participant = self.loop.participant
