@@ -13,6 +13,7 @@ from distsgd.core.elastic.soundness import BUFFERS, COPIES, WEIGHTS
 from distsgd.core.handles import Ready, then
 from distsgd.core.real.means import average_in_place
 from distsgd.errors import require
+from distsgd.own_loop.coded_mean import average_changes, common_start
 from distsgd.own_loop.comparing import Entry, Kind, count_if_equal, differing, has_drifted, unequal
 from distsgd.own_loop.flat_model import FlatModel, is_sharded, local, reshard
 from distsgd.own_loop.stepper import Stepper
@@ -128,6 +129,8 @@ def _average(stepper: Stepper, x: Vector) -> Vector:
 
     with stepper.watch:
         equal = count_if_equal(stepper, x)
+        if not equal and isinstance(worker.peers, PresentPeers) and (common := common_start(stepper, x)) is not None:
+            return average_changes(x, common, worker.peers)
         return average_in_place(x, start, worker.size, worker.mesh.per_worker, worker.may_lose_workers)
 
 
