@@ -26,6 +26,7 @@ pid, parent, first_training, script   the process
 """
 
 import contextlib
+import functools
 import json
 import os
 from collections.abc import Iterator
@@ -35,12 +36,14 @@ from typing import Any, NamedTuple
 
 import psutil
 
+from distsgd.core.environment import env
 from distsgd.core.files import Row, overwrite_json, read_json
 from distsgd.core.output import with_machines
 from distsgd.errors import ConfigError
 
 VARIABLE = "DISTSGD_JOINED"
 CHECKPOINT = "checkpoint"
+LEAVE = "leave"
 FINAL_MODELS = "final"
 SPLIT = "split"  # the machines divide the samples of each of the script's steps
 GROW = "grow"  # each machine has the script's whole batch
@@ -85,12 +88,13 @@ class Joined(NamedTuple):
 
     @property
     def leave(self) -> Path:
-        return Path(self.folder, "leave")
+        return Path(self.folder, LEAVE)
 
     @property
     def must_leave(self) -> bool:
         """Without its launcher, a training would hold a rank that the next one hands out again."""
-        return self.leave.exists() or not is_running(self.launcher)
+        is_asked = os.access(f"{self.folder}/{LEAVE}", os.F_OK)  # pathlib is too slow for every step
+        return is_asked or not _was_running(self.launcher, int(env.now()))
 
     @property
     def outcome(self) -> Outcome:
@@ -146,6 +150,12 @@ def is_running(pid: int) -> bool:
     with contextlib.suppress(psutil.Error):
         return bool(psutil.Process(pid).status() != psutil.STATUS_ZOMBIE)
     return False
+
+
+@functools.lru_cache(maxsize=1)
+def _was_running(pid: int, second: int) -> bool:
+    """Look only once in that second."""
+    return is_running(pid)
 
 
 def joined() -> Joined | None:

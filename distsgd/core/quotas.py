@@ -68,6 +68,8 @@ def apportion(units: int, costs: Sequence[float]) -> list[int]:
     >>> apportion(4, [1.0, 3.0])
     [3, 1]
     """
+    if len(costs) == 1:
+        return [units]
     speed = sum(1 / cost for cost in costs)
     counts = [max(0, math.floor(units / speed / cost) - 1) for cost in costs]
     for _ in range(units - sum(counts)):

@@ -152,6 +152,30 @@ def test_a_script_without_a_loader_draws_its_own_batches_and_returns(machines, l
     assert "divide the script's gradient_accumulation_steps" in first.output
 
 
+def test_a_script_without_a_loader_lets_a_later_machine_in(machines):
+    with machines.slowly():
+        first = machines.join(script("without_loader"), *SPLIT)
+        machines.until_batches(first, 20)
+        second = machines.join(script("without_loader"), *SPLIT)
+        machines.until_said(second, "has joined")
+    assert machines.one_result(first, second)["step"] == 150
+    assert "drifted" not in machines.outputs
+
+
+def test_alone_a_script_without_a_loader_keeps_its_bits_and_its_unused_weights(machines):
+    code = """
+        torch.manual_seed(0)
+        model = torch.nn.Linear(2, 1)
+        model.unused = torch.nn.Linear(2, 1)
+        optimizer = torch.optim.AdamW(model.parameters())
+        for step in range(30):
+            learn(torch.randn(4, 2))
+        torch.save(model.state_dict(), "result.pt")
+    """
+    expected = alone(machines, words := written(machines, code))
+    assert_own_result(machines, expected, machines.join(words, *SPLIT), tolerance=0)
+
+
 def test_batches_in_a_fixed_order_refuse_only_the_added_machine(machines):
     pair = machines.pair(script("without_loader", json.dumps({"is_fixed": True})))
     assert machines.ends(*pair) == [0, 2], machines.outputs

@@ -12,6 +12,7 @@ The names say all that a worker needs, so it takes one request to learn them.
 """
 
 import re
+from functools import lru_cache
 
 from distsgd.core.environment import env
 from distsgd.core.files import Row
@@ -29,6 +30,13 @@ def key_of(rank: int, kind: str = RECORD) -> str:
     return f"{FOLDER}/{rank:05d}.{kind}"
 
 
+@lru_cache(maxsize=8)
+def _ranks_in(names: frozenset[str], kind: str) -> list[int]:
+    """A training asks for these in every step."""
+    found = (re.fullmatch(rf"(\d{{5}})\.{kind}", name) for name in names)
+    return sorted(int(each[1]) for each in found if each)
+
+
 class Seats:
     """`enough` machines may begin a training. Any thread may read this, and `refresh` raises what a `Store` does."""
 
@@ -42,8 +50,7 @@ class Seats:
 
     def ranks(self, kind: str = RECORD) -> list[int]:
         """Return the ranks that have a key of this kind."""
-        found = (re.fullmatch(rf"(\d{{5}})\.{kind}", name) for name in self.names)
-        return sorted(int(each[1]) for each in found if each)
+        return [*_ranks_in(self.names, kind)]
 
     def claims(self, rank: int) -> list[int]:
         found = (re.fullmatch(rf"{rank:05d}\.claim-(\d+)", name) for name in self.names)

@@ -99,9 +99,10 @@ class IndexedData:
 
     def batches(self, first: int, end: int, processes: int) -> list[Batch]:
         """Return those that the processes of the first machine would take in turn, process by process."""
-        count = int(self._order[0]) - 1
+        order = self._order.numpy()  # its slices are faster
+        count = int(order[0]) - 1
         places = [(place * processes + each) % count for each in range(processes) for place in range(first, end)]
-        return [self._order[slice(*self._order[place : place + 2].tolist())].tolist() for place in places]
+        return [order[order[place] : order[place + 1]].tolist() for place in places]
 
     def examples(self, count: int) -> Batch:
         """They are spread, because a dataset may be sorted by class or length."""

@@ -107,6 +107,11 @@ class Chooser:
         return is_due and self.worker.mesh.may_grow and self.choice == Choice()
 
     @property
+    def _is_only_process(self) -> bool:
+        transport = self.stepper.reduction.transport
+        return transport is not None and transport.local.size == len(transport.membership.view.members) == 1
+
+    @property
     def may_communicate(self) -> bool:
         """Whether the next `advance` may wait for the other workers."""
         reports_worth = self._agreement is not None and self.worker.step == self._agreement.rounds[-1]
@@ -129,7 +134,7 @@ class Chooser:
             self._report_worth(self._agreement)
         if self._must_count:
             self._reopen_if_grown()
-        if self.choice or worker.size == 1:
+        if self.choice or worker.size == 1 or (progress.link is None and self._is_only_process):
             return
         with self.stepper.watch:
             if progress.link is None:

@@ -57,6 +57,7 @@ class AtPlace:
         self._next_flags: Flags | None = None  # if the processes have agreed on them since the last step
         self._point = -1  # the last at which the scripts could have ended. There are two after each step
         self._wants_to_end = False
+        self._had_company = False
 
     @property
     def workers(self) -> int:
@@ -121,10 +122,21 @@ class AtPlace:
             if flags.is_left_out:
                 flags = self._agree()
             loop.begin_step(flags)
+            if self.joined and self.joined.joined.batch == SPLIT and not loop.is_split and self.local.size == 1:
+                self._spare_lone_machine()
         if self.joined:
             self.joined.before_step(flags)
         self.draw_alike(False)
         return True
+
+    def _spare_lone_machine(self) -> None:
+        """Until a machine is added, a batch that cannot be split keeps the script's own gradients too."""
+        transport = self.loop.transport
+        assert transport is not None
+        self._had_company |= len(transport.membership.view.members) > 1
+        is_spared = self.stepper.method.keeps_workers_equal and not self._had_company
+        self.stepper.reduction.stay_inside(is_spared)
+        transport.has_synchronized |= is_spared
 
     def _agree(self, point: int | None = None) -> Flags:
         """This is a step's one collective for flags. At a `point`, it also tells whether all scripts end there."""

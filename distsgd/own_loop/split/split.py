@@ -259,8 +259,9 @@ class Split:
         stepper = self._stepper
         if attempt is None or attempt.checked_means == stepper.reduction.means:
             return True
-        with plain_arithmetic(stepper.flat.device):
-            stepper.reduction.complete()
+        if stepper.reduction.is_due:
+            with plain_arithmetic(stepper.flat.device):
+                stepper.reduction.complete()
         attempt.checked_means = stepper.reduction.means
         attempt.busy_s = busy_s(self._worker) - attempt.begun_s
         if self.is_alone or not self._shares_gradients:
