@@ -15,6 +15,7 @@ from distsgd.core.joined import Outcome, joined
 from distsgd.core.seeds import stream_seed
 from distsgd.core.variables import script_frames
 
+TRAINS = re.compile(r"optim(\b|i[sz]er)|backward\(")
 _UNSEEDED: list[int] = []  # the random seed with which torch has started
 
 
@@ -27,7 +28,7 @@ def give_to_plain_script() -> None:
     launcher = joined()
     files = {each.f_code.co_filename for each in script_frames() if each.f_code.co_name == "<module>"}
     source = "".join(line for file in files for line in linecache.getlines(file))
-    if launcher and not launcher.own_data and re.search("optim|backward", source) and "distsgd" not in source:
+    if launcher and not launcher.own_data and TRAINS.search(source) and "distsgd" not in source:
         give_unless_seeded(also_python="random.seed(" not in source)
 
 

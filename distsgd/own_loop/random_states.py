@@ -8,6 +8,7 @@ import numpy as np
 import torch
 
 from distsgd.algorithms.devices import is_accelerator
+from distsgd.own_loop.fingerprints import checksum
 
 
 def read(device: torch.device) -> dict[str, Any]:
@@ -21,6 +22,11 @@ def read(device: torch.device) -> dict[str, Any]:
     if is_accelerator(device):
         states[device.type] = torch.get_device_module(device).get_rng_state(device)
     return states
+
+
+def comparable(device: torch.device) -> dict[str, Any]:
+    """Return their states in a form that `==` accepts."""
+    return {name: checksum(each) if torch.is_tensor(each) else each for name, each in read(device).items()}
 
 
 def restore(states: dict[str, Any], device: torch.device) -> None:

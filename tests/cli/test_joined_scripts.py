@@ -55,6 +55,11 @@ def test_lightning_mixes_fp16_and_bf16_drops_batches_and_spawns_workers(machines
     assert not any(word in a.output + b.output for word in ("drifted", "left out", "train on", "starts again"))
 
 
+def test_lightning_spawns_workers_with_a_split_batch(machines):
+    flags = "--batch", "split", "--method", "allreduce", "--set", "quotas=[1,1]"
+    assert machines.one_result(*machines.pair(command("mixed_cards", spawns=True), *flags))["step"] == 24
+
+
 def test_an_unseeded_frozen_layer_and_a_weight_outside_the_model_are_the_same_on_all_machines(machines):
     assert machines.one_result(*machines.pair(command("new_head"), *LOCAL))["scale"] != 1
 

@@ -37,9 +37,9 @@ class SplitAccelerator:
         self.is_in_backward = False
         self._places: list[int] = []  # of the schedulers, at the last pass
         accumulates = accelerator.gradient_accumulation_steps > 1 and uses("accumulate")
-        passes.is_free = accumulates and accelerator.gradient_state.sync_with_dataloader
+        passes.terms.is_free = accumulates and accelerator.gradient_state.sync_with_dataloader
         loop.on_batch = partial(setattr, passes.data.loader, "end_of_dataloader")
-        if passes.is_free:
+        if passes.terms.is_free:
             feed.on_pass = self._begin_pass
         for each in accelerator._schedulers:
             surround(each, "step", self._step_schedule)
@@ -50,7 +50,7 @@ class SplitAccelerator:
         passes.look_at(loss)
         with patched(self, {"is_in_backward": True}):
             passes.backward(backward, loss)
-        if passes.is_free and self.accelerator.sync_gradients:
+        if passes.terms.is_free and self.accelerator.sync_gradients:
             self.accelerator.sync_gradients = passes.is_complete()
 
     def _begin_pass(self, ends_step: bool) -> None:

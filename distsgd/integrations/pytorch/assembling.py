@@ -73,9 +73,9 @@ def assemble(found: Found) -> Parts:
         team.machines = 1
     loader = None if found.loader is None else SharedLoader(found.loader, team, seed=0)
     if passes := loader.passes if loader else None:
-        passes.is_free = False
-        passes.may_repeat = found.loop.takes_epoch and not sets_rate
-        passes.needs_graph = found.loop.needs_graph
+        passes.terms.is_free = False
+        passes.terms.may_repeat = found.loop.takes_epoch and not sets_rate
+        passes.terms.needs_graph = found.loop.needs_graph
         passes.data.sets_epochs = False
     feed: Feed = feed_of(loader) if loader else NoBatches()
     total = team.total_steps or finding.length_of_training(feed.length)

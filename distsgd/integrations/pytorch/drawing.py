@@ -10,7 +10,6 @@ from distsgd.integrations.pytorch.refusals import NO_LOADER, refusal
 from distsgd.integrations.pytorch.stepping import Stepping
 from distsgd.integrations.script_loop.feeds import Position
 from distsgd.own_loop import random_states
-from distsgd.own_loop.fingerprints import checksum
 
 CHECKED_STEPS = 3
 SAME = "has no DataLoader, and does not draw each batch with a global generator. All machines would do THE SAME WORK"
@@ -96,5 +95,4 @@ class Drawn:
         self._steps.close()
 
     def _read_generators(self) -> object:
-        device = torch.device("cuda" if torch.cuda.is_initialized() else "cpu")
-        return [checksum(each) if torch.is_tensor(each) else each for each in random_states.read(device).values()]
+        return random_states.comparable(torch.device("cuda" if torch.cuda.is_initialized() else "cpu"))

@@ -49,13 +49,18 @@ class FromLoader:
         self.is_shared = trains or not self._sites or (loop is not None and call_site() in self._sites)
         if not self.is_shared:
             return None
-        if abs((length := length_of(loader) or 0) - self._length) > SLACK * self._length:
-            raise refusal(f"has changed its training loader from {self._length} to {length} batches", NEXT_TRAINING)
+        self._check_length(length_of(loader) or 0)
         self._sites.add(call_site())
         self.close()
         epoch = Epoch(self, self.loop.batches())
         self._epoch = weakref.ref(epoch)
         return epoch
+
+    def _check_length(self, length: int) -> None:
+        if abs(length - self._length) > SLACK * self._length:
+            raise refusal(f"has changed its training loader from {self._length} to {length} batches", NEXT_TRAINING)
+        if length != self._length:
+            self.loop.participant.say(f"keeps {self._length} batches in this epoch, although the loader has {length}")
 
     def next_of(self, epoch: "Epoch") -> Any:
         """A script that reads ahead gets a forecast of its next batch, when it begins to compute the last one."""
@@ -80,8 +85,8 @@ class FromLoader:
             raise refusal(f"{UNUSED}, or reads more than one batch ahead", NAME_LOADER, NO_LOADER)
         self.reads_ahead = True
         if passes := self.stepping.passes:
-            passes.split.terms.may_repeat = False
-            passes.reads_ahead = True
+            passes.terms.may_repeat = False
+            passes.terms.reads_ahead = True
             self.loop.participant.say(AHEAD)
 
     def before_forward(self) -> None:

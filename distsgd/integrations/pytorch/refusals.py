@@ -15,3 +15,7 @@ NO_LOADER = "if each machine draws other batches anyway, pass --set loader=none"
 
 def refusal(problem: str, *remedies: str) -> ConfigError:
     return ConfigError("the script", ..., problem, "; or ".join([*remedies, WRAP]))
+
+
+def other_optimizer(optimizer: object) -> ConfigError:
+    return refusal(f"steps a {type(optimizer).__name__} that distsgd has not taken for its optimizer")

@@ -19,7 +19,7 @@ from distsgd.core.joined import TAKES_PART, joined, noting_refusals
 from distsgd.core.variables import script_frames
 from distsgd.integrations.pytorch.calls import is_scripts
 from distsgd.integrations.pytorch.loops import Loop, running_loops, takes_one_batch
-from distsgd.integrations.pytorch.refusals import NAME_LOADER, NAME_MODEL, NO_LOADER, refusal
+from distsgd.integrations.pytorch.refusals import NAME_LOADER, NAME_MODEL, NO_LOADER, other_optimizer, refusal
 
 if TYPE_CHECKING:
     from distsgd.integrations.pytorch.training import Training
@@ -106,7 +106,7 @@ class Script:
             return
         with noting_refusals():
             if self.training:
-                raise refusal(f"steps a {type(optimizer).__name__} that distsgd has not taken for its optimizer")
+                raise other_optimizer(optimizer)
             if self._unshared:
                 raise refusal(f"{ALONE}. It does not read its loader inside its loop", NAME_LOADER, NO_LOADER)
             raise refusal(f"{ALONE}. It has no loop that calls a model, backward() and step()", NAME_MODEL)

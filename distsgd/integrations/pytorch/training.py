@@ -19,7 +19,7 @@ from distsgd.integrations.pytorch import finding
 from distsgd.integrations.pytorch.assembling import Found, assemble
 from distsgd.integrations.pytorch.calls import for_script
 from distsgd.integrations.pytorch.loops import Loop, running_loops, takes_one_batch
-from distsgd.integrations.pytorch.refusals import refusal
+from distsgd.integrations.pytorch.refusals import other_optimizer, refusal
 from distsgd.integrations.pytorch.shortcuts import Shortcuts
 from distsgd.integrations.script_loop import ending
 from distsgd.integrations.script_loop.loop import Place
@@ -129,8 +129,8 @@ class Training:
         if self.loop.is_idle:
             self._shortcuts.backward(partial(backward, loss, *arguments, **options))
         elif loss.numel() == 1:
-            scale = math.prod(each.scale(torch.ones_like(loss)) for each in self.parts.scalers)
-            self.participant.note_loss(loss.detach() / scale)
+            scales = [each.scale(torch.ones_like(loss)) for each in self.parts.scalers]
+            self.participant.note_loss(loss.detach() / math.prod(scales) if scales else loss)
         self.parts.stepping.backward(lambda weighted: backward(weighted, *arguments, **options), loss)
 
     def _step(self, optimizer: Optimizer, _: object, closure: object = None, **options: Any) -> None:
@@ -143,7 +143,7 @@ class Training:
         self, step: Callable[..., Any], scaler: Any, optimizer: Optimizer, *rest: Any, **more: Any
     ) -> None:
         if optimizer not in self._found.optimizers:
-            raise refusal(f"steps a {type(optimizer).__name__} that distsgd has not taken for its optimizer")
+            raise other_optimizer(optimizer)
         self._take_step(optimizer, scaler if scaler.is_enabled() else None)
 
     def _take_step(self, optimizer: Optimizer, scaler: Any) -> None:

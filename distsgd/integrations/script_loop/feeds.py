@@ -112,7 +112,7 @@ class SplitBatches:
         first = position.batches
         if not passes.split.has_work:
             self._first_of_step = first
-        after = min((epoch + 1) * per_epoch, first + (passes.own.accumulation if passes.is_free else 1))
+        after = min((epoch + 1) * per_epoch, first + (passes.own.accumulation if passes.terms.is_free else 1))
         passes.open(epoch, first % per_epoch)
         while passes.left:
             taken = passes.take()

@@ -48,7 +48,10 @@ class Pass:
 
 
 class Passes:
-    """A script's loader under a split batch. An adapter will `open` a step, and `take` the passes that are `left`."""
+    """A script's loader under a split batch.
+
+    An adapter first adjusts the `terms`. Then it will `open` each step, and `take` the passes that are `left`.
+    """
 
     def __init__(self, loader: Any, accumulation: int, launcher: Joined) -> None:
         length = length_of(loader)
@@ -58,11 +61,7 @@ class Passes:
         self.own = Shape(length, self.data.batch_size, accumulation, processes)
         self.shape = agreed_shape(self.own, launcher)
         self.length = self.shape.length_with(accumulation)
-        self.is_free = True  # see `Terms` for these two
-        self.may_repeat = True
-        self.needs_graph = False  # the script reads gradients of its inputs
-        self.reads_ahead = False  # the script computes what `peek` has returned
-        self.find_cutting: Callable[[], Cutting] = lambda: self._seen
+        self.terms = Terms(shape=self.shape, own=self.own, is_free=True, find_cutting=lambda: self._seen)
         self.scale = accumulation / self.shape.accumulation  # the framework divides each loss by its own accumulation
         self.current: Pass | None = None
         self.work = Work([], [], [], 0.0)
@@ -84,20 +83,13 @@ class Passes:
         data = self.data
         accumulation = self.shape.accumulation
         problem = f"differs from the run's {accumulation}, and the script accumulates by itself"
-        fits = self.is_free or self.own.accumulation == accumulation
+        fits = self.terms.is_free or self.own.accumulation == accumulation
         require(fits, "accumulation", self.own.accumulation, problem, "use the same batch size on all machines")
         together = math.lcm(data.repeats, accumulation) // accumulation if data.repeats > 1 or data.has_groups else 0
-        terms = Terms(
-            shape=self.shape,
-            own=self.own,
-            is_free=self.is_free,
-            may_repeat=self.may_repeat,
-            find_cutting=self.find_cutting,
-            grain=0 if self._is_stream else 1,
-            together=together,
-        )
+        self.terms.grain = 0 if self._is_stream else 1
+        self.terms.together = together
         self.participant = participant
-        self.split = participant.split(terms, self._settings)
+        self.split = participant.split(self.terms, self._settings)
         if not (together or self._is_stream):
             return {}
         size = getattr(data.loader, "total_batch_size", None) or getattr(data.loader, "batch_size", None)
@@ -109,8 +101,8 @@ class Passes:
         A framework may end its epochs at an earlier `length`.
         """
         shape = self.shape
-        count = shape.accumulation if self.is_free else 1
-        first = place // self.own.accumulation * count if self.is_free else place
+        count = shape.accumulation if self.terms.is_free else 1
+        first = place // self.own.accumulation * count if self.terms.is_free else place
         end = min(
             shape.length or sys.maxsize,
             -(-length * shape.accumulation // self.own.accumulation) if length else sys.maxsize,
@@ -121,7 +113,7 @@ class Passes:
 
         self._place = epoch, place, length or 0
         self.data.enter(epoch, self.split, self.participant)
-        self.work = work = self.split.share(step_at(first), was_read=self.reads_ahead and place > 0)
+        self.work = work = self.split.share(step_at(first), was_read=self.terms.reads_ahead and place > 0)
         self._forecast = lambda: self.split.forecast(map(step_at, range(first + count, end, count)))
         self.data.expect(work.batches, self._forecast, self.split.is_plain)
         self.accumulated = min(count, end - first)
@@ -230,7 +222,7 @@ class Passes:
         self.current.has_backward = True
         weight = self._weight_of(self.current.number)
         with self.participant.accumulating() if self.left else nullcontext():
-            if self.is_idle and self.needs_graph:
+            if self.is_idle and self.terms.needs_graph:
                 backward(loss * 0)
             elif self.is_idle:
                 backward(torch.zeros((), device=loss.device, requires_grad=True))

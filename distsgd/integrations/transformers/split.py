@@ -29,7 +29,7 @@ class SplitTrainer:
         self._count = count
         self._compute = compute
         self._items: Any = None  # by which each loss is divided
-        passes.find_cutting = self._try_cutting
+        passes.terms.find_cutting = self._try_cutting
         passes.scale = 1.0
 
     def time_passes(self) -> None:

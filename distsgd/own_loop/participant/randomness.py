@@ -25,8 +25,7 @@ class Randomness:
         self.rank = rank
         self.device = device
         self._scripts_seed = torch.initial_seed()
-        states = random_states.read(device).items()
-        own = {name: checksum(each) if torch.is_tensor(each) else each for name, each in states}
+        own = random_states.comparable(device)
         first = local.of_first(own)
         self._offsets = {name: local.rank * (own[name] != first.get(name)) for name in own}
 

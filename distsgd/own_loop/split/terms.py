@@ -36,5 +36,7 @@ class Terms:
     is_free: bool  # a step may have any number of passes. Otherwise each of the script's batches gets exactly one
     find_cutting: Callable[[], Cutting]
     may_repeat: bool = True  # a step, after a failure. Otherwise later steps make up the lost samples
+    reads_ahead: bool = False  # the script computes a batch that it got before the step began
+    needs_graph: bool = False  # the script reads gradients of its inputs
     grain: int = 1  # see `quotas.Step` for these two
     together: int = 0
