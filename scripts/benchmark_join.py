@@ -4,8 +4,10 @@
     python scripts/benchmark_join.py named --write    # after it: two methods that we name instead; 15 minutes
     python scripts/benchmark_join.py growth --write   # a third machine joins a running pair; 4 minutes
 
-It needs root, iproute2, Debian's dict-gcide, TRL, and distilgpt2 from Hugging Face. docs/join-measurements.md has the
-method and the results.
+It needs root, iproute2, Debian's dict-gcide, TRL, and distilgpt2 from Hugging Face.
+
+In `race` and `named`, a step stands for 60 ms on a GPU. Steps and link are slowed alike, and the times are scaled back.
+Timers are not slowed, so "auto" underrates the link. The start, the checkpoints and the last average are not timed.
 """
 
 import argparse

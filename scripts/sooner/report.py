@@ -10,6 +10,7 @@ from sooner.runs import ALONE, LINKS
 
 WAYS = {"start": "distsgd start", "grow": "--batch grow", "ddp": "DDP"}
 COLOURS = "#0072b2", "#e69f00", "#999999"
+BACKING = {"facecolor": "white", "edgecolor": "none", "pad": 0}
 SECOND = {1: "two equal machines", 3: "the second is 3 times slower", 30: "the second is 30 times slower"}
 
 
@@ -38,17 +39,22 @@ def table(races: pd.DataFrame) -> str:
     return "\n".join(lines) + "\n"
 
 
+def _centre(link: str, place: int) -> float:
+    return [*LINKS].index(link) + 0.3 * (place - 1)
+
+
 def draw(races: pd.DataFrame, path: Path) -> None:
     figure = Figure(figsize=(10, 3.4), layout="constrained")
     for axes, (slower, title) in zip(figure.subplots(1, 3, sharey=True), SECOND.items(), strict=True):
         for place, (way, label) in enumerate(WAYS.items()):
             own = races[(races.way == way) & (races.slower == slower)]
-            centres = [[*LINKS].index(each) + 0.3 * (place - 1) for each in own.link]
+            centres = [_centre(each, place) for each in own.link]
             bars = axes.bar(centres, own.speed, 0.28, color=COLOURS[place], label=label)
-            texts = [f"{'≤' * pd.isna(loss)}{speed:.2f}" for speed, loss in zip(own.speed, own.loss, strict=True)]
-            axes.bar_label(
-                bars, texts, fontsize=7, bbox={"facecolor": "white", "edgecolor": "none", "pad": 0}, padding=1
-            )
+            bounds = ["at\nmost\n" * pd.isna(loss) for loss in own.loss]
+            texts = [f"{bound}{speed:.2f}" for bound, speed in zip(bounds, own.speed, strict=True)]
+            axes.bar_label(bars, texts, fontsize=7, bbox=BACKING, padding=1)
+            for link in {*LINKS} - {*own.link}:
+                axes.text(_centre(link, place), 0.03, "not run", rotation=90, ha="center", fontsize=7, color="grey")
         axes.axhline(1, color="black", linewidth=0.8, linestyle=":", zorder=0)
         axes.set(title=title, xlim=(-0.55, 2.55))
         axes.set_xticks(range(len(LINKS)), [each.replace(", ", "\n") for each in LINKS])
