@@ -107,10 +107,10 @@ def figure(frame: pd.DataFrame) -> Figure:
     for axes, (clock, links) in zip(drawn.subplots(2, 3, sharey="row"), CLOCKS.items(), strict=True):
         axes[0].set_ylabel(f"speed-up over one machine,\n{links} links")
         for axis, data in zip(axes, DATA.values(), strict=True):
-            for marker, (method, means) in zip("osD^vPX*<>", by_size(frame, data, clock).iterrows(), strict=True):
-                axis.plot(SIZES, means, marker=marker, label=method)
+            for marker, (method, means) in zip("osD^vPX*<>h", by_size(frame, data, clock).iterrows(), strict=True):
+                axis.plot(SIZES, means, marker=marker, label=method, color="black" if method == "sparseloco" else None)
             axis.set(title=data, xlabel="parameters")
-    drawn.legend(handles=drawn.axes[0].lines, loc="outside lower center", ncols=5)
+    drawn.legend(handles=drawn.axes[0].lines, loc="outside lower center", ncols=6)
     return drawn
 
 

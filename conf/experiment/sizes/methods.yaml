@@ -1,4 +1,4 @@
-title: Ten methods on models of 20 thousand, 200 thousand and 1 million parameters
+title: Eleven methods on models of 20 thousand, 200 thousand and 1 million parameters
 source: not in a paper
 notes:
   - As at the start of a race, all methods use the learning rate that is best on one machine (sizes/tuning).
@@ -18,7 +18,7 @@ virtual:
       - algorithm=allreduce nodes=1 steps=256
       - algorithm=allreduce nodes=1 steps=512 schedule.warmup_steps=64
       - algorithm=allreduce nodes=1 steps=1024 schedule.warmup_steps=128
-      - algorithm=allreduce,error_reset,dpsgd,sparta
+      - algorithm=allreduce,error_reset,dpsgd,sparta,sparseloco
       - algorithm=noloco algorithm.period=64
       - algorithm=local_sgd compression=int4 algorithm.period=8
       - algorithm=eager_diloco compression=int4 algorithm.period=4
