@@ -40,8 +40,17 @@ class Scattered:
         index = bisect_right(self._starts, start) - 1
         while start < stop:
             first, end = self._starts[index], min(stop, self._starts[index + 1])
-            yield self.tensors[index], slice(start - first, end - first)
+            yield _narrowed(self.tensors[index], start - first, end - first)
             start, index = end, index + 1
+
+
+def _narrowed(tensor: Tensor, start: int, stop: int) -> tuple[Tensor, slice]:
+    """Return the rows that hold these values, and the place in them. Flattening may copy, as with `channels_last`."""
+    if tensor.is_contiguous():
+        return tensor, slice(start, stop)
+    width = tensor.numel() // len(tensor)
+    first = start // width
+    return tensor[first : -(-stop // width)], slice(start - first * width, stop - first * width)
 
 
 def overlapping(tensors: Sequence[Tensor]) -> list[int]:
