@@ -33,6 +33,15 @@ def with_machines(text: str) -> str:
     return WORKER.sub("machine", text)
 
 
+def print_warnings() -> None:
+    """Print ours beside the launcher's lines, even if the script sends its logs to a file."""
+    logger = logging.getLogger("distsgd")
+    logger.addFilter(reword)
+    logger.addHandler(logging.lastResort or logging.StreamHandler())
+    logger.setLevel(logging.WARNING)
+    logger.propagate = False
+
+
 def reword(record: logging.LogRecord) -> bool:
     """Apply `with_machines` as a logger's filter."""
     record.msg = with_machines(record.getMessage())

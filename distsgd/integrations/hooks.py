@@ -10,7 +10,7 @@ from types import ModuleType
 from typing import Any
 
 from distsgd.core.joined import joined, noting_refusals
-from distsgd.core.output import reword, survive_lost_output
+from distsgd.core.output import print_warnings, survive_lost_output
 from distsgd.core.script_process import has_ended_on_purpose
 from distsgd.integrations import first_seed, own_order
 from distsgd.integrations.patching import surround_in_class
@@ -48,7 +48,7 @@ def _around(owner: Any, name: str, around: Callable[..., Any]) -> None:
 def _torch(module: Any) -> None:
     first_seed.remember()
     survive_lost_output()
-    logging.getLogger("distsgd").addFilter(reword)
+    print_warnings()
     logging.getLogger(TORCHRUN).addFilter(lambda _: not has_ended_on_purpose())
     import_module("torch.optim.optimizer").register_optimizer_step_pre_hook(SCRIPT.check_step)
     surround_in_class(module.Optimizer, "__init__", for_script(SCRIPT.make_optimizer))

@@ -183,6 +183,22 @@ def test_batches_in_a_fixed_order_refuse_only_the_added_machine(machines):
     assert len(pair[1].batches) < 10
 
 
+@pytest.mark.parametrize(("flags", "code"), [((), 2), (("--set", "loader=none"), 0)], ids=["guessed", "vouched"])
+def test_equal_inputs_are_found_although_the_script_draws_random_numbers(machines, flags, code):
+    words = written(machines, "for step in range(9): torch.rand(1); learn(data.dataset[step])")
+    pair = machines.pair(words, "--method", "sgp", *flags)
+    assert machines.ends(*pair) == [0, code], machines.outputs
+    assert "the same inputs as on another machine" in pair[1].output
+
+
+def test_quotas_that_cannot_hold_are_named_although_the_script_logs_to_a_file(machines):
+    code = "import logging; logging.basicConfig(filename='log.txt', level='ERROR')\nfor x in data: learn(x)"
+    words = written(machines, code)
+    pair = [machines.join(words, *PAIR, "--set", "cut=false") for _ in range(2)]
+    assert machines.ends(*pair) == [0, 0], machines.outputs
+    assert [each.output.count("CANNOT KEEP THE QUOTAS") for each in pair] == [1, 1]
+
+
 @pytest.mark.parametrize("reason", REFUSED)
 def test_a_wrong_guess_is_refused_with_the_lines_to_add(machines, reason):
     only = machines.join(written(machines, REFUSED[reason]), *SPLIT)

@@ -4,14 +4,19 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import torch
+from torch.utils._pytree import tree_leaves
 
 from distsgd.integrations.pytorch.loops import Loop, running_loops
 from distsgd.integrations.pytorch.refusals import NO_LOADER, refusal
 from distsgd.integrations.pytorch.stepping import Stepping
 from distsgd.integrations.script_loop.feeds import Position
 from distsgd.own_loop import random_states
+from distsgd.own_loop.fingerprints import fingerprint
 
 CHECKED_STEPS = 3
+COMPARED_EVERY = 256  # steps, for machines that are added later
+USE_LOADER = "take the batches from a DataLoader"
+EQUAL = "gives its model the same inputs as on another machine, so both do THE SAME WORK"
 SAME = "has no DataLoader, and does not draw each batch with a global generator. All machines would do THE SAME WORK"
 
 
@@ -56,7 +61,9 @@ class Drawn:
         self._steps = self.loop.batches()
         self._has_begun = False  # a step
         self._is_in_doubt = not is_vouched and self.loop.participant.rank > 0  # that its batches are random
+        self._is_vouched = is_vouched
         self._checked_steps = 0
+        self._inputs: list[int] = []  # their fingerprints, in a step that the machines compare
         self._generators: object = None  # after the last forward pass, whose dropout does not count
 
     def batches(self, loader: Any, loop: Loop | None, is_in_train_mode: bool) -> None:
@@ -67,11 +74,13 @@ class Drawn:
         if self._is_in_doubt and self._generators is not None and not self.loop.participant.shows_average:
             self._is_in_doubt = self._read_generators() == self._generators
             if self._is_in_doubt and self._checked_steps >= CHECKED_STEPS:
-                raise refusal(SAME, "take the batches from a DataLoader", NO_LOADER)
+                raise refusal(SAME, USE_LOADER, NO_LOADER)
         self._generators = None
         self._begin_step()
 
-    def after_forward(self) -> None:
+    def after_forward(self, inputs: object) -> None:
+        if self._is_compared(self.loop.participant.completed_steps + 1):
+            self._inputs += [fingerprint(each.detach()) for each in tree_leaves(inputs) if torch.is_tensor(each)]
         if self._is_in_doubt:
             self._generators = self._read_generators()
 
@@ -90,6 +99,22 @@ class Drawn:
     def after_step(self) -> None:
         self._has_begun = False
         self._checked_steps += 1
+        if self._is_compared(self.loop.participant.completed_steps):
+            self._compare_inputs()
+        self._inputs = []
+
+    def _is_compared(self, step: int) -> bool:
+        return step % COMPARED_EVERY == CHECKED_STEPS and not self.loop.is_idle
+
+    def _compare_inputs(self) -> None:
+        """A script may choose its samples only after the model has run, so its user's word counts."""
+        participant = self.loop.participant
+        inputs = participant.gather(self._inputs)
+        own = inputs.get(participant.rank)
+        if own and own in (each for rank, each in inputs.items() if rank < participant.rank):
+            if not self._is_vouched:
+                raise refusal(EQUAL, USE_LOADER, NO_LOADER)
+            participant.say(f"finds that the script {EQUAL}. To its script, each machine has rank 0")
 
     def close(self) -> None:
         self._steps.close()

@@ -92,7 +92,7 @@ class FromLoader:
     def before_forward(self) -> None:
         self._has_forward = True
 
-    def after_forward(self) -> None:
+    def after_forward(self, inputs: object) -> None:
         pass
 
     def before_backward(self) -> bool:

@@ -10,7 +10,7 @@ WRAP = """add these lines, as docs/elastic-loop.md explains:
     optimizer.finish()"""
 NAME_LOADER = "name the training loader's variable with --set loader=NAME"
 NAME_MODEL = "name its variable with --set model=NAME"
-NO_LOADER = "if each machine draws other batches anyway, pass --set loader=none"
+NO_LOADER = "if each machine draws other batches although each has rank 0, pass --set loader=none"
 
 
 def refusal(problem: str, *remedies: str) -> ConfigError:

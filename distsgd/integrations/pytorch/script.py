@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 ENDLESS = 10**9  # samples of a sampler that draws at random for ever
 ALONE = "takes optimizer steps that distsgd cannot share, so this machine would train alone"
+OUTSIDE = "It does not read its loader inside its loop, or takes the first batch before that loop"
 
 
 class LazyBatches(Iterator[Any]):
@@ -108,7 +109,7 @@ class Script:
             if self.training:
                 raise other_optimizer(optimizer)
             if self._unshared:
-                raise refusal(f"{ALONE}. It does not read its loader inside its loop", NAME_LOADER, NO_LOADER)
+                raise refusal(f"{ALONE}. {OUTSIDE}", NAME_LOADER, NO_LOADER)
             raise refusal(f"{ALONE}. It has no loop that calls a model, backward() and step()", NAME_MODEL)
 
     def iterate(self, plain: Callable[[Any], Iterator[Any]], loader: Any) -> Iterator[Any]:

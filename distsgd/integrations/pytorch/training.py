@@ -97,7 +97,7 @@ class Training:
         else:
             self._shortcuts.forget()
             output = forward(*arguments, **options)
-        self.parts.reading.after_forward()
+        self.parts.reading.after_forward((arguments, options))
         return output
 
     def _is_evaluating(self) -> bool:

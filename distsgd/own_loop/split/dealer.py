@@ -157,6 +157,8 @@ class Dealer:
         machines = self._with_speeds(reports)
         if agreed.cutting.loss == Loss.UNKNOWN and self._wants_to_cut(machines):
             self._agree_on_cutting()
+        if self.settings.quotas and len(machines) > 1 and self.step.units * self.step.dealt_turns == 1:
+            self._announcer.name_broken_quotas()
         reasons = {} if is_repeat or self.settings.quotas else self._useless(machines, reports)
         if why := reasons.get(self.stepper.worker.rank):
             return why

@@ -11,6 +11,10 @@ KEEPS_WHOLE = (
     "--set cut=true cuts it anyway"
 )
 JOINS = "finds that one pass must hold samples of several of the script's batches. With its loss, that is NOT EXACT"
+NO_QUOTAS = (
+    "CANNOT KEEP THE QUOTAS, because a step cannot be split. So one machine does all the work. "
+    "To deal out whole steps, leave out --method, or use --method split_local_sgd"
+)
 LOSSES = {Loss.MEAN: "a mean over samples", Loss.TOKEN_MEAN: "a mean over tokens", Loss.SUM: "a sum"}
 
 
@@ -23,6 +27,12 @@ class Announcer:
         self._quota = 1.0
         self._has_named_cutting = False
         self._has_named_joining = False
+        self._has_named_quotas = False
+
+    def name_broken_quotas(self) -> None:
+        if not self._has_named_quotas:
+            self._has_named_quotas = True
+            self.say(NO_QUOTAS)
 
     def announce(self, deal: Deal, cutting: Cutting, has_batch_norm: bool, joins_batches: bool) -> None:
         quota = deal.quotas()[self.rank]
