@@ -85,7 +85,10 @@ class Deal(NamedTuple):
 
     @classmethod
     def best(cls, machines: Sequence[Machine], step: Step) -> "Deal":
-        """Batches stay whole, unless cutting them clearly pays, or a machine has no room for one."""
+        """Batches stay whole, unless cutting them clearly pays, or a machine has no room for one.
+
+        But a step's only batch is cut, unless taking whole steps in turn clearly pays.
+        """
         room = min(each.batch_size for each in machines)
         grains = [step.grain] if step.grain else []
         if grains and step.is_even and any(each.processes > 1 for each in machines):
@@ -95,6 +98,8 @@ class Deal(NamedTuple):
             grains = [each for each in sizes if step.grain <= each <= room] or [room] * (room < step.batch_size)
         deals = [cls(tuple(machines), step._replace(grain=0))] if room >= step.batch_size or not grains else []
         deals += [cls(tuple(machines), step._replace(grain=each, turns=1)) for each in grains]
+        if len(machines) > 1 and step.batches == 1 and min(step.units, step.turns) > 1:
+            deals.sort(key=lambda each: not each.step.grain)
         return functools.reduce(lambda best, finer: finer if finer.seconds() < CLEAR * best.seconds() else best, deals)
 
     @property

@@ -160,6 +160,7 @@ def test_a_script_without_a_loader_lets_a_later_machine_in(machines):
         machines.until_said(second, "has joined")
     assert machines.one_result(first, second)["step"] == 150
     assert "drifted" not in machines.outputs
+    assert "first replays its script" in second.output
 
 
 def test_alone_a_script_without_a_loader_keeps_its_bits_and_its_unused_weights(machines):

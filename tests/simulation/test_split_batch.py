@@ -26,7 +26,8 @@ TWO = Scenario(1, 2, "allreduce", steps=40, step_s=4.0, delay_s=0.001, bandwidth
 class Run:
     """A training with one weight for each sample, which only that sample moves, and a last weight that all move."""
 
-    def __init__(self, scenario, slower=lambda rank, step: 1, shape=SHAPE, loss=Loss.MEAN, is_free=True):
+    def __init__(self, scenario, slower=lambda rank, step: 1, shape=SHAPE, loss=Loss.MEAN, is_free=True, replay_s=0):
+        self.replay_s = replay_s
         self.scenario = scenario
         self.slower = slower
         self.terms = Terms(shape=shape, own=shape, is_free=is_free, find_cutting=lambda: Cutting(loss))
@@ -98,6 +99,8 @@ class Run:
                 for _ in range(2 * (turn is Turn.TRIAL)):
                     with split.timing(1):
                         compute(1)
+                if turn is Turn.JUMP and self.replay_s:
+                    training.world.sleep(self.replay_s)
                 if turn is Turn.COMPUTE:
                     self.times.setdefault(0, training.world.time_s)
                     attempt()
@@ -254,3 +257,21 @@ def test_a_machine_that_was_slow_for_a_moment_soon_works_again():
     run = Run(replace(TWO, steps=60), lambda rank, step: 30 if rank and step in (20, 21) else 1, **way)
     assert "GETS NO WORK" in run.log
     assert run.speedup(40) > 1.9, run.log
+
+
+@pytest.mark.slow
+def test_a_long_wait_for_a_new_machines_replay_is_not_held_against_it():
+    scenario = replace(TWO, steps=130, late_s={1: 90}, timeout_s=900)
+    run = Run(scenario, shape=Shape(None, 12, 1, 1), is_free=False, replay_s=400)
+    assert "GETS NO WORK" not in run.log
+    assert run.speedup() < 1 < 1.9 < run.speedup(110), run.log
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_free", [True, False])
+def test_local_steps_cut_a_single_batch_instead_of_taking_turns(is_free):
+    scenario = replace(TWO, method="split_local_sgd", settings={"period": 4})
+    run = Run(scenario, shape=Shape(None, 12, 1, 1), is_free=is_free)
+    assert "cuts the batches" in run.log
+    assert "WHOLE STEPS" not in run.log
+    assert run.speedup(8) > 1.9, run.log

@@ -29,6 +29,7 @@ MOST_EMPTY_EPOCHS = 100_000
 MOST_LATE_BATCHES = 10_000_000
 SAVE_PERIODS = "checkpointing_steps", "save_steps"  # the usual names in a script
 TOTAL = f"give the number of steps as {'--set ' if joined() else ''}total_steps=N"
+REPLAYS = "first replays its script up to step %d, without training. Ignore the losses that it prints until then"
 OVERRUN = (
     "distsgd: ENDS THE TRAINING at step %d, where its schedule has ended and the machines together have used all its "
     "batches. The script counts on, but trains no more. For a longer training, %s"
@@ -312,6 +313,8 @@ class ScriptLoop:
             if self._replay:
                 place = self._replay.begin(place, is_start=before is Phase.WAITING)
                 self._epoch = max(self._epoch, place // self._per_epoch) if before is Phase.WAITING else self._epoch
+                if place < self.position.batches:
+                    self.participant.say(REPLAYS % steps)
         elif before is Phase.BEHIND and self._replay:
             self._replay.place = self._idle_batch = None
             self.counted = steps

@@ -82,6 +82,7 @@ class Dealer:
         self.speed = Speed()
         self.spent_s: list[float] = []  # in each step since the last deal
         self.machines: list[Machine] = []  # with their latest speeds
+        self.met_at = -1  # the completed steps when the members last changed
         self.changes = 0  # of the deal or the members
         self.blames_link = False  # for the last machine that got no work
         self._life: object = None
@@ -154,6 +155,7 @@ class Dealer:
         agreed = self.agreed
         reports = self._reports()
         are_new = self._note_members(reports)
+        self.met_at = self.stepper.worker.step if are_new else self.met_at
         machines = self._with_speeds(reports)
         if agreed.cutting.loss == Loss.UNKNOWN and self._wants_to_cut(machines):
             self._agree_on_cutting()

@@ -10,6 +10,7 @@ KEEPS_WHOLE = (
     "keeps each batch whole, because cutting it may change its loss, as with in-batch negatives or class weights. "
     "--set cut=true cuts it anyway"
 )
+IN_TURN = "the steps. Splitting them is impossible or slower, so the machines take WHOLE STEPS, which is not exact"
 JOINS = "finds that one pass must hold samples of several of the script's batches. With its loss, that is NOT EXACT"
 NO_QUOTAS = (
     "CANNOT KEEP THE QUOTAS, because a step cannot be split. So one machine does all the work. "
@@ -38,8 +39,7 @@ class Announcer:
         quota = deal.quotas()[self.rank]
         if abs(quota - self._quota) > NOTABLE or (quota == 1) != (self._quota == 1):
             self._quota = quota
-            whole = "the steps. They cannot be split, so the machines take WHOLE STEPS in turn, which is not exact"
-            self.say(f"computes {quota:.0%} of {whole if deal.step.units == 1 and quota < 1 else 'each step'}")
+            self.say(f"computes {quota:.0%} of {IN_TURN if deal.step.units == 1 and quota < 1 else 'each step'}")
         if joins_batches and not self._has_named_joining:
             self._has_named_joining = True
             self.say(JOINS)

@@ -52,7 +52,8 @@ class Savings:
         messages_s, handovers_s = (now - then for now, then in zip(waited_s, self._waited_s or waited_s, strict=True))
         self._waited_s = waited_s
         usual_steps = attempt.samples / deal.step.samples
-        dealer.spent_s.append((computing_s + messages_s) / usual_steps)
+        is_usual = worker.step != dealer.met_at + 1  # the wait for a new machine's script does not come again
+        dealer.spent_s.append((computing_s + messages_s * is_usual) / usual_steps)
         dealer.agreed.was_exact &= dealer.is_exact
         self.saved_s -= max(messages_s, handovers_s)
         if len(dealer.machines) > 1 and not dealer.agreed.is_guess:
