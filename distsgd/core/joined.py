@@ -43,7 +43,6 @@ from distsgd.errors import ConfigError
 
 VARIABLE = "DISTSGD_JOINED"
 CHECKPOINT = "checkpoint"
-LEAVE = "leave"
 FINAL_MODELS = "final"
 SPLIT = "split"  # the machines divide the samples of each of the script's steps
 GROW = "grow"  # each machine has the script's whole batch
@@ -88,13 +87,12 @@ class Joined(NamedTuple):
 
     @property
     def leave(self) -> Path:
-        return Path(self.folder, LEAVE)
+        return Path(self.folder, "leave")
 
     @property
     def must_leave(self) -> bool:
         """Without its launcher, a training would hold a rank that the next one hands out again."""
-        is_asked = os.access(f"{self.folder}/{LEAVE}", os.F_OK)  # pathlib is too slow for every step
-        return is_asked or not _was_running(self.launcher, int(env.now()))
+        return self.leave.exists() or not _was_running(self.launcher, int(env.now()))
 
     @property
     def outcome(self) -> Outcome:
