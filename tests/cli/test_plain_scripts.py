@@ -79,6 +79,27 @@ def test_odd_steps_give_the_scripts_own_result(machines):
     assert "cuts the batches" in machines.outputs
 
 
+def test_a_repeated_step_does_not_move_the_end_that_a_script_finds_by_its_loaders_length(machines):
+    code = """
+        import os, pathlib
+        torch.manual_seed(0)
+        model.reset_parameters()
+        for epoch in range(3):
+            for place, x in enumerate(data, 1):
+                if (epoch, place) == (1, 2) and os.environ.get("FAILS_ONCE") and not os.path.exists("failed"):
+                    pathlib.Path("failed").touch()
+                    os.kill(os.getpid(), 9)
+                model(x / 9).square().mean().backward()
+                if place % 4 == 0 or place == len(data):
+                    optimizer.step()
+                    optimizer.zero_grad()
+        torch.save(model.state_dict(), "result.pt")
+    """
+    expected = alone(machines, words := written(machines, code))
+    assert_own_result(machines, expected, machines.join(words, *PAIR), machines.join(words, *PAIR, FAILS_ONCE="1"))
+    assert "machine 1 left" in machines.outputs
+
+
 def test_a_growing_batch_keeps_an_unseeded_split_alike_and_schedules_whole(machines):
     code = """
         import numpy, random

@@ -9,6 +9,8 @@ from typing import Any, Protocol
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.split.passes import Passes
 
+COUNTS_TWICE = "repeats a step, whose batches its script counts twice. That may regroup this epoch's last batches"
+
 
 class Position:
     """The batches that each machine has taken so far."""
@@ -123,6 +125,8 @@ class SplitBatches:
         passes.current = None
         if passes.split.must_repeat():
             position.batches = max(self._first_of_step, epoch * per_epoch)
+            if passes.split.accumulates_by_hand:
+                passes.participant.say(COUNTS_TWICE)
 
     def trial(self) -> Iterator[Any]:
         with closing(self.passes.trial()) as batches:

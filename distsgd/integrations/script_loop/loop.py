@@ -169,6 +169,8 @@ class ScriptLoop:
         is_by_hand = self.position.batches > (self.participant.completed_steps + 1) * self._accumulation
         if self.feed.length is None:
             raise TypeError("the training data has no length")
+        if self.place is Place.IN_BATCH and self._yielded >= self.feed.length:  # a repeated step has moved the end
+            return self._yielded + self._end - self.position.batches
         return self._yielded if is_last and is_by_hand else self.feed.length
 
     def show_average(self) -> None:
