@@ -33,9 +33,16 @@ def with_machines(text: str) -> str:
     return WORKER.sub("machine", text)
 
 
+class _AlwaysOn(logging.Logger):
+    """A logger that survives `logging.config`, which by default disables all that exist."""
+
+    disabled = property(lambda self: False, lambda self, value: None)  # type: ignore[assignment]
+
+
 def print_warnings() -> None:
     """Print ours beside the launcher's lines, even if the script sends its logs to a file."""
     logger = logging.getLogger("distsgd")
+    logger.__class__ = _AlwaysOn
     logger.addFilter(reword)
     logger.addHandler(logging.lastResort or logging.StreamHandler())
     logger.setLevel(logging.WARNING)
