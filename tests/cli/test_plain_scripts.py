@@ -79,17 +79,24 @@ def test_odd_steps_give_the_scripts_own_result(machines):
     assert "cuts the batches" in machines.outputs
 
 
-def test_a_repeated_step_does_not_move_the_end_that_a_script_finds_by_its_loaders_length(machines):
-    code = """
+@pytest.mark.parametrize("accelerates", [False, True])
+def test_a_repeated_step_does_not_move_the_end_that_a_script_finds_by_its_loaders_length(machines, accelerates):
+    code = f"""
         import os, pathlib
         torch.manual_seed(0)
         model.reset_parameters()
+        net, backward = model, torch.Tensor.backward
+        if {accelerates}:
+            import accelerate
+            accelerator = accelerate.Accelerator(cpu=True)
+            net, optimizer, data = accelerator.prepare(model, optimizer, data)
+            backward = accelerator.backward
         for epoch in range(3):
             for place, x in enumerate(data, 1):
                 if (epoch, place) == (1, 2) and os.environ.get("FAILS_ONCE") and not os.path.exists("failed"):
                     pathlib.Path("failed").touch()
                     os.kill(os.getpid(), 9)
-                model(x / 9).square().mean().backward()
+                backward(net(x / 9).square().mean())
                 if place % 4 == 0 or place == len(data):
                     optimizer.step()
                     optimizer.zero_grad()
@@ -98,6 +105,7 @@ def test_a_repeated_step_does_not_move_the_end_that_a_script_finds_by_its_loader
     expected = alone(machines, words := written(machines, code))
     assert_own_result(machines, expected, machines.join(words, *PAIR), machines.join(words, *PAIR, FAILS_ONCE="1"))
     assert "machine 1 left" in machines.outputs
+    assert "its result may differ" in machines.outputs  # we cannot see how a script groups its batches
 
 
 def test_a_growing_batch_keeps_an_unseeded_split_alike_and_schedules_whole(machines):
@@ -214,7 +222,12 @@ def test_equal_inputs_are_found_although_the_script_draws_random_numbers(machine
 
 
 def test_quotas_that_cannot_hold_are_named_although_the_script_logs_to_a_file(machines):
-    code = "import logging; logging.basicConfig(filename='log.txt', level='ERROR')\nfor x in data: learn(x)"
+    code = """
+        import logging.config
+        logging.config.dictConfig({"version": 1, "disable_existing_loggers": True})
+        logging.basicConfig(filename="log.txt", level="ERROR")
+        for x in data: learn(x)
+    """
     words = written(machines, code)
     pair = [machines.join(words, *PAIR, "--set", "cut=false") for _ in range(2)]
     assert machines.ends(*pair) == [0, 0], machines.outputs

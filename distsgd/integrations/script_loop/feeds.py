@@ -127,6 +127,7 @@ class SplitBatches:
             position.batches = max(self._first_of_step, epoch * per_epoch)
             if passes.split.accumulates_by_hand:
                 passes.participant.say(COUNTS_TWICE)
+                passes.split.note_inexact()
 
     def trial(self) -> Iterator[Any]:
         with closing(self.passes.trial()) as batches:

@@ -181,6 +181,9 @@ class Split:
 
     def _owe(self, batches: Iterable[Batch]) -> None:
         self.dealer.agreed.debts.owed += batches
+        self.note_inexact()
+
+    def note_inexact(self) -> None:
         self.dealer.agreed.was_exact = False
 
     def forecast(self, later: Iterable[Sequence[Batch]]) -> Iterator[Batch]:
