@@ -109,6 +109,10 @@ class SplitLocalSGD(Stepwise):
         s.k = 0
         return is_open
 
+    def last_round(self, s: State) -> Vector:
+        """Return the model of the last round, which all workers have."""
+        return s.theta
+
     def move(self, s: State, x: Vector) -> None:
         s.theta = x
         s.x = x.clone()

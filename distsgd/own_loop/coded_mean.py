@@ -25,9 +25,10 @@ INT8 = Quantized()
 def common_start(stepper: Stepper, x: Tensor) -> Tensor | None:
     """Return the model of the last round, if this way fits. All processes must call this."""
     worker = stepper.worker
-    if not (stepper.reduction.is_split and worker.compression and isinstance(stepper.method.algorithm, SplitLocalSGD)):
+    algorithm = stepper.method.algorithm
+    if not (stepper.reduction.is_split and worker.compression and isinstance(algorithm, SplitLocalSGD)):
         return None
-    start: Tensor = x if worker.state is None else worker.state.theta
+    start: Tensor = x if worker.state is None else algorithm.last_round(worker.state)
     return start if 1 < count_if_equal(stepper, start) <= MOST_MACHINES else None
 
 
