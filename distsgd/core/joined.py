@@ -26,7 +26,6 @@ pid, parent, first_training, script   the process
 """
 
 import contextlib
-import functools
 import json
 import os
 from collections.abc import Iterator
@@ -36,7 +35,6 @@ from typing import Any, NamedTuple
 
 import psutil
 
-from distsgd.core.environment import env
 from distsgd.core.files import Row, overwrite_json, read_json
 from distsgd.core.output import with_machines
 from distsgd.errors import ConfigError
@@ -92,7 +90,7 @@ class Joined(NamedTuple):
     @property
     def must_leave(self) -> bool:
         """Without its launcher, a training would hold a rank that the next one hands out again."""
-        return self.leave.exists() or not _was_running(self.launcher, int(env.now()))
+        return self.leave.exists() or not is_running(self.launcher)
 
     @property
     def outcome(self) -> Outcome:
@@ -148,12 +146,6 @@ def is_running(pid: int) -> bool:
     with contextlib.suppress(psutil.Error):
         return bool(psutil.Process(pid).status() != psutil.STATUS_ZOMBIE)
     return False
-
-
-@functools.lru_cache(maxsize=1)
-def _was_running(pid: int, second: int) -> bool:
-    """Look only once in that second."""
-    return is_running(pid)
 
 
 def joined() -> Joined | None:

@@ -46,6 +46,10 @@ class Step(NamedTuple):
         return max(1, self.turns // (self.together or 1))
 
     @property
+    def dealt_units(self) -> int:
+        return self.units * self.dealt_turns
+
+    @property
     def samples(self) -> int:
         return self.batches * self.batch_size
 
@@ -108,14 +112,14 @@ class Deal(NamedTuple):
 
     def seconds(self, machines: Sequence[Machine] = ()) -> float:
         """Return a step's computing time, if the machines have these speeds by now."""
-        units = self.step.units * self.step.dealt_turns
+        units = self.step.dealt_units
         counts = apportion(units, self._costs(self.machines))
         times = zip(counts, self._costs(machines or self.machines), strict=True)
         return max(count * cost for count, cost in times if count) * self.step.samples / units
 
     def quotas(self) -> dict[int, float]:
         """Return each machine's part of the samples, by rank."""
-        units = self.step.units * self.step.dealt_turns
+        units = self.step.dealt_units
         counts = iter(apportion(units, self._costs(self.machines)))
         return {each.rank: sum(itertools.islice(counts, self._parties(each))) / units for each in self.machines}
 
@@ -205,7 +209,7 @@ def useless(machines: Sequence[Machine], step: Step) -> dict[int, str]:
 
 
 def _why_useless(machine: Machine, fastest: Machine, step: Step) -> str:
-    if step.units * step.dealt_turns == 1:
+    if step.dealt_units == 1:
         return "a step cannot be split. To deal out whole steps, use --method split_local_sgd; or use --batch grow"
     if (slower := fastest.speed / machine.speed) >= 2:
         return f"it is {slower:.0f} times slower than machine {fastest.rank}"

@@ -18,7 +18,6 @@ from virtual_network import Network
 from virtual_world import Event, Process, World
 
 from distsgd.core import script_process
-from distsgd.core.joined import _was_running
 from distsgd.errors import ConfigError, DistsgdError
 
 OUT = "out"  # the script's argument: a link to a folder outside its working folder
@@ -197,7 +196,6 @@ class Child:
     """The stand-in for the product's `Child`. Its one process runs the system's script."""
 
     def __init__(self, system, command, joined):
-        _was_running.cache_clear()  # an earlier simulation has used the same ids and times
         script_process._FIRST.pop(joined.folder, None)  # a new process has not counted any training
         self.system = system
         self.program = system.execute("script", system.current.machine, system.script, system.current, joined.variables)

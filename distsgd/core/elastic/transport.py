@@ -81,6 +81,11 @@ class ElasticTransport:
         worker.may_lose_workers = membership.may_be_alone = True
 
     @property
+    def is_only_process(self) -> bool:
+        """Whether this process has nobody to agree with, on its machine or on another."""
+        return self.local.size == len(self.membership.view.members) == 1
+
+    @property
     def absent(self) -> Collection[int]:
         """The processes of a worker may learn of a new view at different steps, so they agree on this."""
         members = self.membership.over_link(lambda: self.membership.view.members)

@@ -109,7 +109,7 @@ class Chooser:
     @property
     def _is_only_process(self) -> bool:
         transport = self.stepper.reduction.transport
-        return transport is not None and transport.local.size == len(transport.membership.view.members) == 1
+        return transport is not None and transport.is_only_process
 
     @property
     def may_communicate(self) -> bool:

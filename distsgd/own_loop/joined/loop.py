@@ -30,6 +30,7 @@ from distsgd.own_loop.joined.sending import Sender
 FIRST_SAVE_S = 10.0  # after the first step. Each later pause is four times as long, up to --save-every
 FIRST_RETRY_S = 2.0  # after a failed save that keeps the script from exiting. Later pauses double
 LONGEST_RETRY_S = 30.0
+LOOK_EVERY_S = 1.0  # whether the launcher still runs. In every step, that would slow down short ones
 SAVES_APART = 20  # a save waits at least so many times as long as the last one has taken
 
 
@@ -59,6 +60,7 @@ class JoinedLoop:
         self._pause_s = min(FIRST_SAVE_S, joined.save_every_s)
         self._retry_s = FIRST_RETRY_S
         self._save_at_s = self._retry_at_s = float("-inf")
+        self._look_at_s = float("-inf")
         self._sender = Sender(loop, calls.averaged)
         self.on_stop: Callable[[], None] | None = None  # writes a framework's own checkpoint of the average
         self.wish_to_save = threading.Event()
@@ -125,10 +127,18 @@ class JoinedLoop:
         if has_next_step and loop.takes_part:
             must_stop = loop.place.seats is not None and loop.place.seats.must_stop
             is_agreed = is_last(membership, seats.STOP, self.worker.step, must_stop)
-            order = Order.STOP if is_agreed else Order.LEAVE if self.joined.must_leave else order
+            order = Order.STOP if is_agreed else Order.LEAVE if self._must_leave() else order
         must_send = bool(self._sender.requests) and membership.leads
         must_save = self.reporter.steps > 0 and (env.now() > self._save_at_s or self.wish_to_save.is_set())
         return flags._replace(order=order, must_send=must_send, must_save=must_save)
+
+    def _must_leave(self) -> bool:
+        if env.now() < self._look_at_s:
+            return self.joined.leave.exists()
+        if self.joined.must_leave:
+            return True
+        self._look_at_s = env.now() + LOOK_EVERY_S
+        return False
 
     def obey(self, flags: Flags) -> None:
         """Save and exit if that is asked for. Call this before each step, before other workers are let in."""

@@ -133,7 +133,7 @@ class AtPlace:
         """Until a machine is added, a batch that cannot be split keeps the script's own gradients too."""
         transport = self.loop.transport
         assert transport is not None
-        self._had_company |= len(transport.membership.view.members) > 1
+        self._had_company |= not transport.is_only_process
         is_spared = self.stepper.method.keeps_workers_equal and not self._had_company
         self.stepper.reduction.stay_inside(is_spared)
         transport.has_synchronized |= is_spared

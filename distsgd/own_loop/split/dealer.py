@@ -143,7 +143,7 @@ class Dealer:
         transport = stepper.reduction.transport
         assert transport is not None
         is_settled = self.speed.is_settled and len(self.spent_s) < LONE_STEPS and not self.agreed.debts.owed
-        is_simple = transport.local.size == 1 and stepper.method.shares_gradients
+        is_simple = transport.is_only_process and stepper.method.shares_gradients
         if not (self.agreed.deal and is_settled and is_simple and self._life == transport.membership.name):
             return False
         if is_alone := self.agreed.arrivals == [*transport.membership.view.members] == [stepper.worker.rank]:
@@ -159,7 +159,7 @@ class Dealer:
         machines = self._with_speeds(reports)
         if agreed.cutting.loss == Loss.UNKNOWN and self._wants_to_cut(machines):
             self._agree_on_cutting()
-        if self.settings.quotas and len(machines) > 1 and self.step.units * self.step.dealt_turns == 1:
+        if self.settings.quotas and len(machines) > 1 and self.step.dealt_units == 1:
             self._announcer.name_broken_quotas()
         reasons = {} if is_repeat or self.settings.quotas else self._useless(machines, reports)
         if why := reasons.get(self.stepper.worker.rank):
@@ -212,7 +212,7 @@ class Dealer:
     def _with_speeds(self, reports: dict[int, Report]) -> list[Machine]:
         """While nobody knows its speed, the first machine works alone."""
         known = [each.whole_s for each in reports.values() if each.whole_s]
-        units = self.step.units * self.step.dealt_turns / sum(each.processes for each in reports.values())
+        units = self.step.dealt_units / sum(each.processes for each in reports.values())
         machines = []
         for rank, each in reports.items():
             guess_s = min(UNTIMED, max(1, units)) * min(known) if known else 1.0 if rank == min(reports) else math.inf

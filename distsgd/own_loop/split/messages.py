@@ -26,30 +26,29 @@ class Announcer:
         self.say = say
         self.rank = rank
         self._quota = 1.0
-        self._has_named_cutting = False
-        self._has_named_joining = False
-        self._has_named_quotas = False
+        self._said: set[str] = set()
 
     def name_broken_quotas(self) -> None:
-        if not self._has_named_quotas:
-            self._has_named_quotas = True
-            self.say(NO_QUOTAS)
+        self._say_once(NO_QUOTAS)
 
     def announce(self, deal: Deal, cutting: Cutting, has_batch_norm: bool, joins_batches: bool) -> None:
         quota = deal.quotas()[self.rank]
         if abs(quota - self._quota) > NOTABLE or (quota == 1) != (self._quota == 1):
             self._quota = quota
             self.say(f"computes {quota:.0%} of {IN_TURN if deal.step.units == 1 and quota < 1 else 'each step'}")
-        if joins_batches and not self._has_named_joining:
-            self._has_named_joining = True
-            self.say(JOINS)
-        if deal.step.grain and not self._has_named_cutting:
-            self._has_named_cutting = True
-            self.say(
+        if joins_batches:
+            self._say_once(JOINS)
+        if deal.step.grain:
+            self._say_once(
                 f"cuts the batches of {deal.step.batch_size} samples, and takes their loss for "
                 f"{LOSSES[Loss(cutting.loss)]}. {'BatchNorm then sees only a part of each. ' * has_batch_norm}"
                 "--set cut=false keeps them whole"
             )
+
+    def _say_once(self, text: str) -> None:
+        if text not in self._said:
+            self._said.add(text)
+            self.say(text)
 
 
 def slow_link(spent_s: float, without_s: float, is_auto: bool) -> str:
