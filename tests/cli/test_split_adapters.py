@@ -12,6 +12,7 @@ import sys
 
 import pytest
 import torch
+from environments import LIGHTNING, TRAINER, python_with
 from joined_machines import DISTSGD, SCRIPTS, TORCHRUN, script
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
@@ -27,12 +28,14 @@ ADAPTERS = {
     "pytorch": ("pytorch", {}),
 }
 FRAMEWORKS = "trainer", "accelerate", "lightning"
+PACKAGES = {"trainer": TRAINER, "lightning": LIGHTNING}
 
 
 def command(adapter, processes=1, **options):
     name, own = ADAPTERS[adapter]
-    has_launcher = (processes > 1 and adapter != "lightning") or options.get("needs_ddp")
-    launcher = [*TORCHRUN[:-1], "--standalone", f"--nproc-per-node={processes}"] if has_launcher else [sys.executable]
+    launcher = [python_with(*PACKAGES[adapter]) if adapter in PACKAGES else sys.executable]
+    if (processes > 1 and adapter != "lightning") or options.get("needs_ddp"):
+        launcher += [*TORCHRUN[1:-1], "--standalone", f"--nproc-per-node={processes}"]
     return script(f"sentences_{name}", json.dumps(own | options | {"devices": processes}), launcher=launcher)
 
 
