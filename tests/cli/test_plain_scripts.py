@@ -30,6 +30,9 @@ REFUSED = {
     "from 6 to 2 batches": "for _ in 1, 2:\n for x in data: learn(x)\n data.dataset.resize_(8, 2)",
     "has replaced its training loader": "for each in data, more:\n for x in each: learn(x)",
     "has unfrozen": "model.bias.requires_grad_(False)\nfor x in data: learn(x); model.bias.requires_grad_(True)",
+    "trains without loss.backward()": """
+        for i, x in enumerate(data): torch.autograd.backward(model(x).mean()); i % 2 and optimizer.step()
+    """,
     "cannot train a GAN": """
         second = torch.optim.SGD(other.parameters())
         for x in data: learn(x); other(x).mean().backward(); second.step()
@@ -85,7 +88,7 @@ def test_a_repeated_step_does_not_move_the_end_that_a_script_finds_by_its_loader
         import os, pathlib
         torch.manual_seed(0)
         model.reset_parameters()
-        net, backward = model, torch.Tensor.backward
+        net, backward = model, lambda loss: loss.backward()
         if {accelerates}:
             import accelerate
             accelerator = accelerate.Accelerator(cpu=True)

@@ -82,7 +82,8 @@ class FromLoader:
 
     def _note_reading_ahead(self, epoch: "Epoch") -> None:
         if self._has_forward or epoch.count > 1:
-            raise refusal(f"{UNUSED}, or reads more than one batch ahead", NAME_LOADER, NO_LOADER)
+            problem = f"{UNUSED}, trains without loss.backward(), or reads more than one batch ahead"
+            raise refusal(problem, NAME_LOADER, NO_LOADER)
         self.reads_ahead = True
         if passes := self.stepping.passes:
             passes.terms.may_repeat = False
