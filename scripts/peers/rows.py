@@ -104,5 +104,6 @@ ROWS = [
     Row("torchft Streaming DiLoCo", STREAMING_PERIOD, partial(with_torchft.diloco, fragments=FRAGMENTS)),
     *ours("streaming_diloco", "int4", period=STREAMING_PERIOD, fragments=FRAGMENTS, overlap=1),
     *ours("sparseloco", period=PERIOD),
+    *ours("split_local_sgd", "int8", period=PERIOD),
     *ours("sgp"),
 ]
