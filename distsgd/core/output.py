@@ -36,7 +36,7 @@ def with_machines(text: str) -> str:
 class _AlwaysOn(logging.Logger):
     """A logger that survives `logging.config`, which by default disables all that exist."""
 
-    disabled = property(lambda self: False, lambda self, value: None)  # type: ignore[assignment]
+    disabled = property(lambda self: False, lambda self, value: None)
 
 
 def print_warnings() -> None:
