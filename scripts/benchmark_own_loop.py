@@ -1,9 +1,10 @@
 """Compare `DistributedOptimizer` with hand-written loops that communicate the same.
 
-    python scripts/benchmark_own_loop.py [--model lenet resnet18 gpt] [--method allreduce diloco sgp] [--seconds 30]
+    python scripts/benchmark_own_loop.py [--model lenet resnet18 gpt] [--method allreduce diloco ...] [--seconds 30]
 
 Two gloo processes hold both loops. The loops take turns of a few steps, in changing order, so both see the same machine
 load. Each pair of turns gives one ratio. The script also checks that both loops compute the same weights.
+The exception is sparseloco: it runs beside the hand-written DiLoCo, so its ratio includes the compression.
 
 With --checks, the other loop is DistributedOptimizer without its checks for changed parameters, NaN and drift.
 """
@@ -26,6 +27,7 @@ from distsgd.runner.problem import cross_entropy
 from distsgd.runner.runtimes.real.processes import OWN_BUFFERS
 
 PERIOD = 8  # DiLoCo's default
+IN_ROUNDS = "diloco", "sparseloco"
 MODELS = {  # the builder, a sample's shape, the classes and the batch size
     "lenet": ("lenet", (1, 28, 28), 10, 32),
     "resnet18": ("resnet18_cifar", (3, 32, 32), 10, 16),
@@ -80,11 +82,12 @@ class Loop:
         self.optimizer: torch.optim.Optimizer = torch.optim.AdamW(self.model.parameters(), lr=1e-6, fused=True)
         self.communicate: Callable[[int], None] = lambda _: None
         if is_ours:
-            self.optimizer = DistributedOptimizer(self.optimizer, self.model, method)
+            settings: dict[str, Any] = {"period": PERIOD} if method in IN_ROUNDS else {}
+            self.optimizer = DistributedOptimizer(self.optimizer, self.model, method, **settings)
         elif method == "allreduce":
             self.model = DistributedDataParallel(self.model, gradient_as_bucket_view=True, **OWN_BUFFERS)
         else:
-            self.communicate = (bare_diloco if method == "diloco" else bare_sgp)(self.model)
+            self.communicate = (bare_diloco if method in IN_ROUNDS else bare_sgp)(self.model)
 
     def switch_off_checks(self) -> None:
         steps = cast("Any", self.optimizer)._participant._steps
@@ -110,20 +113,20 @@ def measure(name: str, method: str, seconds: float, checks: bool = False) -> lis
     loops = Loop(name, method, is_ours=True), Loop(name, method, is_ours=checks)
     if checks:
         loops[1].switch_off_checks()
-    steps = PERIOD if method == "diloco" or name == "lenet" else 2
+    steps = PERIOD if method in IN_ROUNDS or name == "lenet" else 2
     for loop in loops:
         loop.seconds(PERIOD)
     pairs: list[tuple[float, float]] = []
     while steps * sum(map(sum, pairs)) < seconds or len(pairs) < 10:
         times = {loop: loop.seconds(steps) / steps for loop in loops[:: (-1) ** len(pairs)]}
         pairs.append((times[loops[0]], times[loops[1]]))
-    assert torch.equal(*(parameters_to_vector(loop.model.parameters()) for loop in loops))
+    assert method == "sparseloco" or torch.equal(*(parameters_to_vector(loop.model.parameters()) for loop in loops))
     return pairs
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    methods = ["allreduce", "diloco", "sgp"]
+    methods = ["allreduce", "diloco", "sgp", "sparseloco"]
     parser.add_argument("--model", nargs="+", choices=MODELS, default=[*MODELS])
     parser.add_argument("--method", nargs="+", choices=methods, default=methods)
     parser.add_argument("--seconds", type=float, default=30, help="for each model and method")
