@@ -27,6 +27,7 @@ class Adapter(NamedTuple):
     idle_batches: int = 0  # in each completed epoch, after a return
     ends_at_once: bool = False  # it cannot take more steps after its script has decided to end
     is_plain: bool = False  # after a return, it computes two idle batches in all. It saves only after its epochs
+    starts_processes: bool = False  # itself, without torchrun
 
     def steps(self, epochs):
         return epochs * BATCHES // self.accumulation
@@ -45,7 +46,7 @@ class Adapter(NamedTuple):
             "with_lightning": {"arguments": {"max_epochs": epochs, "devices": processes}},
         }[self.name]
         launcher = [python_with(*self.packages)]
-        if processes > 1 and self.packages != LIGHTNING:
+        if processes > 1 and not self.starts_processes:
             launcher += TORCHRUN[1:]
         name = "with_pytorch" if self.is_plain else self.name
         return script(name, json.dumps({"averages": True} | options), launcher=launcher)
@@ -54,10 +55,10 @@ class Adapter(NamedTuple):
 ADAPTERS = [
     Adapter("with_trainer", TRAINER),
     Adapter("with_accelerate", TRAINER, accumulation=2, idle_batches=1, ends_at_once=True),
-    Adapter("with_lightning", LIGHTNING),
+    Adapter("with_lightning", LIGHTNING, starts_processes=True),
     Adapter("own_loop", ends_at_once=True),
     Adapter("with_pytorch", ends_at_once=True, is_plain=True),
-    Adapter("with_fabric", LIGHTNING, ends_at_once=True, is_plain=True),
+    Adapter("with_fabric", LIGHTNING, ends_at_once=True, is_plain=True, starts_processes=True),
 ]
 
 

@@ -143,7 +143,7 @@ class Dealer:
         transport = stepper.reduction.transport
         assert transport is not None
         is_settled = self.speed.is_settled and len(self.spent_s) < LONE_STEPS and not self.agreed.debts.owed
-        is_simple = transport.is_only_process and stepper.method.shares_gradients
+        is_simple = transport.local.size == 1 and stepper.method.shares_gradients
         if not (self.agreed.deal and is_settled and is_simple and self._life == transport.membership.name):
             return False
         if is_alone := self.agreed.arrivals == [*transport.membership.view.members] == [stepper.worker.rank]:
