@@ -4,7 +4,7 @@ The result is the first optimizer's own `state_dict` with one more key, so a pla
 `torch.load(weights_only=True)` reads it.
 """
 
-from typing import Any
+from typing import Any, cast
 
 import torch
 import torch.distributed as dist
@@ -191,9 +191,18 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
     stepper.prepare(boundary)
     if is_own:
         weights.put_into(flat, method.reuses_memory)  # again: the loop may have edited the model after the last step
-        stepper.iterate = None if ours["iterate"] is None else ours["iterate"].to(flat.device, copy=True)
+        stepper.iterate = _iterate(ours, boundary, flat.device)
     stepper.reduction.replay(ours["first_order"])
     worker.breakdown.load(ours["counted"])
+
+
+def _iterate(ours: Saved, boundary: Boundary, device: torch.device) -> Tensor | None:
+    """Return the saved iterate. If that was one of the state's vectors, it is so again, and takes no memory."""
+    saved = instances_in(decode(ours["state"]), Tensor)
+    for before, now in zip(saved, instances_in(boundary.state, Tensor), strict=True):
+        if before is ours["iterate"]:
+            return cast("Tensor", now)
+    return None if ours["iterate"] is None else cast("Tensor", ours["iterate"].to(device, copy=True))
 
 
 def is_from_here(stepper: Stepper, ours: Saved) -> bool:

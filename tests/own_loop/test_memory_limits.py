@@ -33,7 +33,8 @@ def cases():
         yield pytest.param(method, settings, True, float(limit) + more("`elastic`"), id=f"{name} elastic", marks=marks)
     [limits] = re.findall(r"`sparseloco` needs ([\d.]+), or ([\d.]+) with `elastic`", PAGE)
     for is_elastic, limit in zip((False, True), limits, strict=True):
-        yield pytest.param("sparseloco", "", is_elastic, float(limit), marks=pytest.mark.slow)
+        for settings in ("", "period=3, flush=False"):  # the second saves right after a round
+            yield pytest.param("sparseloco", settings, is_elastic, float(limit), marks=pytest.mark.slow)
 
 
 @pytest.fixture(scope="module")
@@ -53,7 +54,7 @@ def test_every_row_of_the_table_is_read():
 def test_a_worker_stays_within_its_limit(method, settings, is_elastic, limit, ranks, tmp_path):
     period = {"period": PERIODS[method]} if method in PERIODS else {}
     limits = {"averaged": limit + more("`averaged()`")}
-    settings = eval(f"dict({settings})") | period | {"method": method, "elastic": is_elastic}
+    settings = period | eval(f"dict({settings})") | {"method": method, "elastic": is_elastic}
     for peaks in ranks.run(whole_life, (tmp_path, adamw, settings)):
         assert not {phase: round(peak, 2) for phase, peak in peaks.items() if peak > limits.get(phase, limit)}
         assert peaks["steps"] >= 4  # the count has seen the training
