@@ -188,20 +188,21 @@ def load(stepper: Stepper, saved: Saved, stands_for_all: bool = False) -> None:
         weights = weights._replace(others=ours.get("own_parameters", {}))
         worker.steps_taken = ours.get("steps_taken", ours["steps"])
     weights.put_into(flat)
+    vectors = instances_in(boundary.state, Tensor)  # now, because the method changes its state when it starts
     stepper.prepare(boundary)
     if is_own:
         weights.put_into(flat, method.reuses_memory)  # again: the loop may have edited the model after the last step
-        stepper.iterate = _iterate(ours, boundary, flat.device)
+        stepper.iterate = _iterate(ours, vectors, flat.device)
     stepper.reduction.replay(ours["first_order"])
     worker.breakdown.load(ours["counted"])
 
 
-def _iterate(ours: Saved, boundary: Boundary, device: torch.device) -> Tensor | None:
+def _iterate(ours: Saved, vectors: list[Tensor], device: torch.device) -> Tensor | None:
     """Return the saved iterate. If that was one of the state's vectors, it is so again, and takes no memory."""
     saved = instances_in(decode(ours["state"]), Tensor)
-    for before, now in zip(saved, instances_in(boundary.state, Tensor), strict=True):
+    for before, now in zip(saved, vectors, strict=True):
         if before is ours["iterate"]:
-            return cast("Tensor", now)
+            return now
     return None if ours["iterate"] is None else cast("Tensor", ours["iterate"].to(device, copy=True))
 
 
