@@ -7,7 +7,7 @@ from distsgd.cli import entering, screen
 from distsgd.cli.own_folder import RECORD, record_in
 from distsgd.cli.seat import Seat, stamped
 from distsgd.cli.terminal import say
-from distsgd.core.elastic.seats import BEAT_S, IDLE, key_of
+from distsgd.core.elastic.seats import BEAT_S, IDLE, RETIRED, key_of
 from distsgd.core.environment import env
 from distsgd.core.files import Row, overwrite_json
 from distsgd.core.joined import GROW, Outcome
@@ -38,6 +38,7 @@ class Records:
         self._met_in: int | None = None  # the number of the training
         self._why_idle: str | None = None  # this machine's last reason, which its final report may lack
         self._idle: set[int] = set()  # the other ranks whose reasons have been said
+        self._retired = {*seat.seats.ranks(RETIRED)}
 
     @property
     def record(self) -> Row:
@@ -62,6 +63,7 @@ class Records:
                 self.seat.mark_idle(bool(self._why_idle))
                 self._look(self.report)
                 self._say_who_is_idle()
+                self._say_who_gave_up()
 
     def close(self, is_for_good: bool) -> None:
         """Write the last record. Machines that end together wait for each other's."""
@@ -100,6 +102,13 @@ class Records:
             if other.get("idle") and not other.get("has_ended"):
                 self._say_once(screen.no_work(rank, other["idle"]))
         self._idle = marked
+
+    def _say_who_gave_up(self) -> None:
+        """This machine may be waiting for one that will not come."""
+        marked = {*self.seat.seats.ranks(RETIRED)} - {self.seat.rank}
+        for rank in sorted(marked - self._retired):
+            self._say_once(screen.gave_up(rank, get_json(self.seat.store, key_of(rank))))
+        self._retired = marked
 
     def _say_once(self, text: str) -> None:
         if text and text not in self._said:

@@ -1,10 +1,10 @@
 """What `distsgd join` says about the machines: that they have met, how they differ, and what each has done."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from distsgd.cli.terminal import duration, mapping, number, table
 from distsgd.core.files import Row
-from distsgd.core.joined import SPLIT
+from distsgd.core.joined import SPLIT, Outcome
 
 TOTALS = "steps", "training_s", "wait_s"
 
@@ -34,6 +34,20 @@ def about_batch(batch: str, machines: int, has_own_data: bool) -> Iterator[str]:
 
 def no_work(rank: int, reason: object) -> str:
     return f"machine {rank} gets no work, because {reason}"
+
+
+def gave_up(rank: int, record: Row) -> str:
+    """Return why another machine has ended for good, or "" if it was asked to."""
+    if record.get("state") not in (Outcome.REFUSED, "failed"):
+        return ""
+    how = "was refused" if record["state"] == Outcome.REFUSED else "has given up"
+    return f"machine {rank} {how}: {record.get('reason') or 'its log says why'}"
+
+
+def time_saved(splits: Iterable[Row]) -> float | None:
+    """Return the lowest count of machines that train together. A latecomer's count lacks the others' wait for it."""
+    counts = (number(each.get("saved_s")) for each in splits)
+    return min((each for each in counts if each is not None), default=None)
 
 
 def about_split(split: Row) -> Iterator[str]:
@@ -89,7 +103,12 @@ def summary(own: Row, records: Mapping[int, Row]) -> Iterator[str]:
     for rank, each in sorted(records.items()):
         if each.get("idle"):
             yield f"machine {rank} got no {'more ' * (rank in worked)}work, because {each['idle']}"
-    yield from about_split(mapping(own.get("split")))
+        if unit == "samples" and rank in worked and each.get("restarts"):
+            yield f"machine {rank} was restarted, so the count of its samples is approximate"
+    members = [records[rank] for rank in worked if str(rank) in own.get("members", ())]
+    working = [each for each in members if not each.get("idle")]
+    saved_s = time_saved(mapping(each.get("split")) for each in working or [own])
+    yield from about_split(mapping(own.get("split")) | {"saved_s": saved_s})
     if unit == "steps" and totals["has_lacked"]:
         yield f"A MACHINE WAS MISSING for a part of the training{_missing_data(totals['data_share'])}"
 

@@ -111,9 +111,13 @@ def _split(launcher: Row, row: Row) -> Row:
 
 
 def _furthest(rows: list[Row]) -> Row:
-    """Return the row with the newest figures of a split batch, or {}."""
+    """Return the newest figures of a split batch."""
     known = [row for row in rows if row["saved_s"] is not None]
-    return max(known, key=lambda row: (row["state"] == "training", row["step"] or 0), default={})
+    working = [row for row in known if not row["idle"]] or known
+    training = [row for row in working if row["state"] == "training"]
+    newest = max(training or working, key=lambda row: row["step"] or 0, default={})
+    together = training or [row for row in working if row["step"] == newest["step"]]
+    return newest | {"saved_s": screen.time_saved(together)}
 
 
 def _times(launcher: Row, row: Row) -> Row:

@@ -211,6 +211,7 @@ def test_a_machine_with_other_settings_is_refused_once_and_the_first_waits_for_o
     assert machines.ends(odd) == [2]
     assert difference in odd.output
     assert "starts again" not in odd.output
+    machines.until_said(a, "machine 1 was refused: ")
     assert not a.batches
     machines.one_result(a, machines.join(loop(steps=20)))
 

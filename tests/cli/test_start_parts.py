@@ -130,6 +130,42 @@ def test_a_share_is_the_samples_of_all_starts_and_losses_are_said():
     ]
 
 
+@pytest.mark.parametrize("state", ["training", "finished"])
+def test_a_restarted_machine_and_status_count_the_wait_of_the_others(state, tmp_path):
+    """Machine 0 has returned, 1 has waited for it, 2 has lost its work, and 3 has left early."""
+    changes = [{"restarts": 1}, {}, {"idle": "it is slow"}, {"state": "retired", "step": 2, "has_ended": True}]
+    records = {}
+    for rank, saved_s in enumerate([5, -9, -20, -30]):
+        report = report_of(samples=10, saved_s=saved_s) | {"state": state, "members": {"0": "a", "1": "b", "2": "c"}}
+        records[rank] = report | {"totals": screen.added_up({}, report)} | changes[rank]
+        seat = Seat(Folder(tmp_path), tmp_path / "seat.json")
+        seat.rank = rank
+        seat.announce(records[rank])
+    lost = "time LOST against the fastest machine alone: about 9 s"
+    assert status.as_table(status.machines(seat.store)).endswith(lost)
+    for rank in range(3):
+        lines = [*screen.summary(records[rank], records)]
+        assert lines[-1] == lost
+        assert "machine 0 was restarted, so the count of its samples is approximate" in lines
+
+
+@pytest.mark.parametrize(("state", "said"), [("refused", "was refused"), ("failed", "has given up"), ("retired", "")])
+def test_a_machine_that_will_not_come_is_named_once_and_not_by_a_later_start(state, said, tmp_path, capsys):
+    def records_of(rank):
+        seat = Seat(Folder(tmp_path / "place"), tmp_path / "seat.json")
+        seat.rank = rank
+        seat.seats.refresh()
+        return Records(seat, tmp_path, 2)
+
+    first = records_of(0)
+    second = records_of(1)
+    second.own |= {"state": state, "reason": "lr differs"}
+    second.close(is_for_good=True)
+    for each in (first, first, records_of(0)):
+        each.beat()
+    assert capsys.readouterr().err == f"distsgd: machine 1 {said}: lr differs\n" * bool(said)
+
+
 def test_a_verdict_is_said_with_the_next_beat_and_once_while_it_lasts(tmp_path, capsys):
     both = []
     for rank in range(2):

@@ -9,6 +9,7 @@ from scenarios import Fault, Scenario, simulate
 from test_undone_fixes import undone
 
 from distsgd import DistributedOptimizer
+from distsgd.cli.screen import time_saved
 from distsgd.own_loop.fingerprints import checksum
 from distsgd.own_loop.optimizer import participant_of
 from distsgd.own_loop.participant.terms import Plan, Turn
@@ -33,6 +34,7 @@ class Run:
         self.terms = Terms(shape=shape, own=shape, is_free=is_free, find_cutting=lambda: Cutting(loss))
         self.samples = scenario.steps * shape.samples
         self.times = {}  # at which each step has first ended
+        self.accounts = {}  # each machine's last state
         self.training = simulate(scenario, self._script)
         self.log = "\n".join(self.training.world.log)
         rule = self.training.broken_rule()
@@ -111,6 +113,7 @@ class Run:
                     weights.grad = None
                     split.must_repeat()
                     self.times.setdefault(participant.completed_steps, training.world.time_s)
+            self.accounts[rank] = split.state_dict()
             participant.finish()
             self.weights = weights.detach()
             training.models[rank] = checksum(self.weights)
@@ -160,6 +163,15 @@ def test_a_second_machine_helps_as_much_as_it_can(slower, least):
     run.assert_exact()
     assert run.speedup() > least, run.log
     assert ("GETS NO WORK, because it is 30 times slower" in run.log) == (slower == 30)
+
+
+@pytest.mark.slow_after_first
+@pytest.mark.parametrize("way", [{"shape": Shape(None, 12, 1, 1), "is_free": False}, {}], ids=["batch", "step"])
+@pytest.mark.parametrize("fault", [Fault("freeze", 41, 50, rank=1), Fault("kill", 41, 5, rank=1)], ids=lambda x: x.kind)
+def test_the_time_saved_counts_the_waits_for_a_machine_that_fails_and_returns(fault, way):
+    run = Run(replace(TWO, steps=60, faults=[fault]), replay_s=20, **way)
+    saved_s = 60 * TWO.step_s - (run.times[60] - run.times[0])
+    assert time_saved(run.accounts.values()) == pytest.approx(saved_s, abs=TWO.step_s)
 
 
 @pytest.mark.slow

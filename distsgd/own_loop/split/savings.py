@@ -35,12 +35,16 @@ class Savings:
     def __init__(self, dealer: Dealer) -> None:
         self.dealer = dealer
         self.samples = 0
-        self.continue_from(0.0)
+        self.saved_s = 0.0
+        self._waited_s: tuple[float, float] | None = None  # for messages and for handovers, until the last step
+        self._was_disturbed = False  # since the last step
 
     def continue_from(self, saved_s: float) -> None:
-        """A checkpoint or a handover also replaces the worker's counts of its waits."""
+        """A checkpoint or a handover also replaces the worker's counts of its waits. An undone step keeps them."""
+        if saved_s != self.saved_s:
+            self._waited_s = None
         self.saved_s = saved_s
-        self._waited_s: tuple[float, float] | None = None  # for messages and for handovers, until the last step
+        self._was_disturbed = True
 
     def count(self, attempt: Attempt, deal: Deal) -> None:
         dealer = self.dealer
@@ -52,7 +56,8 @@ class Savings:
         messages_s, handovers_s = (now - then for now, then in zip(waited_s, self._waited_s or waited_s, strict=True))
         self._waited_s = waited_s
         usual_steps = attempt.samples / deal.step.samples
-        is_usual = worker.step != dealer.met_at + 1  # the wait for a new machine's script does not come again
+        is_usual = not self._was_disturbed and worker.step != dealer.met_at + 1  # such waits do not come again
+        self._was_disturbed = False
         dealer.spent_s.append((computing_s + messages_s * is_usual) / usual_steps)
         dealer.agreed.was_exact &= dealer.is_exact
         self.saved_s -= max(messages_s, handovers_s)
