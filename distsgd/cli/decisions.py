@@ -113,8 +113,7 @@ class Restarts:
         return self._after_crash(code or 1, now, has_results)
 
     def _after_crash(self, code: int, now: Situation, has_results: bool) -> Restart | End:
-        how = f"has exited with {code}" if code > 0 else f"was ended by {signal.strsignal(-code) or f'signal {-code}'}"
-        reason = f"the command {how}" + (f" ({now.error['text']})" if now.error else "")
+        reason = f"the command {_how_it_ended(code)}" + (f" ({now.error['text']})" if now.error else "")
         if self._has_progressed(now):
             self.in_a_row = 0
         self._furthest = max(self._furthest, now.position("step"))
@@ -161,6 +160,14 @@ def early_end(now: Situation) -> End:
         message = f"this machine has {state}, but {reason}. {CONTINUES} from there, or with the other machines"
         return End(state if now.signals else "failed", code or 1, message, reason)
     return End(state, code, f"this machine has {state}. {CONTINUES}")
+
+
+def _how_it_ended(code: int) -> str:
+    if code > 0:
+        return f"has exited with {code}"
+    if code == -signal.SIGKILL:
+        return "was killed (SIGKILL, which the system also sends when memory runs out)"
+    return f"was ended by signal {-code} ({signal.strsignal(-code) or 'unknown'})"
 
 
 def _unfinished(outcome: Outcome) -> End:

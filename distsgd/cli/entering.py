@@ -29,7 +29,8 @@ def agree_on_run(store: Store, folder: Path, machines: int | None, batch: str | 
     is_open = bool(stored) and not stored["has_stepped"]
     are_others_there = is_open and bool(living(store))
     run = run_to_join(stored, own, machines, are_others_there, batch)
-    require(run["machines"], "--machines", ..., f"is needed, because nobody has begun {store} yet")
+    remedy = "to join a run that has begun, check its address and name. To begin a run, give the number of machines"
+    require(run["machines"], "--machines", ..., f"is needed, because nobody has begun {store} yet", remedy)
     if is_open and not are_others_there:
         if not run["has_stepped"]:
             _forget_start(store, run["machines"])

@@ -46,8 +46,11 @@ def start(place: str | None, plan: Plan, flags: Sequence[str], is_new: bool) -> 
                 say("THE LINE HAS CHANGED in its address or secret. With the new one, the others keep their progress")
             if has_changed or not has_finished:
                 invitation.show(run, flags, runs.file)
-                if run.is_chosen and serves and (address := _address_of(run)):
+                address = _address_of(run) if serves else None
+                if address and run.is_chosen:
                     say(invitation.how_to_reach(address))
+                elif address and address.is_loopback:
+                    say(f"other machines reach {address.host} only through a tunnel, such as one of SSH")
 
         return Launcher(store, plan._replace(is_host=run.serves), invite).run()
 

@@ -107,6 +107,7 @@ def test_ctrl_c_ends_a_command_that_has_not_joined_and_another_secret_is_refused
         (f"join {PLACE} -- ./job.sh", "does not begin with #!"),
         (f"join {PLACE} -- {sys.executable} -u trian.py", "trian.py: there is no such file"),
         ("join place -- sh", "--machines: is needed"),
+        ("join place -- sh", "check its address and name"),
         ("status place", "no machine has joined there"),
         ("stop place", "has started no machine there"),
     ],

@@ -76,6 +76,7 @@ def test_a_machine_is_added_and_the_first_is_killed(machines, adapter):
         (machines.folder / "pause").touch()
         machines.until_said(first, "has joined")
     assert_own_result(machines, expected, first, second)
+    assert "the command was killed (SIGKILL" in first.output
     assert max(len(first.samples), len(second.samples)) < 0.9 * len(machines.all[0].samples)
 
 

@@ -147,6 +147,11 @@ def test_a_finished_run_is_followed_by_another_only_on_request_or_after_an_edit(
     assert len({first, second, run()}) == a.output.count("the script runs") == 3
 
 
+def test_a_named_place_on_loopback_is_said_to_need_a_tunnel(machines):
+    a = start(machines, machines.place)
+    assert "other machines reach 127.0.0.1 only through a tunnel" in a.output
+
+
 def test_a_shared_folder_the_users_secret_and_own_data(machines):
     a = start(machines, "../the place", "--own-data", secret=VARIABLES["DISTSGD_SECRET"])
     b = paste(machines, a)
