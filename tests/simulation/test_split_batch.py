@@ -168,8 +168,9 @@ def test_a_second_machine_helps_as_much_as_it_can(slower, least):
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("way", [{"shape": Shape(None, 12, 1, 1), "is_free": False}, {}], ids=["batch", "step"])
 @pytest.mark.parametrize("fault", [Fault("freeze", 41, 50, rank=1), Fault("kill", 41, 5, rank=1)], ids=lambda x: x.kind)
-def test_the_time_saved_counts_the_waits_for_a_machine_that_fails_and_returns(fault, way):
-    run = Run(replace(TWO, steps=60, faults=[fault]), replay_s=20, **way)
+@pytest.mark.parametrize(("method", "settings"), [("allreduce", {}), ("split_local_sgd", {"period": 8})])
+def test_the_time_saved_counts_the_cost_of_a_machine_that_fails_and_returns(method, settings, fault, way):
+    run = Run(replace(TWO, method=method, settings=settings, steps=60, faults=[fault]), replay_s=20, **way)
     saved_s = 60 * TWO.step_s - (run.times[60] - run.times[0])
     assert time_saved(run.accounts.values()) == pytest.approx(saved_s, abs=TWO.step_s)
 

@@ -20,6 +20,7 @@ class Attempt:
     checked_means: int | None = None  # a script may call backward again after that
     calls: int = 0  # of `share`
     samples: int = 0  # of all machines
+    new_samples: int = 0  # the others make up for lost work, which saves no time
     own_samples: int = 0
     longest: int = 0  # the samples of this machine's busiest process
     dealt: list[tuple[int, int, Batch]] = field(default_factory=list)  # each with its step and machine
@@ -60,9 +61,10 @@ class Savings:
         self._was_disturbed = False
         dealer.spent_s.append((computing_s + messages_s * is_usual) / usual_steps)
         dealer.agreed.was_exact &= dealer.is_exact
-        self.saved_s -= max(messages_s, handovers_s)
+        alone_s = computing_s
         if len(dealer.machines) > 1 and not dealer.agreed.is_guess:
-            self.saved_s += usual_steps * quotas.alone_s(dealer.machines, deal.step) - computing_s
+            alone_s = usual_steps * quotas.alone_s(dealer.machines, deal.step)
+        self.saved_s += attempt.new_samples / attempt.samples * alone_s - computing_s - max(messages_s, handovers_s)
         self.samples += attempt.own_samples
 
     def figures(self, deal: Deal | None, left_out: int = 0) -> dict[str, Any]:

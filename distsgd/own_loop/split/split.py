@@ -174,6 +174,7 @@ class Split:
         counts = {rank: [sum(len(part.samples) for part in own) for own in each] for rank, each in parts.items()}
         attempt.calls += 1
         attempt.samples += sum(map(sum, counts.values()))
+        attempt.new_samples += sum(map(len, batches))
         attempt.own_samples += sum(counts.get(self._worker.rank, ()))
         attempt.longest += max(counts.get(self._worker.rank, [0]))
         attempt.dealt += [(step, rank, part.samples) for rank in parts for own in parts[rank] for part in own]
