@@ -107,7 +107,7 @@ class Records:
         """This machine may be waiting for one that will not come."""
         marked = {*self.seat.seats.ranks(RETIRED)} - {self.seat.rank}
         for rank in sorted(marked - self._retired):
-            self._say_once(screen.gave_up(rank, get_json(self.seat.store, key_of(rank))))
+            say(screen.gave_up(rank, get_json(self.seat.store, key_of(rank))))
         self._retired = marked
 
     def _say_once(self, text: str) -> None:

@@ -90,7 +90,7 @@ def summary(own: Row, records: Mapping[int, Row]) -> Iterator[str]:
     worked = {rank: each for rank, each in worked.items() if each.get("training") == totals["training"]}
     unit = "samples" if "samples" in totals else "steps"
     in_all = sum(number(each.get(unit)) or 0 for each in worked.values())
-    rows: list[list[object]] = [["machine", "name", unit, "share", "waiting"]]
+    rows: list[list[object]] = [["machine", "name", unit, "percent", "waiting"]]
     for rank, each in sorted(worked.items()):
         done, seconds, wait_s = (number(each.get(key)) or 0 for key in (unit, "training_s", "wait_s"))
         waiting = f"{min(1, wait_s / seconds):.0%}" if seconds else "-"

@@ -121,7 +121,7 @@ def test_a_share_is_the_samples_of_all_starts_and_losses_are_said():
     other = report_of(samples=10, quota=0.4)
     other["totals"] = screen.added_up({}, other)
     assert [" ".join(line.split()) for line in screen.summary(own, {0: own, 1: other})][1:] == [
-        "machine name samples share waiting last quota",
+        "machine name samples percent waiting last quota",
         "0 box 30 75% 10% 60%",
         "1 box 10 25% 10% 40%",
         "time LOST against the fastest machine alone: about 30 s",
