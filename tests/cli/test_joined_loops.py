@@ -201,7 +201,12 @@ def test_torchrun_on_each_machine_makes_it_one_worker_that_a_signal_lets_leave(m
 
 
 @pytest.mark.parametrize(
-    ("options", "difference"), [({"lr": 0.02}, "has 0.01, but machine 1 has 0.02"), ({"samples": 50}, "50 samples")]
+    ("options", "difference"),
+    [
+        ({"lr": 0.02}, "has 0.01, but machine 1 has 0.02"),
+        ({"samples": 50}, "50 samples"),
+        ({"method": "diloco"}, "give all machines the same --method and --set"),
+    ],
 )
 def test_a_machine_with_other_settings_is_refused_once_and_the_first_waits_for_one_that_fits(
     machines, options, difference
