@@ -20,6 +20,7 @@ README = (Path(__file__).parents[2] / "README.md").read_text()
 FOR_JOIN = "torch", *re.search(r"^pip install (.*) &&", README, re.MULTILINE)[1].split()
 TRAINER = "transformers", "accelerate"
 LIGHTNING = ("lightning",)
+ONLY_FOR_GPUS = {"triton", "cuda-bindings"}  # torch imports them if it can; its builds for CPUs come without them
 
 
 def with_dependencies(names):
@@ -36,7 +37,7 @@ def python_with(*names):
     atexit.register(shutil.rmtree, folder)
     venv.create(folder, symlinks=True)
     site = Path(sysconfig.get_path("purelib", "venv", {"base": folder}))
-    packages = map(metadata.distribution, {"distsgd", *with_dependencies([*FOR_JOIN, *names])})
+    packages = map(metadata.distribution, {"distsgd", *with_dependencies([*FOR_JOIN, *names])} - ONLY_FOR_GPUS)
     owners = {file.parts[0]: each for each in packages for file in each.files}
     for name in owners.keys() - {"..", "__pycache__"}:
         (site / name).symlink_to(owners[name].locate_file(name))

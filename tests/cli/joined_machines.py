@@ -1,6 +1,7 @@
 """Machines for the tests of `distsgd join`: real commands on loopback, each in a folder of its own."""
 
 import contextlib
+import ctypes.util
 import json
 import os
 import signal
@@ -11,6 +12,7 @@ from pathlib import Path
 
 import psutil
 import torch
+from environments import LIGHTNING, TRAINER, python_with
 from networks.reserved_port import reserved_port
 
 SCRIPTS = Path(__file__).parent / "unchanged"
@@ -19,9 +21,18 @@ TORCHRUN = sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=2"
 PATIENCE_S = 240
 VARIABLES = {"DISTSGD_SECRET": "0123456789abcdef" * 2, "OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1"}
 VARIABLES |= {"CUDA_VISIBLE_DEVICES": "", "PYTHONUNBUFFERED": "1"}
+if sys.platform == "linux" and (MIMALLOC := ctypes.util.find_library("mimalloc")):  # with it, imports are faster
+    VARIABLES |= {"LD_PRELOAD": MIMALLOC, "PYTHONMALLOC": "malloc", "MIMALLOC_LARGE_OS_PAGES": "1"}
+PACKAGES = {  # the other scripts run with everything that is installed
+    **dict.fromkeys(["handled", "own_loop", "own_sampler", "without_loader"], ()),
+    **dict.fromkeys(["by_hand", "endless", "like_diffusers", "plain_epochs"], ("accelerate",)),
+    **dict.fromkeys(["language_model", "with_accelerate", "with_trainer"], TRAINER),
+    **dict.fromkeys(["mixed_cards", "with_lightning", "with_pytorch"], LIGHTNING),
+}
 
 
-def script(name, *arguments, launcher=(sys.executable,)):
+def script(name, *arguments, launcher=None):
+    launcher = launcher or [python_with(*PACKAGES[name]) if name in PACKAGES else sys.executable]
     return [*launcher, str(SCRIPTS / f"{name}.py"), *map(str, arguments)]
 
 

@@ -2,7 +2,6 @@
 
 import json
 import shutil
-import sys
 from collections import Counter
 
 import pytest
@@ -16,7 +15,7 @@ EPOCHS, WEIGHTS = 20, "model.safetensors"
 SPARSE = "--method", "sparseloco", "--set", "period=5"
 
 
-def command(name, launcher=(sys.executable,), **options):
+def command(name, launcher=None, **options):
     return script(name, json.dumps(options), launcher=launcher)
 
 

@@ -5,6 +5,7 @@ import sys
 import textwrap
 
 import pytest
+from environments import python_with
 from joined_machines import TORCHRUN, script
 from test_split_adapters import EXACT, SPLIT, alone, assert_own_result, command
 
@@ -42,7 +43,7 @@ REFUSED = {
 
 def written(machines, code):
     (file := machines.folder / "train.py").write_text(SETUP + textwrap.dedent(code))
-    return [sys.executable, str(file)]
+    return [python_with("accelerate"), str(file)]
 
 
 @pytest.mark.gate

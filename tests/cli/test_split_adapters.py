@@ -28,7 +28,7 @@ ADAPTERS = {
     "pytorch": ("pytorch", {}),
 }
 FRAMEWORKS = "trainer", "accelerate", "lightning"
-PACKAGES = {"trainer": TRAINER, "lightning": LIGHTNING}
+PACKAGES = {"trainer": TRAINER, "lightning": LIGHTNING, "pytorch": ()}
 
 
 def command(adapter, processes=1, **options):

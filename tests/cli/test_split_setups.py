@@ -1,7 +1,6 @@
 """A split batch gives the script's own result with streams, FSDP2, fp16, a bucket, and the script's own resuming."""
 
 import json
-import sys
 
 import pytest
 from buckets import *  # noqa: F403
@@ -13,7 +12,7 @@ FLAGS = *EXACT, "--machines", "2", "--set", "quotas=[2,1]"
 ARGUMENTS = {"max_steps": 14, "gradient_accumulation_steps": 3, "optim": "sgd", "learning_rate": 0.3}
 
 
-def trainer(launcher=(sys.executable,), **options):
+def trainer(launcher=None, **options):
     arguments = ARGUMENTS | {"save_total_limit": 9}
     return script("with_trainer", json.dumps({"arguments": arguments} | options), launcher=launcher)
 
