@@ -44,10 +44,21 @@ def gave_up(rank: int, record: Row) -> str:
     return f"machine {rank} {how}: {record.get('reason') or 'its log says why'}"
 
 
+def furthest(records: list[Row]) -> list[Row]:
+    """Return those of the highest step. The others have stayed behind, or their copies here are old."""
+    step = max((number(each.get("step")) or 0 for each in records), default=0)
+    return [each for each in records if (number(each.get("step")) or 0) == step]
+
+
 def time_saved(splits: Iterable[Row]) -> float | None:
     """Return the lowest count of machines that train together. A latecomer's count lacks the others' wait for it."""
     counts = (number(each.get("saved_s")) for each in splits)
     return min((each for each in counts if each is not None), default=None)
+
+
+def is_exact(splits: Iterable[Row]) -> bool:
+    """Only the machine whose script has skipped a batch knows of it."""
+    return all(each.get("is_exact") is not False for each in splits)
 
 
 def about_split(split: Row) -> Iterator[str]:
@@ -107,8 +118,9 @@ def summary(own: Row, records: Mapping[int, Row]) -> Iterator[str]:
             yield f"machine {rank} was restarted, so the count of its samples is approximate"
     members = [records[rank] for rank in worked if str(rank) in own.get("members", ())]
     working = [each for each in members if not each.get("idle")]
-    saved_s = time_saved(mapping(each.get("split")) for each in working or [own])
-    yield from about_split(mapping(own.get("split")) | {"saved_s": saved_s})
+    saved_s = time_saved(mapping(each.get("split")) for each in furthest(working) or [own])
+    was_exact = is_exact(mapping(each.get("split")) for each in [own, *members])
+    yield from about_split(mapping(own.get("split")) | {"saved_s": saved_s, "is_exact": was_exact})
     if unit == "steps" and totals["has_lacked"]:
         yield f"A MACHINE WAS MISSING for a part of the training{_missing_data(totals['data_share'])}"
 

@@ -116,8 +116,8 @@ def _furthest(rows: list[Row]) -> Row:
     working = [row for row in known if not row["idle"]] or known
     training = [row for row in working if row["state"] == "training"]
     newest = max(training or working, key=lambda row: row["step"] or 0, default={})
-    together = training or [row for row in working if row["step"] == newest["step"]]
-    return newest | {"saved_s": screen.time_saved(together)}
+    together = training or screen.furthest(working)
+    return newest | {"saved_s": screen.time_saved(together), "is_exact": screen.is_exact(together)}
 
 
 def _times(launcher: Row, row: Row) -> Row:

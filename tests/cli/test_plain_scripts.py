@@ -166,6 +166,23 @@ def test_a_step_that_cannot_be_repeated_is_made_up(machines, habit):
     assert "is not exact" in first.output
 
 
+def test_a_batch_that_one_machine_skips_is_named_once_and_both_call_the_training_not_exact(machines):
+    code = """
+        import os
+        for epoch in range(3):
+            for place, x in enumerate(data):
+                if place != 2 or "SKIPS" not in os.environ:
+                    learn(x)
+        torch.save(model.state_dict(), "result.pt")
+    """
+    words = written(machines, code)
+    first = machines.join(words, *PAIR)
+    second = machines.join(words, *PAIR, SKIPS="yes")
+    machines.one_result(first, second)
+    assert [each.output.count("has skipped its part of a batch") for each in (first, second)] == [0, 1]
+    assert all("the training is not exact" in each.output for each in (first, second)), machines.outputs
+
+
 def test_gossip_in_two_trainings_in_a_row(machines):
     pair = machines.pair(command("pytorch", trainings=2), "--method", "sgp")
     assert machines.one_result(*pair)["step"] == 3 * 4

@@ -202,6 +202,22 @@ def test_a_script_may_drop_a_batch(machines):
     assert "starts again" not in machines.outputs
 
 
+@pytest.mark.parametrize(("clears", "warnings"), [("before the block", 0), ("in the block", 1)])
+def test_a_script_that_clears_its_accumulated_gradients_is_warned_once(machines, clears, warnings):
+    words = command("accelerate", clears=clears)
+    pair = [machines.join(words, *EXACT, "--machines", "2", "--set", "quotas=[1,1]") for _ in range(2)]
+    machines.one_result(*pair)
+    for each in pair:
+        assert each.output.count("Move zero_grad() after step()") == warnings, machines.outputs
+        assert each.output.count("the training is not exact") == warnings, machines.outputs
+
+
+def test_two_accumulate_blocks_for_one_batch_are_refused(machines):
+    machine = machines.join(command("accelerate", has_two_blocks=True), *SPLIT)
+    assert machines.ends(machine) == [2], machines.outputs
+    assert "enter it once for each" in machine.output
+
+
 def test_a_schedule_that_counts_batches_refuses_only_the_added_machine(machines):
     words = command("accelerate", schedule_by_batch=True)
     with machines.slowly():
@@ -219,6 +235,7 @@ def test_a_script_that_takes_a_steps_batches_first_refuses_only_the_added_machin
     first, second = (machines.join(words, *EXACT, "--machines", "2", "--set", "quotas=[1,1]") for _ in range(2))
     assert machines.ends(first, second) == [0, 2], machines.outputs
     assert "take each batch just before" in second.output
+    assert "has skipped" not in first.output
     assert_own_result(machines, expected, first)
 
 

@@ -149,6 +149,14 @@ def test_a_restarted_machine_and_status_count_the_wait_of_the_others(state, tmp_
         assert "machine 0 was restarted, so the count of its samples is approximate" in lines
 
 
+def test_the_time_saved_ignores_an_old_record_from_before_the_place_was_lost():
+    records = {}
+    for rank, (state, step, saved_s) in enumerate([("finished", 1000, 3600), ("training", 80, 300)]):
+        report = report_of(samples=10, saved_s=saved_s) | {"state": state, "step": step}
+        records[rank] = report | {"totals": screen.added_up({}, report), "members": {"0": "a", "1": "b"}}
+    assert [*screen.summary(records[0], records)][-1] == "time saved over the fastest machine alone: about 60 min"
+
+
 @pytest.mark.parametrize(("state", "said"), [("refused", "was refused"), ("failed", "has given up"), ("retired", "")])
 def test_a_machine_that_will_not_come_is_named_once_and_not_by_a_later_start(state, said, tmp_path, capsys):
     def records_of(rank):

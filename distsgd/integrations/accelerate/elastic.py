@@ -128,7 +128,8 @@ class ElasticAccelerator:
         feed = feed_of(loader)
         self.loop = loop = ScriptLoop(participant_of(optimizer), feed, length, accumulation)
         loop.on_batch = partial(setattr, loader.loader, "end_of_dataloader")  # a stream ends elsewhere
-        self._split = SplitAccelerator(accelerator, loop, feed, schedulers) if isinstance(feed, SplitBatches) else None
+        if isinstance(feed, SplitBatches):
+            self._split = SplitAccelerator(accelerator, outer, loop, feed, schedulers)
         compared = self._split.compared if self._split else {ACCUMULATION: accumulation}
         assert self._found.data is not None
         self._found.data.returned.measure = loop.apparent_length

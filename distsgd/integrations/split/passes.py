@@ -29,6 +29,7 @@ from distsgd.own_loop.split.work import Work
 TRIAL_PASSES = 2  # the first one loads kernels
 MOST_STAND_INS = 20
 DROPPED = "the script has dropped a batch that the other machines wait for; run backward on 0 times its loss instead"
+SKIPS = "has skipped its part of a batch. The machines still take that step, so it is NOT EXACT. This is said once"
 GATHERS = (
     "cannot weight the losses of a script that takes several batches before it computes them",
     "take each batch just before its backward pass, or use --batch grow",
@@ -70,6 +71,7 @@ class Passes:
         self._settings = Settings.of(launcher.settings)
         self._latest: deque[Pass] = deque(maxlen=2)
         self._gathers = False  # the script takes all batches of a step first
+        self._has_skipped = False
         self._seen = Cutting()
         self._divides_by_setting: bool | None = None  # only a part of a batch shows that
         self._place = 0, 0, 0
@@ -155,9 +157,19 @@ class Passes:
             if attempt > MOST_STAND_INS or self.split.accumulates_by_hand:
                 raise LoopError(DROPPED)
             [batch] = self.examples(self.data.examples((attempt + 1) * last.samples)[-last.samples :])
-            self.current = Pass(batch, last.samples, last.number, is_stand_in=True)
-            self._latest.append(self.current)
+            stand_in = Pass(batch, last.samples, last.number, is_stand_in=True)
+            self.current = stand_in
+            self._latest.append(stand_in)
             yield batch
+            if stand_in.has_backward and not self._gathers:
+                self._note_skipping()
+
+    def _note_skipping(self) -> None:
+        """Alone, the script would have skipped the whole batch, and its step."""
+        self.split.note_inexact()
+        if not self._has_skipped:
+            self.participant.say(SKIPS)
+        self._has_skipped = True
 
     def put_back(self) -> None:
         """Forget a step at whose first batch the script has only looked. Alone, it would now shuffle again."""

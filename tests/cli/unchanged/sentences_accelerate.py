@@ -14,7 +14,14 @@ def inside_accumulate():
     prepared = accelerator.prepare(torch.optim.lr_scheduler.ExponentialLR(inner, 0.99))
     for _ in range(EPOCHS):
         for batch in loader:
+            if OPTIONS.get("has_two_blocks"):
+                with accelerator.accumulate(model):
+                    accelerator.backward(model(**batch)["loss"])
+            if OPTIONS.get("clears") == "before the block":
+                optimizer.zero_grad()
             with accelerator.accumulate(model):
+                if OPTIONS.get("clears") == "in the block":
+                    optimizer.zero_grad()
                 if OPTIONS.get("drops_some") and batch["input_ids"][0, 0] < 4:
                     continue
                 accelerator.backward(model(**batch)["loss"])
