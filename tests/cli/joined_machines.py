@@ -1,7 +1,6 @@
 """Machines for the tests of `distsgd join`: real commands on loopback, each in a folder of its own."""
 
 import contextlib
-import ctypes.util
 import json
 import os
 import signal
@@ -21,7 +20,7 @@ TORCHRUN = sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=2"
 PATIENCE_S = 240
 VARIABLES = {"DISTSGD_SECRET": "0123456789abcdef" * 2, "OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1"}
 VARIABLES |= {"CUDA_VISIBLE_DEVICES": "", "PYTHONUNBUFFERED": "1"}
-if sys.platform == "linux" and (MIMALLOC := ctypes.util.find_library("mimalloc")):  # with it, imports are faster
+if MIMALLOC := os.environ.get("TEST_MIMALLOC"):  # with this allocator, imports are faster
     VARIABLES |= {"LD_PRELOAD": MIMALLOC, "PYTHONMALLOC": "malloc", "MIMALLOC_LARGE_OS_PAGES": "1"}
 PACKAGES = {  # the other scripts run with everything that is installed
     **dict.fromkeys(["handled", "own_loop", "own_sampler", "without_loader"], ()),
