@@ -1,4 +1,4 @@
-"""Trains a small GPT on the bytes of a text file, with plain DDP. gpt_diloco.py is the same script with DiLoCo.
+"""Trains a small GPT on the bytes of a text file, with plain DDP. gpt_diloco.py is the same with SparseLoCo.
 
     torchrun --nproc-per-node=2 gpt_ddp.py input.txt out
 

@@ -1,8 +1,8 @@
-"""Trains a small GPT on the bytes of a text file, with DiLoCo. gpt_ddp.py is the same script without it.
+"""Trains a small GPT on the bytes of a text file, with SparseLoCo, a DiLoCo with sparse messages.
 
     torchrun --nproc-per-node=2 gpt_diloco.py input.txt out
 
-Run the same command again to resume from the last checkpoint.
+Run the same command again to resume from the last checkpoint. gpt_ddp.py is the same script with plain DDP.
 """
 
 import math
@@ -67,7 +67,7 @@ groups = [
     {"params": [each for each in model.parameters() if each.dim() < 2], "weight_decay": 0.0},
 ]
 optimizer = torch.optim.AdamW(groups, lr=LR, betas=(0.9, 0.95))
-optimizer = distsgd.DistributedOptimizer(optimizer, model, "diloco", period=10, outer_momentum=0.5)
+optimizer = distsgd.DistributedOptimizer(optimizer, model, "sparseloco")
 optimizer.load(out, sampler)  # does nothing in the first run
 
 for done in optimizer.steps(STEPS):

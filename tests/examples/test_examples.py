@@ -119,7 +119,7 @@ def test_the_loss_falls_well_below_that_of_guessing(run, script):
     assert run(script).loss < math.log(256) - 1.5
 
 
-@every_framework
+@every_script
 def test_the_loss_falls_with_the_scripts_own_method(run, script):
     assert RECOMMENDED in source_of(script)
     assert run(script, {DILOCO: RECOMMENDED}).loss < math.log(256) - 1
