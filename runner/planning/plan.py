@@ -265,7 +265,7 @@ def table(
             row += [hours * nodes * budget.watts / 1000] if budget.watts else []
         rows.append([Cell(value) for value in row])
     notes = [
-        "The interval is the number of steps between synchronizations.",
+        "The period is the number of steps between synchronizations.",
         "Computing is the share of the time that workers compute instead of waiting for the network.",
         "Gain is throughput relative to one machine. It ignores accuracy: longer periods often learn less per step.",
         "Columns 50% to 99% give the bandwidth in Gbit/s needed to compute for that share of the time (–: impossible).",
