@@ -1,9 +1,9 @@
-"""Reads the variables of the script that is calling, and sets its count of steps after a jump."""
+"""Reads the variables of the script that is calling, and sets its counters after a jump."""
 
 import ctypes
 import inspect
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from types import FrameType
 from typing import Any
@@ -46,10 +46,44 @@ def set_counter(counted: int, steps: int, names: Sequence[str] = COUNTERS) -> st
             for scope, name in [*places, (getattr(own.get("self"), "__dict__", {}), "step")]:
                 if type(scope.get(name)) is int and scope[name] == counted:
                     scope[name] = steps
-                    if sys.version_info < (3, 13):  # as debuggers do
-                        ctypes.pythonapi.PyFrame_LocalsToFast(ctypes.py_object(frame), ctypes.c_int(0))
+                    _write_back(frame)
                     return name
     return None
+
+
+def values_of(paths: Sequence[str]) -> dict[str, Any]:
+    """Return the values of variables, and of attributes such as `self.best`. Those that do not exist are left out."""
+    found: dict[str, Any] = {}
+    for frame in script_frames() if paths else ():
+        with _locals_of(frame) as own:
+            found = {path: scope[name] for path, scope, name in _places(own, paths)} | found
+    return found
+
+
+def set_values(values: Mapping[str, Any]) -> None:
+    """Set what `values_of` reads."""
+    left = dict(values)
+    for frame in script_frames() if values else ():
+        with _locals_of(frame) as own:
+            for path, scope, name in _places(own, [*left]):
+                scope[name] = left.pop(path)
+            _write_back(frame)
+
+
+def _places(own: dict[str, Any], paths: Sequence[str]) -> Iterator[tuple[str, dict[str, Any], str]]:
+    for path in paths:
+        *holders, name = path.split(".")
+        scope = own
+        for holder in holders:
+            scope = getattr(scope.get(holder), "__dict__", {})
+        if name in scope:
+            yield path, scope, name
+
+
+def _write_back(frame: FrameType) -> None:
+    """Do as debuggers do. It works once after each reading of `f_locals`."""
+    if sys.version_info < (3, 13):
+        ctypes.pythonapi.PyFrame_LocalsToFast(ctypes.py_object(frame), ctypes.c_int(0))
 
 
 def uses(name: str) -> bool:

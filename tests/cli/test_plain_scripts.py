@@ -1,6 +1,7 @@
 """What only plain PyTorch scripts need. They also have their rows in the tables of the other adapters."""
 
 import json
+import signal
 import sys
 import textwrap
 
@@ -181,6 +182,55 @@ def test_a_batch_that_one_machine_skips_is_named_once_and_both_call_the_training
     machines.one_result(first, second)
     assert [each.output.count("has skipped its part of a batch") for each in (first, second)] == [0, 1]
     assert all("the training is not exact" in each.output for each in (first, second)), machines.outputs
+
+
+def test_the_best_checkpoint_and_early_stopping_survive_a_stop(machines):
+    """The score is best after epoch 1. The stop comes in epoch 5, and the patience ends after epoch 7."""
+    code = """
+        import os, time
+        class EarlyStopping:
+            def __init__(self):
+                self.counter = 0
+        def main():
+            best = float("inf")
+            bad_epochs = 0
+            stopper = EarlyStopping()
+            torch.nn.init.zeros_(model.bias)
+            for epoch in range(20):
+                for place, x in enumerate(data):
+                    optimizer.zero_grad()
+                    learn(x)
+                    if (epoch, place) == (5, 0) and os.path.exists("../slow"):
+                        print("is in epoch 5")
+                        while os.path.exists("../slow"):
+                            time.sleep(0.05)
+                model.eval()
+                score = (model.bias.detach()[0] + 0.012).abs()
+                if score < best:
+                    best = score
+                    bad_epochs = stopper.counter = 0
+                    torch.save(model.bias, "best.pt")
+                else:
+                    bad_epochs += 1
+                    stopper.counter += 1
+                if bad_epochs == 6:
+                    break
+                model.train()
+            torch.save([epoch, stopper.counter, best, torch.load("best.pt").detach()], "result.pt")
+        main()
+    """
+    expected = alone(machines, words := written(machines, code))
+    assert expected[:2] == [7, 6]
+    with machines.slowly():
+        machine = machines.join(words, *EXACT)
+        machines.until_said(machine, "is in epoch 5")
+        machine.process.send_signal(signal.SIGINT)
+        machines.until(lambda: any(machine.folder.glob(".distsgd/**/leave*")))
+    machines.ends(machine)
+    assert not (machine.folder / "result.pt").exists(), machines.outputs
+    machines.join(words, *EXACT, on=machine)
+    assert_own_result(machines, expected, machine)
+    assert "first replays its script" in machine.output
 
 
 def test_gossip_in_two_trainings_in_a_row(machines):

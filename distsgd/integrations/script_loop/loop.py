@@ -267,6 +267,8 @@ class ScriptLoop:
             [self._idle_batch] = self.feed.idle_batch()
         with self.participant.idle() as undo, self.files.before_writing(undo):
             for replay.place in self._missed:
+                if not self.participant.is_over:  # after the training, early stopping may be the script's only end
+                    replay.carried.reset()
                 self.on_batch(replay.place == self._end)
                 yield self.peek()
 
@@ -319,6 +321,7 @@ class ScriptLoop:
                     self.participant.say(REPLAYS % steps)
         elif before is Phase.BEHIND and self._replay:
             self._replay.place = self._idle_batch = None
+            self._replay.carried.restore()
             self.counted = steps
         elif before is Phase.BEHIND and self.counted != steps:
             if name := set_counter(self.counted, steps):
