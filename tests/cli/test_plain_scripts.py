@@ -184,7 +184,8 @@ def test_a_batch_that_one_machine_skips_is_named_once_and_both_call_the_training
     assert all("the training is not exact" in each.output for each in (first, second)), machines.outputs
 
 
-def test_the_best_checkpoint_and_early_stopping_survive_a_stop(machines):
+@pytest.mark.parametrize(("accelerates", "flags"), [(False, EXACT), (True, EXACT), (True, ("--machines", "1"))])
+def test_the_best_checkpoint_and_early_stopping_survive_a_stop(machines, accelerates, flags):
     """The score is best after epoch 1. The stop comes in epoch 5, and the patience ends after epoch 7."""
     code = """
         import os, time
@@ -219,18 +220,22 @@ def test_the_best_checkpoint_and_early_stopping_survive_a_stop(machines):
             torch.save([epoch, stopper.counter, best, torch.load("best.pt").detach()], "result.pt")
         main()
     """
-    expected = alone(machines, words := written(machines, code))
+    prepares = """
+        from accelerate import Accelerator
+        model, optimizer, data = Accelerator().prepare(model, optimizer, data)
+    """
+    expected = alone(machines, words := written(machines, prepares * accelerates + code))
     assert expected[:2] == [7, 6]
     with machines.slowly():
-        machine = machines.join(words, *EXACT)
+        machine = machines.join(words, *flags)
         machines.until_said(machine, "is in epoch 5")
         machine.process.send_signal(signal.SIGINT)
         machines.until(lambda: any(machine.folder.glob(".distsgd/**/leave*")))
     machines.ends(machine)
     assert not (machine.folder / "result.pt").exists(), machines.outputs
-    machines.join(words, *EXACT, on=machine)
+    machines.join(words, *flags, on=machine)
     assert_own_result(machines, expected, machine)
-    assert "first replays its script" in machine.output
+    assert "keeps the earlier best.pt" in machine.output
 
 
 def test_gossip_in_two_trainings_in_a_row(machines):

@@ -43,7 +43,7 @@ def save_state(accelerator: Accelerator, *args: Any, **kwargs: Any) -> Any:
             scaler = accelerator.scaler
             own = {"optimizers": [each.state_dict() for each in optimizers], "scaler": scaler and scaler.state_dict()}
             save = rank_files.save if are_together else rank_files.save_alone
-            save(optimizers[-1], Path(folder), own | (loop.position.state_dict() if loop else {}))
+            save(optimizers[-1], Path(folder), own | ({"batches": loop.position.batches} if loop else {}))
 
     if loop and loop.jumped_to is not None:
         folder = args[0] if args else kwargs.get("output_dir")

@@ -19,7 +19,6 @@ from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.sources import length_of
 from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.pytorch import finding
-from distsgd.integrations.pytorch.best_values import BestValues
 from distsgd.integrations.pytorch.drawing import Drawn, NoBatches
 from distsgd.integrations.pytorch.loops import SETS_RATE, Loop
 from distsgd.integrations.pytorch.progress import Progress
@@ -32,7 +31,7 @@ from distsgd.integrations.script_loop.feeds import Feed, feed_of
 from distsgd.integrations.script_loop.loop import TOTAL, Length, ScriptLoop
 from distsgd.integrations.script_loop.replay import Replay
 from distsgd.own_loop.optimizer import participant_of
-from distsgd.own_loop.participant.terms import Phase, Plan
+from distsgd.own_loop.participant.terms import Plan
 
 SIZES = *finding.ACCUMULATION, "batch_size"
 SAMPLE_COUNT = re.compile("tokens|seen|nimg|consumed")
@@ -91,32 +90,25 @@ def assemble(found: Found) -> Parts:
         participant.say(text)
 
     progress = Progress(feed, found.optimizers, found.loop.takes_epoch)
-    best_values = BestValues()
-
-    def on_step() -> None:
-        progress.note()
-        if participant.phase is not Phase.BEHIND:
-            best_values.note()
-
     length = Length(total if never_ends else None, is_guess=False)
     accumulation = (loader and finding.number(finding.ACCUMULATION)) or 1
-    loop = ScriptLoop(participant, feed, length, accumulation, Replay(progress.resumed_at, best_values))
+    loop = ScriptLoop(participant, feed, length, accumulation, Replay(progress.resumed_at))
     loop.sees_all_saves = True
     loop.counters = *COUNTERS, *found.loop.counters
     stepping = Stepping(loop, passes, found.optimizers)
     loop.on_batch = partial(setattr, stepping, "ends_epoch")
     wish_to_save = threading.Event()
-    shared = [*schedulers, feed.position, progress, best_values, stepping.accumulation, *scalers]
+    shared = [*schedulers, feed.position, progress, stepping.accumulation, *scalers]
     compared = {"number of steps": total, "accumulation": accumulation}
     plan = Plan(total=total, shared=shared, compared=compared, variables=variables, wish_to_save=wish_to_save)
     reading: FromLoader | Drawn
     if loader:
         loader.begin(participant, plan)
-        reading = FromLoader(stepping, loader.loader, on_step)
+        reading = FromLoader(stepping, loader.loader, progress.note)
     else:
         participant.begin(plan)
         participant.shares.is_used = False
-        reading = Drawn(stepping, found.is_vouched or team.has_own_data, on_step)
+        reading = Drawn(stepping, found.is_vouched or team.has_own_data, progress.note)
     ending.watch(loop, optimizer)
     schedules = Schedules(loop, schedulers, 1.0 if team.splits else _shortening(found, feed, total), total or 0)
     return Parts(reading, stepping, schedules, Showing(stepping, total), scalers, wish_to_save)

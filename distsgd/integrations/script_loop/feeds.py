@@ -7,22 +7,26 @@ from contextlib import closing
 from typing import Any, Protocol
 
 from distsgd.integrations.elastic.loader import SharedLoader
+from distsgd.integrations.script_loop.best_values import BestValues
 from distsgd.integrations.split.passes import Passes
 
 COUNTS_TWICE = "repeats a step, whose batches its script counts twice. That may regroup this epoch's last batches"
 
 
 class Position:
-    """The batches that each machine has taken so far."""
+    """The batches that each machine has taken so far, and the script's best values at that point."""
 
     def __init__(self) -> None:
         self.batches = 0
+        self.best_values = BestValues()
 
-    def state_dict(self) -> dict[str, int]:
-        return {"batches": self.batches}
+    def state_dict(self) -> dict[str, Any]:
+        return {"batches": self.batches, "best_values": self.best_values.state_dict()}
 
-    def load_state_dict(self, state: dict[str, int]) -> None:
+    def load_state_dict(self, state: dict[str, Any]) -> None:
         self.batches = state["batches"]
+        if "best_values" in state:  # 885c5dc4 has not stored them
+            self.best_values.load_state_dict(state["best_values"])
 
 
 class Feed(Protocol):

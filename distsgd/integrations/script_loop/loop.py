@@ -258,7 +258,7 @@ class ScriptLoop:
         self.place = Place.IN_IDLE_BATCH
         with self.participant.idle() as undo, self.files.before_writing(undo):
             for batch in self.feed.idle_batch():
-                self.on_batch(True)
+                self._begin_idle_batch(is_last=True)
                 yield batch
 
     def _replayed(self, replay: Replay) -> Iterator[Any]:
@@ -267,10 +267,13 @@ class ScriptLoop:
             [self._idle_batch] = self.feed.idle_batch()
         with self.participant.idle() as undo, self.files.before_writing(undo):
             for replay.place in self._missed:
-                if not self.participant.is_over:  # after the training, early stopping may be the script's only end
-                    replay.carried.reset()
-                self.on_batch(replay.place == self._end)
+                self._begin_idle_batch(is_last=replay.place == self._end)
                 yield self.peek()
+
+    def _begin_idle_batch(self, is_last: bool) -> None:
+        if self.is_behind:  # after the training, early stopping may be the script's only end
+            self.position.best_values.reset()
+        self.on_batch(is_last)
 
     def _break_off(self, has_trained: bool) -> None:
         """Without a step, the script has only looked at a batch."""
@@ -307,7 +310,11 @@ class ScriptLoop:
     def _begin_step(self) -> Turn:
         before = self.participant.phase
         place = self.position.batches
+        if before is not Phase.BEHIND:
+            self.position.best_values.note()
         self._turn = turn = self.participant.begin_step()
+        if before is Phase.BEHIND:
+            self.position.best_values.restore()
         steps = self.participant.completed_steps
         if turn in (Turn.JUMP, Turn.END) and before not in (Phase.FINISHED, Phase.LEFT):
             self.jumped_to = self._entered_at = steps
@@ -321,7 +328,6 @@ class ScriptLoop:
                     self.participant.say(REPLAYS % steps)
         elif before is Phase.BEHIND and self._replay:
             self._replay.place = self._idle_batch = None
-            self._replay.carried.restore()
             self.counted = steps
         elif before is Phase.BEHIND and self.counted != steps:
             if name := set_counter(self.counted, steps):

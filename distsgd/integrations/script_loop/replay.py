@@ -4,23 +4,13 @@ That takes longer than one batch for each epoch. But all its counters come out r
 """
 
 from collections.abc import Callable
-from typing import Protocol
-
-
-class Carried(Protocol):
-    """Variables of the script that a replay cannot compute again."""
-
-    def reset(self) -> None: ...
-
-    def restore(self) -> None: ...
 
 
 class Replay:
     """The script's place while it is behind, in batches. `resumed_at` tells where it has begun."""
 
-    def __init__(self, resumed_at: Callable[[], int], carried: Carried) -> None:
+    def __init__(self, resumed_at: Callable[[], int]) -> None:
         self.resumed_at = resumed_at
-        self.carried = carried
         self.place: int | None = None
 
     def begin(self, place: int, is_start: bool) -> int:

@@ -1,6 +1,6 @@
-"""Carries a plain script's best score, and its count for early stopping, over a replay.
+"""Carries a script's best score, and its count for early stopping, over the epochs that it only passes through.
 
-A replayed evaluation sees the current model instead of the earlier one. The script would forget its best score and
+Their evaluations see the current model instead of the earlier ones. The script would forget its best score and
 overwrite its best checkpoint, or stop because nothing improves.
 """
 
@@ -33,11 +33,11 @@ class BestValues:
                 self._changed[path] = value
 
     def reset(self) -> None:
-        """Call this before each replayed batch, so that each replayed evaluation looks like the first."""
+        """Call this before each batch that trains nothing, so that the next evaluation looks like the first."""
         set_values({path: value for path, value in self._initial.items() if path in self._changed})
 
     def restore(self) -> None:
-        """Call this when the replay ends."""
+        """Call this when the script has caught up."""
         set_values(self._changed)
 
     def state_dict(self) -> dict[str, Any]:
