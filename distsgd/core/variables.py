@@ -3,7 +3,7 @@
 import ctypes
 import inspect
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from types import FrameType
 from typing import Any
@@ -51,23 +51,51 @@ def set_counter(counted: int, steps: int, names: Sequence[str] = COUNTERS) -> st
     return None
 
 
-def values_of(paths: Sequence[str]) -> dict[str, Any]:
-    """Return the values of variables, and of attributes such as `self.best`. Those that do not exist are left out."""
-    found: dict[str, Any] = {}
-    for frame in script_frames() if paths else ():
+def each_scope(visit: Callable[[dict[str, Any]], object], writes: bool = False) -> None:
+    """Visit the variables of each running function, the innermost first, and then the globals of their modules."""
+    frames = [*script_frames()]
+    for frame in frames:
         with _locals_of(frame) as own:
-            found = {path: scope[name] for path, scope, name in _places(own, paths)} | found
+            visit(own)
+            if writes:
+                _write_back(frame)
+    for scope in {id(frame.f_globals): frame.f_globals for frame in frames}.values():
+        visit(scope)
+
+
+def members_of(holder: object) -> dict[str, Any]:
+    """Return a dict itself, or an object's own attributes. This runs none of the object's code."""
+    if type(holder) is dict:
+        return holder
+    with suppress(AttributeError, TypeError):
+        if type(members := object.__getattribute__(holder, "__dict__")) is dict:
+            return members
+    return {}
+
+
+def values_of(paths: Sequence[str]) -> dict[str, Any]:
+    """Return the values of variables, and of members such as `self.best`. Those that do not exist are left out."""
+    found: dict[str, Any] = {}
+
+    def read(own: dict[str, Any]) -> None:
+        for path, scope, name in _places(own, paths):
+            found.setdefault(path, scope[name])
+
+    if paths:
+        each_scope(read)
     return found
 
 
 def set_values(values: Mapping[str, Any]) -> None:
     """Set what `values_of` reads."""
     left = dict(values)
-    for frame in script_frames() if values else ():
-        with _locals_of(frame) as own:
-            for path, scope, name in _places(own, [*left]):
-                scope[name] = left.pop(path)
-            _write_back(frame)
+
+    def write(own: dict[str, Any]) -> None:
+        for path, scope, name in _places(own, [*left]):
+            scope[name] = left.pop(path)
+
+    if values:
+        each_scope(write, writes=True)
 
 
 def _places(own: dict[str, Any], paths: Sequence[str]) -> Iterator[tuple[str, dict[str, Any], str]]:
@@ -75,7 +103,7 @@ def _places(own: dict[str, Any], paths: Sequence[str]) -> Iterator[tuple[str, di
         *holders, name = path.split(".")
         scope = own
         for holder in holders:
-            scope = getattr(scope.get(holder), "__dict__", {})
+            scope = members_of(scope[holder]) if holder in scope else {}
         if name in scope:
             yield path, scope, name
 

@@ -236,6 +236,7 @@ def test_the_best_checkpoint_and_early_stopping_survive_a_stop(machines, acceler
     machines.join(words, *flags, on=machine)
     assert_own_result(machines, expected, machine)
     assert "keeps the earlier best.pt" in machine.output
+    assert machine.output.count("restores only bad_epochs, best, stopper.counter.") == 1
 
 
 def test_gossip_in_two_trainings_in_a_row(machines):

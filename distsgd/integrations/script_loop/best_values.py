@@ -13,17 +13,24 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from distsgd.core.variables import HOLDERS, set_values, values_of, variables
+from distsgd.core.variables import HOLDERS, LIBRARIES, each_scope, members_of, set_values, values_of
 
 NAMES = re.compile(r"(^|_)(best|lowest|min_val|max_val|bad|stale|patience|wait$|trigger_times)|improv|early_?stop")
 STOPPER = re.compile("EarlyStop|Stopper")  # all numbers in an object of such a class count
+MOST_KEYS = 200  # a larger dict holds data, such as a vocabulary
+RESTORES = (
+    "shows the current model to the evaluations that it has missed. Of what the script remembers from them, it "
+    "restores %s. A script that keeps %s, or its best model in memory, must resume from its own checkpoint"
+)
 
 
 class BestValues:
     """The script's numbers with such names. All machines share those that the training has changed."""
 
     def __init__(self) -> None:
-        self._initial = values_of([*_paths(variables())])
+        paths: list[str] = []
+        each_scope(lambda scope: paths.extend(_paths(scope)))
+        self._initial = values_of(paths)
         self._changed: dict[str, Any] = {}
 
     def note(self) -> None:
@@ -40,6 +47,11 @@ class BestValues:
         """Call this when the script has caught up."""
         set_values(self._changed)
 
+    def notice(self) -> str:
+        """Return what the user must know before the script passes through its missed evaluations."""
+        names = ", ".join(sorted(self._changed))
+        return RESTORES % ((f"only {names}", "another score") if names else ("nothing", "a best score"))
+
     def state_dict(self) -> dict[str, Any]:
         values = self._changed.items()
         numbers = {path: each.item() if isinstance(each, Tensor | np.generic) else each for path, each in values}
@@ -51,14 +63,23 @@ class BestValues:
 
 
 def _paths(scope: Mapping[str, Any], prefix: str = "", is_stopper: bool = False) -> Iterator[str]:
-    """Yield paths such as `best_loss`, `self.best_loss` and `self.stopper.counter`."""
-    for name, value in scope.items():
-        holds_stopper = bool(STOPPER.search(type(value).__name__)) and not is_stopper
-        if value is None or _is_number(value):
-            if is_stopper or NAMES.search(name.lower()):
-                yield prefix + name
-        elif holds_stopper or (name in HOLDERS and not prefix):
-            yield from _paths(getattr(value, "__dict__", {}), f"{prefix}{name}.", holds_stopper)
+    """Yield paths such as `best_loss`, `state.best_loss` and `self.stopper.counter`."""
+    for name, value in [*scope.items()]:
+        if type(name) is not str or not name.isidentifier() or name.startswith("__"):
+            continue
+        if (is_stopper or NAMES.search(name.lower())) and (value is None or _is_number(value)):
+            yield prefix + name
+        elif STOPPER.search(type(value).__name__) and not is_stopper:
+            yield from _paths(members_of(value), f"{prefix}{name}.", is_stopper=True)
+        elif not prefix and (name in HOLDERS or _may_hold_scores(value)):
+            yield from _paths(members_of(value), f"{name}.")
+
+
+def _may_hold_scores(value: object) -> bool:
+    """The objects of torch, such as ReduceLROnPlateau, are restored by their own state."""
+    if type(value) is dict:
+        return len(value) <= MOST_KEYS
+    return str(type(value).__module__).partition(".")[0] not in {*LIBRARIES, "builtins"}
 
 
 def _is_number(value: object) -> bool:

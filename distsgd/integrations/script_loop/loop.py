@@ -326,6 +326,9 @@ class ScriptLoop:
                 self._epoch = max(self._epoch, place // self._per_epoch) if before is Phase.WAITING else self._epoch
                 if place < self.position.batches:
                     self.participant.say(REPLAYS % steps)
+            evaluates_at = place + 1 if self._replay else self._end
+            if evaluates_at <= self.position.batches:
+                self.participant.say(self.position.best_values.notice())
         elif before is Phase.BEHIND and self._replay:
             self._replay.place = self._idle_batch = None
             self.counted = steps
