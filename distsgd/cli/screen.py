@@ -119,7 +119,7 @@ def summary(own: Row, records: Mapping[int, Row]) -> Iterator[str]:
     members = [records[rank] for rank in worked if str(rank) in own.get("members", ())]
     working = [each for each in members if not each.get("idle")]
     saved_s = time_saved(mapping(each.get("split")) for each in furthest(working) or [own])
-    was_exact = is_exact(mapping(each.get("split")) for each in [own, *members])
+    was_exact = is_exact(mapping(each.get("split")) for each in [own, *(records[rank] for rank in worked)])
     yield from about_split(mapping(own.get("split")) | {"saved_s": saved_s, "is_exact": was_exact})
     if unit == "steps" and totals["has_lacked"]:
         yield f"A MACHINE WAS MISSING for a part of the training{_missing_data(totals['data_share'])}"

@@ -202,6 +202,24 @@ def test_a_script_may_drop_a_batch(machines):
     assert "starts again" not in machines.outputs
 
 
+def test_a_batch_that_is_skipped_before_the_end_of_its_step_is_named_once(machines):
+    words = command("accelerate", skips_early=True)
+    pair = [machines.join(words, *EXACT, "--machines", "2", "--set", "quotas=[3,1]") for _ in range(2)]
+    machines.one_result(*pair)
+    assert pair[0].output.count("has skipped its part of a batch") == 1, machines.outputs
+    assert all("the training is not exact" in each.output for each in pair), machines.outputs
+
+
+@pytest.mark.parametrize(
+    ("habit", "warnings"), [({"skips_block": 1}, 1), ({"skips_block": 3}, 1), ({"skips_early": True}, 0)]
+)
+def test_one_machine_names_a_skip_only_if_it_regroups_the_batches(machines, habit, warnings):
+    machine = machines.join(command("accelerate", **habit), *EXACT, "--machines", "1")
+    assert machines.ends(machine) == [0], machines.outputs
+    assert machine.output.count("has skipped its part of a batch") == warnings, machines.outputs
+    assert machine.output.count("the training is not exact") == warnings, machines.outputs
+
+
 @pytest.mark.parametrize(("clears", "warnings"), [("before the block", 0), ("in the block", 1)])
 def test_a_script_that_clears_its_accumulated_gradients_is_warned_once(machines, clears, warnings):
     words = command("accelerate", clears=clears)

@@ -157,6 +157,14 @@ def test_the_time_saved_ignores_an_old_record_from_before_the_place_was_lost():
     assert [*screen.summary(records[0], records)][-1] == "time saved over the fastest machine alone: about 60 min"
 
 
+def test_the_summary_remembers_the_skip_of_a_machine_that_has_retired():
+    records = {}
+    for rank, state in enumerate(["finished", "retired"]):
+        report = report_of(samples=10, is_exact=state == "finished") | {"state": state}
+        records[rank] = report | {"totals": screen.added_up({}, report), "members": {"0": "a"}}
+    assert "the training is not exact" in [*screen.summary(records[0], records)][-1]
+
+
 @pytest.mark.parametrize(("state", "said"), [("refused", "was refused"), ("failed", "has given up"), ("retired", "")])
 def test_a_machine_that_will_not_come_is_named_once_and_not_by_a_later_start(state, said, tmp_path, capsys):
     def records_of(rank):

@@ -55,6 +55,7 @@ class SplitAccelerator:
         loop.on_batch = partial(setattr, passes.data.loader, "end_of_dataloader")
         if passes.terms.is_free:
             feed.on_pass = self._begin_pass
+            passes.is_uncounted = lambda: not self._has_entered_block
             surround(optimizer, "zero_grad", self._zero_grad)
         for each in accelerator._schedulers:
             surround(each, "step", self._step_schedule)
@@ -69,6 +70,10 @@ class SplitAccelerator:
             passes.backward(backward, loss)
         if passes.terms.is_free and self.accelerator.sync_gradients:
             self.accelerator.sync_gradients = passes.is_complete()
+
+    @property
+    def _has_entered_block(self) -> bool:
+        return bool(self.accelerator.step != self._count_before)
 
     def _begin_pass(self, ends_step: bool) -> None:
         """A new machine notices a wrong schedule in its trial, so the others train on."""
@@ -85,8 +90,8 @@ class SplitAccelerator:
 
     def _zero_grad(self, zero_grad: Callable[..., None], *arguments: Any, **options: Any) -> None:
         """Accelerate only clears the gradients in a step's last block, and until the next block begins."""
-        is_in_block = self.accelerator.step != self._count_before
-        self._has_cleared |= is_in_block and self.accelerator.sync_gradients and self._count_at_backward is None
+        clears = self._has_entered_block and self.accelerator.sync_gradients
+        self._has_cleared |= clears and self._count_at_backward is None
         zero_grad(*arguments, **options)
 
     def _check_block(self) -> None:

@@ -29,7 +29,7 @@ from distsgd.own_loop.split.work import Work
 TRIAL_PASSES = 2  # the first one loads kernels
 MOST_STAND_INS = 20
 DROPPED = "the script has dropped a batch that the other machines wait for; run backward on 0 times its loss instead"
-SKIPS = "has skipped its part of a batch. The machines still take that step, so it is NOT EXACT. This is said once"
+SKIPS = "has skipped its part of a batch. The step is still taken, so the result MAY DIFFER. This is said once"
 GATHERS = (
     "cannot weight the losses of a script that takes several batches before it computes them",
     "take each batch just before its backward pass, or use --batch grow",
@@ -68,9 +68,11 @@ class Passes:
         self.work = Work([], [], [], 0.0)
         self.left = 0
         self.accumulated = 0  # the batches of this step on each process of the first machine
+        self.is_uncounted: Callable[[], bool] = lambda: False  # whether the framework has not seen the current pass
         self._settings = Settings.of(launcher.settings)
         self._latest: deque[Pass] = deque(maxlen=2)
         self._gathers = False  # the script takes all batches of a step first
+        self._has_gap = False  # the script has left a pass of this step without computing it
         self._has_skipped = False
         self._seen = Cutting()
         self._divides_by_setting: bool | None = None  # only a part of a batch shows that
@@ -121,6 +123,7 @@ class Passes:
         self.accumulated = min(count, end - first)
         self.left = len(work.batches)
         self.current = None
+        self._has_gap = False
         self._read.clear()
         self._weights = []
         self._tokens = []
@@ -145,12 +148,17 @@ class Passes:
         number = len(self.work.batches) - self.left
         self.read_ahead(1)
         self.left -= 1
+        self._look_for_gap()
         self.current = Pass(self._read.popleft(), len(self.work.batches[number]), number)
         self._latest.append(self.current)
         return self.current.batch
 
     def stand_ins(self) -> Iterator[Any]:
         """Yield batches that train nothing, if the script has dropped its last one. The others wait for its step."""
+        if self.split.is_alone:
+            self._look_for_gap()
+        if self._has_gap and not self._gathers:
+            self._note_skipping()
         for attempt in () if self._gathers else itertools.count(1):
             if (last := self.current) is None or last.has_backward or not self.split.has_work or self.split.is_alone:
                 return
@@ -163,6 +171,11 @@ class Passes:
             yield batch
             if stand_in.has_backward and not self._gathers:
                 self._note_skipping()
+
+    def _look_for_gap(self) -> None:
+        """On one machine, a skipped pass only matters if the script alone would group the later batches differently."""
+        if self.current is not None and not self.current.has_backward:
+            self._has_gap |= not self.split.is_alone or self.is_uncounted()
 
     def _note_skipping(self) -> None:
         """Alone, the script would have skipped the whole batch, and its step."""

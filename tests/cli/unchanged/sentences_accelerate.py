@@ -13,7 +13,9 @@ def inside_accumulate():
     completed_steps = 0
     prepared = accelerator.prepare(torch.optim.lr_scheduler.ExponentialLR(inner, 0.99))
     for _ in range(EPOCHS):
-        for batch in loader:
+        for place, batch in enumerate(loader):
+            if OPTIONS.get("skips_block") == place:
+                continue
             if OPTIONS.get("has_two_blocks"):
                 with accelerator.accumulate(model):
                     accelerator.backward(model(**batch)["loss"])
@@ -23,6 +25,8 @@ def inside_accumulate():
                 if OPTIONS.get("clears") == "in the block":
                     optimizer.zero_grad()
                 if OPTIONS.get("drops_some") and batch["input_ids"][0, 0] < 4:
+                    continue
+                if OPTIONS.get("skips_early") and not accelerator.sync_gradients:
                     continue
                 accelerator.backward(model(**batch)["loss"])
                 if OPTIONS.get("has_second_loss"):
