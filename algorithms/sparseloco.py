@@ -47,7 +47,7 @@ class SparseLoCo(Blocks):
         momentum: keep or reset the inner optimizer's state after a block.
         base: the method that takes the inner steps.
         outer_lr: lr.
-        lookahead: the share of its unsent changes that a worker applies during a block (the paper: 0).
+        lookahead: the fraction of its unsent changes that a worker applies during a round (the paper: 0).
         rule: "clear", or "paper", which clears nothing. "gain" is the rule of commit 57859a6d: it multiplies the mean
             over all workers by `worker.gain()`, and looks ahead only after a block's first step.
         flush: a run that is too short to send most changes ends with more rounds, without steps.

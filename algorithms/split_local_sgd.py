@@ -1,4 +1,4 @@
-"""Local steps on a split batch: the workers share each step's samples, and aim at the result of one machine.
+"""Local steps on a split batch: the workers split each step's samples, and aim at the result of one machine.
 
     H local steps ;  Delta_j: worker j's change ;  f_j: its mean quota in the steps in which it had samples
     G = sum_j sqrt(f_j) ;  Delta = sum_j sqrt(f_j) Delta_j / G

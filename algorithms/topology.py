@@ -51,11 +51,11 @@ class Mixing:
                 if j == i or not 0 <= j < n:
                     raise ValueError(f"worker {i} cannot send to {j}: peers are the other ranks in 0..{n - 1}")
                 if not share > 0:
-                    raise ValueError(f"worker {i} sends the share {share} to {j}: shares must be positive")
+                    raise ValueError(f"worker {i} sends the fraction {share} to {j}, which must be positive")
                 incoming[j][i] = share  # i ascends, so each row is in order
             if not own > 0 or not abs(math.fsum((own, *peers.values())) - 1) <= TOLERANCE:
                 raise ValueError(
-                    f"worker {i} keeps {own} and sends {dict(peers)}: it must keep a positive share,"
+                    f"worker {i} keeps {own} and sends {dict(peers)}: it must keep a positive part,"
                     f" and the column must sum to 1"
                 )
         object.__setattr__(self, "own", tuple(self.own))
@@ -278,7 +278,7 @@ def describe(graph: Topology | Phases, unit: str = "step") -> str:
         facts.append(f"  spectral gap     not computed above {DENSE_LIMIT} workers")
     if n > PRINT_LIMIT:
         return "\n".join(facts)
-    facts.append("  P[j, i], the share of worker i's value (column) that goes to worker j (row):")
+    facts.append("  P[j, i], the fraction of worker i's value (column) that goes to worker j (row):")
     for k, slot in enumerate(graph.slots[:PRINT_LIMIT]):
         facts += [f"  step {k}" + f" mod {graph.period}" * (graph.period > 1), *_rows(slot)]
     if graph.period > PRINT_LIMIT:

@@ -125,7 +125,7 @@ def main() -> None:
     lines = [
         f"One mean of {arguments.megabytes} MB; medians of up to {arguments.turns}. "
         f"TCP with {arguments.tcp} and send buffers of up to {int(buffers[-1]) >> 20} MiB.\n{machine()}.\n",
-        "| workers | Mbit/s | round trip (ms) | way | seconds | share of the link | / gloo | / elastic |",
+        "| workers | Mbit/s | round trip (ms) | way | seconds | fraction of the link | / gloo | / elastic |",
         "|--:|--:|--:|---|---|--:|--:|--:|",
     ]
     for case in (Case(*map(int, each.split(","))) for each in arguments.case):

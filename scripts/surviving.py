@@ -92,7 +92,7 @@ def draw_map() -> None:
         figure(jobs).savefig(RESULTS / "surviving.png", dpi=130)
     print("## The model\n\nThe throughput that is left, in %, surviving / restarting.\n")
     headers = (f"{each.per_hour:g} per hour, {each.restart_s:g} s" for each in hazards)
-    print(f"| interval | link | {' | '.join(headers)} |\n|--:|--:|{'--:|' * len(hazards)}")
+    print(f"| period | link | {' | '.join(headers)} |\n|--:|--:|{'--:|' * len(hazards)}")
     for (interval, bandwidth), job in sorted(jobs.items()):
         cells = (f"{100 * surviving(job, x).share:.1f} / {100 * restarting(job, x).share:.1f}" for x in hazards)
         print(f"| {interval} | {speed(bandwidth)} | {' | '.join(cells)} |")
@@ -198,8 +198,8 @@ def check_cell(interval: int, bandwidth: float) -> None:
 def check_kills() -> None:
     print(f"\n## Real kills\n\n`{TRAINED} {KILLED} launcher=emulated`, one run per row.")
     print("The model gets each run's own failure rate and time to restart. 100 % is the simulator without failures.")
-    print("`present` is the share of the steps that reached the model, predicted / measured.\n")
-    print("| interval | link | strategy | kills | run (s) | restart (s) | model (%) | measured (%) | present (%) |")
+    print("`present` is the fraction of the steps that reached the model, predicted / measured.\n")
+    print("| period | link | strategy | kills | run (s) | restart (s) | model (%) | measured (%) | present (%) |")
     print("|--:|--:|---|--:|--:|--:|--:|--:|--:|")
     for cell in CELLS:
         check_cell(*cell)

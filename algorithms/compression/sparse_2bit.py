@@ -40,7 +40,7 @@ class Sparse2Bit(Encoding):
 
     Args:
         one_in: one of so many neighbouring values is sent.
-        decay: the share of the unsent values that is kept for the next message.
+        decay: the fraction of the unsent values that is kept for the next message.
     """
 
     one_in: int = 64

@@ -13,8 +13,8 @@ first:
   _target_: distsgd.algorithms.allreduce.AllReduce
 then:
   _target_: distsgd.algorithms.diloco.DiLoCo
-  period: 8                # H: inner steps in a block (the paper: 500)
-  momentum: keep           # the inner optimizer's state at the end of a block: keep | reset
+  period: 8                # H: inner steps in a round (the paper: 500)
+  momentum: keep           # the inner optimizer's state at the end of a round: keep | reset
   outer_lr: 0.7
   outer_momentum: 0.9      # mu
   nesterov: true

@@ -8,5 +8,5 @@ worker: gpu
 budget: shared             # shared: faster workers take more mini-batches | equal: all take the same number
 period: 8                  # H: local steps between pushes
 outer_lr: 0.7
-outer_momentum: 0.5        # mu; the paper's 0.9 needs small changes per block
+outer_momentum: 0.5        # mu; the paper's 0.9 needs small changes per round
 early: 0.0                 # c, up to 1 / workers: the fraction of the momentum that is applied between its updates

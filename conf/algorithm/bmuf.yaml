@@ -4,11 +4,11 @@ defaults:
 
 _target_: distsgd.algorithms.bmuf.BMUF
 worker: gpu
-period: 8                  # local steps in a block
-momentum: reset            # the local optimizer's state at the end of a block: keep (may diverge with a high block_momentum) | reset
+period: 8                  # local steps in a round
+momentum: reset            # the local optimizer's state at the end of a round: keep (may diverge with a high block_momentum) | reset
 block_momentum: null       # eta; null: 1 - 1/N
 block_lr: 1.0              # zeta
-nesterov: false            # true: begin the next block at the look-ahead point
+nesterov: false            # true: begin the next round at the look-ahead point
 base:
   _target_: distsgd.algorithms.stepwise.LocalSteps
   by_speed: false          # slower workers take fewer steps

@@ -5,12 +5,12 @@ defaults:
 
 _target_: distsgd.algorithms.eager_diloco.EagerDiLoCo
 worker: gpu
-period: 8                  # H: inner steps in a block
-momentum: keep             # the inner optimizer's state at the end of a block: keep | reset
+period: 8                  # H: inner steps in a round
+momentum: keep             # the inner optimizer's state at the end of a round: keep | reset
 outer_lr: 0.4
-outer_momentum: 0.5        # DiLoCo's 0.9 needs small changes per block, because the mean is one block old
+outer_momentum: 0.5        # DiLoCo's 0.9 needs small changes per round, because the mean is one round old
 nesterov: true
-eager: true                # a worker's own part of the outer gradient is fresh; false: all of it is a block old
+eager: true                # a worker's own part of the outer gradient is fresh; false: all of it is a round old
 base:
   _target_: distsgd.algorithms.stepwise.LocalSteps
   by_speed: false          # slower workers take fewer steps

@@ -5,8 +5,8 @@ defaults:
 
 _target_: distsgd.algorithms.diloco.DiLoCo
 worker: gpu
-period: 8                  # H: inner steps in a block
-momentum: keep             # the inner optimizer's state at the end of a block: keep | reset
+period: 8                  # H: inner steps in a round
+momentum: keep             # the inner optimizer's state at the end of a round: keep | reset
 outer_lr: 0.7
 outer_momentum: 0.8
 nesterov: true

@@ -5,8 +5,8 @@ defaults:
 
 _target_: distsgd.algorithms.noloco.NoLoCo
 worker: gpu
-period: 8                  # H: inner steps in a block (the paper: 50)
-momentum: keep             # the inner optimizer's state at the end of a block: keep | reset
+period: 8                  # H: inner steps in a round (the paper: 50)
+momentum: keep             # the inner optimizer's state at the end of a round: keep | reset
 outer_momentum: 0.5        # a
 outer_lr: 0.7              # b
 base:

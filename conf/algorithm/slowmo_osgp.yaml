@@ -4,8 +4,8 @@ defaults:
 
 _target_: distsgd.algorithms.slowmo.SlowMo
 worker: node
-period: 48                 # tau: steps of the base method in a block
-momentum: reset            # the base optimizer's state after a block: reset (the paper's for SGD) | keep (for Adam)
+period: 48                 # tau: steps of the base method in a round
+momentum: reset            # the base optimizer's state after a round: reset (the paper's for SGD) | keep (for Adam)
 slow_lr: 1.0               # alpha
 slow_momentum: 0.7         # beta
 base:

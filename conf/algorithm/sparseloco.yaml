@@ -6,10 +6,10 @@ defaults:
 
 _target_: distsgd.algorithms.sparseloco.SparseLoCo
 worker: gpu
-period: 4                  # H: inner steps in a block (the paper: 15)
-momentum: keep             # the inner optimizer's state at the end of a block: keep | reset
+period: 4                  # H: inner steps in a round (the paper: 15)
+momentum: keep             # the inner optimizer's state at the end of a round: keep | reset
 outer_lr: 1.0
-lookahead: 0.6             # the share of its unsent changes that a worker applies during a block (the paper: 0)
+lookahead: 0.6             # the fraction of its unsent changes that a worker applies during a round (the paper: 0)
 rule: clear                # clear: shrink unsent changes where the workers agree | paper: keep them | gain: that of older checkpoints
 flush: true                # a run of fewer than compression.one_in / 2 rounds makes up for them at its end
 base:

@@ -1,4 +1,4 @@
-# Local steps on a split batch: the workers share each step's samples, and aim at the result of one machine.
+# Local steps on a split batch: the workers split each step's samples, and aim at the result of one machine.
 defaults:
   - override /topology@_global_.topology: none
 

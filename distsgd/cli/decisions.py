@@ -175,7 +175,7 @@ def _unfinished(outcome: Outcome) -> End:
         reason = "the command has ended WITHOUT JOINING the others"
         return End(Outcome.REFUSED, 2, f"{reason}, so any training was alone; {NOT_DISTRIBUTED}", reason)
     reason = "the command has ended before the training"
-    advice = "A loop of your own must end with optimizer.finish()"
+    advice = "A script that makes a DistributedOptimizer must end with optimizer.finish()"
     return End("left", 1, f"{reason}, so its model may not be that of the others. {advice}", reason)
 
 

@@ -21,7 +21,7 @@ INSTEAD = (
 
 def check_settings(settings: Mapping[str, Any]) -> None:
     """Check those of a training without `elastic`."""
-    problem = "only works with elastic, because otherwise the framework shares out the data"
+    problem = "only works with elastic, because otherwise the framework divides the data"
     require("own_data" not in settings, "own_data", settings.get("own_data"), problem)
 
 

@@ -84,7 +84,7 @@ CHECKS = {
         "gossip/system_times gossip/failures gossip/clusters",
         gossip.failures,
         systems=systems.GOSSIP,
-        explanation="Gossip does not wait for a slow worker, though that worker still needs longer for a fixed share.",
+        explanation="Gossip does not wait for a slow worker, though that worker still needs longer for a fixed quota.",
     ),
     "jin-server": Check(
         "gossip/system_times gossip/contention gossip/clusters",
@@ -97,7 +97,7 @@ CHECKS = {
         hier_avg.k2,
         either,
         systems=systems.HIER_AVG,
-        explanation="Rarer global averages save time only where they take a noticeable share of a step.",
+        explanation="Rarer global averages save time only where they take a noticeable part of a step.",
     ),
     "hier-k1-s": Check(
         f"{_HIER_AVG} hier_avg/K1_and_S",

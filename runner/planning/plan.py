@@ -266,9 +266,9 @@ def table(
         rows.append([Cell(value) for value in row])
     notes = [
         "The period is the number of steps between synchronizations.",
-        "Computing is the share of the time that workers compute instead of waiting for the network.",
+        "Computing is the fraction of the time that workers compute instead of waiting for the network.",
         "Gain is throughput relative to one machine. It ignores accuracy: longer periods often learn less per step.",
-        "Columns 50% to 99% give the bandwidth in Gbit/s needed to compute for that share of the time (–: impossible).",
+        "Columns 50% to 99% give the bandwidth in Gbit/s needed to compute for that much of the time (–: impossible).",
     ]
     notes += memory.notes([each for way in ways for each in way.footprints.items()], gpu_bytes)
     if not memory.has_chosen_optimizer(ways[0].asked.config):

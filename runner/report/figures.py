@@ -327,7 +327,7 @@ def _staleness(frame: Frame, keys: Sequence[str]) -> "Figure":
         axis.stairs(shares, edges, label=label, color=look["color"], linestyle=look["linestyle"], linewidth=1.5)
     axis.set(xlabel="staleness (steps or server updates)", axisbelow=True, ylim=(0, None))
     _whole_ticks(axis)
-    return _complete(figure, "share of updates (%)", caption)
+    return _complete(figure, "updates (%)", caption)
 
 
 def _whole_ticks(axis: "Axes") -> None:

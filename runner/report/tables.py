@@ -19,7 +19,7 @@ _DEFAULT_VALUES = ("speedup_over_one", "epoch_time_s", "compute_share", "wait_sh
 _SPARE = {"method": 2, "workers": 2, "seed": 3, "evaluated_model": 3, "model": 5, "dataset": 6}  # see Column.spare
 _EXPLANATIONS = {
     ("compute_share", "wait_share", "data_share"): (
-        "Compute, wait and data are the shares of a worker's time spent computing, waiting for the network or other "
+        "Compute, wait and data are the parts of a worker's time spent computing, waiting for the network or other "
         "workers, and waiting for data."
     ),
     ("speedup", "scaling_efficiency"): (
@@ -29,7 +29,7 @@ _EXPLANATIONS = {
         "Steps lost are the steps of single workers that never reached the model. Time lost is the longest that a "
         "worker waited in all for failed and returning workers."
     ),
-    ("mfu",): "MFU is the model's FLOP per second as a share of the GPUs' peak for dense 16-bit matrix products.",
+    ("mfu",): "MFU is the model's FLOP per second as a fraction of the GPUs' peak for dense 16-bit matrix products.",
     ("staleness_mean",): "Staleness is the mean age of an update when it is applied, in steps or server updates.",
     ("speedup_over_one",): baseline.NOTE,
 }

@@ -16,7 +16,7 @@ WARM_UP = 0.05  # of the steps
 
 class End(NamedTuple):
     loss: float  # on held-out data
-    traffic: float = 0.0  # as a share of AllReduce's
+    traffic: float = 0.0  # as a fraction of AllReduce's
     choice: dict[str, Any] | None = None  # of "auto"
     spans: Sequence[Sequence[float]] = ()  # the speed-ups that it has promised, in the order of time
 

@@ -53,7 +53,7 @@ def step_rows(kept: Kept, half: Half, ways: Sequence[Way] = WAYS) -> Rows:
             cells.append("≤ " * (min(found) <= LENGTHS[0]) + f"{geometric_mean(found):.2f}")
             cells[-1] += f" ({min(found):.2f}–{max(found):.2f})" * (way == OURS[0] and len(found) > 1)
         yield [training.name, training.about, str(training.workers), f"{training.steps:,}", *cells]
-    yield ["**share of AllReduce's**", "", "", "", *(f"**{share(kept, half, way):.2f}**" for way in ways)]
+    yield ["**fraction of AllReduce's**", "", "", "", *(f"**{share(kept, half, way):.2f}**" for way in ways)]
 
 
 def share_rows(kept: Kept) -> Rows:
@@ -80,7 +80,7 @@ def _title(choice: dict[str, object]) -> str:
 
 
 def rule_rows(kept: Kept) -> Rows:
-    yield ["settings", "share of AllReduce's", "measured / expected: least", "geometric mean", "most"]
+    yield ["settings", "fraction of AllReduce's", "measured / expected: least", "geometric mean", "most"]
     for choice in STUDIED:
         shares, ratios = [], []
         for training in TUNED.trainings:

@@ -85,18 +85,18 @@ def test_inconsistent_graphs_are_refused(make: Callable[[], object], key: str, f
         (lambda: Mixing([], []), "a mixing matrix needs as many columns as workers: 0 own, 0 outgoing"),
         (lambda: Mixing([0.5, 1], [{2: 0.5}, {}]), "worker 0 cannot send to 2: peers are the other ranks in 0..1"),
         (lambda: Mixing.uniform([[0], [0]]), "worker 0 cannot send to 0: peers are the other ranks in 0..1"),
-        (lambda: Mixing([1.5, 1], [{1: -0.5}, {}]), "worker 0 sends the share -0.5 to 1: shares must be positive"),
+        (lambda: Mixing([1.5, 1], [{1: -0.5}, {}]), "worker 0 sends the fraction -0.5 to 1, which must be positive"),
         (
             lambda: Mixing([0.5, 1], [{1: 0.4}, {}]),
-            "worker 0 keeps 0.5 and sends {1: 0.4}: it must keep a positive share, and the column must sum to 1",
+            "worker 0 keeps 0.5 and sends {1: 0.4}: it must keep a positive part, and the column must sum to 1",
         ),
         (
             lambda: Mixing([0.0, 1], [{1: 1.0}, {}]),
-            "worker 0 keeps 0.0 and sends {1: 1.0}: it must keep a positive share, and the column must sum to 1",
+            "worker 0 keeps 0.0 and sends {1: 1.0}: it must keep a positive part, and the column must sum to 1",
         ),
         (
             lambda: Mixing([float("nan")], [{}]),
-            "worker 0 keeps nan and sends {}: it must keep a positive share, and the column must sum to 1",
+            "worker 0 keeps nan and sends {}: it must keep a positive part, and the column must sum to 1",
         ),
     ],
 )
@@ -113,7 +113,7 @@ def test_describe() -> None:
         "  matrices         column-stochastic, not symmetric, not regular\n"
         "  spectral gap     0.5 (1 - second largest |eigenvalue| of one period's product)\n"
         "  exact average    no, ‖product - J/3‖₂ = 0.5\n"
-        "  P[j, i], the share of worker i's value (column) that goes to worker j (row):\n"
+        "  P[j, i], the fraction of worker i's value (column) that goes to worker j (row):\n"
         "  step 0\n"
         "    1/3  1/2  1/2\n"
         "    1/3  1/2    .\n"

@@ -112,7 +112,7 @@ class ElasticAccelerator:
         outer = self._found.optimizer
         require(outer, "optimizer", ..., "was not prepared before the first batch", "pass it to prepare()")
         if (loader := self._found.loader) is None:
-            raise ConfigError("the training data", ..., "cannot be shared out among the machines", NO_LOADER)
+            raise ConfigError("the training data", ..., "cannot be divided among the machines", NO_LOADER)
         model = _model_of(outer.optimizer, [*map(accelerator.unwrap_model, accelerator._models)])
         objects = [each for each in gc.get_objects() if issubclass(type(each), Optimizer | LRScheduler)]
         schedulers = schedulers_of(outer, objects)
@@ -192,7 +192,7 @@ class ElasticAccelerator:
         if not self.accelerator.sync_gradients:
             return step(*arguments, **options)
         if self.loop is None or not (self._is_idle or self.loop.feed.has_batch):
-            raise ConfigError("the training data", ..., "is not shared out among the machines", NO_LOADER)
+            raise ConfigError("the training data", ..., "is not divided among the machines", NO_LOADER)
         return self.loop.step(partial(step, *arguments, **options))
 
     def _backward(self, backward: Callable[..., None], loss: Any, **options: Any) -> None:

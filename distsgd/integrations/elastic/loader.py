@@ -60,7 +60,7 @@ class SharedLoader:
 
     def __getattr__(self, name: str) -> Any:
         if name in (*HIDDEN, "loader") or name.startswith("__"):
-            raise AttributeError(f"a loader that distsgd shares out among the machines has no {name}")
+            raise AttributeError(f"a loader that distsgd divides among the machines has no {name}")
         return getattr(self.loader, name)
 
     def __iter__(self) -> Iterator[Any]:

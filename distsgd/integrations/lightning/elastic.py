@@ -103,7 +103,7 @@ class ElasticFit:
 
     def on_train_start(self, trainer: Any, module: Any) -> None:
         loaders = trainer.fit_loop._combined_loader.flattened
-        problem, remedy = "only one can be shared out among the machines", "join the datasets with ConcatDataset"
+        problem, remedy = "only one can be divided among the machines", "join the datasets with ConcatDataset"
         require(len(loaders) == 1 and self._loader, "train_dataloaders", len(loaders), problem, remedy)
         assert self._loader is not None
         has_end = self._loader.length or trainer.max_steps > 0 or isinstance(trainer.limit_train_batches, int)

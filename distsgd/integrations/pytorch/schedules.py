@@ -12,7 +12,7 @@ from distsgd.integrations.pytorch import finding
 from distsgd.integrations.schedule_lengths import likely_length
 from distsgd.integrations.script_loop.loop import Place, ScriptLoop
 
-FASTER = "moves the schedule %.3g times in each step, because the machines share each epoch. If the script counts steps"
+FASTER = "moves the schedule %.3g times in each step, because the machines split each epoch. If the script counts steps"
 STEPS = ", pass their number as --set total_steps=N"
 
 

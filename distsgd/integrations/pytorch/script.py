@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from distsgd.integrations.pytorch.training import Training
 
 ENDLESS = 10**9  # samples of a sampler that draws at random for ever
-ALONE = "takes optimizer steps that distsgd cannot share, so this machine would train alone"
+ALONE = "takes optimizer steps that distsgd cannot average, so this machine would train alone"
 OUTSIDE = "It does not read its loader inside its loop, or takes the first batch before that loop"
 
 
@@ -131,7 +131,7 @@ class Script:
             is_shared = not is_endless and _setting("loader") != "none"
             if is_shared and itertools.cycle in map(type, gc.get_referrers(lazy)):
                 remedy = "yield from the loader inside `while True` instead"
-                raise refusal("keeps its batches in itertools.cycle(), so they cannot be shared out again", remedy)
+                raise refusal("keeps its batches in itertools.cycle(), so they cannot be divided again", remedy)
             self._begin(loop, loader if is_shared else None, is_vouched=True)
         shared = self.training.batches(loader, loop) if self.training else None
         return self._unshared_batches(plain, loader) if shared is None else shared

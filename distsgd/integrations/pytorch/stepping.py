@@ -16,7 +16,7 @@ from distsgd.integrations.script_loop.loop import ScriptLoop
 from distsgd.integrations.split.passes import Passes
 from distsgd.own_loop.participant.terms import Scaling
 
-NO_BATCH = "takes a step without a new batch from the loader that distsgd shares out, or without loss.backward()"
+NO_BATCH = "takes a step without a new batch from the loader that distsgd divides, or without loss.backward()"
 TOGETHER = "step all optimizers right after each other, as for one model. distsgd cannot train a GAN"
 
 

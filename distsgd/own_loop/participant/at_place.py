@@ -32,7 +32,7 @@ from distsgd.own_loop.steps import plain_arithmetic
 
 END = "end"
 NO_SAMPLER = (
-    "has its own random numbers, but the data is NOT SHARED OUT, so a fixed order gives all workers the same batches. "
+    "has its own random numbers, but the data is NOT DIVIDED, so a fixed order gives all workers the same batches. "
     "Use optimizer.sampler(), unless your loop chooses its batches at random or by optimizer.rank"
 )
 GROWS = ". Without it, a step cannot be split either, so THE BATCH GROWS with each machine"
