@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import signal
 from collections import Counter
 
 import pytest
@@ -88,6 +89,43 @@ def test_lightning_stops_early_together_and_a_late_machine_gets_the_best_checkpo
     assert (a.folder / "checkpoints" / earlier.name).exists()
     assert torch.load(earlier) == {"state_dict": {"of": "an earlier run"}}
     assert "copies the best checkpoint from machine 0" in b.output
+
+
+@pytest.mark.parametrize("name", ["with_trainer", "with_lightning"])
+def test_the_best_checkpoint_is_found_in_the_dated_folder_of_an_earlier_start(machines, name):
+    """The first evaluation is the best. A newer folder has another run's checkpoint of the same name."""
+    best = {"load_best_model_at_end": True, "metric_for_best_model": "loss", "greater_is_better": True}
+    arguments = best | {"num_train_epochs": 12} if name == "with_trainer" else {"max_epochs": 12}
+    words = command(name, arguments=arguments, worse_each_epoch=1, has_dated_folder=True)
+    with machines.slowly():
+        machine = machines.join(words, "--machines", "1")
+        machines.until_batches(machine, 60)
+        machine.process.send_signal(signal.SIGINT)
+        machines.ends(machine)
+    [first] = machine.folder.glob("run-*")
+    other = shutil.copytree(first, machine.folder / "run-1")
+    for each in other.rglob("*.ckpt"):
+        torch.save({}, each)
+    for each in other.rglob("trainer_state.json"):
+        each.write_text('{"best_metric": 9.0}')
+        each.parent.touch()
+    machines.join(words, "--machines", "1", on=machine)
+    result = machines.one_result(machine)
+    assert f"copies the best checkpoint from {first}" in machine.output
+    if name == "with_trainer":
+        torch.testing.assert_close(dict(result["weights"]), load_file(first / "out/checkpoint-24" / WEIGHTS))
+    else:
+        saved = torch.load(first / "checkpoints/epoch=0-step=24.ckpt", weights_only=False)
+        torch.testing.assert_close(result["best"], saved["state_dict"])
+
+
+def test_a_lightning_machine_on_standby_says_that_its_best_is_the_last_model(machines):
+    words = command("with_lightning", arguments={"max_epochs": 4}, worse_each_epoch=1)
+    pair = machines.pair(words, "--batch", "split", "--method", "allreduce", "--set", "cut=false")
+    assert machines.ends(*pair) == [0, 0], machines.outputs
+    stands_by = ["GETS NO WORK" in each.output for each in pair]
+    assert sum(stands_by) == 1, machines.outputs
+    assert ["final.ckpt, which holds the LAST model" in each.output for each in pair] == stands_by
 
 
 def test_a_script_of_accelerate_that_counts_its_steps_ends_with_the_others_after_a_crash(machines):

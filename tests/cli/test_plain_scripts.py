@@ -211,6 +211,7 @@ def test_the_best_checkpoint_and_early_stopping_survive_a_stop(machines, acceler
                     best = score
                     bad_epochs = stopper.counter = 0
                     torch.save(model.bias, "best.pt")
+                    torch.save(model.bias, f"best-{os.getpid()}.pt")
                 else:
                     bad_epochs += 1
                     stopper.counter += 1
@@ -236,6 +237,7 @@ def test_the_best_checkpoint_and_early_stopping_survive_a_stop(machines, acceler
     machines.join(words, *flags, on=machine)
     assert_own_result(machines, expected, machine)
     assert "keeps the earlier best.pt" in machine.output
+    assert machine.output.count(".pt with the CURRENT weights") == 1
     assert machine.output.count("restores only bad_epochs, best, stopper.counter.") == 1
 
 

@@ -1,6 +1,10 @@
 """Copies the best checkpoint to the machines that were away when it was saved."""
 
-from collections.abc import Iterator, Sequence
+import glob
+import os
+import re
+import shutil
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext
 from pathlib import Path
 
@@ -8,20 +12,37 @@ from distsgd.core.files import replacing
 from distsgd.own_loop.participant.participant import Participant
 
 PIECE_BYTES = 16 << 20
+NUMBERED_LEVELS = 3  # of the folders above a checkpoint
 
 
 class SourceLostError(Exception):
     """The machine that has the files has failed."""
 
 
-def share_files(participant: Participant, folder: Path, own: Sequence[Path]) -> bool:
+def in_other_starts(checkpoint: Path) -> list[Path]:
+    """Return the checkpoints of this name in folders with another date or number, such as version_0, newest first."""
+    *folders, name = checkpoint.absolute().parts
+    fixed = max(1, len(folders) - NUMBERED_LEVELS)
+    pattern = ["*" if re.search(r"\d", each) else glob.escape(each) for each in folders[fixed:]]
+    found = Path(*folders[:fixed]).glob("/".join([*pattern, glob.escape(name)]))
+    readable = (each for each in found if os.access(each, os.R_OK))
+    return sorted(readable, key=lambda each: each.stat().st_mtime, reverse=True)
+
+
+def share_files(
+    participant: Participant, folder: Path, own: Sequence[Path], find: Callable[[], Sequence[Path]] | None = None
+) -> bool:
     """Fill the folder from the first machine that has its `own` files there. Return whether this one has got them.
 
     All machines call this together. Nothing but the names is sent if all have the files.
+    If none has them, each tries to `find` them elsewhere, because a script may make a new folder at each start.
     """
     processes = participant.processes
     sizes = processes.of_first({path.name: path.stat().st_size for path in own})
     offers = participant.gather(sizes)
+    if find and not any(offers.values()):
+        found = _copied(participant, find(), folder) if processes.rank == 0 else []
+        return share_files(participant, folder, found) or bool(processes.of_first(bool(found)))
     if all(offers.values()) or not any(offers.values()):
         if not sizes:
             participant.say(f"LACKS THE BEST CHECKPOINT in {folder}, and so do all machines that are present")
@@ -33,8 +54,18 @@ def share_files(participant: Participant, folder: Path, own: Sequence[Path]) -> 
             path = folder / Path(name).name
             _receive(_pieces(participant, path, size, source), path if processes.rank == 0 and not sizes else None)
     except SourceLostError:
-        return share_files(participant, folder, own)
+        return share_files(participant, folder, own, find)
     return all(processes.gather(not sizes))  # the other processes wait until the files are there
+
+
+def _copied(participant: Participant, files: Sequence[Path], folder: Path) -> list[Path]:
+    if files:
+        participant.say(f"copies the best checkpoint from {files[0].parent}")
+        folder.mkdir(parents=True, exist_ok=True)
+    for each in files:
+        with replacing(folder / each.name) as draft:
+            shutil.copyfile(each, draft)
+    return [folder / each.name for each in files]
 
 
 def _pieces(participant: Participant, path: Path, size: int, source: int) -> Iterator[bytes]:

@@ -161,7 +161,7 @@ class ElasticFit:
                 share_best(participant, callback, trusted=self._resumed_best)
         participant.finish(*copies_in(trainer.callbacks))
         for callback in trainer.checkpoint_callbacks if came_late else ():
-            save_final_model(trainer, callback)
+            save_final_model(participant, trainer, callback)
 
     def on_exception(self, *_: Any) -> None:
         if self._stage is not Stage.PREPARING:

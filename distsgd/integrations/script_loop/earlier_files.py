@@ -16,6 +16,10 @@ from distsgd.integrations.patching import Around, patched
 from distsgd.own_loop.watch import log
 
 FABRIC = "lightning.fabric.plugins.io.torch_io"
+IS_NEWER = (
+    "distsgd: writes %s with the CURRENT weights, because the training is already past that point. "
+    "If an earlier start or another machine has written that checkpoint, use that one"
+)
 
 
 class EarlierFiles:
@@ -71,6 +75,8 @@ def keeping(must_stay: Callable[[Path], bool], before_writing: Callable[[], None
         drafts.add(str(target))
         if stays(target):
             return None
+        if isinstance(target, str | os.PathLike) and must_stay(Path(target)):
+            log.warning(IS_NEWER, target)
         before_writing()
         return original(*arguments, **options)
 

@@ -50,9 +50,10 @@ def best_folder(trainer: Any) -> Path | None:
     return Path(trainer.args.output_dir, f"checkpoint-{step}") if step else None
 
 
-def has_best(trainer: Any) -> bool:
+def has_best(trainer: Any, folder: Path | None = None) -> bool:
     """The folder may be that of an earlier run, or unfinished. Trainer writes its state last."""
-    folder, step = best_folder(trainer), getattr(trainer.state, "best_global_step", None)
+    folder = folder or best_folder(trainer)
+    step = getattr(trainer.state, "best_global_step", None)
 
     def evaluation(state: Mapping[str, Any]) -> str:
         logged = (each.items() for each in state.get("log_history", ()) if each.get("step") == step)

@@ -19,7 +19,7 @@ import transformers.trainer
 from transformers import TrainerCallback
 from transformers.trainer import TRAINER_STATE_NAME
 
-from distsgd.integrations.elastic.best_files import share_files
+from distsgd.integrations.elastic.best_files import in_other_starts, share_files
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.parts import by_class, mean_of, put_inside
@@ -126,12 +126,16 @@ class ElasticTrainer(TrainerCallback):
         participant = self.participant
         folder = best_folder(trainer) if trainer.args.load_best_model_at_end and not participant.is_over else None
         if folder:
-            files = folder.glob("*") if has_best(trainer) else ()
-            own = [each for each in files if each.is_file() and not NOT_WEIGHTS.fullmatch(each.name)]
-            if share_files(participant, folder, own):
+            own = self._best_weights_in([folder])
+            if share_files(participant, folder, own, lambda: self._best_weights_in(in_other_starts(folder))):
                 trainer.state.best_model_checkpoint = self._copied_best = str(folder)
                 trainer._load_best_model()
         participant.finish(as_it_is=bool(folder and trainer.state.best_model_checkpoint))
+
+    def _best_weights_in(self, folders: list[Path]) -> list[Path]:
+        """Return the files of the first folder that holds this training's best checkpoint."""
+        files = next((each.glob("*") for each in folders if has_best(self.trainer, each)), ())
+        return [each for each in files if each.is_file() and not NOT_WEIGHTS.fullmatch(each.name)]
 
     def _begin_step(self) -> None:
         assert self._loader is not None

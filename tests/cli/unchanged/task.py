@@ -13,6 +13,7 @@ from torch import nn
 
 OPTIONS = json.loads(sys.argv[1]) if len(sys.argv) > 1 else {}
 SAMPLES, BATCH = OPTIONS.get("samples", 96), 4
+DATED = f"run-{time.time_ns()}" if OPTIONS.get("has_dated_folder") else ""
 
 
 class Data(torch.utils.data.Dataset):

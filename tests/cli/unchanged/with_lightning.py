@@ -1,7 +1,7 @@
 from importlib import import_module
 
 import torch
-from task import BATCH, OPTIONS, Data, MovingAverage, Net, save_result
+from task import BATCH, DATED, OPTIONS, Data, MovingAverage, Net, save_result
 from torch.utils.data import DataLoader
 
 lightning = import_module(OPTIONS.get("package", "lightning.pytorch"))
@@ -31,7 +31,7 @@ class Module(lightning.LightningModule):
         return [optimizer], [torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.9)]
 
 
-best = lightning.callbacks.ModelCheckpoint(monitor="held_out")
+best = lightning.callbacks.ModelCheckpoint(f"{DATED}/checkpoints" if DATED else None, monitor="held_out")
 patience = lightning.callbacks.EarlyStopping("held_out", patience=OPTIONS.get("patience", 100))
 settings = {"max_epochs": 20, "accelerator": "cpu", "enable_progress_bar": False, "enable_model_summary": False}
 trainer = lightning.Trainer(callbacks=[best, patience], logger=False, **settings | OPTIONS.get("arguments", {}))

@@ -1,7 +1,7 @@
 from types import FunctionType
 
 from accelerate import DistributedType, FullyShardedDataParallelPlugin
-from task import BATCH, OPTIONS, Data, MovingAverage, Net, Stream, save_result, whole_weights
+from task import BATCH, DATED, OPTIONS, Data, MovingAverage, Net, Stream, save_result, whole_weights
 from transformers import EarlyStoppingCallback, Trainer, TrainerCallback, TrainingArguments
 
 
@@ -15,7 +15,12 @@ class Events(TrainerCallback):
         control.should_save |= state.global_step == OPTIONS.get("saves_at")
 
 
-settings = {"output_dir": "out", "num_train_epochs": 20, "learning_rate": 0.01, "per_device_train_batch_size": BATCH}
+settings = {
+    "output_dir": f"{DATED}/out" if DATED else "out",
+    "num_train_epochs": 20,
+    "learning_rate": 0.01,
+    "per_device_train_batch_size": BATCH,
+}
 settings |= {"eval_strategy": "epoch", "save_strategy": "epoch", "save_total_limit": 2, "logging_strategy": "no"}
 settings |= {"use_cpu": True, "report_to": "none", "disable_tqdm": True} | OPTIONS.get("arguments", {})
 callbacks = [EarlyStoppingCallback(*OPTIONS["early_stopping"])] if "early_stopping" in OPTIONS else []
