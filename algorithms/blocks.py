@@ -1,6 +1,6 @@
-"""The base class of Local SGD, DiLoCo and other methods that synchronize after each block of local steps.
+"""The base class of Local SGD, DiLoCo and other methods that synchronize after each round of local steps.
 
-Most subclasses only override `outer`, which turns the workers' mean into the start of the next block.
+Most subclasses only override `outer`, which turns the workers' mean into the start of the next round.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def refuse_blocks(base: Stepwise) -> None:
 
 @dataclass
 class BlockState:
-    x: Vector  # the model at the start of the block; None if nobody reads it
+    x: Vector  # the model at the start of the round; None if nobody reads it
     inner: Any  # the state of the base method
     k: int = 0
 
@@ -34,9 +34,9 @@ class Blocks(Stepwise):
     """Takes `period` steps of a base method, then synchronizes the workers in `meet`.
 
     Args:
-        period: steps in a block.
+        period: steps in a round.
         base: the method that takes these steps.
-        momentum: whether to keep or reset the local optimizer's state after a block.
+        momentum: whether to keep or reset the local optimizer's state after a round.
     """
 
     period: int = 8
@@ -46,8 +46,8 @@ class Blocks(Stepwise):
     sends = frozenset({"changes"})
     begins_alike = True
     goes_on = True
-    cycle: ClassVar[int | None] = 1  # counted in blocks; None if their communication varies
-    reads_start: ClassVar[bool] = True  # `outer` uses the model at the start of the block
+    cycle: ClassVar[int | None] = 1  # counted in rounds; None if their communication varies
+    reads_start: ClassVar[bool] = True  # `outer` uses the model at the start of the round
     replays: ClassVar[bool] = False  # see `follow`
 
     def __post_init__(self) -> None:
@@ -78,19 +78,19 @@ class Blocks(Stepwise):
         return self.base.begin(worker, x if worker.reuses_memory else worker.kept(x))
 
     def stored_start(self, worker: Worker, x: Vector, over: Vector | None = None) -> Any:
-        """Return what `s.x` holds during a block that starts at x."""
+        """Return what `s.x` holds during a round that starts at x."""
         return worker.stored(x, over) if self.reads_start or worker.needs_since else None
 
     async def meet(self, worker: Worker, s: Any) -> Vector:
-        """Average over all workers, apply `outer`, and return the start of the next block."""
+        """Average over all workers, apply `outer`, and return the start of the next round."""
         return self.outer(worker, s, await worker.average(self.base.mass(s.inner), worker.everyone, since=s.x))
 
     def outer(self, worker: Worker, s: Any, mean: Vector) -> Vector:
-        """Return the start of the next block, given this block's start `s.x` and the workers' `mean` at its end."""
+        """Return the start of the next round, given this round's start `s.x` and the workers' `mean` at its end."""
         return mean
 
     def follow(self, worker: Worker, s: Any, mean: Vector) -> None:
-        """Take the outer step of a block in which this worker had no part. `s.inner` has no model."""
+        """Take the outer step of a round in which this worker had no part. `s.inner` has no model."""
         s.x = self.stored_start(worker, self.outer(worker, s, mean), over=s.x)
 
     async def inner_step(self, worker: Worker, s: Any) -> None:

@@ -1,12 +1,12 @@
 """BMUF: block-wise model-update filtering. Chen & Huo, ICASSP 2016 (no arXiv number; compared in arXiv:1910.00643).
 
-    local steps, from w ;  G = mean_j x_j - w          the block's mean change
+    local steps, from w ;  G = mean_j x_j - w          the round's mean change
     Delta <- eta Delta + zeta G ;  W <- W + Delta      the global model
-    the next block begins at  w = W  (classical block momentum)  or at  w = W + eta Delta  (Nesterov's)
+    the next round begins at  w = W  (classical block momentum)  or at  w = W + eta Delta  (Nesterov's)
 
 A block momentum eta of 1 - 1/N compensates for averaging over N workers. This Nesterov form equals DiLoCo's outer step
 (`algorithms.diloco`). CNTK and fairseq instead add Delta to the look-ahead point, W <- w + Delta. The defaults follow
-CNTK, the first implementation: eta = 1 - 1/N, and the local optimizer is reset after each block.
+CNTK, the first implementation: eta = 1 - 1/N, and the local optimizer is reset after each round.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ class BMUF(Blocks):
     """The module's docstring gives the update rule.
 
     Args:
-        period: local steps in a block.
-        momentum: keep or reset the local optimizer's state after a block. Keeping it adds to eta and may diverge.
+        period: local steps in a round.
+        momentum: keep or reset the local optimizer's state after a round. Keeping it adds to eta and may diverge.
         base: the method that takes the local steps.
         block_momentum: eta; null: 1 - 1/N.
         block_lr: zeta.
-        nesterov: begin the next block at the look-ahead point.
+        nesterov: begin the next round at the look-ahead point.
     """
 
     momentum: Literal["keep", "reset"] = "reset"

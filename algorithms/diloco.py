@@ -41,8 +41,8 @@ class DiLoCo(Blocks):
     """The module's docstring gives the update rule.
 
     Args:
-        period: H, inner steps in a block (the paper: 500).
-        momentum: keep or reset the inner optimizer's state after a block.
+        period: H, inner steps in a round (the paper: 500).
+        momentum: keep or reset the inner optimizer's state after a round.
         base: the method that takes the inner steps.
         outer_lr: lr.
         outer_momentum: mu.
@@ -100,7 +100,7 @@ class DiLoCo(Blocks):
         return self.dropped == 0 or not is_here or kept_of(worker, s.k, self.dropped)[worker.rank]
 
     def workers_at(self, k: int, workers: int) -> int:
-        """Return the number of workers present in the block that ends with step k."""
+        """Return the number of workers present in the round that ends with step k."""
         return next((number for step, number in reversed(self.present or ()) if step < k), workers)
 
     def outer(self, worker: Worker, s: State, mean: Vector) -> Vector:

@@ -5,7 +5,7 @@
         the previous Delta                                                  delayed
         the previous Delta + (Delta_j - the previous Delta_j) / n           eager: the worker's own part is fresh
 
-The all-reduce overlaps with the next H steps. In the first block, previous values are 0. The paper does not say how
+The all-reduce overlaps with the next H steps. In the first round, previous values are 0. The paper does not say how
 training ends. Here the last mean is applied without momentum, and then all workers average their parameters.
 """
 
@@ -33,8 +33,8 @@ class EagerDiLoCo(Blocks):
     """The module's docstring gives the update rule.
 
     Args:
-        period: H, inner steps in a block.
-        momentum: keep or reset the inner optimizer's state after a block.
+        period: H, inner steps in a round.
+        momentum: keep or reset the inner optimizer's state after a round.
         base: the method that takes the inner steps.
         outer_lr: the outer step's learning rate.
         outer_momentum: the outer step's momentum.

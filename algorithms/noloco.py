@@ -1,10 +1,10 @@
-"""NoLoCo: DiLoCo without a collective; at the end of a block random pairs meet. Kolehmainen et al., arXiv:2506.10911.
+"""NoLoCo: DiLoCo without a collective; at the end of a round random pairs meet. Kolehmainen et al., arXiv:2506.10911.
 
     H inner steps (AdamW), from p ;  Delta = theta - p
     m <- a m + b mean(Delta) + b (mean(p) - p) ;  p <- p + m            means over the worker and its partner
     theta <- p
 
-All workers draw the same new pairs for each block. With an odd number of workers, one has no partner.
+All workers draw the same new pairs for each round. With an odd number of workers, one has no partner.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ class NoLoCo(Blocks):
     """The module's docstring gives the update rule.
 
     Args:
-        period: H, inner steps in a block (the paper: 50).
-        momentum: keep or reset the inner optimizer's state after a block.
+        period: H, inner steps in a round (the paper: 50).
+        momentum: keep or reset the inner optimizer's state after a round.
         base: the method that takes the inner steps.
         outer_momentum: a.
         outer_lr: b.

@@ -1,6 +1,6 @@
-"""Local steps by speed: a slower worker takes fewer of them, so that nobody waits at the end of a block.
+"""Local steps by speed: a slower worker takes fewer of them, so that nobody waits at the end of a round.
 
-    v_j: steps a second in the last block ;  worker j takes the share v_j / max_i v_i of its steps, evenly spread
+    v_j: steps a second in the last round ;  worker j takes the fraction v_j / max_i v_i of its steps, evenly spread
 
 These are the dynamic local updates of Liu et al. 2024 (arXiv:2401.09135), applied between synchronous averages. Skipped
 mini-batches are not trained on. The average stays a plain mean, in which every step has the same weight. So a worker
@@ -55,12 +55,12 @@ class Pace:
     """One worker's pace. It is part of the method's state."""
 
     share: float = 1.0  # the fraction of steps that the worker takes
-    steps: int = 0  # in this block so far
+    steps: int = 0  # in this round so far
     taken: int = 0
-    since_s: float = 0.0  # `worker.compute_s` at the start of the block, or after an interruption
+    since_s: float = 0.0  # `worker.compute_s` at the start of the round, or after an interruption
     untimed: int = field(default=0, kw_only=True)  # the steps that were taken before that
     speeds: Handle[Vector] | None = field(default=None, kw_only=True)  # the pending mean
-    last_steps: int = field(default=1, kw_only=True)  # in the block that it describes
+    last_steps: int = field(default=1, kw_only=True)  # in the round that it describes
 
     def takes_next(self, free_steps: int | None = None) -> bool:
         """Return whether the worker takes the next step. One that it must take replaces the one that was due before."""
@@ -83,7 +83,7 @@ class Pace:
             self.since_s, self.untimed = worker.compute_s, self.taken
 
     def send(self, worker: Worker) -> None:
-        """End a block, and start to tell the others this worker's speed in it. 0 stands for an unknown speed."""
+        """End a round, and start to tell the others this worker's speed in it. 0 stands for an unknown speed."""
         self._notice_interruption(worker)
         speeds, now_s = torch.zeros(worker.size, dtype=torch.float64, device="cpu"), worker.compute_s
         speeds[worker.rank] = loop_of(worker).least((self.taken - self.untimed) / max(now_s - self.since_s, 1e-9))
@@ -99,7 +99,7 @@ class Pace:
         self.share = loop_of(worker).least(max(share, 0.5 / self.last_steps))  # one step at least
 
     async def settle(self, worker: Worker) -> None:
-        """Compute the share for the next block. All workers must call this at the end of a block."""
+        """Compute the fraction for the next round. All workers must call this at the end of a round."""
         await self.receive(worker)
         if self.steps:
             self.send(worker)

@@ -1,8 +1,8 @@
-"""QSR: Local SGD whose blocks grow as the learning rate falls. Gu, Lyu, Arora, Huang, ICLR 2024, arXiv:2310.14423.
+"""QSR: Local SGD whose rounds grow as the learning rate falls. Gu, Lyu, Arora, Huang, ICLR 2024, arXiv:2310.14423.
 
-    H = max(H0, (a / lr)^2, rounded down)          lr at the beginning of the block
+    H = max(H0, (a / lr)^2, rounded down)          lr at the beginning of the round
 
-During warm-up H = H0, because the low learning rate would otherwise give long blocks. This rule was not checked
+During warm-up H = H0, because the low learning rate would otherwise give long rounds. This rule was not checked
 against the paper.
 """
 
@@ -18,8 +18,8 @@ from distsgd.errors import ConfigError
 
 @dataclass
 class State(BlockState):
-    left: int = 0  # steps until the block ends
-    first_lr: float | None = None  # kept from the first step of a block until the second
+    left: int = 0  # steps until the round ends
+    first_lr: float | None = None  # kept from the first step of a round until the second
 
 
 @dataclass
@@ -28,7 +28,7 @@ class QSR(Blocks):
 
     Args:
         period: H0.
-        momentum: keep or reset the local optimizer's state after a block.
+        momentum: keep or reset the local optimizer's state after a round.
         base: the method that takes the local steps.
         growth: a.
     """
@@ -36,7 +36,7 @@ class QSR(Blocks):
     period: int = 4
     growth: float = 0.02
 
-    cycle = None  # blocks follow the learning rate
+    cycle = None  # rounds follow the learning rate
     paper_symbols: ClassVar[Symbols] = {"H": "period", "H0": "period", "alpha": "growth"}
     steps_in_place = reuses_memory = replays = True
     reads_start = False
@@ -50,7 +50,7 @@ class QSR(Blocks):
         return State(self.stored_start(worker, x), self.begin_base(worker, x))
 
     def length(self, lr: float, next_lr: float) -> int:
-        """Return the length of a block that starts at this learning rate."""
+        """Return the length of a round that starts at this learning rate."""
         if next_lr > lr or not lr > 0:
             return self.period
         return max(self.period, int((self.growth / lr) ** 2))
@@ -58,7 +58,7 @@ class QSR(Blocks):
     async def step(self, worker: Worker, s: State) -> None:
         await self.inner_step(worker, s)
         lr = worker.last_lr
-        if s.left == 0:  # only a block that may end at once needs the next learning rate now
+        if s.left == 0:  # only a round that may end at once needs the next learning rate now
             s.left, s.first_lr = self.length(lr, worker.lr if self.period == 1 else lr), lr
         elif s.first_lr is not None:
             s.left, s.first_lr = max(1, self.length(s.first_lr, lr) - 1), None

@@ -4,7 +4,7 @@
     u  <- beta u + (x0 - mean_j x_j) / gamma
     x0 <- x0 - alpha gamma u ;  x_j <- x0
 
-The buffers of the base optimizer are reset at the end of a block for SGD with momentum, kept for Adam. Fairscale always
+The buffers of the base optimizer are reset at the end of a round for SGD with momentum, kept for Adam. Fairscale always
 keeps them, and its beta is 0.5.
 """
 
@@ -22,7 +22,7 @@ from distsgd.algorithms.worker import Symbols, Vector, Worker
 @dataclass
 class State(BlockState):
     u: Vector | None = None  # the slow momentum; None: 0
-    lr: float = 0.0  # gamma, of the block's last step
+    lr: float = 0.0  # gamma, of the round's last step
 
 
 @dataclass
@@ -30,8 +30,8 @@ class SlowMo(Blocks):
     """The module's docstring gives the update rule.
 
     Args:
-        period: tau, steps of the base method in a block.
-        momentum: `reset` the base optimizer's state after a block (the paper's choice for SGD) or `keep` it (for Adam).
+        period: tau, steps of the base method in a round.
+        momentum: `reset` the base optimizer's state after a round (the paper's choice for SGD) or `keep` it (for Adam).
         base: the base method: local steps, SGP, overlap SGP, ...
         slow_lr: alpha.
         slow_momentum: beta.

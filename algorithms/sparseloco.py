@@ -43,13 +43,13 @@ class SparseLoCo(Blocks):
     """The module's docstring gives the update rule.
 
     Args:
-        period: H, inner steps in a block.
-        momentum: keep or reset the inner optimizer's state after a block.
+        period: H, inner steps in a round.
+        momentum: keep or reset the inner optimizer's state after a round.
         base: the method that takes the inner steps.
         outer_lr: lr.
         lookahead: the fraction of its unsent changes that a worker applies during a round (the paper: 0).
         rule: "clear", or "paper", which clears nothing. "gain" is the rule of commit 57859a6d: it multiplies the mean
-            over all workers by `worker.gain()`, and looks ahead only after a block's first step.
+            over all workers by `worker.gain()`, and looks ahead only after a round's first step.
         flush: a run that is too short to send most changes ends with more rounds, without steps.
     """
 
@@ -107,7 +107,7 @@ class SparseLoCo(Blocks):
         return True
 
     def iterate(self, s: BlockState) -> Vector:
-        """Between two blocks, that is the shared model, although each worker has already looked ahead."""
+        """Between two rounds, that is the shared model, although each worker has already looked ahead."""
         is_ahead = not self._is_earlier and self.lookahead and s.k % self.period == 0
         return s.x if is_ahead else super().iterate(s)
 

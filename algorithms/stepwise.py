@@ -51,7 +51,7 @@ class Stepwise(ABC):
         """Train on one mini-batch and update the state s."""
 
     async def settle(self, worker: Worker, s: Any) -> bool:
-        """Finish pending communication and any incomplete block. Return whether the iterate changed."""
+        """Finish pending communication and any incomplete round. Return whether the iterate changed."""
         return False
 
     def iterate(self, s: Any) -> Vector:

@@ -35,7 +35,7 @@ class Switch(Stepwise):
         first: the method before the switch.
         then: the method after the switch.
         average: average the workers at the switch. This is required if `first` lets their models differ and `then`
-            needs equal models, as all methods with blocks do.
+            needs equal models, as all methods with rounds do.
         momentum: keep or reset the local optimizer's state at the switch.
         after_steps: if set, switch after this many steps and ignore `epoch`.
     """

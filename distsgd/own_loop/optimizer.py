@@ -235,7 +235,7 @@ class DistributedOptimizer(Optimizer):
             yield
 
     def finish(self, *copies: Copy) -> None:
-        """End the training: complete the method's last block, and leave the average in every worker's model.
+        """End the training: complete the method's last round, and leave the average in every worker's model.
 
         `copies` of the model get their average too, as in `averaged()`.
         """

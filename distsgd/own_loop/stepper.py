@@ -311,7 +311,7 @@ class Stepper:
             )
 
     def finish(self) -> None:
-        """Let the method end as it does in `run-experiment`: complete its block, and merge all messages."""
+        """Let the method end as it does in `run-experiment`: complete its round, and merge all messages."""
         boundary, self.worker.is_over = self.boundary("finish()"), True
         if self.method.synchronous or self._requests is None:
             last = None if self.iterate is None or self.flat.shows(self.iterate) else self.iterate

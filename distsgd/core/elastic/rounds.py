@@ -1,6 +1,6 @@
 """Keeps the messages of the last rounds on the disk, so that a returning worker can replay what it has missed.
 
-Between two blocks, all workers of a method that `replays` have the same *vectors*, such as the model and the outer
+Between two rounds, all workers of a method that `replays` have the same *vectors*, such as the model and the outer
 momentum. A round's compressed messages turn them into the next ones. A *mark* finds such vectors in the log.
 """
 

@@ -260,7 +260,7 @@ class ElasticLoop:
             stepper.chooser.advance()
 
     def finish(self, copies: Sequence[Tensor] = (), sent_away: Sequence[int] = ()) -> None:
-        """Complete the last block among those who are present. All take the model that the first of them writes."""
+        """Complete the last round among those who are present. All take the model that the first of them writes."""
         stepper, worker = self.stepper, self.worker
         loaded = Weights.of(stepper.flat) if stepper.was_loaded else None  # such as those of the best checkpoint
         if (transport := self.transport or self._enter()) is None:
