@@ -1,6 +1,8 @@
 """Virtual environments that link to some of the installed packages.
 
 The frameworks import whatever optional package they find, and imports take most of a test's time.
+The garbage collector would take a fifth of a short script's time, mostly to visit torch's objects at the exit.
+So these interpreters collect seldom, and not at the exit.
 """
 
 import atexit
@@ -21,6 +23,7 @@ FOR_JOIN = "torch", *re.search(r"^pip install (.*) &&", README, re.MULTILINE)[1]
 TRAINER = "transformers", "accelerate"
 LIGHTNING = ("lightning",)
 ONLY_FOR_GPUS = {"triton", "cuda-bindings"}  # torch imports them if it can; its builds for CPUs come without them
+COLLECT_SELDOM = "import atexit, gc; gc.set_threshold(100_000); atexit.register(gc.freeze)\n"
 
 
 def with_dependencies(names):
@@ -41,4 +44,5 @@ def python_with(*names):
     owners = {file.parts[0]: each for each in packages for file in each.files}
     for name in owners.keys() - {"..", "__pycache__"}:
         (site / name).symlink_to(owners[name].locate_file(name))
+    (site / "collect_seldom.pth").write_text(COLLECT_SELDOM)
     return f"{folder}/bin/python"

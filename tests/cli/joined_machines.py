@@ -16,7 +16,7 @@ from networks.reserved_port import reserved_port
 
 SCRIPTS = Path(__file__).parent / "unchanged"
 DISTSGD = sys.executable, "-m", "distsgd.cli"
-TORCHRUN = sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=2"
+TORCHRUN = "-m", "torch.distributed.run", "--nproc-per-node=2"
 PATIENCE_S = 240
 VARIABLES = {"DISTSGD_SECRET": "0123456789abcdef" * 2, "OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1"}
 VARIABLES |= {"CUDA_VISIBLE_DEVICES": "", "PYTHONUNBUFFERED": "1"}
@@ -24,15 +24,21 @@ if MIMALLOC := os.environ.get("TEST_MIMALLOC"):  # with this allocator, imports 
     VARIABLES |= {"LD_PRELOAD": MIMALLOC, "PYTHONMALLOC": "malloc", "MIMALLOC_LARGE_OS_PAGES": "1"}
 PACKAGES = {  # the other scripts run with everything that is installed
     **dict.fromkeys(["handled", "own_loop", "own_sampler", "without_loader"], ()),
-    **dict.fromkeys(["by_hand", "endless", "like_diffusers", "plain_epochs"], ("accelerate",)),
-    **dict.fromkeys(["language_model", "with_accelerate", "with_trainer"], TRAINER),
-    **dict.fromkeys(["mixed_cards", "with_lightning", "with_pytorch"], LIGHTNING),
+    **dict.fromkeys(["sentences_own_loop", "sentences_pytorch"], ()),
+    **dict.fromkeys(["by_hand", "endless", "like_diffusers", "plain_epochs", "sentences_accelerate"], ("accelerate",)),
+    **dict.fromkeys(["language_model", "sentences_trainer", "with_accelerate", "with_trainer"], TRAINER),
+    **dict.fromkeys(["mixed_cards", "sentences_lightning", "with_lightning", "with_pytorch"], LIGHTNING),
 }
 
 
-def script(name, *arguments, launcher=None):
-    launcher = launcher or [python_with(*PACKAGES[name]) if name in PACKAGES else sys.executable]
-    return [*launcher, str(SCRIPTS / f"{name}.py"), *map(str, arguments)]
+def python_for(name):
+    return python_with(*PACKAGES[name]) if name in PACKAGES else sys.executable
+
+
+def script(name, *arguments, launcher=(), sees_all_packages=False):
+    """Return its command. `launcher` holds the words between the interpreter and the script."""
+    python = sys.executable if sees_all_packages else python_for(name)
+    return [python, *launcher, str(SCRIPTS / f"{name}.py"), *map(str, arguments)]
 
 
 class Machine:

@@ -9,7 +9,6 @@ from typing import NamedTuple
 
 import pytest
 import torch
-from environments import LIGHTNING, TRAINER, python_with
 from joined_machines import TORCHRUN, script
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
@@ -22,7 +21,6 @@ class Adapter(NamedTuple):
     """A script in unchanged/, and how it differs from the others."""
 
     name: str
-    packages: tuple = ()
     accumulation: int = 1
     idle_batches: int = 0  # in each completed epoch, after a return
     ends_at_once: bool = False  # it cannot take more steps after its script has decided to end
@@ -45,20 +43,18 @@ class Adapter(NamedTuple):
             "with_fabric": {"epochs": epochs, "fabric": True, "devices": processes},
             "with_lightning": {"arguments": {"max_epochs": epochs, "devices": processes}},
         }[self.name]
-        launcher = [python_with(*self.packages)]
-        if processes > 1 and not self.starts_processes:
-            launcher += TORCHRUN[1:]
+        launcher = TORCHRUN if processes > 1 and not self.starts_processes else ()
         name = "with_pytorch" if self.is_plain else self.name
         return script(name, json.dumps({"averages": True} | options), launcher=launcher)
 
 
 ADAPTERS = [
-    Adapter("with_trainer", TRAINER),
-    Adapter("with_accelerate", TRAINER, accumulation=2, idle_batches=1, ends_at_once=True),
-    Adapter("with_lightning", LIGHTNING, starts_processes=True),
+    Adapter("with_trainer"),
+    Adapter("with_accelerate", accumulation=2, idle_batches=1, ends_at_once=True),
+    Adapter("with_lightning", starts_processes=True),
     Adapter("own_loop", ends_at_once=True),
     Adapter("with_pytorch", ends_at_once=True, is_plain=True),
-    Adapter("with_fabric", LIGHTNING, ends_at_once=True, is_plain=True, starts_processes=True),
+    Adapter("with_fabric", ends_at_once=True, is_plain=True, starts_processes=True),
 ]
 
 

@@ -11,7 +11,7 @@ import sys
 
 import psutil
 import pytest
-from joined_machines import DISTSGD, SCRIPTS, TORCHRUN, VARIABLES, script
+from joined_machines import DISTSGD, SCRIPTS, TORCHRUN, VARIABLES, python_for, script
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 ALONE = "--machines", "1"
@@ -72,7 +72,7 @@ def test_signals_to_every_process_lose_no_step(machines):
 def test_a_signal_between_two_loops_waits_for_the_save(machines):
     between = "__import__('signal').raise_signal(15)\nnext(optimizer.steps(100))"
     code = (SCRIPTS / "handled.py").read_text().replace("optimizer.finish()", between)
-    command = [sys.executable, "-c", code, json.dumps({"steps": 5})]
+    command = [python_for("handled"), "-c", code, json.dumps({"steps": 5})]
     a = machines.join(command, *ALONE, "--restarts", "0", PYTHONPATH=WITH_SCRIPTS)
     assert (machines.ends(a), saved_step(a)) == ([143], 5)
 
@@ -96,13 +96,13 @@ runpy.run_module(sys.argv[2], run_name="__main__")
 
 def test_lightning_takes_no_extra_step_after_a_signal_has_ended_its_loader(machines):
     options = json.dumps({"at": 5, "arguments": {"max_epochs": 2}})
-    command = [sys.executable, "-c", DYING_LOADER, options, "with_lightning"]
+    command = [python_for("with_lightning"), "-c", DYING_LOADER, options, "with_lightning"]
     machines.one_result(a := machines.join(command, *ALONE, PYTHONPATH=WITH_SCRIPTS))
     assert ("has its checkpoint of step 5 " in a.output, len(a.batches)) == (True, 48)
 
 
 def test_accelerate_saves_after_a_signal_has_ended_its_evaluation(machines):
-    command = [sys.executable, "-c", DYING_LOADER, json.dumps({"at": 24}), "with_accelerate"]
+    command = [python_for("with_accelerate"), "-c", DYING_LOADER, json.dumps({"at": 24}), "with_accelerate"]
     a = machines.join(command, *ALONE, "--restarts", "0", PYTHONPATH=WITH_SCRIPTS)
     assert machines.ends(a) != [0]
     assert saved_step(a) == 12  # two batches make a step
@@ -133,7 +133,7 @@ file.write_text("first" if is_first else "second")
 os.kill(os.getpid(), 9) if is_first else None
 """
     code = (SCRIPTS / "with_accelerate.py").read_text() + saving
-    command = [sys.executable, "-c", code, json.dumps({"epochs": 2}), "../history"]
+    command = [python_for("with_accelerate"), "-c", code, json.dumps({"epochs": 2}), "../history"]
     machines.one_result(a := machines.join(command, *ALONE, PYTHONPATH=WITH_SCRIPTS))
     assert [each.read_text() for each in a.folder.glob(".distsgd/run-1/0/results/**/history")] == ["first"]
     assert "the script has saved result.pt" in a.output
@@ -238,7 +238,7 @@ def test_a_slow_machine_is_waited_for_and_both_learn_that_their_scripts_differ(m
     flags = "--machines", "2", "--set", "timeout_s=5"
     (edited := machines.folder / "edited.py").write_text((SCRIPTS / "handled.py").read_text() + "print('done')\n")
     downloading = ["sh", "-c", "until [ -e ../downloaded ]; do sleep 0.1; done; sleep 6"]
-    b = machines.join(shell(downloading, [sys.executable, str(edited)]), *flags, PYTHONPATH=WITH_SCRIPTS)
+    b = machines.join(shell(downloading, [python_for("handled"), str(edited)]), *flags, PYTHONPATH=WITH_SCRIPTS)
     a = machines.join(loop(), *flags)
     machines.until_said(a, "whose script has not reached the training yet")
     (machines.folder / "downloaded").touch()
@@ -276,7 +276,7 @@ def test_twelve_machines_train_and_their_folders_stay_level_over_200_checkpoints
         file = machine.folder / "sizes"
         return [int(each) for each in file.read_text().split()] if file.exists() else []
 
-    command = [sys.executable, "-c", SAVING_WITHOUT_PAUSES, json.dumps({"steps": 10**6, "period": 1})]
+    command = [python_for("handled"), "-c", SAVING_WITHOUT_PAUSES, json.dumps({"steps": 10**6, "period": 1})]
     flags = "--machines", "12", "--save-every", "0.001", "--set", "detection_s=60"
     twelve = [machines.join(command, *flags, PYTHONPATH=WITH_SCRIPTS) for _ in range(12)]
     machines.until_batches(twelve[0], 2)

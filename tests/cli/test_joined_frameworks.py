@@ -16,7 +16,7 @@ EPOCHS, WEIGHTS = 20, "model.safetensors"
 SPARSE = "--method", "sparseloco", "--set", "period=5"
 
 
-def command(name, launcher=None, **options):
+def command(name, launcher=(), **options):
     return script(name, json.dumps(options), launcher=launcher)
 
 

@@ -75,7 +75,7 @@ runpy.run_path(sys.argv[0])
 def test_auto_chooses_again_for_the_remaining_steps_when_a_machine_is_added_to_allreduce(machines, name):
     options = json.dumps({"method": "auto", "steps": 600, "samples": 4800, "arguments": {"num_train_epochs": 1}})
     flags = "--set", "total_steps=600"
-    command = script(name, options, launcher=(sys.executable, "-c", GROWING, str(SCRIPTS)))
+    command = script(name, options, launcher=("-c", GROWING, str(SCRIPTS)))
     with machines.slowly():
         a, b = machines.pair(command, *flags)
         machines.until_said(a, "It chose allreduce")
@@ -93,7 +93,7 @@ def test_auto_chooses_again_for_the_remaining_steps_when_a_machine_is_added_to_a
 
 def test_a_machine_that_saves_alone_does_not_wait_for_others_that_measure_or_count(machines):
     options = json.dumps({"method": "auto", "steps": 48, "saves_alone": True})
-    command = script("own_loop", options, launcher=(sys.executable, "-c", GROWING, str(SCRIPTS)))
+    command = script("own_loop", options, launcher=("-c", GROWING, str(SCRIPTS)))
     a, b = machines.pair(command, "--set", "total_steps=600")
     machines.one_result(a, b)
     assert all(f"saves its own state of step {step}," in a.output for step in (8, 16, 32))

@@ -247,7 +247,7 @@ def test_gossip_in_two_trainings_in_a_row(machines):
     assert pair[0].output.count("To correct that") == 2
 
 
-@pytest.mark.parametrize("launcher", [[sys.executable], TORCHRUN], ids=["python", "torchrun"])
+@pytest.mark.parametrize("launcher", [(), TORCHRUN], ids=["python", "torchrun"])
 def test_a_script_without_a_loader_draws_its_own_batches_and_returns(machines, launcher):
     flags = "--batch", "split", "--method", "local_sgd", "--set", "period=4"
     with machines.slowly():

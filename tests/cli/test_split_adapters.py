@@ -12,7 +12,6 @@ import sys
 
 import pytest
 import torch
-from environments import LIGHTNING, TRAINER, python_with
 from joined_machines import DISTSGD, SCRIPTS, TORCHRUN, script
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
@@ -28,15 +27,16 @@ ADAPTERS = {
     "pytorch": ("pytorch", {}),
 }
 FRAMEWORKS = "trainer", "accelerate", "lightning"
-PACKAGES = {"trainer": TRAINER, "lightning": LIGHTNING, "pytorch": ()}
+WITH_ALL_PACKAGES = "trl", "by_hand"
 
 
 def command(adapter, processes=1, **options):
     name, own = ADAPTERS[adapter]
-    launcher = [python_with(*PACKAGES[adapter]) if adapter in PACKAGES else sys.executable]
+    launcher = ()
     if (processes > 1 and adapter != "lightning") or options.get("needs_ddp"):
-        launcher += [*TORCHRUN[1:-1], "--standalone", f"--nproc-per-node={processes}"]
-    return script(f"sentences_{name}", json.dumps(own | options | {"devices": processes}), launcher=launcher)
+        launcher = *TORCHRUN[:-1], "--standalone", f"--nproc-per-node={processes}"
+    argument = json.dumps(own | options | {"devices": processes})
+    return script(f"sentences_{name}", argument, launcher=launcher, sees_all_packages=adapter in WITH_ALL_PACKAGES)
 
 
 def alone(machines, words):

@@ -12,7 +12,7 @@ FLAGS = *EXACT, "--machines", "2", "--set", "quotas=[2,1]"
 ARGUMENTS = {"max_steps": 14, "gradient_accumulation_steps": 3, "optim": "sgd", "learning_rate": 0.3}
 
 
-def trainer(launcher=None, **options):
+def trainer(launcher=(), **options):
     arguments = ARGUMENTS | {"save_total_limit": 9}
     return script("with_trainer", json.dumps({"arguments": arguments} | options), launcher=launcher)
 
