@@ -57,7 +57,7 @@ def time_saved(splits: Iterable[Row]) -> float | None:
 
 
 def is_exact(splits: Iterable[Row]) -> bool:
-    """Only the machine whose script has skipped a batch knows of it."""
+    """If a script has skipped a batch of the last step, only its own machine knows of it."""
     return all(each.get("is_exact") is not False for each in splits)
 
 

@@ -175,6 +175,21 @@ def test_the_time_saved_counts_the_cost_of_a_machine_that_fails_and_returns(meth
     assert time_saved(run.accounts.values()) == pytest.approx(saved_s, abs=TWO.step_s)
 
 
+@pytest.mark.parametrize("fault", [Fault("freeze", 41, 50, rank=1), Fault("kill", 41, 5, rank=1)], ids=lambda x: x.kind)
+def test_all_remember_an_inexact_step_of_a_machine_that_fails_later(fault, monkeypatch):
+    def share_and_skip_once(split, batches, share=Split.share):
+        if (split._worker.rank, split._worker.step) == (1, 5):
+            split.note_inexact()
+        return share(split, batches)
+
+    def flags():
+        return [each["agreed"]["was_exact"] for each in Run(replace(TWO, faults=[fault])).accounts.values()]
+
+    assert flags() == [True, True]
+    monkeypatch.setattr(Split, "share", share_and_skip_once)
+    assert flags() == [False, False]
+
+
 @pytest.mark.slow
 def test_quotas_follow_a_machine_that_slows_down():
     run = Run(TWO, lambda rank, step: 3 if rank and step >= 20 else 1)

@@ -38,6 +38,7 @@ class Report(NamedTuple):
     is_new: float  # it has joined since the last deal
     spent_s: float  # on computing and waiting, per step since the last deal
     lr: float
+    was_exact: float  # only a machine whose script has skipped a batch knows of that at first
 
 
 @dataclass
@@ -154,6 +155,7 @@ class Dealer:
         """Return why this machine gets no work. The repeat of a step keeps all machines, and the method."""
         agreed = self.agreed
         reports = self._reports()
+        agreed.was_exact = all(each.was_exact for each in reports.values())
         are_new = self._note_members(reports)
         self.met_at = self.stepper.worker.step if are_new else self.met_at
         machines = self._with_speeds(reports)
@@ -183,7 +185,8 @@ class Dealer:
         assert stepper.reduction.transport is not None
         life = stepper.reduction.transport.membership.name
         spent_s = sum(self.spent_s) / max(1, len(self.spent_s))
-        own = Report(*self.own[1:], self.speed.is_settled, life != self._life, spent_s, stepper.inner.lr)
+        is_new = life != self._life
+        own = Report(*self.own[1:], self.speed.is_settled, is_new, spent_s, stepper.inner.lr, self.agreed.was_exact)
         self._life = life
         self.spent_s = []
         reports = {rank: Report(*row) for rank, row in poll(stepper, own).items()}
