@@ -91,6 +91,21 @@ def test_lightning_stops_early_together_and_a_late_machine_gets_the_best_checkpo
     assert "copies the best checkpoint from machine 0" in b.output
 
 
+def test_a_lightning_machine_that_missed_a_better_score_gets_the_newer_file_of_the_same_name(machines):
+    words = command("with_lightning", worse_each_epoch=1, best_epoch=2, filename="best", arguments={"max_epochs": 40})
+    with machines.slowly():
+        a, b = machines.pair(words, *SPARSE, "--set", "detection_s=3")
+        machines.until((b.folder / "checkpoints/best.ckpt").exists)
+        b.signal_command(signal.SIGSTOP)
+        machines.until_batches(a, 40)
+        b.signal_command(signal.SIGCONT)
+        machines.until_said(b, "has joined")
+        machines.until_batches(b, 4)
+    machines.one_result(a, b)
+    assert "copies the best checkpoint from machine 0" in b.output
+    assert torch.load(b.folder / "checkpoints/best.ckpt", weights_only=False)["epoch"] == 2
+
+
 @pytest.mark.parametrize("name", ["with_trainer", "with_lightning"])
 def test_the_best_checkpoint_is_found_in_the_dated_folder_of_an_earlier_start(machines, name):
     """The first evaluation is the best. A newer folder has another run's checkpoint of the same name."""

@@ -12,7 +12,9 @@ from distsgd.core.files import replacing
 from distsgd.own_loop.participant.participant import Participant
 
 PIECE_BYTES = 16 << 20
-NUMBERED_LEVELS = 3  # of the folders above a checkpoint
+NUMBERED_LEVELS = 3  # of the folders above a checkpoint. Higher ones only count if they have a date or a time
+NUMBER = re.compile(r"\d")
+DATE = re.compile(r"\d\d[-_:.]\d\d|\d{6}")
 
 
 class SourceLostError(Exception):
@@ -22,10 +24,12 @@ class SourceLostError(Exception):
 def in_other_starts(checkpoint: Path) -> list[Path]:
     """Return the checkpoints of this name in folders with another date or number, such as version_0, newest first."""
     *folders, name = checkpoint.absolute().parts
-    fixed = max(1, len(folders) - NUMBERED_LEVELS)
-    pattern = ["*" if re.search(r"\d", each) else glob.escape(each) for each in folders[fixed:]]
-    found = Path(*folders[:fixed]).glob("/".join([*pattern, glob.escape(name)]))
-    readable = (each for each in found if os.access(each, os.R_OK))
+    pattern = Path(glob.escape(name))
+    for level, folder in enumerate(reversed(folders)):
+        may_differ = (NUMBER if level < NUMBERED_LEVELS else DATE).search(folder)
+        pattern = Path("*" if may_differ else glob.escape(folder), pattern)
+    found = glob.glob(str(pattern), include_hidden=True)  # noqa: PTH207 - Path.glob may need to list every folder
+    readable = (Path(each) for each in found if os.access(each, os.R_OK))
     return sorted(readable, key=lambda each: each.stat().st_mtime, reverse=True)
 
 

@@ -18,7 +18,7 @@ from distsgd.errors import ConfigError, require
 from distsgd.integrations import checks, supported
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.team import ONLY_ONE, Team
-from distsgd.integrations.lightning.best_checkpoint import name_of, save_final_model, share_best
+from distsgd.integrations.lightning.best_checkpoint import mark_of, save_final_model, share_best
 from distsgd.integrations.lightning.counters import Counters
 from distsgd.integrations.lightning.split import SplitFit, in_steps
 from distsgd.integrations.parts import by_class, copies_in, mean_of
@@ -80,7 +80,7 @@ class ElasticFit:
         surround(trainer.precision_plugin, "backward", self._backward)
         surround(trainer.precision_plugin, "optimizer_step", self._step_in_any_case)
         surround(trainer, "save_checkpoint", self._save_the_average)
-        surround(trainer._checkpoint_connector, "dump_checkpoint", self._with_name)
+        surround(trainer._checkpoint_connector, "dump_checkpoint", self._with_mark)
         surround(trainer.fit_loop, "advance", self._until_over)
         surround(trainer.fit_loop, "on_advance_end", self._agree_on_end)
         surround(trainer.fit_loop.epoch_loop, "on_advance_end", self._agree_on_end)
@@ -195,9 +195,11 @@ class ElasticFit:
             self._optimizer.step(lambda: None)
         return result
 
-    def _with_name(self, dump: Callable[..., dict[str, Any]], *arguments: Any, **options: Any) -> dict[str, Any]:
-        name = {} if self._stage is Stage.PREPARING else {"distsgd": name_of(self.participant)}
-        return dump(*arguments, **options) | name
+    def _with_mark(self, dump: Callable[..., dict[str, Any]], *arguments: Any, **options: Any) -> dict[str, Any]:
+        checkpoint = dump(*arguments, **options)
+        if self._stage is not Stage.PREPARING:
+            checkpoint["distsgd"] = mark_of(self.participant, self.trainer.checkpoint_callbacks)
+        return checkpoint
 
     def _total(self, is_loaded: bool) -> int | None:
         """Reading the loader before a checkpoint is loaded is only worth it for "auto"."""

@@ -23,7 +23,7 @@ class Module(lightning.LightningModule):
             self.trainer.save_checkpoint("own")
 
     def validation_step(self, batch):
-        worse = OPTIONS.get("worse_each_epoch", 0) * self.current_epoch
+        worse = OPTIONS.get("worse_each_epoch", 0) * abs(self.current_epoch - OPTIONS.get("best_epoch", 0))
         self.log("held_out", self.net(**batch)["loss"] + worse, batch_size=8)
 
     def configure_optimizers(self):
@@ -31,7 +31,8 @@ class Module(lightning.LightningModule):
         return [optimizer], [torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.9)]
 
 
-best = lightning.callbacks.ModelCheckpoint(f"{DATED}/checkpoints" if DATED else None, monitor="held_out")
+folder = f"{DATED}/checkpoints" if DATED else None
+best = lightning.callbacks.ModelCheckpoint(folder, OPTIONS.get("filename"), monitor="held_out")
 patience = lightning.callbacks.EarlyStopping("held_out", patience=OPTIONS.get("patience", 100))
 settings = {"max_epochs": 20, "accelerator": "cpu", "enable_progress_bar": False, "enable_model_summary": False}
 trainer = lightning.Trainer(callbacks=[best, patience], logger=False, **settings | OPTIONS.get("arguments", {}))
