@@ -3,6 +3,7 @@
 import ctypes
 import inspect
 import sys
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from types import FrameType
@@ -11,6 +12,7 @@ from typing import Any
 LIBRARIES = {"distsgd", "torch", "accelerate", "tqdm", "rich", "contextlib", "runpy"}
 COUNTERS = "global_step", "global_steps", "completed_steps", "overall_step"  # as in Hugging Face's examples
 HOLDERS = "self", "args", "config", "cfg"
+DICTS = dict, OrderedDict, defaultdict
 
 
 def variables(frames: Sequence[FrameType] = ()) -> dict[str, Any]:
@@ -65,7 +67,7 @@ def each_scope(visit: Callable[[dict[str, Any]], object], writes: bool = False) 
 
 def members_of(holder: object) -> dict[str, Any]:
     """Return a dict itself, or an object's own attributes. This runs none of the object's code."""
-    if type(holder) is dict:
+    if type(holder) in DICTS and isinstance(holder, dict):
         return holder
     with suppress(AttributeError, TypeError):
         if type(members := object.__getattribute__(holder, "__dict__")) is dict:

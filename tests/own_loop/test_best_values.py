@@ -6,7 +6,7 @@ import torch
 from distsgd.integrations.script_loop.best_values import BestValues
 
 SCRIPT = """
-import types
+import collections, types
 {at_top}
 def train(earlier):
     {declaration}
@@ -28,6 +28,8 @@ PLACES = {
     "state.best_loss": ("", "state = types.SimpleNamespace(best_loss=9.0)"),
     "tracker.lowest": ("tracker = types.SimpleNamespace(lowest=9.0)", ""),
     "history['best']": ("", "history = {'best': 9.0, 3: 4, 'best.x': 1}"),
+    "scores['best']": ("", "scores = collections.defaultdict(float, best=9.0)"),
+    "best['loss']": ("", "best = {'loss': 9.0}"),
     "stopper.score": ("class EarlyStopper: pass\nstopper = EarlyStopper()\nstopper.score = 9.0", ""),
 }
 
@@ -43,7 +45,7 @@ def script_with(name):
 def test_the_best_score_is_reset_for_a_replay_and_then_restored(name):
     while_replaying, afterwards, notice = script_with(name)(script_with(name)(None))
     assert (while_replaying, afterwards) == (9.0, 0.5)
-    path = name.replace("['best']", ".best")
+    path = name.replace("['", ".").removesuffix("']")
     assert f"restores only {path}." in notice
 
 

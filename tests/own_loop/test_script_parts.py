@@ -24,6 +24,7 @@ from distsgd import DistributedOptimizer
 from distsgd.core.elastic.local_group import LocalGroup
 from distsgd.core.joined import Joined
 from distsgd.core.variables import set_counter, variables
+from distsgd.integrations.elastic.best_files import in_other_starts
 from distsgd.integrations.schedule_lengths import check_ends, likely_length
 from distsgd.integrations.script_loop.earlier_files import keeping
 from distsgd.own_loop.elastic.side_state import SideState
@@ -145,6 +146,29 @@ def test_an_earlier_file_stays_and_a_new_one_is_written(save, load, tmp_path):
         (tmp_path / "distsgd_rank0.pt").touch()
         shutil.rmtree(tmp_path)
     assert [load(tmp_path / name)["x"].item() for name in ("old", "new")] == [0, 1]
+
+
+def test_a_missing_checkpoint_is_named_even_if_it_is_written_under_another_name_first(tmp_path, caplog):
+    with keeping(lambda _: True):
+        torch.save({}, tmp_path / "draft")
+        (tmp_path / "draft").replace(tmp_path / "best.pt")
+    assert "best.pt with the CURRENT weights" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("layout", "is_found"),
+    [
+        ("lightning_logs/version_{}/checkpoints", True),
+        ("runs [a]/20270103_12000{}/lightning_logs/version_0/checkpoints", True),
+        ("outputs/2027-01-0{0}/12-00-0{0}/lightning_logs/version_0/checkpoints", True),
+        ("user{}/project/lightning_logs/version_0/checkpoints", False),
+    ],
+)
+def test_a_checkpoint_is_looked_for_under_other_dates_and_nearby_numbers(layout, is_found, tmp_path):
+    earlier, wanted = (tmp_path / layout.format(start) / "best.ckpt" for start in (1, 2))
+    earlier.parent.mkdir(parents=True)
+    earlier.touch()
+    assert (earlier in in_other_starts(wanted)) == is_found
 
 
 @pytest.mark.parametrize(

@@ -13,14 +13,14 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from distsgd.core.variables import HOLDERS, LIBRARIES, each_scope, members_of, set_values, values_of
+from distsgd.core.variables import DICTS, HOLDERS, LIBRARIES, each_scope, members_of, set_values, values_of
 
 NAMES = re.compile(r"(^|_)(best|lowest|min_val|max_val|bad|stale|patience|wait$|trigger_times)|improv|early_?stop")
 STOPPER = re.compile("EarlyStop|Stopper")  # all numbers in an object of such a class count
 MOST_KEYS = 200  # a larger dict holds data, such as a vocabulary
 RESTORES = (
-    "shows the current model to the evaluations that it has missed. Of what the script remembers from them, it "
-    "restores %s. A script that keeps %s, or its best model in memory, must resume from its own checkpoint"
+    "repeats any evaluations that it has missed, on the current model. Afterwards it restores %s. If the script keeps "
+    "its best model in memory, or a best score under an unusual name, it must resume from its own checkpoint"
 )
 
 
@@ -50,7 +50,7 @@ class BestValues:
     def notice(self) -> str:
         """Return what the user must know before the script passes through its missed evaluations."""
         names = ", ".join(sorted(self._changed))
-        return RESTORES % ((f"only {names}", "another score") if names else ("nothing", "a best score"))
+        return RESTORES % (f"only {names}" if names else "nothing, because it has seen no best score change")
 
     def state_dict(self) -> dict[str, Any]:
         values = self._changed.items()
@@ -62,23 +62,30 @@ class BestValues:
         self._changed = state["numbers"] | tensors
 
 
-def _paths(scope: Mapping[str, Any], prefix: str = "", is_stopper: bool = False) -> Iterator[str]:
+def _paths(scope: Mapping[str, Any], prefix: str = "", takes_all: bool = False) -> Iterator[str]:
     """Yield paths such as `best_loss`, `state.best_loss` and `self.stopper.counter`."""
     for name, value in [*scope.items()]:
         if type(name) is not str or not name.isidentifier() or name.startswith("__"):
             continue
-        if (is_stopper or NAMES.search(name.lower())) and (value is None or _is_number(value)):
+        if (takes_all or NAMES.search(name.lower())) and (value is None or _is_number(value)):
             yield prefix + name
-        elif STOPPER.search(type(value).__name__) and not is_stopper:
-            yield from _paths(members_of(value), f"{prefix}{name}.", is_stopper=True)
+        elif _holds_only_scores(name, value) and not takes_all:
+            yield from _paths(members_of(value), f"{prefix}{name}.", takes_all=True)
         elif not prefix and (name in HOLDERS or _may_hold_scores(value)):
             yield from _paths(members_of(value), f"{name}.")
 
 
+def _holds_only_scores(name: str, value: object) -> bool:
+    """Examples are an `EarlyStopping`, and `best = {"loss": inf}`."""
+    if type(value) in DICTS:
+        return bool(NAMES.search(name.lower())) and _may_hold_scores(value)
+    return bool(STOPPER.search(type(value).__name__))
+
+
 def _may_hold_scores(value: object) -> bool:
     """The objects of torch, such as ReduceLROnPlateau, are restored by their own state."""
-    if type(value) is dict:
-        return len(value) <= MOST_KEYS
+    if type(value) in DICTS:
+        return len(members_of(value)) <= MOST_KEYS
     return str(type(value).__module__).partition(".")[0] not in {*LIBRARIES, "builtins"}
 
 

@@ -70,21 +70,26 @@ def keeping(must_stay: Callable[[Path], bool], before_writing: Callable[[], None
             log.warning("distsgd: keeps the earlier %s, because the training is already past that point", target)
         return is_kept
 
+    def warn_if_late(target: Any) -> None:
+        if isinstance(target, str | os.PathLike) and must_stay(Path(target)):
+            log.warning(IS_NEWER, target)
+
     def write(original: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         target = arguments[1] if len(arguments) > 1 else options.get("f")
         drafts.add(str(target))
         if stays(target):
             return None
-        if isinstance(target, str | os.PathLike) and must_stay(Path(target)):
-            log.warning(IS_NEWER, target)
+        warn_if_late(target)
         before_writing()
         return original(*arguments, **options)
 
     def move(original: Callable[..., None], src: Any, dst: Any, **options: Any) -> None:
-        if str(src) in drafts and stays(dst):
-            Path(src).unlink()
-        else:
-            original(src, dst, **options)
+        if str(src) in drafts:
+            if stays(dst):
+                Path(src).unlink()
+                return
+            warn_if_late(dst)
+        original(src, dst, **options)
 
     def delete(original: Callable[..., None], path: Any, *arguments: Any, **options: Any) -> None:
         if not (Path(os.fsdecode(path), rank_files.NAME.format(0)).exists() and stays(path)):
