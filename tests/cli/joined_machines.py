@@ -35,9 +35,12 @@ def python_for(name):
     return python_with(*PACKAGES[name]) if name in PACKAGES else sys.executable
 
 
-def script(name, *arguments, launcher=(), sees_all_packages=False):
-    """Return its command. `launcher` holds the words between the interpreter and the script."""
-    python = sys.executable if sees_all_packages else python_for(name)
+def script(name, *arguments, launcher=(), is_ordinary=False):
+    """Return its command. `launcher` holds the words between the interpreter and the script.
+
+    An ordinary interpreter sees all packages, and finalizes all objects at its exit.
+    """
+    python = sys.executable if is_ordinary else python_for(name)
     return [python, *launcher, str(SCRIPTS / f"{name}.py"), *map(str, arguments)]
 
 

@@ -18,8 +18,8 @@ ALONE = "--machines", "1"
 WITH_SCRIPTS = f"{SCRIPTS}:{SCRIPTS.parents[2]}"
 
 
-def loop(**options):
-    return script("handled", json.dumps(options))
+def loop(is_ordinary=False, **options):
+    return script("handled", json.dumps(options), is_ordinary=is_ordinary)
 
 
 def shell(*commands):
@@ -170,7 +170,7 @@ def test_a_machine_that_cannot_save_trains_on_until_it_is_forced(machines):
 
 def test_changes_are_named_on_resuming_and_status_answers_after_the_end(machines):
     with machines.slowly():
-        a = machines.join(loop(), *ALONE)
+        a = machines.join(loop(is_ordinary=True), *ALONE)
         machines.until(lambda: saved_step(a))  # without being asked, and long before --save-every
         machines.until(lambda: machines.status()[0]["checkpoint_age_s"] is not None)
         assert machines.status()[0]["left_s"] > 0
@@ -179,10 +179,10 @@ def test_changes_are_named_on_resuming_and_status_answers_after_the_end(machines
         assert "stalled for" in machines.type_in("status").stdout
         (a.folder / "stuck").unlink()
         assert (machines.type_in("stop").returncode, machines.ends(a)) == (0, [0])
-    assert machines.ends(machines.join(loop(lr=0.5), on=a)) == [2]
+    assert machines.ends(machines.join(loop(is_ordinary=True, lr=0.5), on=a)) == [2]
     shown = machines.type_in("status", "--folder", a.folder / ".distsgd")
     assert (shown.returncode, "machine 0: lr of the optimizer" in shown.stdout) == (0, True)
-    machines.one_result(machines.join(loop(samples=50), on=a))
+    machines.one_result(machines.join(loop(is_ordinary=True, samples=50), on=a))
     assert "the data has changed from 96 samples" in a.output
     assert len(a.batches) == 240
     assert "Traceback" not in a.output

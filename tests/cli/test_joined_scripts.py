@@ -71,7 +71,7 @@ def test_a_distributed_sampler_in_an_own_loop_gives_each_machine_other_batches(m
 
 
 def test_a_script_that_counts_its_missed_steps_again_keeps_its_files_and_its_moving_average(machines):
-    command = script("endless", '{"steps": 300, "averages": true}')
+    command = script("endless", '{"steps": 300, "averages": true}', is_ordinary=True)
     with machines.slowly():
         a, b = machines.pair(command, "--method", "allreduce", "--set", "total_steps=300")
         machines.until_batches(b, 18)

@@ -42,9 +42,9 @@ REFUSED = {
 }
 
 
-def written(machines, code):
+def written(machines, code, python=None):
     (file := machines.folder / "train.py").write_text(SETUP + textwrap.dedent(code))
-    return [python_with("accelerate"), str(file)]
+    return [python or python_with("accelerate"), str(file)]
 
 
 @pytest.mark.gate
@@ -315,7 +315,7 @@ def test_quotas_that_cannot_hold_are_named_although_the_script_logs_to_a_file(ma
 
 @pytest.mark.parametrize("reason", REFUSED)
 def test_a_wrong_guess_is_refused_with_the_lines_to_add(machines, reason):
-    only = machines.join(written(machines, REFUSED[reason]), *SPLIT)
+    only = machines.join(written(machines, REFUSED[reason], sys.executable), *SPLIT)
     assert machines.ends(only) == [2], only.output
     assert reason in only.output
     assert "optimizer = distsgd.DistributedOptimizer(" in only.output

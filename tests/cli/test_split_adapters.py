@@ -36,7 +36,7 @@ def command(adapter, processes=1, **options):
     if (processes > 1 and adapter != "lightning") or options.get("needs_ddp"):
         launcher = *TORCHRUN[:-1], "--standalone", f"--nproc-per-node={processes}"
     argument = json.dumps(own | options | {"devices": processes})
-    return script(f"sentences_{name}", argument, launcher=launcher, sees_all_packages=adapter in WITH_ALL_PACKAGES)
+    return script(f"sentences_{name}", argument, launcher=launcher, is_ordinary=adapter in WITH_ALL_PACKAGES)
 
 
 def alone(machines, words):
