@@ -106,6 +106,33 @@ def test_a_lightning_machine_that_missed_a_better_score_gets_the_newer_file_of_t
     assert torch.load(b.folder / "checkpoints/best.ckpt", weights_only=False)["epoch"] == 2
 
 
+def test_a_late_lightning_machine_gets_a_best_checkpoint_that_is_a_folder_of_shards(machines):
+    """Both scripts end by loading the best checkpoint, which is that of the first epoch."""
+    words = command("with_lightning", is_sharded=True, worse_each_epoch=1, arguments={"max_epochs": 40})
+    with machines.slowly():
+        a = machines.join(words, "--machines", "1", *SPARSE)
+        machines.until_batches(a, 30)
+        b = machines.join(words, *SPARSE)
+        machines.until_batches(b, 4)
+    machines.one_result(a, b)
+    assert "LACKS THE BEST" not in a.output + b.output
+    assert "copies the best checkpoint from machine 0" in b.output
+
+
+def test_lightning_resumes_from_its_own_folder_of_shards_with_the_weights_and_moments_in_it(machines):
+    """Each step takes all samples, so the lost place in the data only changes the rounding."""
+    options = {"is_sharded": True, "samples": 8, "arguments": {"max_epochs": 12}}
+    flags = "--machines", "1", "--method", "local_sgd", "--set", "period=4"
+    machine = machines.join(command("with_lightning", **options, saves_at=4), *flags)
+    unbroken = machines.one_result(machine)
+    shutil.rmtree(machine.folder / "checkpoints")
+    machines.place += "-resumed"
+    machines.join(command("with_lightning", **options, resumes=True), *flags, on=machine)
+    torch.testing.assert_close(machines.one_result(machine), unbroken)
+    assert len(machine.batches) == 2 * (12 + 8)
+    assert "lacks the method's state and the place in the data" in machine.output
+
+
 @pytest.mark.parametrize("name", ["with_trainer", "with_lightning"])
 def test_the_best_checkpoint_is_found_in_the_dated_folder_of_an_earlier_start(machines, name):
     """The first evaluation is the best. A newer folder has another run's checkpoint of the same name."""

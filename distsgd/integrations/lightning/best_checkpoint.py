@@ -11,6 +11,7 @@ from distsgd.integrations.elastic.best_files import in_other_starts, share_files
 from distsgd.own_loop.participant.participant import Participant
 
 SCORE = "distsgd's best score of"
+MAIN_FILE = "meta.pt"  # of a checkpoint that is a folder of shards. Lightning writes it last, and it holds our mark
 ONLY_LAST = (
     "LACKS THE BEST CHECKPOINT, because it was not training at the end. Its best_model_path is %s, which holds the "
     "LAST model. Take the best checkpoint and its test results from a machine that has trained to the end"
@@ -31,19 +32,19 @@ def _score_of(callback: Any) -> str:
     return f"{SCORE} {callback.monitor} is {float(score)};" if score is not None else ""
 
 
-def share_best(participant: Participant, callback: Any, trusted: Collection[str]) -> None:
+def share_best(participant: Participant, callback: Any, trusted: Collection[str], is_folder: bool = False) -> None:
     """A machine that has missed the save may have an earlier run's file of that name. That file stays.
 
     An outdated file of this training is replaced.
     """
     best = Path(callback.best_model_path)
     earlier = partial(_of_an_earlier_start, best, participant, callback)
-    is_doubtful = best.is_file() and callback.best_model_path not in trusted
+    is_doubtful = best.exists() and callback.best_model_path not in trusted
     if participant.processes.of_first(is_doubtful and _is_of_another_training(best, participant)):
         best = best.parent / name_of(participant) / best.name
         callback.best_model_path = os.fspath(best)
-    has_it = best.is_file() and not _is_outdated(best, callback)
-    share_files(participant, best.parent, [best] if has_it else [], earlier)
+    has_it = _main_file(best).is_file() and not _is_outdated(best, callback)
+    share_files(participant, best if is_folder else best.parent, _files(best) if has_it else [], earlier)
 
 
 def save_final_model(participant: Participant, trainer: Any, callback: Any) -> None:
@@ -57,24 +58,37 @@ def save_final_model(participant: Participant, trainer: Any, callback: Any) -> N
 
 def _of_an_earlier_start(best: Path, participant: Participant, callback: Any) -> list[Path]:
     """Only a file with this training's name is taken."""
-    for each in filter(zipfile.is_zipfile, in_other_starts(best)):
-        if not (_is_of_another_training(each, participant) or _is_outdated(each, callback)):
-            return [each]
+    for each in in_other_starts(best):
+        if name_of(participant).encode() in (_pickle_of(each) or b"") and not _is_outdated(each, callback):
+            return _files(each)
     return []
 
 
 def _is_of_another_training(checkpoint: Path, participant: Participant) -> bool:
     """Another format is trusted."""
-    return zipfile.is_zipfile(checkpoint) and not _holds(checkpoint, name_of(participant))
+    pickle = _pickle_of(checkpoint)
+    return pickle is not None and name_of(participant).encode() not in pickle
 
 
 def _is_outdated(checkpoint: Path, callback: Any) -> bool:
     """A name such as best.ckpt stays the same when the score improves. A file without scores is trusted."""
-    return zipfile.is_zipfile(checkpoint) and _holds(checkpoint, SCORE) and not _holds(checkpoint, _score_of(callback))
+    pickle = _pickle_of(checkpoint) or b""
+    return SCORE.encode() in pickle and _score_of(callback).encode() not in pickle
 
 
-def _holds(checkpoint: Path, text: str) -> bool:
-    """Loading it could run any code, so this only looks for the text."""
-    with zipfile.ZipFile(checkpoint) as archive:
-        pickles = [archive.read(name) for name in archive.namelist() if name.endswith("/data.pkl")]
-    return any(text.encode() in each for each in pickles)
+def _pickle_of(checkpoint: Path) -> bytes | None:
+    """Loading it could run any code, so we only search its bytes. Return None if it is not in torch's format."""
+    if not zipfile.is_zipfile(file := _main_file(checkpoint)):
+        return None
+    with zipfile.ZipFile(file) as archive:
+        return b"".join(archive.read(name) for name in archive.namelist() if name.endswith("/data.pkl"))
+
+
+def _main_file(checkpoint: Path) -> Path:
+    return checkpoint / MAIN_FILE if checkpoint.is_dir() else checkpoint
+
+
+def _files(checkpoint: Path) -> list[Path]:
+    """The main file comes last, so that a copy that breaks off does not look complete."""
+    shards = checkpoint.iterdir() if checkpoint.is_dir() else ()
+    return [*(each for each in shards if each.is_file() and each.name != MAIN_FILE), _main_file(checkpoint)]

@@ -13,6 +13,10 @@ class Module(lightning.LightningModule):
         self.net = Net()
         self.average = MovingAverage(self)
 
+    def configure_model(self):
+        if OPTIONS.get("is_sharded") and type(self.net) is Net:
+            import_module("torch.distributed.fsdp").fully_shard(self.net, mesh=self.device_mesh["data_parallel"])
+
     def training_step(self, batch):
         return self.net(**batch)["loss"]
 
@@ -35,6 +39,8 @@ folder = f"{DATED}/checkpoints" if DATED else None
 best = lightning.callbacks.ModelCheckpoint(folder, OPTIONS.get("filename"), monitor="held_out")
 patience = lightning.callbacks.EarlyStopping("held_out", patience=OPTIONS.get("patience", 100))
 settings = {"max_epochs": 20, "accelerator": "cpu", "enable_progress_bar": False, "enable_model_summary": False}
+if OPTIONS.get("is_sharded"):
+    settings |= {"devices": 2, "strategy": lightning.strategies.ModelParallelStrategy(2, 1)}
 trainer = lightning.Trainer(callbacks=[best, patience], logger=False, **settings | OPTIONS.get("arguments", {}))
 held_out = DataLoader(Data(8, first=OPTIONS.get("held_out", 1000)), 8)
 module = Module()
@@ -44,7 +50,10 @@ if OPTIONS.get("tunes"):
 trainer.fit(
     module, DataLoader(Data(), BATCH, shuffle=True), held_out, ckpt_path="own" if OPTIONS.get("resumes") else None
 )
-best_weights = torch.load(best.best_model_path, weights_only=False)["state_dict"] if trainer.is_global_zero else {}
-if trainer.is_global_zero:
+if OPTIONS.get("is_sharded"):
+    trainer.validate(module, held_out, ckpt_path="best")
+    save_result(module)
+elif trainer.is_global_zero:
+    best_weights = torch.load(best.best_model_path, weights_only=False)["state_dict"]
     rate = trainer.optimizers[0].param_groups[0]["lr"]
     save_result(module, step=trainer.global_step, best=best_weights, lr=rate, average=module.average.shadow)
