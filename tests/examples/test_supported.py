@@ -17,6 +17,7 @@ ROOT = Path(__file__).parents[2]
 OPTIONAL = "_drop_last _sampler _iterator _milestones _on_before_batch_transfer"  # they have a fallback, or are torch's
 OPTIONAL += " _metrics _total_train_tokens _buffered_inputs _step"  # only some of TRL's trainers have these
 OPTIONAL += " _call_impl _found_inf_per_device"  # torch's; core/torch_names.py checks them
+OPTIONAL += " _save_distributed_checkpoint"  # only Lightning's ModelParallelStrategy has it
 PYTHONS = "_getframe _current_frames"
 
 
