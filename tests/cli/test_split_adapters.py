@@ -30,13 +30,14 @@ FRAMEWORKS = "trainer", "accelerate", "lightning"
 WITH_ALL_PACKAGES = "trl", "by_hand"
 
 
-def command(adapter, processes=1, **options):
+def command(adapter, processes=1, is_ordinary=False, **options):
     name, own = ADAPTERS[adapter]
     launcher = ()
     if (processes > 1 and adapter != "lightning") or options.get("needs_ddp"):
         launcher = *TORCHRUN[:-1], "--standalone", f"--nproc-per-node={processes}"
     argument = json.dumps(own | options | {"devices": processes})
-    return script(f"sentences_{name}", argument, launcher=launcher, is_ordinary=adapter in WITH_ALL_PACKAGES)
+    is_ordinary = is_ordinary or adapter in WITH_ALL_PACKAGES
+    return script(f"sentences_{name}", argument, launcher=launcher, is_ordinary=is_ordinary)
 
 
 def alone(machines, words):

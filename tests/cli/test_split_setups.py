@@ -40,7 +40,8 @@ def test_fp16_with_overflows(machines):
 
 def test_a_bucket(machines, url):
     machines.place = url
-    assert_pair_is_like_alone(machines, command("own_loop", loaders=0, epochs=2))
+    words = command("own_loop", is_ordinary=True, loaders=0, epochs=2)  # a bucket needs an optional package
+    assert_pair_is_like_alone(machines, words)
 
 
 def test_trainer_resumes_from_its_own_checkpoint_under_a_new_name(machines):
