@@ -86,7 +86,7 @@ class Place(Layout):
             problem = "makes several workers of this command's processes, but distsgd join makes one of each machine"
             raise ConfigError("worker", ..., problem, "leave out worker=, and let torchrun span only this machine")
         if not may_grow and joined.rank >= joined.shares:
-            problem = f"depends on the number of machines, and this training has all its {joined.shares}"
+            problem = f"depends on the number of machines, and this training already has all {joined.shares} of them"
             raise ConfigError("method", ..., problem, "to add machines, use allreduce, diloco or sparseloco")
         workers = MOST_MACHINES if may_grow else joined.shares
         place = cls(joined.place, joined.rank, workers, detection_s, timeout_s, given)
