@@ -10,14 +10,21 @@ from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
+from distsgd.errors import ConfigError
 from distsgd.integrations.patching import patched
 from distsgd.own_loop import checkpoints
 from distsgd.own_loop.checkpoints import write
 from distsgd.own_loop.elastic.handover import plain_numbers
 from distsgd.own_loop.optimizer import DistributedOptimizer, participant_of
-from distsgd.own_loop.saving import KEY
+from distsgd.own_loop.saving import KEY, shard_name
 
 NAME = "distsgd_rank{}.pt"
+PATTERN = NAME.format("*")
+PARTIAL_RESUME = (
+    "resumes from {}, which lacks the method's state and the place in the data, or has them for another number of "
+    "processes. Unless this training has run before under the same name, both start afresh, and distsgd counts "
+    "the steps from 0"
+)
 State = dict[str, Any]
 
 
@@ -43,6 +50,27 @@ def load(optimizer: DistributedOptimizer, folder: Path) -> State:
     processes = participant_of(optimizer).processes
     with processes.together(f"load from {folder}"):
         return read(folder, processes.rank)
+
+
+def resume_shards(optimizer: DistributedOptimizer, folder: Path, label: object) -> State:
+    """Add the method's state to what FSDP2 has loaded, and return this rank's file. All ranks must call this.
+
+    Return {} and say so, unless each rank has a file with this `label` and its own shard.
+    """
+    participant = participant_of(optimizer)
+    processes = participant.processes
+    own = load(optimizer, folder)
+    shard = own["optimizers"][0].get(KEY, {}).get("shard") if own else None
+    fits = shard == shard_name(processes.rank, processes.count) and own.get("label") == label
+    if not all(processes.gather(fits)):
+        participant.say(PARTIAL_RESUME.format(folder))
+        return {}
+    try:
+        optimizer.load_state_dict(*own["optimizers"])
+    except ConfigError:
+        participant.say(f"can resume without the method's state if you delete {folder / PATTERN}")
+        raise
+    return own
 
 
 @contextmanager

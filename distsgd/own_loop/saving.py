@@ -276,7 +276,11 @@ def _check(stepper: Stepper, method: Method, ours: Saved) -> None:
 
 def _shard(stepper: Stepper) -> str | None:
     layout = stepper.worker.mesh
-    return f"shard {layout.local_rank + 1} of {len(layout.row)}" if is_sharded(stepper.flat.parameters[0]) else None
+    return shard_name(layout.local_rank, len(layout.row)) if is_sharded(stepper.flat.parameters[0]) else None
+
+
+def shard_name(rank: int, count: int) -> str:
+    return f"shard {rank + 1} of {count}"
 
 
 def _warn(stepper: Stepper, text: str) -> None:

@@ -117,15 +117,61 @@ def test_a_late_lightning_machine_gets_a_best_checkpoint_that_is_a_folder_of_sha
     machines.one_result(a, b)
     assert "LACKS THE BEST" not in a.output + b.output
     assert "copies the best checkpoint from machine 0" in b.output
+    assert [len([*each.folder.glob("checkpoints/*/distsgd_rank*")]) for each in (a, b)] == [2, 0]
 
 
-def test_lightning_resumes_from_its_own_folder_of_shards_with_the_weights_and_moments_in_it(machines):
+@pytest.mark.parametrize(("name", "launcher"), [("with_lightning", ()), ("with_accelerate", TORCHRUN)])
+def test_a_script_resumes_exactly_from_its_own_folder_of_shards(machines, name, launcher):
+    """It saves inside an epoch and inside a round, and resumes under a new name."""
+    options = {"is_sharded": True, "epochs": 2, "accumulation": 1, "arguments": {"max_epochs": 2}}
+    flags = "--machines", "1", "--method", "diloco", "--set", "period=5"
+    machine = machines.join(command(name, launcher, **options, saves_at=7), *flags)
+    unbroken = machines.one_result(machine)
+    shutil.rmtree(machine.folder / "checkpoints", ignore_errors=True)
+    machines.place += "-resumed"
+    machines.join(command(name, launcher, **options, resumes=7), *flags, on=machine)
+    torch.testing.assert_close(machines.one_result(machine), unbroken, rtol=0, atol=0)
+    assert sorted(machine.batches[2 * 24 :]) == sorted(machine.batches[2 * 7 : 2 * 24])
+    assert "lacks the method's state" not in machine.output
+
+
+@pytest.mark.parametrize("is_sharded", [False, True])
+def test_accelerate_ignores_the_methods_state_in_a_folder_that_a_run_alone_has_overwritten(machines, is_sharded):
+    """Each step takes all samples, so the lost place in the data only changes the rounding."""
+    launcher = [*TORCHRUN, "--standalone"] if is_sharded else ()
+    options = {"is_sharded": is_sharded, "samples": 8 if is_sharded else 4, "epochs": 12, "accumulation": 1}
+    flags = "--machines", "1", "--method", "local_sgd", "--set", "period=4"
+    machine = machines.join(command("with_accelerate", launcher, **options, saves_at=4), *flags)
+    machines.one_result(machine)
+    machine.start(*command("with_accelerate", launcher, **options, saves_at=8, is_alone=True))
+    alone = machines.one_result(machine)
+    machines.place += "-resumed"
+    machines.join(command("with_accelerate", launcher, **options, resumes=8), *flags, on=machine)
+    torch.testing.assert_close(machines.one_result(machine)["weights"], alone["weights"])
+
+
+def test_lightning_resumes_from_a_folder_of_shards_with_fewer_processes(machines):
+    """Each step takes all samples, first on two processes and then on one."""
+    options = {"is_sharded": True, "samples": 8, "arguments": {"max_epochs": 12}}
+    flags = "--machines", "1", "--method", "allreduce"
+    machine = machines.join(command("with_lightning", **options, saves_at=4), *flags)
+    unbroken = machines.one_result(machine)
+    shutil.rmtree(machine.folder / "checkpoints")
+    machines.place += "-resumed"
+    machines.join(command("with_lightning", **options, shards=1, batch=8, resumes=True), *flags, on=machine)
+    torch.testing.assert_close(machines.one_result(machine), unbroken)
+    assert len(machine.batches) == 2 * 12 + 8
+    assert "has them for another number of processes" in machine.output
+
+
+def test_lightning_resumes_from_a_folder_of_shards_that_has_only_the_weights_and_moments(machines):
     """Each step takes all samples, so the lost place in the data only changes the rounding."""
     options = {"is_sharded": True, "samples": 8, "arguments": {"max_epochs": 12}}
     flags = "--machines", "1", "--method", "local_sgd", "--set", "period=4"
     machine = machines.join(command("with_lightning", **options, saves_at=4), *flags)
     unbroken = machines.one_result(machine)
     shutil.rmtree(machine.folder / "checkpoints")
+    (machine.folder / "own/distsgd_rank1.pt").unlink()
     machines.place += "-resumed"
     machines.join(command("with_lightning", **options, resumes=True), *flags, on=machine)
     torch.testing.assert_close(machines.one_result(machine), unbroken)

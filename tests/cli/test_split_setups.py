@@ -3,6 +3,7 @@
 import json
 
 import pytest
+import torch
 from buckets import *  # noqa: F403
 from joined_machines import TORCHRUN, script
 from test_split_adapters import EXACT, alone, assert_own_result, command
@@ -52,3 +53,19 @@ def test_trainer_resumes_from_its_own_checkpoint_under_a_new_name(machines):
         machines.join(trainer(resumes=10), *FLAGS, on=each)
     assert_own_result(machines, expected, *pair)
     assert len(pair[0].samples + pair[1].samples) == 4 * 12
+
+
+@pytest.mark.parametrize("name", ["with_lightning", "with_accelerate"])
+def test_a_pair_resumes_from_its_own_folders_of_shards_under_a_new_name(machines, name):
+    def words(**more):
+        options = {"is_sharded": True, "epochs": 2, "accumulation": 1, "arguments": {"max_epochs": 2}}
+        return script(name, json.dumps(options | more), launcher=[*TORCHRUN, "--standalone"])
+
+    pair = [machines.join(words(saves_at=7), *FLAGS) for _ in range(2)]
+    unbroken = machines.one_result(*pair)
+    machines.place += "-resumed"
+    for each in pair:
+        machines.join(words(resumes=7), *FLAGS, on=each)
+    torch.testing.assert_close(machines.one_result(*pair), unbroken)
+    assert [each.output.count("has finished at step 24 of 24") for each in pair] == [2, 2]
+    assert "from step 7" in pair[0].output

@@ -13,6 +13,7 @@ from distsgd.integrations import one_world, rank_files
 from distsgd.integrations.parts import all_averaged
 from distsgd.integrations.script_loop.earlier_files import numbers_in
 from distsgd.integrations.script_loop.loop import ScriptLoop
+from distsgd.own_loop.fingerprints import fingerprint
 from distsgd.own_loop.optimizer import DistributedOptimizer
 from distsgd.own_loop.participant.terms import Phase
 from distsgd.own_loop.saving import KEY
@@ -36,12 +37,15 @@ def save_model(accelerator: Accelerator, *args: Any, **kwargs: Any) -> Any:
 def save_state(accelerator: Accelerator, *args: Any, **kwargs: Any) -> Any:
     loop = _loop_of(accelerator)
     project = accelerator.project_configuration
+    optimizers = _optimizers(accelerator)  # under FSDP2, they are hidden while Accelerate saves
 
     def save_own(are_together: bool, _models: object, _weights: object, folder: str) -> None:
-        if optimizers := _optimizers(accelerator):
+        if optimizers:
             project.save_on_each_node |= loop is None and not one_world.is_shared(Path(folder))
             scaler = accelerator.scaler
             own = {"optimizers": [each.state_dict() for each in optimizers], "scaler": scaler and scaler.state_dict()}
+            if _is_sharded(accelerator):
+                own["label"] = _label_of(optimizers[-1])
             save = rank_files.save if are_together else rank_files.save_alone
             save(optimizers[-1], Path(folder), own | ({"batches": loop.position.batches} if loop else {}))
 
@@ -64,14 +68,15 @@ def load_state(accelerator: Accelerator, input_dir: Any = None, load_kwargs: Any
     """Accelerate would put the whole optimizer.bin onto every GPU. Here it only maps that file into memory."""
     elastic = getattr(accelerator, "distsgd", None)
     has_begun = (loop := _loop_of(accelerator)) is not None and loop.participant.phase is not Phase.WAITING
-    if elastic and (has_begun or _is_sharded(accelerator) or not accelerator._optimizers):
-        with ExitStack() as stack:  # this only changes the weights and the inner optimizer, as to test the best model
-            for each in accelerator._optimizers:
-                stack.enter_context(rank_files.without_the_method(each, is_sharded=True))
-            _load(accelerator, input_dir, load_kwargs, kwargs)
+    if elastic and (has_begun or not accelerator._optimizers):  # as to test the best model
+        _load_without_method(accelerator, input_dir, load_kwargs, kwargs)
         return
     loop = elastic.start() if elastic else None
     optimizers = _optimizers(accelerator)
+    if loop and _is_sharded(accelerator):
+        used = _load_without_method(accelerator, input_dir, load_kwargs, kwargs)
+        loop.resume(rank_files.resume_shards(optimizers[-1], used, _label_of(optimizers[-1])).get("batches"))
+        return
     own = rank_files.State()
 
     def load_own(_models: object, folder: str) -> None:
@@ -80,6 +85,8 @@ def load_state(accelerator: Accelerator, input_dir: Any = None, load_kwargs: Any
             own.update(rank_files.read(Path(folder), 0))
 
     def choose(optimizer: Any, shared: rank_files.State) -> Any:
+        if optimizer in optimizers and KEY not in shared:  # a run without distsgd may have overwritten the folder
+            own.clear()
         if own and optimizer in optimizers:
             return own["optimizers"][optimizers.index(optimizer)]
         return rank_files.own_part(shared, accelerator.process_index)
@@ -93,6 +100,22 @@ def load_state(accelerator: Accelerator, input_dir: Any = None, load_kwargs: Any
         accelerator.scaler.load_state_dict(own["scaler"])
     if loop:
         loop.resume(own.get("batches"))
+
+
+def _load_without_method(accelerator: Accelerator, folder: Any, load_kwargs: Any, kwargs: dict[str, Any]) -> Path:
+    """Change only the weights and the inner optimizer. Return the folder that was used."""
+    used: list[str] = []
+    with ExitStack() as stack:
+        stack.enter_context(accelerator.register_load_state_pre_hook(lambda _, path: used.append(path)))
+        for each in accelerator._optimizers:
+            stack.enter_context(rank_files.without_the_method(each, is_sharded=True))
+        _load(accelerator, folder, load_kwargs, kwargs)
+    return Path(used[0])
+
+
+def _label_of(optimizer: DistributedOptimizer) -> list[int]:
+    """Return checksums of the weights. They tie a rank's file to FSDP2's files, which a later run may overwrite."""
+    return [fingerprint(each.detach()) for group in optimizer.param_groups for each in group["params"]]
 
 
 def _load(accelerator: Accelerator, folder: Any, load_kwargs: Any, kwargs: dict[str, Any]) -> None:
@@ -143,7 +166,6 @@ def _loop_of(accelerator: Accelerator) -> ScriptLoop | None:
 
 
 def _is_sharded(accelerator: Accelerator) -> bool:
-    """FSDP2's checkpoints lack the method's state."""
     return bool(accelerator.state.distributed_type.name == "FSDP")
 
 

@@ -7,11 +7,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from distsgd.integrations import rank_files
 from distsgd.integrations.elastic.best_files import in_other_starts, share_files
 from distsgd.own_loop.participant.participant import Participant
 
 SCORE = "distsgd's best score of"
-MAIN_FILE = "meta.pt"  # of a checkpoint that is a folder of shards. Lightning writes it last, and it holds our mark
+MAIN_FILE = "meta.pt"  # of a checkpoint that is a folder of shards. It is written after them, and holds our mark
 ONLY_LAST = (
     "LACKS THE BEST CHECKPOINT, because it was not training at the end. Its best_model_path is %s, which holds the "
     "LAST model. Take the best checkpoint and its test results from a machine that has trained to the end"
@@ -32,7 +33,7 @@ def _score_of(callback: Any) -> str:
     return f"{SCORE} {callback.monitor} is {float(score)};" if score is not None else ""
 
 
-def share_best(participant: Participant, callback: Any, trusted: Collection[str], is_folder: bool = False) -> None:
+def share_best(participant: Participant, callback: Any, trusted: Collection[str], is_folder: bool) -> None:
     """A machine that has missed the save may have an earlier run's file of that name. That file stays.
 
     An outdated file of this training is replaced.
@@ -89,6 +90,9 @@ def _main_file(checkpoint: Path) -> Path:
 
 
 def _files(checkpoint: Path) -> list[Path]:
-    """The main file comes last, so that a copy that breaks off does not look complete."""
-    shards = checkpoint.iterdir() if checkpoint.is_dir() else ()
+    """The main file comes last, so that a copy that breaks off does not look complete.
+
+    The method's state is left out. It would double the bytes, and the training is over.
+    """
+    shards = sorted({*checkpoint.glob("*")} - {*checkpoint.glob(rank_files.PATTERN)})
     return [*(each for each in shards if each.is_file() and each.name != MAIN_FILE), _main_file(checkpoint)]

@@ -20,9 +20,10 @@ from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.elastic.team import ONLY_ONE, Team
 from distsgd.integrations.lightning.best_checkpoint import mark_of, save_final_model, share_best
 from distsgd.integrations.lightning.counters import Counters
+from distsgd.integrations.lightning.shards import ShardedCheckpoints, saves_folders
 from distsgd.integrations.lightning.split import SplitFit, in_steps
 from distsgd.integrations.parts import by_class, copies_in, mean_of
-from distsgd.integrations.patching import patched, surround
+from distsgd.integrations.patching import surround
 from distsgd.own_loop.optimizer import participant_of
 from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.participant.terms import Phase, Plan, Turn
@@ -34,10 +35,6 @@ COMPARED = (
 STRATEGIES = {"DeepSpeedStrategy": "DEEPSPEED", "FSDPStrategy": "FSDP1", "XLAStrategy": "XLA"}
 OWN_SCHEDULE = "Measure it with trainer.estimated_stepping_batches, or set max_steps"
 TUNERS = "LearningRateFinder", "BatchSizeFinder"
-PARTIAL_RESUME = (
-    "resumes from a checkpoint of FSDP2, which lacks the method's state and the place in the data. Unless this "
-    "training has run before under the same name, both start afresh, and distsgd counts the steps from 0"
-)
 
 
 class IsOverError(Exception):
@@ -80,11 +77,11 @@ class ElasticFit:
         self._optimizer: Any = None
         self._resumed_best: list[str] = []  # what the script's own checkpoint names
         self._split = SplitFit(trainer, self.on_train_batch_start) if team.splits else None
+        self._shards = ShardedCheckpoints(trainer)
         surround(trainer.strategy, "process_dataloader", self._share_data)
         surround(trainer.precision_plugin, "backward", self._backward)
         surround(trainer.precision_plugin, "optimizer_step", self._step_in_any_case)
         surround(trainer, "save_checkpoint", self._save_the_average)
-        surround(trainer.strategy, "load_checkpoint", self._without_method_if_sharded)
         surround(trainer._checkpoint_connector, "dump_checkpoint", self._with_mark)
         surround(trainer.fit_loop, "advance", self._until_over)
         surround(trainer.fit_loop, "on_advance_end", self._agree_on_end)
@@ -129,8 +126,6 @@ class ElasticFit:
         if plan.total != trainer.max_steps:
             stepwise = [each.scheduler for each in schedules if each.interval == "step"]
             self._loader.check_schedules(stepwise, plan.total, trainer.accumulate_grad_batches, OWN_SCHEDULE)
-        if trainer.ckpt_path and self.participant.processes.are_sharded:
-            self.participant.say(PARTIAL_RESUME)
         self._resumed_best = [getattr(each, "best_model_path", "") for each in trainer.checkpoint_callbacks]
         self._stage = Stage.TRAINING
 
@@ -163,10 +158,9 @@ class ElasticFit:
         participant = self.participant
         participant.hide_average()
         came_late = participant.is_over
-        saves_folders = getattr(trainer.strategy, "_save_distributed_checkpoint", False)
         for callback in () if came_late else trainer.checkpoint_callbacks:
             if getattr(callback, "best_model_path", ""):
-                share_best(participant, callback, trusted=self._resumed_best, is_folder=saves_folders)
+                share_best(participant, callback, trusted=self._resumed_best, is_folder=saves_folders(trainer.strategy))
         participant.finish(*copies_in(trainer.callbacks))
         for callback in trainer.checkpoint_callbacks if came_late else ():
             save_final_model(participant, trainer, callback)
@@ -231,15 +225,7 @@ class ElasticFit:
             save(*arguments, **options)
             return
         with self.participant.averaged(*copies_in(self.trainer.callbacks)):
-            self._without_method_if_sharded(save, *arguments, **options)
-
-    def _without_method_if_sharded(self, save_or_load: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
-        """Under FSDP2, Lightning saves and loads torch's own format, which has no room for the method's state."""
-        strategy = self.trainer.strategy
-        if self._optimizer not in strategy.optimizers or not self.participant.processes.are_sharded:
-            return save_or_load(*arguments, **options)
-        with patched(strategy, {"_optimizers": self._optimizer.optimizers}):
-            return save_or_load(*arguments, **options)
+            save(*arguments, **options)
 
     def _agree_on_metrics(self) -> None:
         self._agreed.clear()

@@ -1,13 +1,17 @@
 import math
 
 import torch
-from accelerate import Accelerator
+from accelerate import Accelerator, DistributedType, FullyShardedDataParallelPlugin, PartialState
 from task import BATCH, OPTIONS, Data, MovingAverage, Net, save_result
 from torch.utils.data import DataLoader
 from transformers.optimization import get_linear_schedule_with_warmup
 
 EPOCHS, ACCUMULATION = OPTIONS.get("epochs", 20), OPTIONS.get("accumulation", 2)
 accelerator = Accelerator(cpu=True, gradient_accumulation_steps=ACCUMULATION)
+if OPTIONS.get("is_sharded"):  # Accelerate offers FSDP2 only on GPUs, although it works on CPUs
+    accelerator.state.distributed_type = DistributedType.FSDP
+    PartialState().distributed_type = DistributedType.FSDP
+    accelerator.state.fsdp_plugin = FullyShardedDataParallelPlugin(fsdp_version=2)
 model, training, held_out = Net(), DataLoader(Data(), BATCH, shuffle=True), DataLoader(Data(8, first=1000), 8)
 optimizer = torch.optim.AdamW(model.layers.parameters(), 0.01)
 last_step = OPTIONS.get("steps", math.inf)
@@ -35,7 +39,7 @@ for epoch in range(first, EPOCHS):
             continue
         steps += 1
         average.update(model)
-        if steps == OPTIONS.get("saves_at") and accelerator.is_main_process:
+        if steps == OPTIONS.get("saves_at") and (accelerator.is_main_process or OPTIONS.get("is_sharded")):
             accelerator.save_state("own")
         if steps >= last_step:
             break
@@ -46,5 +50,6 @@ for epoch in range(first, EPOCHS):
         break
 
 accelerator.wait_for_everyone()
-save_result(accelerator.unwrap_model(model), step=optimizer.stats()["steps"], average=average.shadow)
+steps = steps if OPTIONS.get("is_alone") else optimizer.stats()["steps"]
+save_result(accelerator.unwrap_model(model), step=steps, average=average.shadow)
 print(f"the last learning rate is {scheduler.get_last_lr()[0]}")

@@ -40,17 +40,18 @@ best = lightning.callbacks.ModelCheckpoint(folder, OPTIONS.get("filename"), moni
 patience = lightning.callbacks.EarlyStopping("held_out", patience=OPTIONS.get("patience", 100))
 settings = {"max_epochs": 20, "accelerator": "cpu", "enable_progress_bar": False, "enable_model_summary": False}
 if OPTIONS.get("is_sharded"):
-    settings |= {"devices": 2, "strategy": lightning.strategies.ModelParallelStrategy(2, 1)}
+    shards = OPTIONS.get("shards", 2)
+    settings |= {"devices": shards, "strategy": lightning.strategies.ModelParallelStrategy(shards, 1)}
 trainer = lightning.Trainer(callbacks=[best, patience], logger=False, **settings | OPTIONS.get("arguments", {}))
 held_out = DataLoader(Data(8, first=OPTIONS.get("held_out", 1000)), 8)
 module = Module()
 if OPTIONS.get("tunes"):
     module.lr = 0.01
     import_module(f"{lightning.__name__}.tuner").Tuner(trainer).lr_find(module, DataLoader(Data(), BATCH), held_out)
-trainer.fit(
-    module, DataLoader(Data(), BATCH, shuffle=True), held_out, ckpt_path="own" if OPTIONS.get("resumes") else None
-)
+training = DataLoader(Data(), OPTIONS.get("batch", BATCH), shuffle=True)
+trainer.fit(module, training, held_out, ckpt_path="own" if OPTIONS.get("resumes") else None)
 if OPTIONS.get("is_sharded"):
+    trainer.save_checkpoint("final")
     trainer.validate(module, held_out, ckpt_path="best")
     save_result(module)
 elif trainer.is_global_zero:
