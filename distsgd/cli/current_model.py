@@ -16,6 +16,7 @@ from distsgd.own_loop.joined.sending import FOR_FOLDER
 
 POLL_S = 0.5
 REPEAT_S = 20.0
+BEFORE_TRAINING = {"starting", "restarting", "waiting"}
 
 
 def download(store: Store, is_for_folder: bool) -> Model | None:
@@ -53,7 +54,8 @@ def _read(store: Store, key: str, about: Row) -> Model:
 
 
 def _is_training(store: Store) -> bool:
-    if "waiting" in (states := _states(store)) and "training" not in states:
+    states = _states(store)
+    if states & BEFORE_TRAINING and "training" not in states:
         env.sleep(2 * seats.BEAT_S)  # a launcher's record lags behind its first steps
         states = _states(store)
     return "training" in states

@@ -16,6 +16,7 @@ from safetensors.torch import load_file
 from torch import nn
 from transformers import AutoConfig, AutoModelForCausalLM
 
+from distsgd.cli import current_model
 from distsgd.cli.main import main
 from distsgd.cli.model_files import Model, Output
 from distsgd.errors import ConfigError
@@ -240,6 +241,15 @@ def test_after_ctrl_c_fetch_gives_the_last_step_and_says_that_another_machine_we
     for each in (a, b):
         trained = {key: value for key, value in each.result["weights"].items() if "frozen" not in key}
         assert_equal(torch.load(each.folder / "model.pt"), trained)
+
+
+@pytest.mark.parametrize("before", ["starting", "restarting", "waiting"])
+@pytest.mark.parametrize("has_begun", [False, True])
+def test_fetch_looks_again_if_a_record_may_lag_behind_the_first_steps(monkeypatch, before, has_begun):
+    states = iter([before, "training" if has_begun else before])
+    monkeypatch.setattr(current_model.status, "machines", lambda _: [{"state": next(states), "restarts": 0}])
+    monkeypatch.setattr(current_model.seats, "BEAT_S", 0)
+    assert current_model._is_training(None) == has_begun
 
 
 @with_machines
