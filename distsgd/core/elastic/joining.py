@@ -314,10 +314,15 @@ def _connected_to_each_other(membership: Membership) -> dict[int, str]:
     for rank, name in sorted(reachable.items()):
         status = membership.links.peer(name).status
         is_waiting = status["view"] <= membership.view.number and not membership.are_members(name)
-        fits = settings.seats is None or entries[rank].record.get("compared") == settings.compared
+        fits = settings.seats is None or _has_same_settings(settings, entries[rank].record)
         if is_waiting and fits and {*ready.values()} <= {*status["hears"]}:
             ready[rank] = name
     return ready
+
+
+def _has_same_settings(own: PeerSettings, record: Row) -> bool:
+    """Compare the settings that both have. An optimizer with a loaded state does not list those of its groups."""
+    return all(own.compared.get(key, value) == value for key, value in record.get("compared", {}).items())
 
 
 def _start_of(membership: Membership, make_room: MakeRoom, follower: Follower | None) -> State | Spool | int | None:

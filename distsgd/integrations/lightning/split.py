@@ -76,8 +76,12 @@ class SplitFit:
         self.begin_step()
         if not passes.split.has_work:
             length = trainer.num_training_batches
+            place = progress.current.ready - 1
+            if place >= length:  # with max_steps, Lightning resumes a finished epoch with a step on one more batch
+                place = 0
+                length = 1
             trainer.optimizers[0].zero_grad()
-            passes.open(trainer.current_epoch, progress.current.ready - 1, length if length < math.inf else None)
+            passes.open(trainer.current_epoch, place, length if length < math.inf else None)
         is_passed_over = passes.left == 1 and trainer.fit_loop._should_accumulate()
         progress.current.ready -= 1
         progress.total.ready -= 1

@@ -74,6 +74,7 @@ class ScriptLoop:
         self._per_epoch = feed.length or sys.maxsize
         self._epoch = 0  # of the script
         self.counted = 0  # the steps that the script has seen
+        self._head_start: int | None = None  # of its own counter, after a checkpoint that distsgd has not written
         self._entered_at = 0  # the step of its start, its checkpoint or its last return
         self._yielded = 0  # the batches of the script's current loop
         self._may_skip = 0  # the batches that a script may pass over by itself, after it has resumed
@@ -310,6 +311,8 @@ class ScriptLoop:
     def _begin_step(self) -> Turn:
         before = self.participant.phase
         place = self.position.batches
+        if self._head_start is None:
+            self._head_start = (number_named(COUNTERS) or self.counted) - self.counted
         if before is not Phase.BEHIND:
             self.position.best_values.note()
         self._turn = turn = self.participant.begin_step()
@@ -333,15 +336,19 @@ class ScriptLoop:
             self._replay.place = self._idle_batch = None
             self.counted = steps
         elif before is Phase.BEHIND and self.counted != steps:
-            if name := set_counter(self.counted, steps):
-                self.participant.say(f"has set its script's {name} to {steps}")
-                self.counted = steps
-            else:
-                missed = f"has missed {steps - self.counted} steps, and so have its script's own counters"
-                self.participant.say(
-                    f"{missed}. Only one that is named {', '.join(COUNTERS)} or self.step would be set"
-                )
+            self._set_counter(steps, self._head_start)
+        elif before is Phase.WAITING and self._replay and turn is Turn.COMPUTE and not steps:
+            self._replay.resumed_at()  # it refuses a script that begins elsewhere than the others
         return turn
+
+    def _set_counter(self, steps: int, head_start: int) -> None:
+        for ahead in (0, head_start):
+            if name := set_counter(self.counted + ahead, steps + ahead):
+                self.participant.say(f"has set its script's {name} to {steps + ahead}")
+                self.counted = steps
+                return
+        missed = f"has missed {steps - self.counted} steps, and so have its script's own counters"
+        self.participant.say(f"{missed}. Only one that is named {', '.join(COUNTERS)} or self.step would be set")
 
     def _usual_batches(self) -> int:
         epochs, steps = divmod(self.participant.completed_steps, -(-self._per_epoch // self._accumulation))

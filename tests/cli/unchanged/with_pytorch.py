@@ -12,7 +12,7 @@ EPOCHS = OPTIONS["epochs"]
 HAS_DDP = "RANK" in os.environ and not OPTIONS.get("fabric")
 net = model = Net()
 optimizer = torch.optim.AdamW(net.layers.parameters(), 0.01)
-training = DataLoader(Data(), BATCH, shuffle=True)
+training = DataLoader(Data(), BATCH, shuffle=True, generator=torch.Generator() if OPTIONS.get("own_order") else None)
 held_out = DataLoader(Data(8, first=1000), 8)
 if HAS_DDP:
     init_process_group("gloo")
