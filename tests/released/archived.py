@@ -14,7 +14,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from releases import FIFTH, FIRST, FOURTH, SECOND, THIRD
+from releases import FIFTH, FIRST, FOURTH, SECOND, SIXTH, THIRD
 from typed import PRESET, said
 
 STEPS, SAVED_STEP = 12, 7  # that step lies between two means
@@ -30,6 +30,11 @@ RUNS = {
     THIRD: {"power_sgd": (*SMALL, "algorithm=allreduce", "compression=power_sgd")},
     FOURTH: {"diloco": (*DILOCO, "compression=top_k")},
     FIFTH: {"diloco": (*DILOCO, "compression=top_k"), "dpsgd": (*SMALL, "algorithm=dpsgd")},
+    SIXTH: {
+        "diloco": (*DILOCO, "compression=top_k"),
+        "dpsgd": (*SMALL, "algorithm=dpsgd", "topology=ring"),
+        "sgp": (*SMALL, "algorithm=sgp", "topology=star"),
+    },
 }
 
 
@@ -79,7 +84,7 @@ def loops(rank: int, commit: str, server: str | None) -> None:
     loop.train(SAVED_STEP)
     weights = {"saved": loop.weights()}
     torch.save([loop.optimizer.state_dict(), loop.scheduler.state_dict()], f"state-{rank}.pt")
-    if commit in (FOURTH, FIFTH):
+    if commit in (FOURTH, FIFTH, SIXTH):
         loop.optimizer.save("saved", loop.scheduler)
         loop.optimizer.save(os.environ["BUCKET"], loop.scheduler)
         with loop.optimizer.averaged():
@@ -131,7 +136,7 @@ def main(commit: str) -> None:
         said(command.main, *line, f"results_dir={name}")
     if commit == THIRD:
         run_loops(commit)
-    if commit in (FOURTH, FIFTH):
+    if commit in (FOURTH, FIFTH, SIXTH):
         from distsgd.core.meeting.server import Server
         from distsgd.core.network.sockets import Address
 

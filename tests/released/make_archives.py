@@ -21,9 +21,10 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
+import stopped_joins
+import stopped_starts
 import torch
-from releases import ARCHIVES, FIFTH, FOURTH, unpack
-from stopped_joins import TRAININGS, record
+from releases import ARCHIVES, FIFTH, FOURTH, SIXTH, unpack
 
 from distsgd.core.meeting.bucket import Bucket
 
@@ -74,6 +75,9 @@ def anonymous(path: Path, scratch: Path) -> bytes:
     if path.name in ("environment.json", "attempts.json") or path.match("machines/*.json"):
         record = json.loads(content)
         content = json.dumps(record | {key: NEUTRAL[key] for key in NEUTRAL if key in record}, indent=2).encode()
+    if path.suffix == ".json" and "started" in path.parts:  # these name the script's path and all machines
+        content = content.replace(os.fsencode(scratch), b"")
+        content = re.sub(rb'"machine": "[^"]*"', b'"machine": "host"', content)
     for folder in (scratch, HERE.parents[1], Path(sys.prefix), Path(sys.base_prefix)):
         assert os.fsencode(folder) not in content, f"{path} names {folder}"
     for name in (socket.gethostname(), getpass.getuser()):
@@ -83,15 +87,17 @@ def anonymous(path: Path, scratch: Path) -> bytes:
 
 def is_kept(name: Path) -> bool:
     """A stopped training keeps its views of the team, which hold no addresses."""
-    is_view = name.parts[0] == "joined" and name.match("team/view-*.json")
+    is_view = name.parts[0] in ("joined", "started") and name.match("team/view-*.json")
     return is_view or LEFT_OUT.isdisjoint(name.parts)
 
 
 def make(commit: str, scratch: Path) -> None:
     folder = shutil.copytree(HERE / "users", scratch / "user")
-    (run_with_a_bucket if commit in (FOURTH, FIFTH) else run)(commit, scratch / "release", folder)
-    for name in TRAININGS if commit == FIFTH else ():
-        record(name, scratch / "release", folder / "joined" / name)
+    (run_with_a_bucket if commit in (FOURTH, FIFTH, SIXTH) else run)(commit, scratch / "release", folder)
+    for name in stopped_joins.TRAININGS if commit == FIFTH else ():
+        stopped_joins.record(name, scratch / "release", folder / "joined" / name)
+    for name in stopped_starts.TRAININGS if commit == SIXTH else ():
+        stopped_starts.record(name, scratch / "release", folder / "started" / name)
     store(commit, folder, scratch)
 
 

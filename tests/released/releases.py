@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-RELEASES = FIRST, SECOND, THIRD, FOURTH, FIFTH = "1f304987", "512cb8e8", "e11851f4", "57859a6d", "885c5dc4"
+RELEASES = "1f304987", "512cb8e8", "e11851f4", "57859a6d", "885c5dc4", "f0c11475"
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH = RELEASES
 ARCHIVES = Path(__file__).parent / "archives"
 
 

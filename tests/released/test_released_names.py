@@ -15,7 +15,7 @@ from functools import cache
 
 import pytest
 from archived import positional_fields
-from releases import FIFTH, FIRST, FOURTH, RELEASES, SECOND, THIRD, archive, written_by
+from releases import FIFTH, FIRST, FOURTH, RELEASES, SECOND, SIXTH, THIRD, archive, written_by
 
 import distsgd
 
@@ -28,6 +28,7 @@ REPLACED[FIFTH] = REPLACED[FOURTH] | {
     "integrations.elastic.driver": "Driver",
     "integrations.preemption": "LastStep",
 }
+REPLACED[SIXTH] = {}
 REPLACED[SECOND] = {
     "runner.data.loading": "Stream.__init__",
     "runner.emulation.cabling": "End.__init__",
@@ -62,6 +63,7 @@ REORDERED = {
     THIRD: "Peer Schema",
     FOURTH: "",
     FIFTH: "Peer Schema",  # it took these in the fourth's order, through `also_by_position`, which its archive omits
+    SIXTH: "Peer Schema",
 }
 
 
@@ -141,7 +143,7 @@ def imported(module):
         return None
 
 
-@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH, FIFTH])
+@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH, FIFTH, SIXTH])
 def test_no_released_name_or_argument_is_lost(commit):
     definitions = definitions_of(commit)
     assert len(definitions) > 1000
@@ -156,7 +158,7 @@ def test_no_released_name_or_argument_is_lost(commit):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("framework", FRAMEWORKS)
-@pytest.mark.parametrize("commit", [FOURTH, FIFTH])
+@pytest.mark.parametrize("commit", [FOURTH, FIFTH, SIXTH])
 def test_no_name_or_argument_of_an_integration_is_lost(commit, framework):
     pytest.importorskip(framework)
     module = f"distsgd.integrations.{framework}"
@@ -212,11 +214,11 @@ def test_dataclasses_take_their_fields_in_the_released_order(commit):
 
 def test_new_fields_do_not_shift_those_of_a_subclass():
     """If this fails, give the new field `kw_only=True`. Where releases conflict, the third one's order wins."""
-    released = released_fields(FIFTH) | released_fields(FOURTH) | released_fields(THIRD)
+    released = released_fields(SIXTH) | released_fields(FIFTH) | released_fields(FOURTH) | released_fields(THIRD)
     assert {kind: positional_fields(kind) for kind in released} == released
 
 
-@pytest.mark.parametrize("commit", [THIRD, FOURTH, FIFTH])
+@pytest.mark.parametrize("commit", [THIRD, FOURTH, FIFTH, SIXTH])
 def test_all_that_a_release_exported_is_still_exported(commit):
     names = exported(released_files(commit))
     assert "DistributedOptimizer" in names
