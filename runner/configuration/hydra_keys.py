@@ -1,13 +1,15 @@
 """Decides what becomes of Hydra's own settings, on the command line and in a user's files.
 
-Hydra only composes here and starts no job, so it would ignore nearly all of them.
+Hydra only composes here and starts no job, so it would ignore nearly all of them. Releases ran files with such keys,
+so a file gets a warning for each.
 """
 
+import os
 import re
 from pathlib import Path
 from typing import Any
 
-from distsgd.errors import ConfigError, as_typed, require
+from distsgd.errors import ConfigError, as_typed
 from distsgd.runner.config import has, select
 from distsgd.runner.data.files import note
 from distsgd.runner.identity import flat
@@ -24,6 +26,7 @@ UNUSED = {
 }
 """Hydra's keys that have no effect here, and what to use instead."""
 NEUTRAL = (".", "null", "false")  # these values ask for what happens anyway
+SECRET = re.compile(r"(^|_)(SECRET|TOKEN|PASSWORD|PASSWD|JWT|(API|ACCESS|AUTH|JOB|PRIVATE)_?KEY)$", re.IGNORECASE)
 COSMETIC = re.compile(r"hydra[./](\w+_logging|verbose|(hydra_)?help|job\.name|job\.config)\b")
 
 
@@ -42,26 +45,51 @@ def as_ours(key: str) -> str:
 
 
 def translated(content: Node, package: str, path: Path) -> Node:
-    """Return a file's content with its variables under our key, or refuse it. `package` is where Hydra puts it."""
+    """Return a file's content without Hydra's keys, and with its variables under ours. Hydra puts it at `package`."""
     if has(content, "hydra.sweeper") or has(content, "hydra.mode"):
         raise ConfigError(path, ..., "`hydra:` cannot define a sweep", f"type -m experiment={path.stem} seed=0,1,2")
-    defaults = content.get("defaults")
-    for entry in defaults if isinstance(defaults, list) else ():
-        for group, option in entry.items() if isinstance(entry, dict) else ():
-            if found := re.search(r"\bhydra/[\w/]+", str(group)):
-                _check(found[0], None if option in ("basic", "default") else option, path)
+    if isinstance(defaults := content.get("defaults"), list):
+        content = content | {"defaults": [entry for entry in defaults if not _chooses_for_hydra(entry, path)]}
     if not isinstance(content.get("hydra"), dict):
         return content
     for key, value in flat(content["hydra"], "hydra."):
         if not key.startswith((f"{ENV_SET}.", "hydra.job.env_copy")):  # workers inherit all variables anyway
-            _check(key, value, path)
+            _warn(key, value, path)
     rest = {key: value for key, value in content.items() if key != "hydra"}
-    if not (variables := select(content, ENV_SET)):
+    given = select(content, ENV_SET)
+    if not given or not isinstance(given, dict):
         return rest
+    variables = {name: value for name, value in given.items() if _has_value(name, value, path)}
     if package == "launcher":
         return dict(_with_variables(rest, variables))
-    require(package == "_global_", ENV_SET, ..., f"has no effect in {path}", "move it to a preset or a launcher's file")
-    return rest | {"launcher": _with_variables(rest.get("launcher") or {}, variables)}
+    if package == "_global_":
+        return rest | {"launcher": _with_variables(rest.get("launcher") or {}, variables)}
+    note(f"warning: {ENV_SET}: has no effect in {path}; move it to a preset or a launcher's file")
+    return rest
+
+
+def _chooses_for_hydra(entry: object, path: Path) -> bool:
+    """Return whether an entry of `defaults` chooses one of Hydra's own options, and warn if it does."""
+    for group, option in entry.items() if isinstance(entry, dict) else ():
+        if found := re.search(r"\bhydra/[\w/]+", str(group)):
+            _warn(found[0], None if option in ("basic", "default") else option, path)
+            return True
+    return False
+
+
+def _has_value(name: str, value: object, path: Path) -> bool:
+    """Return whether a variable's value can be worked out and stored, and warn if not."""
+    copied = re.findall(r"\$\{oc\.env:(\w+)(,?)", str(value))
+    if "${hydra" in str(value):
+        problem = "needs a job of Hydra, and there is none"
+    elif unset := [other for other, default in copied if not default and other not in os.environ]:
+        problem = f"needs {unset[0]}, which is not set"
+    elif secrets := [other for other, _ in copied if SECRET.search(other) and other != name]:
+        problem = f"would write {secrets[0]} to the run's files"
+    else:
+        return True
+    note(f"warning: {ENV_SET}.{name}: has no effect in {path}, because it {problem}; export {name} in your shell")
+    return False
 
 
 def _with_variables(launcher: Any, variables: Node) -> Any:
@@ -70,11 +98,13 @@ def _with_variables(launcher: Any, variables: Node) -> Any:
     return launcher | {"variables": variables | own}
 
 
-def _check(key: str, value: Any, path: Path) -> None:
+def _warn(key: str, value: Any, path: Path) -> None:
     if as_typed(value) in NEUTRAL:
         return
-    require(key != ENV_SET, key, value, "must be names and values", f"write lines such as NCCL_DEBUG: INFO in {path}")
-    if not (cosmetic := COSMETIC.match(key)):
-        remedy = instead_of(key) or f"remove it; only {ENV_SET} is used"
-        raise ConfigError(key, value, f"has no effect in {path}", remedy)
-    note(f"{cosmetic[0]}: has no effect in {path}, because Hydra only composes the settings")
+    if cosmetic := COSMETIC.match(key):
+        note(f"{cosmetic[0]}: has no effect in {path}, because Hydra only composes the settings")
+    elif key == ENV_SET:
+        note(f"warning: {key}: has no effect in {path}; write names and values, such as NCCL_DEBUG: INFO")
+    else:
+        remedy = instead_of(key) or f"remove it, because only {ENV_SET} is used"
+        note(f"warning: {key}: has no effect in {path}; {remedy}")

@@ -4,13 +4,12 @@ import os
 import re
 from collections.abc import Mapping
 
-from distsgd.errors import require
-from distsgd.runner.configuration.hydra_keys import ENV_SET, VARIABLES
+from distsgd.errors import ConfigError, require
+from distsgd.runner.configuration.hydra_keys import ENV_SET, SECRET, VARIABLES
 from distsgd.runner.data.files import note
 from distsgd.runner.schema import Config
 
 RECORDED = ("NCCL_", "TORCH_NCCL_", "RCCL_", "GLOO_", "TORCH_GLOO_", "UCX_", "FI_", "OFI_NCCL_")
-SECRET = re.compile(r"(^|_)(SECRET|TOKEN|PASSWORD|PASSWD|JWT|(API|ACCESS|AUTH|JOB|PRIVATE)_?KEY)$", re.IGNORECASE)
 OF_LAUNCHER = re.compile(r"(LOCAL_)?(RANK|WORLD_SIZE)|MASTER_ADDR")
 READ_EARLY = ("LD_", "PYTHON", "OMP_", "MKL_", "TORCH_LOGS", "CUDA_VISIBLE_DEVICES", "HF_", "DISTSGD_")
 ASSIGNMENT = re.compile(r"""\b(\w+)=["']?([^\s;"']*)""")
@@ -23,9 +22,23 @@ def resolve(config: Config) -> None:
     require(isinstance(given, dict), VARIABLES, given, "must be names and values, e.g. {NCCL_IB_DISABLE: 1}")
     given = {str(name): value for name, value in given.items() if value is not None}
     given = {name: int(value) if isinstance(value, bool) else value for name, value in given.items()}
-    for name, value in given.items():
+    usable = {name: str(value) for name, value in given.items() if _is_usable(config, name, value)}
+    config["launcher"]["variables"] = usable
+
+
+def _is_usable(config: Config, name: str, value: object) -> bool:
+    """Refuse a wrong variable that was typed. Releases ran files that have one, so there it is only left out."""
+    try:
         _check(config, name, value)
-    config["launcher"]["variables"] = {name: str(value) for name, value in given.items()}
+    except ConfigError as error:
+        if {VARIABLES, error.key} & {*config.typed}:
+            raise
+        if SECRET.search(name) and os.environ.get(name) == str(value):
+            note(f"{name}: looks like a secret, so it is not stored; the workers inherit it from your shell")
+        else:
+            note(f"warning: {error}. The run does not set it")
+        return False
+    return True
 
 
 def _check(config: Config, name: str, value: object) -> None:

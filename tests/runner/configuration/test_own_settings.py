@@ -52,7 +52,7 @@ def test_variables_from_all_places_reach_the_job_and_keep_the_identity(write):
     assert identity(config) == identity(configure(*SLURM))
 
 
-REFUSED = {
+IGNORED = {
     "hydra: {run: {dir: out}}": "hydra.run.dir",
     "hydra: {job: {chdir: true}}": "hydra.job.chdir",
     "hydra: {launcher: {partition: gpu}}": "hydra.launcher.partition",
@@ -63,14 +63,34 @@ REFUSED = {
     "hydra: {job: {env_set: {PATH: 'a:$PATH'}}}": "launcher.variables.PATH",
     "hydra: {job: {env_set: {RANK: 1}}}": "launcher.variables.RANK",
     "hydra: {job: {env_set: {a b: 1}}}": "launcher.variables.a b",
+    "hydra: {job: {env_set: {A: '${hydra:job.num}'}}}": "hydra.job.env_set.A",
+    "hydra: {job: {env_set: {A: '${oc.env:NOBODY_SETS_THIS}'}}}": "hydra.job.env_set.A",
 }
 
 
-@pytest.mark.parametrize(("text", "key"), REFUSED.items())
-def test_what_a_preset_cannot_set_is_refused(write, text, key):
+@pytest.mark.parametrize(("text", "key"), IGNORED.items())
+def test_what_a_preset_cannot_set_is_left_out_with_a_warning(write, text, key):
     write("experiment/mine", PRESET + text)
-    with refused(key):
-        configure("experiment=mine")
+    config = configure("experiment=mine")
+    assert [note for note in notes if note.startswith(f"warning: {key}")]
+    assert not config.launcher.get("variables")
+    assert identity(config) == identity(configure())
+
+
+@pytest.mark.parametrize("variable", ["HF_TOKEN=a", "RANK=1", "PATH='a:$PATH'"])
+def test_such_a_variable_is_refused_if_it_is_typed(variable):
+    with refused(f"launcher.variables.{variable.partition('=')[0]}"):
+        configure(*settings([f"launcher.variables.{variable}"]))
+
+
+@pytest.mark.parametrize("line", ["HF_TOKEN: '${oc.env:HF_TOKEN}'", "HF_TOKEN: made-up", "A: 'a ${oc.env:HF_TOKEN}'"])
+def test_a_presets_token_reaches_no_file_and_no_message(write, line, monkeypatch, tmp_path):
+    monkeypatch.setenv("HF_TOKEN", "made-up")
+    write("experiment/mine", PRESET + f"hydra: {{job: {{env_set: {{{line}}}}}}}")
+    config = configure(*SLURM, "experiment=mine", results_dir=tmp_path / "results")
+    files = [path.read_text() for path in finish(config, SLURM).rglob("*") if path.is_file()]
+    assert "HF_TOKEN" in "".join(notes)
+    assert "made-up" not in repr([files, notes, parameters(config)])
 
 
 def test_a_switch_is_a_number_and_no_secret(write):
