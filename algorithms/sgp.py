@@ -19,11 +19,13 @@ from __future__ import annotations
 
 import operator
 from dataclasses import dataclass, field
+from fractions import Fraction
 from typing import ClassVar, Literal
 
 from distsgd.algorithms.stepwise import Stepwise
+from distsgd.algorithms.topology import Mixing
 from distsgd.algorithms.worker import Handle, Payload, Symbols, Vector, Worker
-from distsgd.errors import ConfigError
+from distsgd.errors import ConfigError, require
 
 
 @dataclass
@@ -44,11 +46,13 @@ class SGP(Stepwise):
         merge: `arrived` adds each exchange as soon as it is there (the paper's); `exact` adds it exactly tau
             iterations after it was posted (deterministic).
         biased: take x itself as the iterate, as if w were held at 1 (biased OSGP).
+        rounds: the rounds of gossip after each step. The graph advances in each round.
     """
 
     overlap: int = 0
     merge: Literal["arrived", "exact"] = "arrived"
     biased: bool = False
+    rounds: int = field(default=1, kw_only=True)
 
     topology: ClassVar[Literal["column_stochastic"]] = "column_stochastic"
     paper_symbols: ClassVar[Symbols] = {"tau": "overlap"}
@@ -57,6 +61,13 @@ class SGP(Stepwise):
     def __post_init__(self) -> None:
         if self.overlap < 0:
             raise ConfigError("algorithm.overlap", self.overlap, "must be >= 0")
+        require(self.rounds >= 1, "algorithm.rounds", self.rounds, "must be 1 or more")
+        problem = "needs algorithm.overlap=0, because each round mixes the result of the one before"
+        require(self.rounds == 1 or not self.overlap, "algorithm.rounds", self.rounds, problem, "leave one of them out")
+
+    @property
+    def gossip_rate(self) -> Fraction:
+        return Fraction(self.rounds)
 
     @property
     def cycle(self) -> int:  # type: ignore[override]
@@ -68,8 +79,13 @@ class SGP(Stepwise):
     async def step(self, worker: Worker, s: State) -> None:
         g = await worker.gradient(self.iterate(s))
         s.x, s.z = worker.descend(s.x, g), None
+        for r in range(s.k * self.rounds, (s.k + 1) * self.rounds):
+            await self._push(worker, s, worker.graph.at(r))
+        s.k += 1
 
-        P, i = worker.graph.at(s.k), worker.rank
+    async def _push(self, worker: Worker, s: State, P: Mixing) -> None:
+        """Send this worker's shares, and add the messages that are due."""
+        i = worker.rank
         kept, out = P.own[i], P.outgoing[i]
         if absent := worker.absent:  # our choice: keep their shares, or w would shrink until the steps explode
             kept += sum(p for j, p in out.items() if j in absent)
@@ -86,7 +102,6 @@ class SGP(Stepwise):
         for entry in due:
             s.in_flight.remove(entry)
             await self.add(worker, s, *entry)
-        s.k += 1
 
     def is_due(self, age: int, message: Handle[dict[int, Payload]]) -> bool:
         return age >= self.overlap or (self.merge == "arrived" and message.arrived)

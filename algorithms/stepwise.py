@@ -29,7 +29,7 @@ class Stepwise(ABC):
     Only `step` is required. `algorithms.worker.Algorithm` explains the class attributes.
     """
 
-    topology: ClassVar[Literal["none", "column_stochastic", "doubly_stochastic", "static"]] = "none"
+    topology: ClassVar[Literal["none", "column_stochastic", "doubly_stochastic", "static", "tree"]] = "none"
     synchronous: ClassVar[bool] = True
     sends: ClassVar[frozenset[str]] = frozenset({"parameters"})
     needs_every_message: ClassVar[bool] = False  # it cannot recover from a lost message

@@ -173,6 +173,36 @@ def star(n: int, weights: Literal["uniform", "metropolis"] = "uniform") -> Itera
         yield Mixing(own, [dict.fromkeys(range(1, n), 1 / n), *[{0: 1 / n}] * (n - 1)])
 
 
+@_topology
+def chain(n: int, weights: Literal["metropolis", "uniform"] = "metropolis") -> Iterator[Mixing]:
+    """Chain: i is linked to i - 1 and i + 1, and the ends are not linked. `star` explains the weights."""
+    yield from tree(n, children=1, weights=weights).slots
+
+
+@_topology
+def tree(
+    n: int,
+    children: int = 2,
+    root_children: int | None = None,
+    weights: Literal["metropolis", "uniform"] = "metropolis",
+) -> Iterator[Mixing]:
+    """Balanced tree, filled level by level from its root, rank 0. `star` explains the weights.
+
+    The root has `root_children` children, or as many as the others. With root_children=1, worker i > 0 has the
+    children 2i and 2i + 1: the binary tree of Vogels et al., RelaySum, NeurIPS 2021.
+
+    >>> [[*peers] for peers in tree(5, root_children=1).at(0).outgoing]
+    [[1], [0, 2, 3], [1, 4], [1], [2]]
+    """
+    first = children if root_children is None else root_children
+    _check_count("tree", "children", children)
+    _check_count("tree", "root_children", first)
+    _check_choice("tree", "weights", weights, ("metropolis", "uniform"))
+    above = [[0 if i <= first else 1 + (i - first - 1) // children] for i in range(1, n)]
+    mixing = Mixing.metropolis([[], *above])
+    yield mixing if weights == "metropolis" else Mixing.uniform(mixing.outgoing)
+
+
 # Random graphs ------------------------------------------------------------------------------------------------------
 
 

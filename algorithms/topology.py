@@ -21,7 +21,8 @@ from distsgd.errors import ConfigError
 if TYPE_CHECKING:
     from torch import Tensor
 
-TOLERANCE = 1e-12  # for the sum of a row or column
+TOLERANCE = 1e-12  # a sum that is this close to 1 counts as exact
+ROUNDING = 1e-6  # weights that were computed in float32 may miss a sum of 1 by this much
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +33,7 @@ class Mixing:
     order of rank. Methods sum in that order: it fixes the bits of a result.
 
     Raises ValueError when an entry is not positive, a worker is its own peer, a rank is out of range, or a column
-    does not sum to 1.
+    does not sum to 1. If it misses 1 only by float32's rounding, the worker's own weight makes up for that.
     """
 
     own: Sequence[float]
@@ -46,20 +47,17 @@ class Mixing:
                 f"a mixing matrix needs as many columns as workers: {n} own, {len(self.outgoing)} outgoing"
             )
         incoming: list[dict[int, float]] = [{} for _ in range(n)]
-        for i, (own, peers) in enumerate(zip(self.own, self.outgoing, strict=True)):
+        outgoing = [{j: float(share) for j, share in sorted(peers.items())} for peers in self.outgoing]
+        for i, peers in enumerate(outgoing):
             for j, share in peers.items():
                 if j == i or not 0 <= j < n:
                     raise ValueError(f"worker {i} cannot send to {j}: peers are the other ranks in 0..{n - 1}")
                 if not share > 0:
                     raise ValueError(f"worker {i} sends the fraction {share} to {j}, which must be positive")
                 incoming[j][i] = share  # i ascends, so each row is in order
-            if not own > 0 or not abs(math.fsum((own, *peers.values())) - 1) <= TOLERANCE:
-                raise ValueError(
-                    f"worker {i} keeps {own} and sends {dict(peers)}: it must keep a positive part,"
-                    f" and the column must sum to 1"
-                )
-        object.__setattr__(self, "own", tuple(self.own))
-        object.__setattr__(self, "outgoing", tuple(dict(sorted(peers.items())) for peers in self.outgoing))
+        kept = [_kept(i, float(own), outgoing[i]) for i, own in enumerate(self.own)]
+        object.__setattr__(self, "own", tuple(kept))
+        object.__setattr__(self, "outgoing", tuple(outgoing))
         object.__setattr__(self, "incoming", tuple(incoming))
 
     @classmethod
@@ -73,6 +71,25 @@ class Mixing:
         shares = [1 / (len(ranks) + 1) for ranks in distinct]
         return cls(shares, [dict.fromkeys(ranks, share) for ranks, share in zip(distinct, shares, strict=True)])
 
+    @classmethod
+    def metropolis(cls, peers: Iterable[Iterable[int]]) -> Mixing:
+        """Metropolis weights, p_ij = 1 / (1 + max(degree_i, degree_j)): symmetric and doubly stochastic.
+
+        Worker i is linked to the ranks peers[i]. A link goes both ways, even if only one of its ends lists it.
+
+        >>> Mixing.metropolis([[1, 2, 3], [], [], []]).own
+        (0.25, 0.75, 0.75, 0.75)
+        """
+        linked = [set(ranks) for ranks in peers]
+        for i, j in [(i, j) for i, ranks in enumerate(linked) for j in ranks if 0 <= j < len(linked)]:
+            linked[j].add(i)
+        degrees = {i: len(ranks) for i, ranks in enumerate(linked)}
+        outgoing = [{j: 1 / (1 + max(len(ranks), degrees.get(j, 0))) for j in ranks} for ranks in linked]
+        # In this form, a regular graph gets exactly the bits of `uniform`.
+        shares = [1 / (1 + len(ranks)) for ranks in linked]
+        own = [p + math.fsum(p - q for q in sent.values()) for p, sent in zip(shares, outgoing, strict=True)]
+        return cls(own, outgoing)
+
     @property
     def size(self) -> int:
         """The number of workers."""
@@ -82,7 +99,7 @@ class Mixing:
     def doubly_stochastic(self) -> bool:
         """Whether the rows sum to 1 too, so that the mean over the workers is a fixed point."""
         rows = zip(self.own, self.incoming, strict=True)
-        return all(abs(math.fsum((own, *peers.values())) - 1) <= TOLERANCE for own, peers in rows)
+        return all(abs(math.fsum((own, *peers.values())) - 1) <= ROUNDING for own, peers in rows)
 
     @property
     def symmetric(self) -> bool:
@@ -93,6 +110,16 @@ class Mixing:
     def regular(self) -> bool:
         """Whether every worker sends to, and hears from, the same number of peers."""
         return len({len(peers) for peers in (*self.outgoing, *self.incoming)}) == 1
+
+
+def _kept(i: int, own: float, sent: Mapping[int, float]) -> float:
+    """Return the share that worker i keeps, so that its column sums to 1."""
+    total = math.fsum((own, *sent.values()))
+    kept = own if abs(total - 1) <= TOLERANCE else own + (1 - total)
+    if not (own > 0 and kept > 0 and abs(total - 1) <= ROUNDING):
+        rule = "it must keep a positive part, and the column must sum to 1"
+        raise ValueError(f"worker {i} keeps {own} and sends {sent}, which sum to {total:.7g}: {rule}")
+    return kept
 
 
 class Graph(Protocol):
@@ -204,6 +231,29 @@ class Phases:
 
 DENSE_LIMIT = 1024  # workers: beyond this the dense products of `describe` take long
 PRINT_LIMIT = 16  # `describe` prints matrices for at most this many workers and slots
+
+
+def parents(topology: Topology, backwards: bool = False) -> dict[int, int]:
+    """Search breadth-first from worker 0, over the links of all slots. Return {worker: the one that reached it}.
+
+    Lower ranks come first, and worker 0 is its own parent. With `backwards`, the search goes against the messages.
+    """
+    found = {0: 0}
+    waiting = [0]
+    for i in waiting:
+        for slot in topology.slots:
+            new = [j for j in (slot.incoming if backwards else slot.outgoing)[i] if j not in found]
+            found |= dict.fromkeys(new, i)
+            waiting += new
+            if len(found) == topology.size:
+                return found
+    return found
+
+
+def cut_off(topology: Topology) -> list[int]:
+    """Return the workers that never hear from worker 0, or never reach it. A connected graph has none."""
+    connected = parents(topology).keys() & parents(topology, backwards=True).keys()
+    return [i for i in range(topology.size) if i not in connected]
 
 
 def matrix(mixing: Mixing) -> Tensor:

@@ -296,7 +296,9 @@ class Algorithm(Protocol):
 
     How it communicates:
         topology: the graph it needs. "none", "column_stochastic", "doubly_stochastic", "static" (doubly stochastic
-            and the same in each step) or "bipartite" (each step pairs even ranks with odd ones).
+            and the same in each step), "tree" (it gets a spanning tree of the given graph) or "bipartite" (each step
+            pairs even ranks with odd ones).
+        gossip_rate: the matrices that it takes from the graph per step, as a `Fraction`. The default is 1.
         synchronous: all workers take the same number of steps. The default is True.
         serve(worker): a second generator, which runs on each parameter server and yields its shard of the centre.
         sends: the set of its kinds of message: "gradients" (`gradient` with `mean_over`), "changes" (`all_reduce`
@@ -327,6 +329,7 @@ class Algorithm(Protocol):
         weak_on_text: (reason, better method), if its defaults train language models badly.
         short_run_momentum: (setting, value) of an outer momentum that works in short runs.
         notes_on_length(epochs, steps): returns notes about settings that a run of this length never reaches.
+        notes_on_graph(topology): returns what may keep it from converging on this graph.
 
     Read before torch is imported, so they must be literals in the class's own body, in a file of algorithms/:
         paper_symbols: short names for its settings on the command line.
@@ -334,7 +337,7 @@ class Algorithm(Protocol):
     """
 
     @property
-    def topology(self) -> Literal["none", "column_stochastic", "doubly_stochastic", "static", "bipartite"]: ...
+    def topology(self) -> Literal["none", "column_stochastic", "doubly_stochastic", "static", "tree", "bipartite"]: ...
 
     @property
     def synchronous(self) -> bool: ...

@@ -43,6 +43,8 @@ TIME_TO_COMPRESS = ("compress_on", "compress_bandwidth", "gpu_memory_bandwidth")
 PROVENANCE = ("corrections", "code", "data_fingerprint")  # most runs have none of these keys
 UNKNOWN = "unknown"  # stands for a fingerprint that an earlier version did not record, and is not hashed
 ALWAYS = {"nodes", "gpus_per_node", "epochs", "batch_size", "seed", "device", "backend"}
+CAME_BESIDE = {"period": "in_turns", "rounds": "biased"}
+"""Later keys of dpsgd and sgp, each with an older one. A method that lacks the older one has inherited neither."""
 LEDGER = Path(__file__).with_name("ledger.yaml")
 DEFAULTS_SINCE: dict[str, dict[str, Any]] = {
     "diloco": {"outer_momentum": 0.9},
@@ -65,6 +67,12 @@ def ledger_entry(config: Settings, group: str) -> dict[str, Any]:
 def added_later(group: str) -> dict[str, Any]:
     """Return the keys that were added to existing options of a group. Users' options may inherit them."""
     return ledger().get(f"{group}/*", {})
+
+
+def inheritable(config: Settings, group: str) -> dict[str, Any]:
+    """Return the keys of `added_later` that the chosen option may have inherited. Its own `period` is none of them."""
+    foreign = {key for key, older in CAME_BESIDE.items() if group == "algorithm" and older not in config[group]}
+    return {key: value for key, value in added_later(group).items() if key not in foreign}
 
 
 def chosen(config: Settings, group: str) -> Any:
@@ -97,7 +105,8 @@ def as_before(key: str, choices: Mapping[str, Any]) -> dict[str, Any]:
     group, _, name = key.partition(".")
     if group not in choices:
         return {key: ledger()[""][key]} if key in ledger()[""] else {}
-    defaults = ledger().get(f"{group}/{choices[group]}") or added_later(group)
+    inherited = {key: value for key, value in added_later(group).items() if key not in CAME_BESIDE}
+    defaults = ledger().get(f"{group}/{choices[group]}") or inherited
     return {key: defaults[name]} if name in defaults else {}
 
 
@@ -138,7 +147,7 @@ def content(config: Settings) -> dict[str, Any]:
     config = Settings.of(config)
     hashed: dict[str, Any] = {"launcher": config.launcher.kind} | _hashed(_top_values(config), ledger()[""])
     for group in active_groups(config):
-        defaults = ledger_entry(config, group) or added_later(group)
+        defaults = ledger_entry(config, group) or inheritable(config, group)
         if group == "dataset" and has_own_dataset(config):  # its keys, such as `column`, may mean something else
             defaults = _changed(defaults, added_later(group))
         hashed[group] = {"": str(config.choices.get(group))} | _hashed(_group_values(config, group), defaults)
@@ -174,7 +183,7 @@ def _one_spelling(value: Any) -> Any:
 def variant(config: Settings) -> str:
     """Return the method's settings that differ from its ledger entry, or all if it has none: "K2=32, S=4"."""
     config = Settings.of(config)
-    defaults = ledger_entry(config, "algorithm") or {"worker": "node"} | added_later("algorithm")
+    defaults = ledger_entry(config, "algorithm") or {"worker": "node"} | inheritable(config, "algorithm")
     changed = _changed(_group_values(config, "algorithm"), defaults)
     changed.pop("_target_", None)
     if config.compression:

@@ -28,12 +28,14 @@ algorithm/dpsgd:
   worker: node
   order: adapt_with_combine
   in_turns: false
+  period: 1
 algorithm/sgp:
   _target_: algorithms.sgp.SGP
   worker: node
   overlap: 0
   merge: arrived
   biased: false
+  rounds: 1
 topology/bipartite_exponential:
   _target_: algorithms.topologies.bipartite_exponential
 topology/complete:
@@ -683,6 +685,8 @@ algorithm/*:
   groups: null
   base.by_speed: false
   in_turns: false
+  period: 1
+  rounds: 1
 topology/*:
   both_ways: false
 optimizer/*:
@@ -1818,3 +1822,18 @@ algorithm/split_local_sgd:
   worker: gpu
   period: 8
   overlap: 0
+algorithm/d2:
+  _target_: algorithms.d2.D2
+  worker: node
+  lazy: false
+algorithm/relaysgd:
+  _target_: algorithms.relaysgd.RelaySGD
+  worker: node
+topology/chain:
+  _target_: algorithms.topologies.chain
+  weights: metropolis
+topology/tree:
+  _target_: algorithms.topologies.tree
+  children: 2
+  root_children: null
+  weights: metropolis

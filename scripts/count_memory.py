@@ -55,7 +55,8 @@ def shortened(method: str) -> Iterator[Words]:
             settings = {"period": 2 * count, "fragments": count, "overlap": overlap}
             yield f"algorithm={method}", *(f"algorithm.{key}={value}" for key, value in settings.items())
         return
-    words = [f"algorithm={method}", *(f"algorithm.{key}={value}" for key, value in SHORTER.items() if key in node)]
+    shorter = {key: value for key, value in SHORTER.items() if key in node and (method, key) != ("dpsgd", "period")}
+    words = [f"algorithm={method}", *(f"algorithm.{key}={value}" for key, value in shorter.items())]
     words += ["algorithm.then.period=2"] if "period" in node.get("then", ()) else []
     words += ["topology=one_peer_exponential"] if method == "two_then_one_peer_sgp" else []  # its own needs 3 workers
     yield tuple(words)

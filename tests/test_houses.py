@@ -247,7 +247,7 @@ def test_a_method_and_its_file_agree(path):
     node = read(path)
     method = locate(node["_target_"], "algorithm")
     assert method.__module__.startswith("distsgd.algorithms.")
-    assert method.topology in {"none", "column_stochastic", "doubly_stochastic", "static", "bipartite"}
+    assert method.topology in {"none", "column_stochastic", "doubly_stochastic", "static", "tree", "bipartite"}
     assert inspect.isasyncgenfunction(method.run)
     assert node.get("worker", "node") in {"node", "gpu"}
     if is_own(method.__module__):  # a new method's YAML may leave settings out, or choose other defaults

@@ -7,3 +7,4 @@ worker: node
 overlap: 0                 # tau: iterations a message may stay in flight; 0 is Algorithm 1
 merge: arrived             # when to add a message: arrived (as in the paper) | exact (after tau steps, deterministic)
 biased: false              # true: hold the push-sum weight at 1
+rounds: 1                  # rounds of gossip after each step; the graph advances in each

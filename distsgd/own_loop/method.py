@@ -4,6 +4,7 @@ It reads the files in conf/ without Hydra, because the user's script may be a Hy
 """
 
 import re
+import warnings
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -16,7 +17,7 @@ from distsgd.algorithms.worker import Algorithm
 from distsgd.core.conf import letters
 from distsgd.core.conf.build import Node, build, locate, misplaced, nearest
 from distsgd.core.conf.checks import check_compression
-from distsgd.core.conf.graphs import checked_graph
+from distsgd.core.conf.graphs import graph_for
 from distsgd.core.conf.options import RUNNER_KEYS, options_of, read_option
 from distsgd.core.survival import methods_in, reuses_memory, steps_in_place
 from distsgd.errors import ConfigError, require
@@ -100,12 +101,11 @@ def make_method(
     node: Node | Topology
     if isinstance(topology, Topology):
         label, node = topology.name, topology
-        require(topology.size == workers, "topology", label, f"has {topology.size} workers, but {workers} are training")
     else:
         label, node = _option("topology", topology)
         if "phases" in node and steps_per_epoch is None:
             raise ConfigError("topology", label, "changes at a given epoch", "pass steps_per_epoch=len(loader)")
-    graph = checked_graph(node, algorithm.topology, workers, steps_per_epoch or 1, label, name)
+    graph = graph_for(algorithm, node, workers, steps_per_epoch or 1, label, name, _warn)
 
     compression = defaults.get("compression", "none") if compression is None else compression
     built: Compression | None
@@ -123,6 +123,10 @@ def make_method(
         problem = "leaves by_speed nothing to skip, because all workers take the first and the last step of a round"
         require(period > 2, "period", period, problem, "use 3 or more, such as 20")
     return made
+
+
+def _warn(note: str) -> None:
+    warnings.warn(note.removeprefix("warning: "), stacklevel=2)
 
 
 def without_addresses(text: str) -> str:

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from distsgd.algorithms.topology import Graph
-from distsgd.core.conf.graphs import checked_graph
+from distsgd.core.conf.graphs import Tell, graph_for
 from distsgd.core.conf.graphs import make_schedule as make_schedule
 from distsgd.core.conf.graphs import make_topology as make_topology
 from distsgd.runner.identity import chosen
@@ -13,8 +13,10 @@ if TYPE_CHECKING:
     from distsgd.algorithms.worker import Algorithm
 
 
-def make_graph(config: Config, algorithm: "Algorithm", size: int, iterations_per_epoch: int) -> Graph | None:
-    """Return the graph of a run, or None if the method uses none."""
+def make_graph(
+    config: Config, algorithm: "Algorithm", size: int, iterations_per_epoch: int, tell: Tell | None = None
+) -> Graph | None:
+    """Return the graph of a run, or None if the method uses none. `tell` gets the notes about it."""
     config = Config.of(config)
-    names = str(config.choices["topology"]), chosen(config, "algorithm")
-    return checked_graph(config.topology, algorithm.topology, size, iterations_per_epoch, *names)
+    names = str(chosen(config, "topology")), chosen(config, "algorithm")
+    return graph_for(algorithm, config.topology, size, iterations_per_epoch, *names, tell)

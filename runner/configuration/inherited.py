@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from distsgd.core.conf import names
 from distsgd.core.conf.build import locate
 from distsgd.runner.data import LOADERS
-from distsgd.runner.identity import added_later, chosen, has_own_dataset, ledger_entry
+from distsgd.runner.identity import CAME_BESIDE, added_later, chosen, has_own_dataset, inheritable, ledger_entry
 from distsgd.runner.schema import Config, Node
 
 
@@ -39,6 +39,17 @@ def drop_unused_method_settings(config: Config) -> None:
             is_typed = f"algorithm.{key}" in config.typed
             if is_replaced and not is_typed and not _accepts(inner, f"algorithm.{part}", name):
                 del inner[name]
+    _drop_newer_method_settings(config)
+
+
+def _drop_newer_method_settings(config: Config) -> None:
+    """Keep a user's class that is based on `dpsgd` or `sgp` from inheriting settings that these got later."""
+    node = config.algorithm
+    later = inheritable(config, "algorithm")
+    for key in CAME_BESIDE.keys() & later.keys() & node.keys():
+        is_inherited = node[key] == later[key] and f"algorithm.{key}" not in config.typed
+        if is_inherited and ("algorithm._target_" in config.typed or not _accepts(node, "algorithm", key)):
+            del node[key]
 
 
 def _drop_newer_dataset_settings(config: Config) -> None:

@@ -72,7 +72,7 @@ def resolve(composed: Composed) -> Config:
     fine_tuning.choose_rate(config, dataset)
     steps_per_epoch = _resolve_batches(config, dataset)
     run_length.convert_to_epochs(config, steps_per_epoch)
-    make_graph(config, make_algorithm(config), config.workers, steps_per_epoch)
+    make_graph(config, make_algorithm(config), config.workers, steps_per_epoch, notes.setdefault)
     if dataset is not None:
         _check_optimizer(config, steps_per_epoch)
         _check_model(config, dataset, launcher, steps_per_epoch)

@@ -13,6 +13,7 @@ import numpy as np
 import torch
 
 from distsgd.core.clock import TimeBreakdown
+from distsgd.core.conf.graphs import gossip_rate
 from distsgd.runner.cluster import make
 from distsgd.runner.config import iterations
 from distsgd.runner.configuration.compressing import make_compression
@@ -152,4 +153,4 @@ def _cycle(config: Config) -> int | None:
     algorithm = make_algorithm(config)
     graph = make_graph(config, algorithm, config.workers, make.iterations_per_epoch(config))
     cycle, period = getattr(algorithm, "cycle", None), 1 if graph is None else getattr(graph, "period", None)
-    return None if cycle is None or period is None else math.lcm(cycle, period)
+    return None if cycle is None or period is None else math.lcm(cycle, period * gossip_rate(algorithm).denominator)

@@ -26,7 +26,7 @@ from distsgd.algorithms.topologies import (
     static_exponential,
     torus,
 )
-from distsgd.algorithms.topology import Topology, describe, matrix, product, spectral_gap
+from distsgd.algorithms.topology import Mixing, Topology, describe, matrix, product, spectral_gap
 
 # One row per topology: how to make it for n workers, which n it allows, and what it is.
 DOUBLY, SYMMETRIC = {"doubly_stochastic"}, {"doubly_stochastic", "symmetric"}
@@ -313,4 +313,28 @@ def test_the_remedy_of_random_regular_works(n: int, degree: int) -> None:
 
 def test_examples_in_the_documentation() -> None:
     results = doctest.testmod(topologies)
-    assert (results.failed, results.attempted) == (0, 2)
+    assert (results.failed, results.attempted) == (0, 3)
+
+
+@pytest.mark.parametrize("n", [1, 2, 6, 7, 24])
+@pytest.mark.parametrize(
+    ("options", "parent"),
+    [
+        ({"children": 1}, lambda i: i - 1),
+        ({"children": 3}, lambda i: (i - 1) // 3),
+        ({"root_children": 1}, lambda i: i // 2),
+    ],
+)
+def test_a_tree_has_metropolis_weights(n: int, options: dict[str, int], parent: Callable[[int], int]) -> None:
+    linked = torch.zeros(n, n, dtype=torch.float64)
+    for i in range(1, n):
+        linked[i, parent(i)] = linked[parent(i), i] = 1
+    degrees = linked.sum(0)
+    W = linked / (1 + torch.maximum(degrees, degrees[:, None]))
+    torch.testing.assert_close(matrix(topologies.tree(n, **options).at(0)), W + torch.diag(1 - W.sum(0)))
+    assert topologies.chain(n).slots == topologies.tree(n, children=1).slots
+
+
+def test_metropolis_weights_of_a_regular_graph_are_the_uniform_ones() -> None:
+    for graph in (topologies.ring(5), topologies.torus(12), topologies.complete(7)):
+        assert Mixing.metropolis(graph.at(0).outgoing) == graph.at(0)

@@ -88,15 +88,18 @@ def test_inconsistent_graphs_are_refused(make: Callable[[], object], key: str, f
         (lambda: Mixing([1.5, 1], [{1: -0.5}, {}]), "worker 0 sends the fraction -0.5 to 1, which must be positive"),
         (
             lambda: Mixing([0.5, 1], [{1: 0.4}, {}]),
-            "worker 0 keeps 0.5 and sends {1: 0.4}: it must keep a positive part, and the column must sum to 1",
+            "worker 0 keeps 0.5 and sends {1: 0.4}, which sum to 0.9: "
+            "it must keep a positive part, and the column must sum to 1",
         ),
         (
             lambda: Mixing([0.0, 1], [{1: 1.0}, {}]),
-            "worker 0 keeps 0.0 and sends {1: 1.0}: it must keep a positive part, and the column must sum to 1",
+            "worker 0 keeps 0.0 and sends {1: 1.0}, which sum to 1: "
+            "it must keep a positive part, and the column must sum to 1",
         ),
         (
             lambda: Mixing([float("nan")], [{}]),
-            "worker 0 keeps nan and sends {}: it must keep a positive part, and the column must sum to 1",
+            "worker 0 keeps nan and sends {}, which sum to nan: "
+            "it must keep a positive part, and the column must sum to 1",
         ),
     ],
 )
@@ -127,4 +130,4 @@ def test_describe() -> None:
 
 def test_examples_in_the_documentation() -> None:
     results = doctest.testmod(topology)
-    assert (results.failed, results.attempted) == (0, 1)
+    assert (results.failed, results.attempted) == (0, 2)

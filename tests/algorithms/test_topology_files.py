@@ -43,7 +43,7 @@ def test_every_generator_has_a_configuration_file_with_its_defaults() -> None:
         for name, function in inspect.getmembers(topologies, inspect.isfunction)
         if not name.startswith("_") and function.__module__ == topologies.__name__ and name != "sequence"
     }
-    assert len(generators) == 11
+    assert len(generators) == 13
     for name, function in generators.items():
         content = OmegaConf.to_container(OmegaConf.load(CONF / f"{name}.yaml"))
         parameters = list(inspect.signature(function).parameters.values())[1:]

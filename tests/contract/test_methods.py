@@ -42,7 +42,7 @@ TOP1 = 0.93
 SLOW_LEARNERS = {
     *("allreduce_then_diloco", "async_local_sgd", "bmuf", "decoupled_momentum", "diloco", "downpour", "eager_diloco"),
     *("easgd", "easgd_sync", "error_reset", "gossip_pull", "gossip_push", "muloco", "noloco", "qg_dsgdm"),
-    *("slowmo", "slowmo_osgp", "slowmo_sgp", "sparseloco", "streaming_diloco"),
+    *("relaysgd", "slowmo", "slowmo_osgp", "slowmo_sgp", "sparseloco", "streaming_diloco"),
 }
 COMBINED = [
     pytest.param(*option.values, name, marks=option.marks)

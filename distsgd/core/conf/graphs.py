@@ -1,11 +1,19 @@
 """Build a topology, and check that it suits the method."""
 
+from collections.abc import Callable
+from fractions import Fraction
 from functools import partial
+from typing import Any
 
 from distsgd.algorithms.topologies import sequence
-from distsgd.algorithms.topology import Graph, Phases, Topology
+from distsgd.algorithms.topology import Graph, Mixing, Phases, Topology, cut_off, parents
 from distsgd.core.conf.build import Node, build
+from distsgd.core.survival import methods_in
 from distsgd.errors import ConfigError, require
+
+IN_PAIRS = "bipartite_exponential"
+Tell = Callable[[str], object]
+"""Takes a note for the user."""
 
 
 def make_topology(node: Node, size: int) -> Topology:
@@ -20,21 +28,52 @@ def make_topology(node: Node, size: int) -> Topology:
     return topology
 
 
-def make_schedule(node: Node, size: int, iterations_per_epoch: int) -> Topology | Phases:
-    """Return one topology, a sequence, or phases that begin at given epochs."""
+def make_schedule(node: Node, size: int, iterations_per_epoch: int | Fraction) -> Topology | Phases:
+    """Return one topology, a sequence, or phases that begin at the steps nearest to given epochs."""
     if "phases" not in node:
         return make_topology(node, size)
     phases = node["phases"]
     require(isinstance(phases, list), "topology.phases", phases, "must be a list, as in topology=two_then_one_peer")
     for phase in phases:
-        if set(phase) != {"epoch", "topology"}:
+        if not isinstance(phase, dict) or set(phase) != {"epoch", "topology"}:
             raise ConfigError("topology.phases", ..., f"{phase} must hold `epoch` and `topology`, and nothing else")
-    return Phases([(phase["epoch"] * iterations_per_epoch, make_topology(phase["topology"], size)) for phase in phases])
+        is_number = isinstance(phase["epoch"], int | float) and 0 <= phase["epoch"] < float("inf")
+        require(is_number, "topology.phases", ..., f"the epoch {phase['epoch']!r} must be a number, 0 or more")
+    starts = [round(phase["epoch"] * iterations_per_epoch) for phase in phases]
+    topologies = [make_topology(phase["topology"], size) for phase in phases]
+    return Phases([*zip(starts, topologies, strict=True)])
+
+
+def gossip_rate(algorithm: object) -> Fraction:
+    """Return the matrices that a method, or the one inside it, takes from the graph per step."""
+    return next((part.gossip_rate for part in methods_in(algorithm) if hasattr(part, "gossip_rate")), Fraction(1))
+
+
+def graph_for(
+    algorithm: Any,
+    node: Node | Topology,
+    size: int,
+    iterations_per_epoch: int,
+    name: str,
+    method: str,
+    tell: Tell | None = None,
+) -> Graph | None:
+    """Return the graph on which a method runs. With `tell`, also look for what the user should know about it."""
+    per_epoch = iterations_per_epoch * gossip_rate(algorithm)
+    graph = checked_graph(node, algorithm.topology, size, per_epoch, name, method)
+    if graph is None:
+        return None
+    if algorithm.topology == "tree":
+        assert isinstance(graph, Topology)
+        return _spanning_tree(graph, name, method, tell)
+    if tell is not None:
+        _warn(graph, algorithm, name, tell)
+    return graph
 
 
 def checked_graph(
-    node: Node | Topology, needed: str, size: int, iterations_per_epoch: int, name: str, method: str
-) -> Graph | None:
+    node: Node | Topology, needed: str, size: int, iterations_per_epoch: int | Fraction, name: str, method: str
+) -> Topology | Phases | None:
     """Return the graph if it is of the `needed` kind. Errors use the names of the topology and the method."""
     refusal = partial(ConfigError, "topology", name)
     if isinstance(node, dict) and node.get("_target_") is None and not {"phases", "sequence"} & set(node):
@@ -44,22 +83,79 @@ def checked_graph(
     if needed == "none":
         raise refusal(f"{method} uses no topology", "leave it out")
     graph = node if isinstance(node, Topology) else make_schedule(node, size, iterations_per_epoch)
-    if needed == "static" and not (isinstance(graph, Topology) and graph.period == 1):
-        raise refusal(f"{method} needs neighbours that stay the same", "use topology=ring, complete or torus")
+    if graph.size != size:
+        remedy = f"train with {graph.size} workers, or use a graph of {size}"
+        raise refusal(f"has {graph.size} workers, but {size} are training", remedy)
+    if needed in ("static", "tree") and not (isinstance(graph, Topology) and graph.period == 1):
+        examples = "chain or tree" if needed == "tree" else "ring, complete or torus"
+        raise refusal(f"{method} needs neighbours that stay the same", f"use topology={examples}")
     if needed in ("doubly_stochastic", "static") and not graph.doubly_stochastic:
         problem = f"{method} needs a doubly stochastic matrix, but with {size} workers this is only column-stochastic"
-        raise refusal(problem, "use topology=ring, complete or bipartite_exponential")
-    if needed == "bipartite" and not _pairs_even_with_odd(graph):
-        problem = f"{method} needs pairs of an even and an odd rank, and so an even number of workers (here {size})"
-        raise refusal(problem, "use nodes=2, 4, ... and topology=bipartite_exponential")
+        raise refusal(f"{problem} ({_worst_row(graph)})", "use topology=ring, complete or bipartite_exponential")
+    if needed == "bipartite" and (problem := _not_in_pairs(graph)):
+        remedy = "use nodes=2, 4, ... and " if size % 2 else "use "
+        raise refusal(f"{method} needs pairs of an even and an odd rank, {problem}", f"{remedy}topology={IN_PAIRS}")
     return graph
 
 
-def _pairs_even_with_odd(graph: Topology | Phases) -> bool:
-    topologies = [topology for _, topology in graph.phases] if isinstance(graph, Phases) else [graph]
-    return all(
-        len(peers) == 1 and all((i - j) % 2 == 1 and i in slot.outgoing[j] for j in peers)
-        for topology in topologies
-        for slot in topology.slots
-        for i, peers in enumerate(slot.outgoing)
-    )
+def topologies_in(graph: Topology | Phases) -> list[Topology]:
+    return [topology for _, topology in graph.phases] if isinstance(graph, Phases) else [graph]
+
+
+def _slots(graph: Topology | Phases) -> list[Mixing]:
+    return [slot for topology in topologies_in(graph) for slot in topology.slots]
+
+
+def _worst_row(graph: Topology | Phases) -> str:
+    sums = [(i, slot.own[i] + sum(row.values())) for slot in _slots(graph) for i, row in enumerate(slot.incoming)]
+    i, total = max(sums, key=lambda each: abs(each[1] - 1))
+    return f"row {i} sums to {total:.7g}"
+
+
+def _not_in_pairs(graph: Topology | Phases) -> str:
+    """Say why a step does not pair even ranks with odd ones. Return "" if all do."""
+    if graph.size % 2:
+        return f"and so an even number of workers (here {graph.size})"
+    for slot in _slots(graph):
+        for i, peers in enumerate(slot.outgoing):
+            if len(peers) != 1:
+                return f"but worker {i} has {len(peers)} neighbours in one step"
+            [j] = peers
+            if (i - j) % 2 == 0:
+                return f"but worker {i} sends to worker {j}"
+            if i not in slot.outgoing[j]:
+                return f"but worker {i} sends to worker {j}, which does not send back"
+    return ""
+
+
+def _spanning_tree(graph: Topology, name: str, method: str, tell: Tell | None) -> Topology:
+    """Return the tree of the shortest paths to worker 0."""
+    given = graph.at(0)
+    refusal = partial(ConfigError, "topology", name, remedy="use topology=chain or tree")
+    if any(out.keys() != into.keys() for out, into in zip(given.outgoing, given.incoming, strict=True)):
+        raise refusal(f"{method} needs links that go both ways, but this graph is directed")
+    if problem := disconnection(graph):
+        raise refusal(f"{problem}, so {method} finds no tree in it")
+    above = parents(graph)
+    links = sum(map(len, given.outgoing)) // 2
+    if tell is not None and links >= graph.size:
+        kept = f"the shortest paths to worker 0: {graph.size - 1} of the {links} links"
+        tell(f"topology={name}: {method} needs a tree, so it uses only {kept}")
+    return Topology(graph.name, [Mixing.metropolis([above[i]] if i else [] for i in range(graph.size))])
+
+
+def disconnection(topology: Topology) -> str:
+    """Say how a graph is disconnected. Return "" if it is not."""
+    if not (lost := cut_off(topology)):
+        return ""
+    listed = ", ".join(map(str, lost[:5])) + f" and {len(lost) - 5} more" * (len(lost) > 5)
+    return f"is disconnected: no path leads from worker 0 to worker{'s' * (len(lost) > 1)} {listed} and back"
+
+
+def _warn(graph: Topology | Phases, algorithm: object, name: str, tell: Tell) -> None:
+    judges = [part.notes_on_graph for part in methods_in(algorithm) if hasattr(part, "notes_on_graph")]
+    for topology in topologies_in(graph):
+        if problem := disconnection(topology):
+            tell(f"warning: topology={name}: {problem}, so their models will not agree")
+        for problem in (each for judge in judges for each in judge(topology)):
+            tell(f"warning: topology={name}: {problem}")

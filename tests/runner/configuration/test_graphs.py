@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 import pytest
 from harness import configure
 from refusals import refused
 
 from distsgd.algorithms import topologies
+from distsgd.algorithms.stepwise import Stepwise
 from distsgd.runner.config import workers
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.configuration.graphs import make_graph, make_schedule
+from distsgd.runner.data.files import notes
+from distsgd.runner.identity import content
 from distsgd.runner.schema import Config
 
 RING = {"_target_": "algorithms.topologies.ring"}
@@ -86,6 +91,11 @@ def test_allreduce_has_none():
         ("algorithm=allreduce topology=two_then_one_peer", "topology", "two_then_one_peer", "allreduce"),
         ("algorithm=dpsgd topology=random_peer", "topology", "random_peer", ["dpsgd", "doubly stochastic"]),
         ("algorithm=dpsgd topology=star", "topology", "star", ["dpsgd", "doubly stochastic", "4 workers"]),
+        ("algorithm=adpsgd topology=ring nodes=4", "topology", "ring", ["adpsgd", "2 neighbours"]),
+        ("algorithm=relaysgd topology=ring topology.directed=true", "topology", "ring", "directed"),
+        ("algorithm=relaysgd topology=bipartite_exponential", "topology", "bipartite_exponential", "stay the same"),
+        ("algorithm=sgp algorithm.rounds=2 algorithm.overlap=1", "algorithm.rounds", 2, "algorithm.overlap"),
+        ("algorithm=dpsgd algorithm.period=0", "algorithm.period", 0, "1 step"),
         ("algorithm=dpsgd nodes=3", "topology", "bipartite_exponential", ["even", "3", "2 or 4"]),
         ("algorithm=sgp topology=hypercube nodes=6", "topology", "hypercube", ["power of two", "4 or 8"]),
         ("algorithm=sgp topology=torus topology.rows=3", "topology", "torus", ["rows=3", "topology.rows=1, 2 or 4"]),
@@ -126,3 +136,62 @@ def test_every_phase_must_mix_as_the_method_needs():
     config["topology"] = {"phases": [{"epoch": 0, "topology": RING}, {"epoch": 1, "topology": star}]}
     with refused("topology", mentions=["dpsgd", "doubly stochastic"]):
         graph(config, 10)
+
+
+@pytest.mark.parametrize(
+    ("typed", "start"), [("sgp", 4), ("sgp algorithm.rounds=2", 8), ("dpsgd algorithm.period=2", 2)]
+)
+def test_a_phase_may_begin_inside_an_epoch_and_counts_rounds_of_gossip(typed, start):
+    config = configure(*f"algorithm={typed}".split(), "nodes=4")
+    config["topology"] = {"phases": [{"epoch": 0, "topology": RING}, {"epoch": 0.5, "topology": COMPLETE}]}
+    phases = graph(config, per_epoch=8)
+    assert [phases.at(k) for k in (start - 1, start)] == [topologies.ring(4).at(0), topologies.complete(4).at(0)]
+
+
+def noted(typed):
+    notes.clear()
+    configure(*typed.split(), "launcher=simulated", "gpus_per_node=1")
+    return [note for note in notes if "topology=" in note]
+
+
+@pytest.mark.parametrize("typed", ["nodes=6", "nodes=24", "topology=chain", "topology=torus algorithm.lazy=true"])
+def test_d2_runs_without_a_note_down_to_an_eigenvalue_of_minus_a_third(typed):
+    assert noted(f"algorithm=d2 nodes=16 {typed}") == []
+
+
+@pytest.mark.parametrize(
+    ("typed", "fact"),
+    [
+        ("algorithm=d2 topology=torus nodes=16", "-0.6"),
+        ("algorithm=d2 topology=one_peer_exponential", "symmetric"),
+        ("algorithm=relaysgd topology=ring nodes=6", "5 of the 6 links"),
+    ],
+)
+def test_a_graph_that_suits_a_method_badly_gets_a_note(typed, fact):
+    [note] = noted(typed)
+    assert fact in note
+
+
+@dataclass
+class Earlier(Stepwise):
+    """A user's method that takes the settings which `dpsgd` had before it got a period."""
+
+    order: str
+    in_turns: bool
+    topology = "doubly_stochastic"
+
+    async def step(self, worker, s):
+        raise NotImplementedError
+
+
+def test_a_users_class_does_not_inherit_a_later_setting():
+    assert "period" not in configure("algorithm=dpsgd", f"algorithm._target_={__name__}.Earlier").algorithm
+
+
+def test_the_period_of_a_users_method_is_hashed_even_if_it_is_that_of_dpsgd(tmp_path, monkeypatch):
+    (tmp_path / "algorithm").mkdir()
+    (tmp_path / "algorithm/own.yaml").write_text("_target_: distsgd.algorithms.local_sgd.LocalSGD\nperiod: 1")
+    (tmp_path / "algorithm/heir.yaml").write_text("defaults: [dpsgd]")
+    monkeypatch.setenv("DISTSGD_CONFIG_DIR", str(tmp_path))
+    assert content(configure("algorithm=own"))["algorithm"]["period"] == 1
+    assert "period" not in content(configure("algorithm=heir"))["algorithm"]

@@ -35,7 +35,7 @@ REUSED = {
     *("decoupled_momentum", "diloco", "dpsgd", "eager_diloco", "easgd_sync", "error_reset", "gossip_pga"),
     *("gradient_tracking", "hier_avg", "hier_sasgd", "k_avg", "local_sgd", "muloco", "noloco", "post_local_sgd"),
     *("qg_dsgdm", "qsr", "sasgd", "sgp", "slowmo", "slowmo_sgp", "sparta", "streaming_diloco", "sync_sgd"),
-    *("sparseloco", "two_then_one_peer_sgp"),
+    *("d2", "relaysgd", "sparseloco", "two_then_one_peer_sgp"),
 }
 """These must skip training. A method in neither set only has to give the same results."""
 
