@@ -8,8 +8,8 @@ defaults:
   - dataset: digits
   - sampling: global_batches
   - model: mlp
-  - problem: supervised
   - schedule: cosine
+  - problem: supervised    # a problem may override the default optimizer and schedule
   - cluster: none          # launcher=simulated and launcher=emulated override this
   - cost: none
   - failures: none
@@ -43,6 +43,10 @@ evaluation:
   own: always              # when to evaluate each worker's own model: always | end
   batch_norm: own          # buffers of the mean model: own (worker 0's) | average | recalibrate
   stop_diverged: false     # stop at the next evaluation if the loss or a parameter is NaN or infinite
+  stop_at: null            # stop at the first evaluation that reaches this top-1 (0 to 1), or this loss of text or quadratics
+  patience: null           # stop after this many evaluations in a row without a new best score
+  validation: null         # hold out this share of the training set, at most the test set's size, and score it instead
+  train_samples: null      # the training loss is that of so many training samples; null: as many as the test set has
 
 server:                    # for methods with a parameter server
   placement: beside_0      # beside_0: a CPU task on node 0, which shares its links | own: separate nodes

@@ -42,6 +42,8 @@ AT_LEAST = {
     "seed": 0,
     "threads_per_worker": 1,
     "evaluation.batch_size": 1,
+    "evaluation.patience": 1,
+    "evaluation.train_samples": 0,
     "server.shards": 1,
     "checkpoint_every": 1,
     "record_every": 1,
@@ -53,6 +55,7 @@ AT_LEAST = {
     "problem.accumulate": 1,
     "cluster.gpus_per_node": 1,
 }
+SHARES = ("evaluation.validation", "problem.label_smoothing")
 
 
 def select(config: Mapping[str, object], key: str) -> Any:
@@ -103,6 +106,9 @@ def checked(config: Composed, overrides: Sequence[str] = ()) -> Composed:
     for key in ("optimizer.lr", "optimizer.reference_lr"):
         if (value := select(config, key)) is not None:
             _check_positive(key, value, "must be a positive number")
+    for key in SHARES:
+        if (value := select(config, key)) is not None:
+            require(type(value) in (int, float) and 0 <= value < 1, key, value, "must be a share below 1, such as 0.1")
     if (every_s := config.checkpoint_every_s) is not None:
         remedy = "write null for no checkpoints by time"
         require(every_s > 0, "checkpoint_every_s", every_s, "must be a positive number of seconds", remedy)
@@ -111,6 +117,14 @@ def checked(config: Composed, overrides: Sequence[str] = ()) -> Composed:
     if applied := corrections.concerning(config):
         config["corrections"] = applied
     return config
+
+
+def check_target(key: str, target: float, config: Config) -> None:
+    """Refuse a target that the run's score cannot reach."""
+    if config.judged_by == "loss":
+        require(target > 0, key, target, "must be a loss above 0")
+    else:
+        require(0 < target <= 1, key, target, "must be a top-1 from 0 to 1, such as 0.8")
 
 
 def _check_positive(key: str, value: Any, problem: str) -> None:

@@ -78,6 +78,8 @@ def inheritable(config: Settings, group: str) -> dict[str, Any]:
 def chosen(config: Settings, group: str) -> Any:
     """Return the name of a group's option, or of the class that replaces it: `model._target_=mynet.MyNet`."""
     option, node = config["choices"].get(group), config.get(group)
+    if group in WITHOUT_TRAINING and Settings.of(config).is_analytic:
+        return config["choices"]["problem"] if group == "dataset" else "vector"
     if not isinstance(node, dict) or not isinstance(node.get("_target_"), str):
         return option
     target, entry = names.short(node["_target_"]), ledger().get(f"{group}/{option}")
@@ -230,6 +232,7 @@ def settings_told(config: Settings) -> list[str]:
     """Return the same as `settings`, as a list."""
     config = Settings.of(config)
     hidden = {*ALWAYS, *PROVENANCE, "precision", *following_from_steps(config)}
+    hidden |= {"evaluation.train_samples", "evaluation.model"} - {*config.typed} if config.is_analytic else set()
     changed = _changed(_top_values(config), ledger()[""])
     lr = config.optimizer.get("lr")
     has_own_lr = not follows_rule(config) and lr != ledger_entry(config, "optimizer").get("lr")

@@ -20,6 +20,10 @@
   tokens: null
   evaluation.every_steps: null
   precision: auto
+  evaluation.stop_at: null
+  evaluation.patience: null
+  evaluation.validation: null
+  evaluation.train_samples: null
 algorithm/allreduce:
   _target_: algorithms.allreduce.AllReduce
   worker: node
@@ -178,6 +182,7 @@ problem/supervised:
   kind: supervised
   batched: false
   accumulate: 1
+  label_smoothing: 0.0
 optimizer/adam:
   _target_: torch.optim.Adam
   lr: 0.0005
@@ -788,6 +793,7 @@ dataset/text:
   template: null
 problem/*:
   accumulate: 1
+  label_smoothing: 0.0
 sampling/by_label:
   _target_: runner.data.sampling.ByLabel
 algorithm/allreduce_then_diloco:
@@ -1837,3 +1843,35 @@ topology/tree:
   children: 2
   root_children: null
   weights: metropolis
+problem/consensus:
+  kind: consensus
+  dimension: 10
+  dtype: float64
+  autocast: null
+  channels_last: false
+  accumulate: 1
+  compile: false
+  batched: false
+problem/quadratic:
+  kind: quadratic
+  dimension: 10
+  mu: 0.5
+  L: 1.0
+  heterogeneity: 1.0
+  distance: 100.0
+  noise: 0.0
+  dtype: float64
+  autocast: null
+  channels_last: false
+  accumulate: 1
+  compile: false
+  batched: false
+optimizer/gradient_descent:
+  _target_: torch.optim.SGD
+  lr: 0.1
+  reference_lr: null
+  momentum: 0.0
+  dampening: 0.0
+  nesterov: false
+  weight_decay: 0.0
+  clip_norm: null

@@ -1,5 +1,6 @@
 """The loss of a batch: the cross-entropy of the labels that count, and the terms that a model adds."""
 
+import math
 from typing import NamedTuple, Self
 
 from torch import Tensor, nn
@@ -26,15 +27,22 @@ class Weighted(tuple[Tensor, Tensor]):
         return made
 
 
-def cross_entropy(logits: Tensor, labels: Tensor, reduction: str = "mean") -> Tensor:
+def cross_entropy(logits: Tensor, labels: Tensor, reduction: str = "mean", smoothing: float = 0.0) -> Tensor:
     """Return the loss for logits (B, K) and labels (B,), or for logits (B, T, K) and labels (B, T)."""
     if labels.dim() > 1:
         logits, labels = logits.flatten(0, -2), labels.flatten()
-    return nn.functional.cross_entropy(logits, labels, reduction=reduction)
+    return nn.functional.cross_entropy(logits, labels, reduction=reduction, label_smoothing=smoothing)
 
 
-def cross_entropy_in_float32(logits: Tensor, labels: Tensor, reduction: str = "mean") -> Tensor:
-    return cross_entropy(logits.float(), labels, reduction)
+def cross_entropy_in_float32(logits: Tensor, labels: Tensor, reduction: str = "mean", smoothing: float = 0.0) -> Tensor:
+    return cross_entropy(logits.float(), labels, reduction, smoothing)
+
+
+def in_top5(logits: Tensor, labels: Tensor) -> Tensor | float:
+    """Count the labels that are among their five largest logits. Return NaN for text, and for up to five classes."""
+    if labels.dim() > 1 or logits.shape[-1] <= 5:
+        return math.nan
+    return (logits.topk(5).indices == labels[:, None]).sum()
 
 
 def counted(labels: Tensor) -> Tensor:

@@ -19,7 +19,7 @@ from distsgd.models.layers import dropout_layers
 from distsgd.runner import autograd_graph, frozen
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.layered import Layer
-from distsgd.runner.losses import WithExtraLoss, counted, cross_entropy_in_float32, divisor
+from distsgd.runner.losses import WithExtraLoss, counted, cross_entropy_in_float32, divisor, in_top5
 from distsgd.runner.losses import cross_entropy as cross_entropy
 from distsgd.runner.precision import compiles, set_arithmetic, speedups_on
 from distsgd.runner.randomness import generator, seeded_torch
@@ -33,6 +33,7 @@ class Score:
     correct: int
     loss: float
     samples: int
+    in_top5: float = 0  # NaN if the task has no top-5
 
 
 class _Hooks:
@@ -61,6 +62,8 @@ class Problem:
     `images_last` gives only the images that format. Convolutions then use the same fast kernels, and x keeps its order.
     """
 
+    optimum: Tensor | None = None  # x* in float64, if it is known
+
     def __init__(
         self,
         model: nn.Module,
@@ -73,6 +76,7 @@ class Problem:
         accumulate: int = 1,
         compile: bool = False,  # noqa: A002  the name that people know from torch
         images_last: bool = False,
+        label_smoothing: float = 0.0,
     ) -> None:
         self.seed, self.device, self.dtype = seed, torch.device(device), dtype
         self.channels_last, self.accumulate = channels_last, accumulate
@@ -92,9 +96,13 @@ class Problem:
         self._takes_targets = getattr(model, "takes_targets", False)  # see `hugging_face.make_trainable`
         self.autocast = None if autocast is None else getattr(torch, autocast)
         self.forward: nn.Module = cast("nn.Module", torch.compile(self.model)) if compile else self.model
-        self._plain_loss = self._loss = cross_entropy if autocast is None else cross_entropy_in_float32
+        self._plain_loss = cross_entropy if autocast is None else cross_entropy_in_float32
+        self._loss: Callable[[Tensor, Tensor], Tensor] = self._plain_loss
+        if label_smoothing:
+            self._loss = partial(self._plain_loss, smoothing=label_smoothing)
+        self.label_smoothing = label_smoothing
         if compile and self.device.type == "cuda":  # logits of text take gigabytes; this saves their float32 copy
-            self._loss = torch.compile(self._plain_loss, dynamic=False)
+            self._loss = torch.compile(self._loss, dynamic=False)
         self._x: Tensor | None = None  # the parameters are views of this
         self._views: list[Tensor] = []
         self._hooks: _Hooks | None = None
@@ -122,6 +130,10 @@ class Problem:
         assert self._remake is not None
         parameters = (p.detach() for p in self._remake().parameters() if p.requires_grad)
         return self.flatten(parameters).to(self.device, self.dtype)
+
+    def start_of(self, worker: int) -> Tensor:
+        """Return the point at which a worker begins."""
+        return self.x0
 
     def initial(self) -> Tensor:
         if self._gives_x0_away:
@@ -292,7 +304,7 @@ class Problem:
         def loss(x: Tensor, images: Tensor, labels: Tensor) -> Tensor:
             pieces = [p.view(shape) for p, shape in zip(x.split(self.sizes), self.shapes, strict=True)]
             logits = torch.func.functional_call(self.model, dict(zip(self.names, pieces, strict=True)), (images,))
-            return cross_entropy(logits, labels)
+            return cross_entropy(logits, labels, smoothing=self.label_smoothing)
 
         self._set_training(True)
         # vmap cannot batch fused attention, and warns. Choosing another kernel costs 20 us, so we do it only for text.
@@ -308,12 +320,14 @@ class Problem:
         correct = torch.zeros((), dtype=torch.int64, device=self.device)
         loss = torch.zeros((), dtype=torch.float64, device=self.device)
         samples = torch.zeros_like(correct)
+        top5 = torch.zeros_like(loss)
         for images, labels in batches:
             logits = self._logits(images, self.model)
             loss += self._plain_loss(logits, labels, reduction="sum").double()
             correct += (logits.argmax(-1) == labels).sum()
             samples += counted(labels)
-        return Score(int(correct), float(loss), int(samples))
+            top5 += in_top5(logits, labels)
+        return Score(int(correct), float(loss), int(samples), float(top5))
 
     @torch.no_grad()
     def recalibrate(self, x: Tensor, batches: Iterable[tuple[Tensor, Tensor]]) -> None:
@@ -386,4 +400,5 @@ def make_problem(config: Config, model: nn.Module, device: torch.device | str) -
         accumulate=config.problem.accumulate,
         compile=compiles(config, device),
         images_last="channels_last" in speedups,
+        label_smoothing=config.problem.label_smoothing,
     )

@@ -29,6 +29,10 @@ class EvaluationSchema:
     model: str = "auto"
     own: str = "always"
     stop_diverged: bool = False
+    stop_at: float | None = None
+    patience: int | None = None
+    validation: float | None = None
+    train_samples: int | None = None
 
 
 @dataclass
@@ -155,6 +159,9 @@ class EvaluationSettings(Section):
     model: str
     own: str = "always"
     stop_diverged: bool = False
+    stop_at: float | None = None
+    patience: int | None = None
+    validation: float | None = None
 
 
 class ServerSettings(Section):
@@ -170,6 +177,7 @@ class ProblemSettings(Section):
     accumulate: int = 1
     compile: bool
     batched: bool
+    label_smoothing: float = 0.0
     train_samples: int  # only with problem=none
 
 
@@ -230,6 +238,11 @@ class Settings(_Attributes, dict[str, Any]):
     def timing_only(self) -> bool:
         """Whether the run only simulates time and computes no gradients (problem=none)."""
         return self.problem.kind == "none"
+
+    @property
+    def is_analytic(self) -> bool:
+        """Whether the problem has a known optimum, and needs neither a dataset nor a model."""
+        return self.get("problem", {}).get("kind") in ("quadratic", "consensus")
 
     @property
     def fine_tunes(self) -> bool:

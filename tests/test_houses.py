@@ -71,6 +71,7 @@ LOAD_TORCH = {
     "preprocessing",
     "pretrained",
     "problem",
+    "quadratics",
     "randomness",
     "weights_file",
     "machine.devices",

@@ -7,3 +7,4 @@ channels_last: false       # memory format of convolution weights and images
 accumulate: 1              # gradient accumulation: split each mini-batch into this many parts to save memory
 compile: false             # torch.compile the model
 batched: false             # in the simulator, compute the gradients of many workers in one call (vmap)
+label_smoothing: 0.0       # this share of each training label is spread over all classes; evaluations use none

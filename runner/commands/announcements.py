@@ -97,9 +97,12 @@ def _in_papers_setting(config: Config) -> list[str]:
 
 def _derived(config: Config) -> Iterator[str]:
     batch = f"batch {config.batch_size} per process, {config.global_batch_size} in all"
-    yield batch if config.timing_only else f"{batch}; {_learning_rate(config)}"
+    if config.is_analytic:
+        yield _learning_rate(config)
+    else:
+        yield batch if config.timing_only else f"{batch}; {_learning_rate(config)}"
     option, typed = config.choices["optimizer"], any(key.startswith("optimizer") for key in config.typed)
-    if config.judged_by == "loss" and option in IMAGE_OPTIMIZERS and not typed:
+    if "tokens_per_sample" in config and option in IMAGE_OPTIMIZERS and not typed:
         yield f"optimizer={option}: is for images, and learns little from text; add optimizer=adamw_matrices"
     if config.launcher.simulated:
         from distsgd.runner.cluster.caveats import caveats

@@ -14,6 +14,7 @@ from distsgd.runner.schedules import Span
 from distsgd.runner.schema import Config
 
 if TYPE_CHECKING:
+    import torch
     from torch import nn
 
     from distsgd.algorithms.worker import Algorithm
@@ -38,7 +39,27 @@ def make_sampler(config: Config, dataset: Dataset) -> Sampler:
     """Return the sampler, which decides which worker sees which samples when."""
     config = Config(config)  # it may not be resolved yet
     given = {"seed": config.seed, "ranks": config.ranks, "batch_size": config.batch_size}
-    return cast("Sampler", build(config.sampling, "sampling", dataset.train_labels, **given))
+    if not (share := config.evaluation.validation):
+        return cast("Sampler", build(config.sampling, "sampling", dataset.train_labels, **given))
+    from distsgd.runner.data.scored import Renumbered, trained_samples
+
+    kept = trained_samples(dataset, share)
+    return Renumbered(build(config.sampling, "sampling", dataset.train_labels[kept], **given), kept)
+
+
+def make_task(config: Config, device: torch.device, rank: int = 0) -> tuple[Dataset, Problem]:
+    """Return the data of a process, still on the CPU, and the problem on its device."""
+    import torch
+
+    from distsgd.runner.configuration.provenance import load_checked
+    from distsgd.runner.problem import make_problem
+    from distsgd.runner.quadratics import LeastSquares, Quadratics
+
+    if config.is_analytic:
+        quadratics = Quadratics(config)
+        return quadratics, LeastSquares(quadratics, device=device, dtype=getattr(torch, config.problem.dtype))
+    dataset = load_checked(config, rank)
+    return dataset, make_problem(config, make_model(config, dataset), device)
 
 
 def make_algorithm(config: Config) -> Algorithm:

@@ -15,8 +15,9 @@ from distsgd.core.conf.build import renamed
 from distsgd.core.resources import cores, memory
 from distsgd.runner import data
 from distsgd.runner.cluster import make
-from distsgd.runner.config import conf_dir, iterations, scaled_lr, select
+from distsgd.runner.config import check_target, conf_dir, iterations, scaled_lr, select
 from distsgd.runner.configuration import (
+    analytic,
     fine_tuning,
     inherited,
     node_size,
@@ -55,11 +56,15 @@ def resolve(composed: Composed) -> Config:
     run_variables.resolve(config)
     run_length.choose_unit(config, config.typed)
     inherited.drop_unused_settings(config)
+    if config.is_analytic:
+        analytic.resolve_settings(config)
     launcher.resolve_settings(config)
     outputs.check_trackers(config)
     outputs.resolve_saving(config)
     _check_torch(config)  # this imports torch, so the quick checks come first
     resolve_method(config)
+    if config.is_analytic:
+        analytic.check_resolved(config)
     launcher.resolve_device(config)
     speedups.check(config)
     if not config.launcher.simulated:  # a row makes the host wait for the GPU
@@ -75,6 +80,8 @@ def resolve(composed: Composed) -> Config:
     make_graph(config, make_algorithm(config), config.workers, steps_per_epoch, notes.setdefault)
     if dataset is not None:
         _check_optimizer(config, steps_per_epoch)
+        _check_stopping(config)
+    if dataset is not None and not config.is_analytic:
         _check_model(config, dataset, launcher, steps_per_epoch)
     launcher.check_resolved(config)
     protection.check_connections(config)
@@ -344,6 +351,10 @@ def steps_of(config: Config) -> int:
 
 
 def _dataset(config: Config) -> "Dataset":
+    if config.is_analytic:
+        from distsgd.runner.quadratics import Quadratics
+
+        return Quadratics(config)
     return _prepared_dataset(json.dumps(config.dataset), config.dry_run, tokenizing.state_of_files(config))
 
 
@@ -361,7 +372,9 @@ def _resolve_batches(config: Config, dataset: "Dataset | None") -> int:
         return make.iterations_per_epoch(config)
     if config.batch_size % (parts := config.problem.accumulate):
         raise ConfigError("problem.accumulate", parts, f"batch_size={config.batch_size} does not divide by {parts}")
-    if getattr(dataset, "judged_by", "top1") == "loss":
+    if config.is_analytic:
+        config["judged_by"] = "loss"
+    elif getattr(dataset, "judged_by", "top1") == "loss":
         config["judged_by"] = "loss"
         config["tokens_per_sample"] = getattr(dataset, "tokens_per_sample", dataset.shape[0])
         is_ragged = config.dataset.get("format") == "chat" and config.problem.batched
@@ -409,6 +422,20 @@ def _check_optimizer(config: Config, steps_per_epoch: int) -> None:
     except (RuntimeError, TypeError) as error:
         problem = f"cannot take a step from a gradient alone ({error})"
         raise ConfigError("optimizer._target_", config.optimizer["_target_"], problem) from error
+
+
+def _check_stopping(config: Config) -> None:
+    rules = config.evaluation
+    if rules.stop_at is not None:
+        check_target("evaluation.stop_at", rules.stop_at, config)
+    is_late = config.asynchronous and not config.launcher.simulated
+    for key in ("stop_at", "patience"):
+        if rules.get(key) is not None and is_late:
+            notes[
+                f"evaluation.{key}: has no effect on {chosen(config, 'algorithm')}, which is evaluated at its end"
+            ] = None
+    problem = "workers that fail and return would disagree on the best score"
+    require(not (rules.patience and config.is_elastic), "evaluation.patience", rules.patience, problem, "leave it out")
 
 
 def _check_model(config: Config, dataset: "Dataset", launcher: _Rules, steps_per_epoch: int) -> None:

@@ -161,6 +161,12 @@ class InMemory:
         other._normalise = self._normalise.to(device, dtype)
         return other
 
+    def without_augmentation(self) -> Self:
+        other = copy.copy(self)
+        other.crop_padding = 0
+        other.flip = False
+        return other
+
     def train_batch(self, indices: Tensor, *, seed: int, epoch: int) -> Batch:
         """Return the samples at `indices` (B,). Their augmentation does not depend on the batch or the worker."""
         images, labels = self._train

@@ -102,6 +102,7 @@ class ImageFolders:
         else:
             train, val = stores
             sources = {"train": Crops(train, crop, resize, augment), "val": Crops(val, crop, resize, augment=False)}
+            sources["plain"] = Crops(train, crop, resize, augment=False)
             sources["boxes"] = BoxCutter(train, crop)
         self._has_boxes, self._training = augment and reader == "auto", "train"
         if loader_processes is None:
@@ -167,6 +168,11 @@ class ImageFolders:
         other._training = "boxes"
         return other
 
+    def without_augmentation(self) -> Self:
+        other = copy.copy(self)
+        other._training = "plain"
+        return other
+
     def batches(self, sampler: Sampler, rank: int, seed: int) -> Batches:
         def select(draw: int) -> tuple[int, list[int]]:
             return sampler.epoch_of(draw), sampler.indices(rank, draw).tolist()
@@ -203,4 +209,5 @@ def _with_pillow(listing: Listing, crop: int, resize: int, augment: bool) -> dic
 
     plain = v2.Compose([v2.Resize(resize), v2.CenterCrop(crop), v2.PILToTensor()])
     random = v2.Compose([v2.RandomResizedCrop(crop), v2.RandomHorizontalFlip(), v2.PILToTensor()])
-    return {"train": Source(listing.train, random if augment else plain), "val": Source(listing.val, plain)}
+    training = Source(listing.train, random if augment else plain)
+    return {"train": training, "plain": Source(listing.train, plain), "val": Source(listing.val, plain)}

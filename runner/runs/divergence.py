@@ -6,6 +6,7 @@ from itertools import takewhile
 from typing import Any
 
 LOST = ("loss_mean_model", "consensus_distance", "consensus_distance_max")  # these are null after divergence
+SCORES = ("top1", "top5", "loss", "train_loss", "distance_to_optimum")  # the keys of scores begin with these
 
 
 def has_diverged(scores: Mapping[str, Any]) -> bool:
@@ -19,7 +20,7 @@ def has_diverged(scores: Mapping[str, Any]) -> bool:
 
 def without_scores(values: Mapping[str, Any]) -> dict[str, Any]:
     """Set all scores to NaN. A diverged network always predicts class 0, and that accuracy would look like a result."""
-    scores = {key for key, value in values.items() if key.startswith(("top1", "loss")) and value is not None}
+    scores = {key for key, value in values.items() if key.startswith(SCORES) and value is not None}
     scores |= {*LOST, "loss_centre"}
     return {key: math.nan if key in scores else value for key, value in values.items()}
 

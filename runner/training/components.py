@@ -22,15 +22,15 @@ from distsgd.runner.configuration.factories import (
     make_model,
     make_optimizer,
     make_sampler,
+    make_task,
 )
 from distsgd.runner.configuration.graphs import make_graph
-from distsgd.runner.configuration.provenance import load_checked
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.data.loading import Stream
 from distsgd.runner.data.sampling import QueuedBatches, Sampler
 from distsgd.runner.pieces import is_large
 from distsgd.runner.precision import dataset_on, speedups_on
-from distsgd.runner.problem import Problem, make_problem
+from distsgd.runner.problem import Problem
 from distsgd.runner.runtimes.attendance import Attendance
 from distsgd.runner.runtimes.real.in_place import InPlaceSteps
 from distsgd.runner.runtimes.real.modelled import Modelled
@@ -122,8 +122,8 @@ def assemble(
     config = Config.of(config)
     mesh = mesh or Mesh(config.gpus_per_worker, str(config.backend), config.servers, config.asynchronous)
     assert mesh.ranks == config.ranks, f"{mesh.ranks} training processes, expected {config.ranks}"
-    dataset = load_checked(config, mesh.rank)
-    problem = make_problem(config, make_model(config, dataset), device)
+    dataset, problem = make_task(config, device, mesh.rank)
+    problem.x0 = problem.start_of(mesh.worker)
     if is_large(problem.dimension) and not config.asynchronous:
         problem.keep_no_copy(partial(make_model, config, dataset))
     dataset = dataset_on(dataset, config, device, problem.dtype)

@@ -6,7 +6,6 @@ The processes of a worker share the test set to score its model, and all process
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import astuple
 from typing import Any
 
 import torch
@@ -17,8 +16,10 @@ from distsgd.core.elastic.peers import PresentPeers
 from distsgd.core.elastic.soundness import BUFFERS, WEIGHTS
 from distsgd.core.real.mesh import Mesh
 from distsgd.runner.data.dataset import Batches, Dataset
+from distsgd.runner.data.scored import Scored
 from distsgd.runner.pieces import pieces_of
 from distsgd.runner.problem import Problem, Score
+from distsgd.runner.randomness import kept_generators
 from distsgd.runner.runs.files import Row, finite
 from distsgd.runner.runtimes.gradients import copied
 from distsgd.runner.training.saving import Keep, Weights
@@ -67,6 +68,7 @@ class Evaluator:
         """Take training `batches` for recalibrating BatchNorm, and the `evaluation` settings of conf/config.yaml."""
         self.mesh, self.problem, self.dataset, self.batches = mesh, problem, dataset, batches
         self.batch_norm, self.batch_size = settings["batch_norm"], settings["batch_size"]
+        self.scored = Scored(dataset, settings)
         self.own_always = settings["own"] == "always"
         self.shows_centre = settings.get("model", "auto") in ("auto", "centre")
 
@@ -98,20 +100,23 @@ class Evaluator:
             self._set_mean_buffers(peers, mean)
             place = processes.index(mesh.rank), len(processes)
             averaged, central = (self._score(model, *place) for model in (mean, centre))
+            shown = centre if centre is not None and self.shows_centre else mean
+            with kept_generators():  # a user's dataset may draw from them, and training must not notice
+                trained = self.problem.evaluate(shown, self.scored.trained(*place))
             if last and self.keep is not None:
-                shown = centre if centre is not None and self.shows_centre else mean
                 self.keep(Weights(shown, copied(self.problem.buffers())))
             self.problem.look_at(x)  # or the model would keep the mean
             for name, buffer in self.problem.buffers().items():
                 buffer.copy_(own_buffers[name])
-            table = peers.table([*scores(_joined(distances), own, averaged, bytes_sent), *astuple(central)])
+            table = peers.table(packed(_joined(distances), bytes_sent, own, averaged, central, trained))
             if [*table] == processes:
-                return fold(torch.stack([*table.values()]), mesh.per_worker, peers.counted)
+                folded = fold(torch.stack([*table.values()]), mesh.per_worker, peers.counted)
+                return folded | to_optimum(self.problem, shown)
 
     def _score(self, x: Tensor | None, part: int, parts: int) -> Score:
         if x is None:
             return NOT_SCORED
-        return self.problem.evaluate(x, self.dataset.test_batches(self.batch_size, part, parts))
+        return self.problem.evaluate(x, self.scored.held_out(part, parts))
 
     def mean_over_workers(self, x: Tensor, there: Sequence[int] | None = None) -> Tensor:
         """Return the float64 mean of `x` over the workers listed in `there`, or over all."""
@@ -140,10 +145,29 @@ def mean_in_order(vectors: Iterable[Tensor]) -> Tensor:
     return total / count
 
 
-def partial_scores(x: Tensor, mean: Tensor, bytes_sent: int, own: Score, averaged: Score, centre: Score) -> list[float]:
-    """Pack one process's share of an evaluation into a row for `fold`."""
+def partial_scores(
+    x: Tensor, mean: Tensor, bytes_sent: int, own: Score, averaged: Score, centre: Score, trained: Score = NOT_SCORED
+) -> list[float]:
+    """Measure one process's distance from the mean, and pack it with its scores."""
     distance = _joined([_distance(x[piece], mean[piece]) for piece in pieces_of(len(x))])
-    return [*scores(distance, own, averaged, bytes_sent), *astuple(centre)]
+    return packed(distance, bytes_sent, own, averaged, centre, trained)
+
+
+def packed(distance: float, bytes_sent: int, own: Score, averaged: Score, centre: Score, trained: Score) -> list[float]:
+    """Pack one process's share of an evaluation into a row for `fold`."""
+    top5 = own.in_top5, averaged.in_top5, centre.in_top5
+    return [*scores(distance, own, averaged, bytes_sent), *_sums(centre), *top5, trained.loss, trained.samples]
+
+
+def _sums(score: Score) -> tuple[float, float, float]:
+    return score.correct, score.loss, score.samples
+
+
+def to_optimum(problem: Problem, x: Tensor) -> Row:
+    """Return the distance of the evaluated model from the optimum, if that is known."""
+    if problem.optimum is None:
+        return {}
+    return {"distance_to_optimum": finite(float(_distance(x, problem.optimum)))}
 
 
 def _distance(x: Tensor, mean: Tensor) -> Tensor:
@@ -158,7 +182,7 @@ def _joined(distances: list[Tensor]) -> float:
 
 def scores(distance: float, own: Score, together: Score, bytes_sent: int) -> list[float]:
     """Pack a row for `fold` without a centre. `together` is the score of the mean model."""
-    return [distance, *astuple(own), *astuple(together), bytes_sent]
+    return [distance, *_sums(own), *_sums(together), bytes_sent]
 
 
 def of_centre(parts: Tensor) -> Row:
@@ -168,14 +192,20 @@ def of_centre(parts: Tensor) -> Row:
 
 
 def fold(table: Tensor, per_worker: int, there: Sequence[int] | None = None) -> Row:
-    """Combine the `partial_scores` of all processes, float64 (processes, 11) in rank order, into one evaluation."""
-    table, centre = table[:, :8].contiguous(), table[:, 8:].contiguous()
-    by_worker = table.view(-1, per_worker, 8)[list(there) if there else slice(None)]  # the workers that count
+    """Combine the `partial_scores` of all processes, float64 (processes, 16) in rank order, into one evaluation."""
+    counted = list(there) if there else slice(None)  # the workers that count
+    table, centre, rest = table[:, :8].contiguous(), table[:, 8:11].contiguous(), table[:, 11:]
+    by_worker = table.view(-1, per_worker, 8)[counted]
     _, own_correct, own_loss, own_samples, *_, bytes_sent = by_worker.sum(1).unbind(1)
     scored = bool(own_samples.any())
     top1, loss = own_correct / own_samples, own_loss / own_samples
     mean_correct, mean_loss, samples = table[:, 4:7].sum(0).tolist()
     distances = by_worker[:, 0, 0]
+    _, mean_top5, centre_top5, train_loss, train_samples = rest.sum(0).tolist()
+    own_top5 = rest[:, 0].reshape(-1, per_worker)[counted].sum(1) / own_samples
+    top5 = {"top5_mean_model": mean_top5 / samples, "top5_workers_mean": float(own_top5.mean()) if scored else None}
+    if centre.any():
+        top5["top5_centre"] = centre_top5 / float(centre[:, 2].sum())
     return {
         "top1_mean_model": mean_correct / samples,
         "top1_workers_mean": float(top1.mean()) if scored else None,
@@ -186,6 +216,8 @@ def fold(table: Tensor, per_worker: int, there: Sequence[int] | None = None) -> 
         "consensus_distance": finite(float(distances.mean())),
         "consensus_distance_max": finite(float(distances.max())),
         "bytes_sent": round(float(bytes_sent.mean())),
+        **({"train_loss": finite(train_loss / train_samples)} if train_samples else {}),
+        **({} if math.isnan(mean_top5) else top5),
         **(of_centre(centre) if centre.any() else {}),
     }
 

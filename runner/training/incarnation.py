@@ -329,7 +329,7 @@ class Incarnation:
             must_write = membership.must_write(lambda: self._has_summary() or not membership.is_member, "the summary")
         if must_write and self.local.rank == 0:
             self._save_model(evaluated)
-            self.recorder.evaluation(final)
+            final = self.recorder.evaluation(final)
             final["batch_norm"] = self.config.evaluation.batch_norm if parts.problem.buffers() else None
             late = None if worker.modelled is None else float(table[:, -2].mean())
             more = (

@@ -70,7 +70,12 @@ def _index_file(config: Config, folder: Path) -> Path | None:
 def keep(config: Config, folder: Path) -> None:
     """Offer a finished run for reuse."""
     summary = RunFolder(folder).summary()
-    if summary and summary["diverged_at"] is None and (index := _index_file(config, folder)):
+    if (
+        summary
+        and summary["diverged_at"] is None
+        and "stopped_at" not in summary
+        and (index := _index_file(config, folder))
+    ):
         with contextlib.suppress(OSError):  # reuse only saves time, and the folder may belong to another user
             index.parent.mkdir(exist_ok=True)
             write_text(index, os.path.relpath(folder, index.parent.parent))

@@ -2,6 +2,7 @@
 
 import math
 from contextlib import ExitStack
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -12,6 +13,7 @@ from distsgd.core.member import Clock as Clock
 from distsgd.runner.runs.divergence import has_diverged
 from distsgd.runner.runs.files import Row, RowWriter, finite, write_json
 from distsgd.runner.runs.folder import RunFolder
+from distsgd.runner.runs.stopping import Progress
 from distsgd.runner.runs.tracking import tracked_by
 from distsgd.runner.schema import Config
 from distsgd.runner.training.history import History
@@ -92,6 +94,9 @@ class Recorder:
         self.journal, self.worker, self.per_epoch, self.clock = journal, worker, per_epoch, clock
         self.every, self.warmup = config.record_every, config.warmup_iterations
         self.global_batch_size = config.global_batch_size
+        self.config = config
+        self.progress = Progress()
+        self.stopped_at: int | None = None  # the step of the evaluation that has ended the run early
         self.recorded_s, self.next_draw = 0.0, self._next(0)  # the time of the last row, and the step of the next
         self.recorded: dict[str, float] = dict.fromkeys(COUNTERS, 0)
         self.last_s, self.last_draw = 0.0, 0  # the end of the last iteration
@@ -107,11 +112,13 @@ class Recorder:
     def state(self) -> Row:
         """Return the state to save in a checkpoint."""
         suspended_s = self.suspended_s + self.worker.clock.suspended_s
-        return {name: getattr(self, name) for name in CHECKPOINTED} | {"suspended_s": suspended_s}
+        own = {name: getattr(self, name) for name in CHECKPOINTED}
+        return own | {"suspended_s": suspended_s, "progress": asdict(self.progress)}
 
     def load(self, saved: Row) -> None:
         for name in CHECKPOINTED:
             setattr(self, name, saved.get(name, getattr(self, name)))  # an older checkpoint may lack a name
+        self.progress = Progress(**saved.get("progress", {}))
         self.steady_s, self.steady_draws = self._steady()
         self._begin_warm_up()
 
@@ -196,7 +203,13 @@ class Recorder:
         self._track_divergence("iterate", place["step"], lost=has_diverged(scores))
         time_s = self.end_s if time_s is None else time_s
         self.journal.evaluation({**place, "time_s": round(time_s, 6), "clock": self.clock}, scores)
-        return scores
+        return scores if self.stopped_at is None else scores | {"stopped_at": self.stopped_at}
+
+    def must_stop(self, scores: Row, step: int) -> bool:
+        """Return whether the run ends early, with this evaluation."""
+        if self.progress.must_stop(self.config, scores):
+            self.stopped_at = step
+        return self.stopped_at is not None
 
     def _track_divergence(self, what: str, step: int, *, lost: bool) -> None:
         if lost:

@@ -14,16 +14,14 @@ from distsgd.core.resources import cores
 from distsgd.runner import config as configs
 from distsgd.runner.cluster import make
 from distsgd.runner.configuration.compressing import make_compression
-from distsgd.runner.configuration.factories import make_algorithm, make_model, make_optimizer, make_sampler
+from distsgd.runner.configuration.factories import make_algorithm, make_optimizer, make_sampler, make_task
 from distsgd.runner.configuration.graphs import make_graph
-from distsgd.runner.configuration.provenance import load_checked
 from distsgd.runner.data.dataset import Batches, Dataset
 from distsgd.runner.errors import RunFailedError
 from distsgd.runner.layered import placed
 from distsgd.runner.machine.memory import seldom_collecting
 from distsgd.runner.optimizer import LocalOptimizer
 from distsgd.runner.precision import dataset_on
-from distsgd.runner.problem import make_problem
 from distsgd.runner.runtimes.attendance import Attendance
 from distsgd.runner.runtimes.gradients import STAND_IN, Batched, NoGradients, Pool, Replicas, Source
 from distsgd.runner.runtimes.virtual.failure_injection import Mishaps
@@ -75,11 +73,12 @@ class Simulation:
         self.queue = LocalBatchQueue(draws * self.size) if config.shares_work else None
         self.claims = self.queue  # its name in release 2
         self.hold_at: int | None = None  # workers pause at this step
-        x0: Vector = STAND_IN if self.replicas is None else self.replicas.problem.x0  # type: ignore[assignment]
+        ranks = range(self.size + config.servers)
+        starts: list[Any] = [STAND_IN if problem is None else problem.start_of(rank) for rank in ranks]
         layout = everyone, make.workers_per_node(config), config.servers, graph
         members = [
             VirtualWorker(self.cluster, rank, *layout, draws, self.per_epoch, x0, self._optimizer(rank), self.queue)
-            for rank in range(self.size + config.servers)
+            for rank, x0 in enumerate(starts)
         ]
         for each in members:
             each.compress(compression, self.algorithm)
@@ -87,8 +86,7 @@ class Simulation:
 
     def _make_source(self, device: torch.device) -> Source:
         config = self.config
-        dataset = load_checked(config)
-        problem = make_problem(config, make_model(config, dataset), device)
+        dataset, problem = make_task(config, device)
         self.dataset: Dataset = dataset_on(dataset, config, device, problem.dtype)
         self.sampler = make_sampler(config, dataset)
         self.per_epoch = self.sampler.iterations_per_epoch

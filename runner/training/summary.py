@@ -39,14 +39,16 @@ def summarise(
     """
     config, staleness = Config.of(config), staleness or {}
     merged, planned = sum(staleness.values()), configs.iterations(config, per_epoch)
-    tokens = planned * config.global_batch_size * config.get("tokens_per_sample", 0)
+    taken = final.get("stopped_at", planned)
+    tokens = taken * config.global_batch_size * config.get("tokens_per_sample", 0)
     *_, compute_s, _, data_s, bytes_sent, _, _ = totals.mean(0).tolist()
     training_s, *_, suspended_s, _ = totals.max(0).values.tolist()
     warm = totals[~totals[:, 1].isnan()]  # only workers that finished their warm-up know their time per iteration
     iteration_s, diverged_at = finite(float(warm.mean(0)[1])), finite(float(totals[:, -1].min()))
     choices, timing_only, has_cluster = config.choices, config.timing_only, config.launcher.has_cluster
     gpu, batch = gpu_of(config), config.global_batch_size * (missed or {}).get("present_share", 1)
-    speed = throughput(config, batch / iteration_s, gpu) if iteration_s and not timing_only else {}
+    has_samples = not (timing_only or config.is_analytic)
+    speed = throughput(config, batch / iteration_s, gpu) if iteration_s and has_samples else {}
     return {
         "identity": identity(config),
         "experiment": choices.get("experiment"),
@@ -72,7 +74,7 @@ def summarise(
         "lr": config.optimizer["lr"],
         "seed": config.seed,
         "epochs": config.epochs,
-        "iterations": planned if diverged_at is None else int(totals[:, 2].max()),
+        "iterations": taken if diverged_at is None else int(totals[:, 2].max()),
         "evaluated_model": config.evaluated_model,
         **{key: config[key] for key in ("judged_by", "bytes_per_token") if key in config},
         **({"tokens": tokens} if tokens else {}),

@@ -11,7 +11,6 @@ import torch.distributed as dist
 from distsgd.core.vectors import as_it_is
 from distsgd.runner.errors import HaltedError
 from distsgd.runner.machine.halting import Halt, default_store
-from distsgd.runner.runs.divergence import ends_runs, has_diverged
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row, write_json
 from distsgd.runner.runs.folder import RunFolder
@@ -74,7 +73,7 @@ def take_steps(
             recorder.catch_up()
             with parts.paused():
                 scores = evaluate()
-                if ends_runs(config) and has_diverged(scores):
+                if recorder.must_stop(scores, worker.step):
                     return  # all processes see the same scores, so all stop here
                 record(scores)
         yield

@@ -7,13 +7,21 @@ import torch
 from torch import Tensor
 
 from distsgd.core.vectors import as_it_is
+from distsgd.runner.data.scored import Scored
 from distsgd.runner.problem import Score
-from distsgd.runner.runs.divergence import has_diverged
+from distsgd.runner.randomness import kept_generators
 from distsgd.runner.runs.evaluation_steps import EvaluationSteps
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runtimes.gradients import Buffers, Replicas, copied
 from distsgd.runner.runtimes.virtual.simulator import VirtualWorker
-from distsgd.runner.training.evaluation import NOT_SCORED, RECALIBRATION_BATCHES, fold, mean_in_order, partial_scores
+from distsgd.runner.training.evaluation import (
+    NOT_SCORED,
+    RECALIBRATION_BATCHES,
+    fold,
+    mean_in_order,
+    partial_scores,
+    to_optimum,
+)
 from distsgd.runner.training.recording import Recorder
 from distsgd.runner.training.saving import Keep, Weights
 from distsgd.runner.training.simulation import Simulation
@@ -41,6 +49,7 @@ class Evaluator:
     def __init__(self, simulation: Simulation, replicas: Replicas) -> None:
         self.replicas, self.dataset, self.gpus_per_worker = replicas, simulation.dataset, simulation.gpus_per_worker
         self.settings, self.batched = simulation.config.evaluation, simulation.config.problem.batched
+        self.scored = Scored(simulation.dataset, self.settings)
         self.shows_centre = simulation.config.evaluated_model == "centre"
         self.calibration = simulation.make_batches() if replicas.buffers else []
 
@@ -49,10 +58,13 @@ class Evaluator:
         first = workers[min(workers)]
         mean = mean_in_order(workers[rank].x for rank in sorted(workers))
         buffers = self._mean_buffers(mean.to(first.x.dtype), workers, gpus) if self.replicas.buffers else {}
-        parts = 1 if self.batched else len(gpus)  # problem.batched prefers speed to equal bits
+        is_whole = self.batched or self.dataset.test_size == 1  # problem.batched prefers speed to equal bits
+        parts = 1 if is_whole else len(gpus)
         centre = torch.cat(server_shards) if server_shards else first.centre
         xs = [as_it_is(workers[rank].x) for rank, _ in gpus]  # two threads must not read the same tensor
         centres = [] if centre is None else [as_it_is(centre) for _ in range(parts)]
+        shown = centre if centre is not None and self.shows_centre else mean.to(first.x.dtype)
+        trained = self._training_scores(shown, buffers, parts)
 
         def score_on(gpu: int) -> list[float]:
             rank, lane = gpus[gpu]
@@ -61,16 +73,31 @@ class Evaluator:
                 own = self._score(xs[gpu], workers[rank].buffers[lane] if buffers else {}, lane, self.gpus_per_worker)
             averaged = self._score(mean.to(first.x.dtype), buffers, gpu, parts) if gpu < parts else NOT_SCORED
             central = self._score(centres[gpu], buffers, gpu, parts) if gpu < len(centres) else NOT_SCORED
-            return partial_scores(xs[gpu], mean, workers[rank].bytes_sent, own, averaged, central)
+            return partial_scores(
+                xs[gpu], mean, workers[rank].bytes_sent, own, averaged, central, trained.get(gpu, NOT_SCORED)
+            )
 
         rows = self.replicas.map(score_on, range(len(gpus)))
         if last and self.keep is not None:
-            self.keep(Weights(centre if centre is not None and self.shows_centre else mean.to(first.x.dtype), buffers))
-        return fold(torch.tensor(rows, dtype=torch.float64), self.gpus_per_worker)
+            self.keep(Weights(shown, buffers))
+        folded = fold(torch.tensor(rows, dtype=torch.float64), self.gpus_per_worker)
+        return folded | to_optimum(self.replicas.problem, shown)
+
+    def _training_scores(self, x: Tensor, buffers: Buffers, parts: int) -> dict[int, Score]:
+        """Score each part of the training samples at x."""
+        if not len(self.scored.training):
+            return {}
+        copies = [as_it_is(x) for _ in range(parts)]
+
+        def score(part: int) -> Score:
+            return self.replicas.holding(buffers).evaluate(copies[part], self.scored.trained(part, parts))
+
+        with kept_generators():  # as on real processes
+            return dict(enumerate(self.replicas.map(score, range(parts))))
 
     def _score(self, x: Tensor, buffers: Buffers, part: int, parts: int) -> Score:
         problem = self.replicas.holding(buffers)
-        return problem.evaluate(x, self.dataset.test_batches(self.settings.batch_size, part, parts))
+        return problem.evaluate(x, self.scored.held_out(part, parts))
 
     def _mean_buffers(self, mean: Tensor, workers: Snapshots, gpus: list[tuple[int, int]]) -> Buffers:
         every = [workers[rank].buffers[lane] for rank, lane in gpus]
@@ -157,7 +184,7 @@ class EvaluatedRun:
 
     def _evaluate_next(self, snapshots: Snapshots) -> None:
         scores = self._scores(snapshots) if snapshots else {}
-        if self.simulation.config.evaluation.stop_diverged and has_diverged(scores):
+        if scores and self.recorders[0].must_stop(scores, self.next_step):
             self.steps = replace(self.steps, last=self.next_step)  # `run` records it as the final evaluation
             self.cluster.engine.stop()
         else:

@@ -1,0 +1,64 @@
+"""Checks and defaults for problem=quadratic and problem=consensus, which have a known optimum and no data."""
+
+import math
+
+from distsgd.runner.configuration.factories import make_algorithm
+from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.identity import chosen
+from distsgd.runner.schema import Config
+
+UNUSED = ("dataset", "model", "sampling", "batch_size", "tokens")
+MOST_VALUES = 2**27  # in all matrices together, which is 1 GB
+
+
+def resolve_settings(config: Config) -> None:
+    """Refuse settings that these problems cannot use, and fill in their own defaults."""
+    name = f"problem={config.choices['problem']}"
+    for key in config.typed:
+        require(key.partition(".")[0] not in UNUSED, key, ..., f"{name} has no data and no network", "leave it out")
+    require(not config.evaluation.validation, "evaluation.validation", ..., f"{name} has no data", "leave it out")
+    require(not config.save_model, "save_model", True, f"{name} has no model to save", "leave it out")
+    problem = config.problem
+    changed = {"batched": problem.batched, "compile": problem.compile, "accumulate": problem.accumulate > 1}
+    for key, is_changed in (changed | {"autocast": problem.autocast is not None}).items():
+        require(not is_changed, f"problem.{key}", problem[key], "is for neural networks", "leave it out")
+    _check_numbers(config)
+    config.update(save_model=False, batch_size=1, gpus_per_node=config["gpus_per_node"] or 1)
+    config["evaluation"]["train_samples"] = 0  # the loss is the training loss
+    if config.launcher.simulated:
+        config["record_every"] = config.record_every or 1000
+    if problem.kind == "consensus" and config.evaluation.model == "auto":  # the mean model is at the optimum anyway
+        config["evaluation"]["model"] = "workers"
+
+
+def _check_numbers(config: Config) -> None:
+    problem = config.problem
+    dimension = problem["dimension"]
+    require(
+        type(dimension) is int and dimension >= 1, "problem.dimension", dimension, "must be a whole number, 1 or more"
+    )
+    for key in {"heterogeneity", "noise", "distance", "mu", "L"} & {*problem}:
+        value = problem[key]
+        is_number = type(value) in (int, float) and 0 <= value < math.inf
+        require(is_number, f"problem.{key}", value, "must be a number, 0 or more")
+    if problem.kind == "quadratic":
+        allowed = f"must be above 0, and at most problem.L={problem['L']}"
+        require(0 < problem["mu"] <= problem["L"], "problem.mu", problem["mu"], allowed)
+
+
+def check_resolved(config: Config) -> None:
+    """Refuse a problem that is too large, or that the method cannot solve."""
+    dimension = config.problem["dimension"]
+    matrices = config.workers if config.problem.kind == "quadratic" else 1
+    if matrices * dimension**2 > MOST_VALUES:
+        most = math.isqrt(MOST_VALUES // matrices)
+        problem = f"the matrices of {config.workers} workers would take more than 1 GB"
+        raise ConfigError("problem.dimension", dimension, problem, f"use at most {most}")
+    algorithm = make_algorithm(config)
+    mixes = "parameters" in getattr(algorithm, "sends", {"parameters"}) and not getattr(
+        algorithm, "begins_alike", False
+    )
+    if config.problem.kind == "consensus" and (config.servers or not mixes):
+        problem = "problem=consensus needs a method that averages workers who begin at different points"
+        remedy = "use dpsgd or sgp; with topology=complete they take the exact mean"
+        raise ConfigError("algorithm", chosen(config, "algorithm"), problem, remedy)

@@ -1,0 +1,166 @@
+"""Problems with a known optimum: random quadratics, and pure consensus. They need neither data nor a network.
+
+Worker i of `problem=quadratic` has f_i(x) = ||A_i x - b_i||^2 / 2, as in Vogels et al., NeurIPS 2021, arXiv:2110.04175.
+The workers of `problem=consensus` begin at different points and get zero gradients, so only their mixing moves them.
+The loss of both is the suboptimality f(x) - f(x*), where f is the mean of the f_i.
+"""
+
+import copy
+import math
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Any, Self
+
+import torch
+from torch import Tensor, nn
+
+from distsgd.runner.problem import Problem, Score
+from distsgd.runner.randomness import generator
+from distsgd.runner.schema import Config
+
+STEPS_PER_EPOCH = 10
+Batch = tuple[Tensor, Tensor]
+
+
+class Quadratics:
+    """The objectives of all workers, as a `Dataset`. A worker's batch is its (A_i, b_i).
+
+    A is (n, d, d), b and `starts` are (n, d), and `optimum` is (d,). The only test batch is f's Hessian with x*.
+    """
+
+    judged_by = "loss"
+    classes = 1
+    test_size = 1
+
+    def __init__(self, config: Config) -> None:
+        settings = config.problem
+        n = config.workers
+        d = settings["dimension"]
+        stream = generator(config.seed, settings.kind)
+        self.shape = (d, d)
+        self.gpus_per_worker = config.gpus_per_worker
+        self.train_size = STEPS_PER_EPOCH * config.global_batch_size
+        self.noise = settings.get("noise", 0)
+        if settings.kind == "consensus":
+            self.A = _normal(stream, n, 0, d)  # no rows, so the loss and its gradient are zero
+            self.b = _normal(stream, n, 0)
+            self.starts = _normal(stream, n, d)
+            self.optimum = self.starts.mean(0)
+            self.hessian = torch.eye(d, dtype=torch.float64)
+        else:
+            self.A = _matrices(stream, n, d, settings["mu"], settings["L"])
+            self.hessian = (self.A.mT @ self.A).mean(0)
+            residuals = _residuals(stream, self.A, self.hessian, settings["heterogeneity"])
+            self.starts = torch.zeros(n, d, dtype=torch.float64)
+            self.optimum = settings["distance"] * nn.functional.normalize(_normal(stream, d), dim=0)
+            self.b = self.A @ self.optimum - residuals
+
+    @property
+    def train_labels(self) -> Tensor:
+        return torch.zeros(self.train_size, dtype=torch.int64)
+
+    def fingerprint(self) -> None:
+        """The settings and the seed determine everything."""
+
+    def to(self, device: str | torch.device | None = None, dtype: torch.dtype | None = None) -> Self:
+        other = copy.copy(self)
+        other.A = self.A.to(device, dtype)
+        other.b = self.b.to(device, dtype)
+        other.hessian = self.hessian.to(device)
+        other.optimum = self.optimum.to(device)
+        return other
+
+    def batches(self, sampler: object, rank: int, seed: int) -> "_Objective":
+        worker = rank // self.gpus_per_worker % len(self.A)  # the ranks of servers come after the workers'
+        A = self.A[worker]
+        shift = self.noise / math.sqrt(self.shape[0]) * torch.linalg.inv(A.T) if self.noise else None
+        return _Objective(A, self.b[worker], shift, seed, rank)
+
+    def test_batches(self, batch_size: int, part: int = 0, parts: int = 1) -> Iterator[Batch]:
+        if part == 0:
+            yield self.hessian, self.optimum
+
+
+def _normal(stream: torch.Generator, *shape: int) -> Tensor:
+    return torch.randn(shape, generator=stream, dtype=torch.float64)
+
+
+def _matrices(stream: torch.Generator, n: int, d: int, mu: float, L: float) -> Tensor:
+    """Return n random matrices whose singular values are evenly spaced from mu to L."""
+    U, _, Vh = torch.linalg.svd(_normal(stream, n, d, d))
+    A: Tensor = (U * torch.linspace(mu, L, d, dtype=torch.float64)) @ Vh
+    return A
+
+
+def _residuals(stream: torch.Generator, A: Tensor, hessian: Tensor, heterogeneity: float) -> Tensor:
+    """Return A_i x* - b_i for each worker. The gradients at x* then sum to 0, and their mean square is as given."""
+    n, d, _ = A.shape
+    minima = _normal(stream, n, d, 1)
+    common = torch.linalg.solve(hessian, (A.mT @ A @ minima).mean(0))
+    residuals: Tensor = A @ (common - minima)
+    spread = float((A.mT @ residuals).square().sum()) / n
+    return residuals[..., 0] * (math.sqrt(heterogeneity / spread) if n > 1 else 0.0)
+
+
+@dataclass(eq=False)
+class _Objective:
+    """The `Batches` of one process. Moving b by `shift` times normal noise adds white noise to the gradient."""
+
+    A: Tensor
+    b: Tensor
+    shift: Tensor | None
+    seed: int
+    rank: int
+
+    def __call__(self, draw: int) -> Batch:
+        if self.shift is None:
+            return self.A, self.b
+        noise = _normal(generator(self.seed, "gradient noise", self.rank, draw), len(self.b))
+        return self.A, self.b + self.shift @ noise.to(self.b)
+
+    def close(self) -> None:
+        pass
+
+
+class Point(nn.Module):
+    """The model of these problems: a vector x, which maps A to A x."""
+
+    def __init__(self, dimension: int) -> None:
+        super().__init__()
+        self.x = nn.Parameter(torch.zeros(dimension))
+
+    def forward(self, A: Tensor) -> Tensor:
+        return torch.mv(A, self.x)
+
+
+class LeastSquares(Problem):
+    """The `Problem` of `Quadratics`. It needs autograd only where DDP averages the gradients."""
+
+    def __init__(self, quadratics: Quadratics, **settings: Any) -> None:
+        super().__init__(Point(quadratics.shape[0]), **settings)
+        self.starts = quadratics.starts.to(self.device, self.dtype)
+        self.optimum = quadratics.optimum.to(self.device)
+        self._loss = _half_square
+
+    def start_of(self, worker: int) -> Tensor:
+        return self.starts[worker % len(self.starts)].clone()
+
+    def gradient(
+        self, x: Tensor, batch: Batch, key: tuple[int, ...] = (), reducer: Any = None, reduced: Any = None
+    ) -> tuple[Tensor, Tensor]:
+        if reducer is not None:
+            return super().gradient(x, batch, key, reducer, reduced)
+        A, b = batch
+        residual = torch.mv(A, x).sub_(b)
+        return residual.dot(residual).mul_(0.5), torch.mv(A.T, residual)
+
+    def evaluate(self, x: Tensor, batches: Iterable[Batch]) -> Score:
+        for hessian, optimum in batches:
+            error = x.double() - optimum
+            return Score(correct=0, loss=float(error.dot(torch.mv(hessian, error))) / 2, samples=1, in_top5=math.nan)
+        return Score(correct=0, loss=0.0, samples=0)
+
+
+def _half_square(Ax: Tensor, b: Tensor) -> Tensor:
+    residual = Ax - b
+    return residual.dot(residual) * 0.5

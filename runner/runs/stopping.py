@@ -1,0 +1,33 @@
+"""The rules by which an evaluation ends a run early: divergence, a target, or no progress."""
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from distsgd.runner.runs.divergence import ends_runs, has_diverged
+from distsgd.runner.runs.metrics import score_key
+from distsgd.runner.schema import Config
+
+
+@dataclass
+class Progress:
+    """The best score of a run so far, and the number of evaluations since. A loss is negated, so higher is better."""
+
+    best: float = -math.inf
+    evaluations_since: int = 0
+
+    def must_stop(self, config: Config, scores: Mapping[str, Any]) -> bool:
+        """Count an evaluation, and return whether the run ends with it."""
+        rules = config.evaluation
+        if ends_runs(config) and has_diverged(scores):
+            return True
+        if rules.stop_at is None and rules.patience is None:
+            return False
+        sign = -1 if config.judged_by == "loss" else 1
+        value = scores.get(score_key(config.judged_by, config.evaluated_model))
+        score = -math.inf if value is None else sign * value
+        self.evaluations_since = 0 if score > self.best else self.evaluations_since + 1
+        self.best = max(self.best, score)
+        is_reached = rules.stop_at is not None and score >= sign * rules.stop_at
+        return is_reached or self.evaluations_since == rules.patience
