@@ -13,6 +13,8 @@ from distsgd.errors import ConfigError, as_typed, require
 from distsgd.runner import corrections
 from distsgd.runner.schema import Composed, Config, Settings
 
+RATES = ("optimizer.reference_lr", "optimizer.lr")  # the keys whose value may be TUNE
+TUNE = "tune"
 CHOICES = {
     "device": ("auto", "cpu", "cuda"),
     "backend": ("auto", "gloo", "nccl"),
@@ -21,6 +23,8 @@ CHOICES = {
     "evaluation.model": ("auto", "mean", "workers", "centre"),
     "evaluation.own": ("always", "end"),
     "recording.tracker": ("none", "tensorboard", "wandb", "trackio", None),
+    "tuning.by": ("score", "loss", "train_loss", "steps", "time"),
+    "tuning.key": (None, *RATES),
     "server.placement": ("beside_0", "own"),
     "problem.dtype": ("float32", "float64"),
     "problem.autocast": (None, "bfloat16"),
@@ -44,6 +48,8 @@ AT_LEAST = {
     "evaluation.batch_size": 1,
     "evaluation.patience": 1,
     "evaluation.train_samples": 0,
+    "tuning.most_rates": 3,
+    "tuning.refine": 0,
     "server.shards": 1,
     "checkpoint_every": 1,
     "record_every": 1,
@@ -103,9 +109,9 @@ def checked(config: Composed, overrides: Sequence[str] = ()) -> Composed:
     for key, allowed in CHOICES.items():
         if (value := select(config, key)) not in allowed and has(config, key):
             raise ConfigError(key, value, f"must be one of {', '.join(map(as_typed, allowed))}")
-    for key in ("optimizer.lr", "optimizer.reference_lr"):
-        if (value := select(config, key)) is not None:
-            _check_positive(key, value, "must be a positive number")
+    for key in RATES:
+        if (value := select(config, key)) not in (None, TUNE):
+            _check_positive(key, value, "must be a positive number, or tune")
     for key in SHARES:
         if (value := select(config, key)) is not None:
             require(type(value) in (int, float) and 0 <= value < 1, key, value, "must be a share below 1, such as 0.1")
@@ -170,7 +176,8 @@ def known_lr(config: Settings) -> float | None:
     """Return the learning rate, or None if it depends on values that are not resolved yet."""
     config = Config(config)
     inputs = config.batch_size, config.gpus_per_node, config.optimizer.get("reference_lr")
-    return None if config.optimizer.get("lr") is None and None in inputs else scaled_lr(config)
+    is_open = TUNE in config.optimizer.values() or (config.optimizer.get("lr") is None and None in inputs)
+    return None if is_open else scaled_lr(config)
 
 
 def follows_rule(config: Settings) -> bool:

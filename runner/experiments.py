@@ -64,7 +64,7 @@ def list_runs(
     """List each run with its status, settings and score."""
     if status is not None and status not in STATUSES:
         raise unknown_name("--status", status, STATUSES)
-    runs = [run for run in options.read(results_dir, experiment, where) if run.readable]
+    runs = [run for run in options.read(results_dir, experiment, where, trials=True) if run.readable]
     if not (chosen := [run for run in runs if status in (None, run.status)]):
         statuses = ", ".join(sorted({run.status for run in runs}))
         raise LookupError(f"no run is {status}; found: {statuses}" if runs else "none of these runs can be read")
@@ -158,7 +158,9 @@ def archive(
     """
     path = output or results_dir / "archives" / f"{experiment or 'all'}{archives.ENDING}"
     require(path.name.endswith(archives.ENDING), "--output", path, f"must end in {archives.ENDING}")
-    folders = [run.folder for run in options.read(results_dir, experiment, where) if run.summary is not None]
+    folders = [
+        run.folder for run in options.read(results_dir, experiment, where, trials=True) if run.summary is not None
+    ]
     if not folders:
         raise LookupError("none of these runs has finished; `experiments list` shows their status")
     archives.write(path, results_dir / "runs" / (experiment or ""), folders)

@@ -17,7 +17,7 @@ from distsgd.core.conf.build import renamed, targets
 from distsgd.core.conf.declarations import declared
 from distsgd.core.conf.yaml_files import read_yaml
 from distsgd.errors import as_typed as as_typed
-from distsgd.runner.config import follows_rule
+from distsgd.runner.config import RATES, TUNE, follows_rule
 from distsgd.runner.corrections import OF_READING
 from distsgd.runner.schema import Settings
 
@@ -33,6 +33,7 @@ OUTSIDE = {
     "launcher", "results_dir", "rerun", "dry_run", "checkpoint_every", "data", "offload", "save_model",
     "record_every", "warmup_iterations", "tensorboard", "recording", "checkpoint_every_s",
     "cluster.compute.trace",  # its content is hashed as trace_sha256
+    "tuning.wait",
     "cost.frozen_bytes",  # only plans use it
     "dataset.root", "dataset.download", "dataset.loader_processes", "dataset.tokenizer",
     "dataset.evaluated_samples",  # part of data_fingerprint if it leaves samples out
@@ -114,7 +115,8 @@ def as_before(key: str, choices: Mapping[str, Any]) -> dict[str, Any]:
 
 def _top_values(config: Settings) -> dict[str, Any]:
     skipped = {*GROUPS, *VIRTUAL_GROUPS, *OUTSIDE}
-    return dict(flat({key: value for key, value in config.items() if key not in skipped and value != UNKNOWN}))
+    values = flat({key: value for key, value in config.items() if key not in skipped and value != UNKNOWN})
+    return {key: value for key, value in values if key not in OUTSIDE}
 
 
 def _group_values(config: Settings, group: str) -> dict[str, Any]:
@@ -242,6 +244,9 @@ def settings_told(config: Settings) -> list[str]:
             changed["optimizer.lr"] = lr
         if group not in ("algorithm", "compression"):
             changed |= _changed_in(config, group)
+    if (tuned := changed.pop("tuning.key", None)) and not config.tuning.trial:  # the rate is a result
+        hidden = (hidden | {*RATES}) - {tuned}
+        changed[tuned] = TUNE
     return [f"{key}={as_typed(value)}" for key, value in changed.items() if key not in hidden]
 
 

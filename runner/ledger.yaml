@@ -24,6 +24,17 @@
   evaluation.patience: null
   evaluation.validation: null
   evaluation.train_samples: null
+  tuning.by: score
+  tuning.target: null
+  tuning.seeds:
+  - 1000
+  tuning.validation: 0.1
+  tuning.start: null
+  tuning.factor: 2.0
+  tuning.most_rates: 12
+  tuning.refine: 0
+  tuning.key: null
+  tuning.trial: false
 algorithm/allreduce:
   _target_: algorithms.allreduce.AllReduce
   worker: node

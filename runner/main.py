@@ -7,22 +7,27 @@ import os
 import signal
 import sys
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from distsgd.runner import version
 from distsgd.runner.commands import help as helps
 from distsgd.runner.commands.announcements import announcements, introduction, warnings
-from distsgd.runner.configuration import one_machine
+from distsgd.runner.configuration import one_machine, tuning
 from distsgd.runner.configuration.compose import compose_all, naming
 from distsgd.runner.configuration.mistakes import with_others
 from distsgd.runner.configuration.short_names import in_full
-from distsgd.runner.configuration.typed import key_of, settings
+from distsgd.runner.configuration.typed import key_of, settings, without_folders
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.machine import terminal, variables
 from distsgd.runner.runs.folder import run_folder
-from distsgd.runner.schema import Cell, ComposedCell, Config, Settings
+from distsgd.runner.schema import Cell, Composed, ComposedCell, Config, Settings
 from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.flags import StudyFlags, split_flags
+
+if TYPE_CHECKING:
+    from distsgd.runner.tuning.search import Search
 
 
 @dataclass
@@ -35,6 +40,7 @@ class Command:
     composed: list[list[ComposedCell]]
     resolved: list[list[Config]] = field(default_factory=list)
     flags: StudyFlags = field(default_factory=StudyFlags, kw_only=True)
+    searches: list["Search"] = field(default_factory=list, kw_only=True)  # for the rates that are `tune`
 
 
 def main() -> None:
@@ -66,7 +72,10 @@ def _main(arguments: list[str]) -> int:
         cells = plan(command)
     finally:
         signal.signal(signal.SIGINT, on_interrupt)
-    status = run(cells, is_brief=bool(command.studies))
+    if any(tuning.is_open(config) for config, _ in cells):
+        status = tune_and_run(command, cells)
+    else:
+        status = run(cells, is_brief=bool(command.studies))
     has_results = not any(config.dry_run or config.launcher.node_rank for config, _ in cells)
     if status < 128 and has_results:  # from 128 on, a signal stopped the runs
         report(command)
@@ -103,7 +112,7 @@ def parse_settings(words: list[str], baseline: bool = False) -> Command:
     for config, _ in (cell for cells in composed for cell in cells) if studies else ():
         config["save_model"] = bool(config.save_model)  # a study has hundreds of runs
     if baseline and composed[0]:
-        composed[0] += one_machine.baselines(words, composed[0])
+        composed[0] += map(_provisional, one_machine.baselines(words, composed[0]))
     return Command(words, baseline, studies, composed)
 
 
@@ -146,13 +155,65 @@ def run(cells: list[Cell], is_brief: bool = False) -> int:
     return run_all(cells, console, is_brief and console.is_terminal)
 
 
-def report(command: Command) -> None:
-    """Print the table of each study, save its figures, and name the runs that they lack."""
-    for (study, scale), configs, cells in zip(command.studies, command.resolved, command.composed, strict=False):
-        from distsgd.runner.studies import missing
-        from distsgd.runner.studies.study_runs import show, unfinished
+def tune_and_run(command: Command, cells: list[Cell]) -> int:
+    """Search for the open rates, put the chosen ones into the command's runs, and make these."""
+    from rich.console import Console
 
-        part = catalogue.narrowing([*command.words, *(f"only.{each}" for each in command.flags.where)])
+    from distsgd.runner.commands.tuning import run_to_the_end, tune
+    from distsgd.runner.tuning.search import searches_of
+
+    prepare = partial(_derived, command)
+    command.searches = searches_of(cell for cell in cells if tuning.is_open(cell[0]))
+    status = tune(command.searches, prepare)
+    if status >= 128:
+        return status
+    lines = [(config, each.final(words)) for each in command.searches if each.best for config, words in each.cells]
+    finals = {run_folder(config): [cell] for (config, _), cell in zip(lines, prepare(lines), strict=True)}
+
+    def settled(config: Config, words: list[str]) -> list[Cell]:
+        return finals.get(run_folder(config), []) if tuning.is_open(config) else [(config, words)]
+
+    for number, (configs, composed) in enumerate(zip(command.resolved, command.composed, strict=True)):
+        own = [cell for config, (_, words) in zip(configs, composed, strict=True) for cell in settled(config, words)]
+        command.resolved[number] = [config for config, _ in own]
+        command.composed[number] = [(Composed(config), words) for config, words in own]
+    if not (ready := [cell for each in cells for cell in settled(*each)]):
+        return status
+    if any(config.dry_run for config, _ in ready):
+        return max(status, run(ready))
+    return max(status, run_to_the_end(ready, Console(highlight=False), is_brief=True))
+
+
+def _derived(command: Command, lines: list[tuple[Config, list[str]]]) -> list[Cell]:
+    """Compose and resolve the lines of a search. Each comes with the run that it stands for."""
+    words, folders = without_folders(command.words)
+    shared = [
+        *(word for word in words if key_of(word).startswith("hydra")),
+        *(f"--config-dir={each}" for each in folders),
+    ]
+    cells = _cells([[*line, *shared] for _, line in lines]) if lines else []
+    for (origin, _), (config, _) in zip(lines, cells, strict=True):
+        config["save_model"] = origin.save_model and not config.tuning.trial
+        if command.baseline and origin.algorithm == one_machine.METHOD:
+            one_machine.without_method(config)
+    return _resolve(cells, name_line=True)
+
+
+def report(command: Command) -> None:
+    """Print the table of each study or tuned sweep, save its figures, and name the runs that they lack."""
+    if not (command.studies or command.searches):
+        return
+    from distsgd.runner.commands.tuning import show_searches
+    from distsgd.runner.studies import missing
+    from distsgd.runner.studies.of_sweep import study_of
+    from distsgd.runner.studies.study_runs import show, unfinished
+
+    part = catalogue.narrowing([*command.words, *(f"only.{each}" for each in command.flags.where)])
+    studies = command.studies or [(study_of(command.words, [each.cells[0] for each in command.searches]), "")]
+    part = part if command.studies else ""
+    for (study, scale), configs, cells in zip(studies, command.resolved, command.composed, strict=True):
+        if not configs:  # their searches have not ended
+            continue
         shown = show(study, scale, configs, Path(configs[0].results_dir).expanduser(), part, command.flags.size)
         lacking = unfinished([(config, words) for config, (_, words) in zip(configs, cells, strict=True)])
         lines = [
@@ -162,6 +223,9 @@ def report(command: Command) -> None:
         if lacking and configs[0].launcher.on_slurm:
             lines.append("When jobs have finished, repeat this command for the table and the figures.")
         print(*filter(None, lines), sep="\n", flush=True)
+    first, scale = studies[0]
+    for line in show_searches(command.searches, "-".join(filter(None, [first.stem, scale])) + part):
+        print(line)
 
 
 def _check_same_tracker(one: Config, other: Config) -> None:
@@ -182,7 +246,12 @@ def _lines(words: list[str]) -> list[list[str]]:
 
 
 def _cells(lines: list[list[str]]) -> list[ComposedCell]:
-    return [cell for cells in compose_all(lines) for cell in cells]
+    return [_provisional(cell) for cells in compose_all(lines) for cell in cells]
+
+
+def _provisional(cell: ComposedCell) -> ComposedCell:
+    tuning.make_provisional(cell[0])
+    return cell
 
 
 def _resolve(cells: list[ComposedCell], name_line: bool = False) -> list[Cell]:

@@ -36,6 +36,21 @@ class EvaluationSchema:
 
 
 @dataclass
+class TuningSchema:
+    by: str = "score"
+    target: float | None = None
+    seeds: Any = field(default_factory=lambda: [1000])
+    validation: float = 0.1
+    start: float | None = None
+    factor: float = 2.0
+    most_rates: int = 12
+    refine: int = 0
+    wait: bool = True
+    key: str | None = None
+    trial: bool = False
+
+
+@dataclass
 class ServerSchema:
     placement: str = "beside_0"
     shards: int = 1
@@ -77,6 +92,7 @@ class Schema:
     threads_per_worker: int = 1
     offload: bool = field(default=False, kw_only=True)
     evaluation: EvaluationSchema = field(default_factory=EvaluationSchema)
+    tuning: TuningSchema = field(default_factory=TuningSchema, kw_only=True)
     server: ServerSchema = field(default_factory=ServerSchema)
     results_dir: str = "results"
     rerun: bool = False
@@ -238,6 +254,11 @@ class Settings(_Attributes, dict[str, Any]):
     def timing_only(self) -> bool:
         """Whether the run only simulates time and computes no gradients (problem=none)."""
         return self.problem.kind == "none"
+
+    @property
+    def tuning(self) -> TuningSchema:
+        """The settings of the search for a rate. Older configurations have none."""
+        return TuningSchema(**self.get("tuning", {}))
 
     @property
     def is_analytic(self) -> bool:

@@ -52,10 +52,12 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "training": "machine data runs cluster emulation configuration runtimes runtimes.real runtimes.virtual",
     "launchers": "machine runs emulation configuration training",
     "studies": "runs configuration report",
+    "tuning": "runs configuration",
     "claims": "runs configuration report studies",
     "planning": "data runs cluster configuration report runtimes training",
     "racing": "data runs cluster configuration report training launchers planning",
-    "commands": "machine data runs cluster emulation configuration launchers report studies claims planning racing",
+    "commands": "machine data runs cluster emulation configuration launchers report studies claims planning racing "
+    "tuning",
 }
 COMMANDS = {"main", "experiments"}
 """These top-level modules may import every package."""

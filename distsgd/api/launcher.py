@@ -18,6 +18,7 @@ from distsgd.api.caller import Answer, Request
 from distsgd.errors import ConfigError, as_typed, require
 from distsgd.runner import main as command_line
 from distsgd.runner.configuration.own_code import with_targets
+from distsgd.runner.configuration.tuning import is_open
 from distsgd.runner.configuration.typed import key_of, settings
 from distsgd.runner.machine import locks, sockets, variables
 from distsgd.runner.runs.folder import RunFolder, run_folder
@@ -68,6 +69,9 @@ def parse(request: Request) -> command_line.Command:
         remedy = f"type `run-experiment experiment={study.name}`, then read the results with distsgd.runs()"
         raise ConfigError("experiment", study.name, "is a study of many runs, and one call is one run", remedy)
     command = command_line.parse_settings(words)
+    for config, _ in command.composed[0]:
+        remedy = "type the command `run-experiment`, then read the results with distsgd.runs()"
+        require(not is_open(config), str(config.tuning.key), "tune", "makes many runs, and one call is one run", remedy)
     for key, count in Counter(map(key_of, command.words)).items():
         require(count == 1, key, ..., "is set more than once", "keep one of the values")
     return command

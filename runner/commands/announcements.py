@@ -118,6 +118,8 @@ def _derived(config: Config) -> Iterator[str]:
 
 
 def _learning_rate(config: Config) -> str:
+    if config.tuning.key and not config.tuning.trial:
+        return "lr tuned"
     lr, reference, batch = config.optimizer["lr"], config.optimizer.get("reference_lr"), batch_of_lr(config)
     is_scaled = reference is not None and batch != 256 and lr == reference * batch / 256
     return f"lr {lr:.4g}" + (f" = reference_lr {reference:g} x {batch} / 256" if is_scaled else "")

@@ -19,6 +19,7 @@ Try
   run-experiment algorithm=sgp nodes=32 launcher=simulated cluster=10gbe   a simulated cluster
   run-experiment experiment=sgp/scaling                                    reproduce a figure of a paper
   run-experiment algorithm=mine:Method model=mine:Net                      your own classes, from mine.py
+  run-experiment -m algorithm=dpsgd,sgp seed=0,1,2 optimizer.lr=tune       each method at its own best rate
   experiments table                                                        show the results
 """
 CLOSING = """\
@@ -71,7 +72,9 @@ def text(arguments: list[str]) -> str:
         options = sorted({path.stem for folder in folders for path in (folder / group).glob(IN_A_FOLDER)})
         heading = f"  {group}".ljust(indent)
         lines += textwrap.wrap(heading + ", ".join(options), width, subsequent_indent=" " * indent)
-    known = textwrap.wrap(", ".join(catalogue.names()), width, initial_indent="  ", subsequent_indent="  ")
+    known = textwrap.wrap(
+        ", ".join(catalogue.names(own_folders(arguments))), width, initial_indent="  ", subsequent_indent="  "
+    )
     about = "Papers (experiment=study, with scale=virtual, laptop, timing or paper): the runs behind a table or figure"
     flags = "  --where nodes=4,8 selects some of a study's runs; --size 3.3x2.4 gives its figures' size in inches"
     return "\n".join([OPENING, "Choose (group=option)", *lines, "", about, *known, flags, "", CLOSING])

@@ -15,7 +15,7 @@ import typer
 from distsgd.core.conf.build import nearest
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.report.formats import FORMATS, Table, markdown_prose, terminal
-from distsgd.runner.runs.finding import filter_runs, find_runs, in_place_of, read_run
+from distsgd.runner.runs.finding import filter_runs, find_runs, in_place_of, read_run, without_trials
 from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import shorten
 from distsgd.runner.runs.run import Run
@@ -112,8 +112,11 @@ def prose(text: str, table_format: Format) -> str:
     return "\n".join(map(markdown_prose, text.split("\n"))) if table_format == Format.markdown else text
 
 
-def read(results_dir: Path, experiment: str | None, where: Sequence[str] | None) -> list[Run]:
-    """Return an experiment's runs for a report, and print what could not be read."""
+def read(results_dir: Path, experiment: str | None, where: Sequence[str] | None, trials: bool = False) -> list[Run]:
+    """Return an experiment's runs for a report, and print what could not be read.
+
+    Tuning runs are left out, unless `trials` is set or a condition asks for them.
+    """
     if experiment and "/" in experiment and catalogue.is_study(experiment):
         paper = experiment.partition("/")[0]
         remedy = f"name that folder, or use `run-experiment experiment={experiment}` or `experiments report {paper}`"
@@ -121,7 +124,7 @@ def read(results_dir: Path, experiment: str | None, where: Sequence[str] | None)
     runs, _ = settled(find_runs(results_dir, experiment, tell=say))
     unreadable = {run.folder: run for run in runs if not run.readable}
     _print_problems(unreadable.values())  # now, because the filter fails if no run is left
-    chosen = filter_runs(runs, where or (), say)
+    chosen = filter_runs(runs if trials else without_trials(runs, where or ()), where or (), say)
     _print_problems(run for run in chosen if run.folder not in unreadable)
     return chosen
 

@@ -55,7 +55,7 @@ def _unchanged(cells: Sequence[Cell]) -> Iterator[Cell]:
         try:
             provenance.check(config)
             provenance.import_code(config)
-            if not config.timing_only:
+            if not (config.timing_only or config.is_analytic):
                 provenance.check_data(config, prepare(json.dumps(config.dataset)))
         except (ConfigError, RunFailedError) as error:
             say(f"{run_folder(config)}: not resubmitted: {error}")

@@ -4,13 +4,14 @@ import re
 from collections.abc import Sequence
 
 from distsgd.runner.configuration.compose import compose, naming
-from distsgd.runner.schema import ComposedCell
+from distsgd.runner.schema import Composed, ComposedCell
 
 _DISTRIBUTED = re.compile(
     r"\+{0,2}(algorithm|topology|compression|server|failures|sampling|nodes|evaluation\.model"
     r"|cluster\.(inter|links|regions|core_bandwidth|compute\.(slow|sleep_ranks))|launcher\.(rendezvous|node_rank))[.=]"
 )
 """Settings that only mean something for several machines."""
+METHOD = {"_target_": "distsgd.algorithms.allreduce.AllReduce", "worker": "node"}
 
 
 def alone(line: list[str]) -> list[str]:
@@ -30,8 +31,13 @@ def baselines(line: list[str], cells: Sequence[ComposedCell]) -> list[ComposedCe
         line += ["-m", f"optimizer={','.join(sorted({str(config.choices['optimizer']) for config, _ in cells}))}"]
     with naming(line):
         found = compose(line)
-    for config, _ in found:  # remove what a preset has set for its own method
-        config["algorithm"] = {"_target_": "distsgd.algorithms.allreduce.AllReduce", "worker": "node"}
-        config["topology"], config["compression"] = {"_target_": None}, {}
-        config["choices"] |= {"topology": "none", "compression": "none"}
+    for config, _ in found:
+        without_method(config)
     return found
+
+
+def without_method(config: Composed) -> None:
+    """Remove what a preset has set for its own method."""
+    config["algorithm"] = {**METHOD}
+    config["topology"], config["compression"] = {"_target_": None}, {}
+    config["choices"] |= {"topology": "none", "compression": "none"}

@@ -29,6 +29,7 @@ from distsgd.runner.configuration import (
     slurm_settings,
     speedups,
     tokenizing,
+    tuning,
 )
 from distsgd.runner.configuration.factories import make_algorithm, make_sampler, make_span
 from distsgd.runner.configuration.graphs import make_graph
@@ -54,6 +55,7 @@ def resolve(composed: Composed) -> Config:
     launcher = _RULES.get(config.launcher.kind, _Local)()
     protection.refuse_stored_secret(config)
     run_variables.resolve(config)
+    tuning.resolve_settings(config)
     run_length.choose_unit(config, config.typed)
     inherited.drop_unused_settings(config)
     if config.is_analytic:
@@ -81,6 +83,7 @@ def resolve(composed: Composed) -> Config:
     if dataset is not None:
         _check_optimizer(config, steps_per_epoch)
         _check_stopping(config)
+        tuning.check_resolved(config)
     if dataset is not None and not config.is_analytic:
         _check_model(config, dataset, launcher, steps_per_epoch)
     launcher.check_resolved(config)
@@ -348,6 +351,11 @@ def local_ranks(config: Config) -> int:
 def steps_of(config: Config) -> int:
     """Return the number of steps that each worker takes in a run that trains."""
     return config.steps or iterations(config, make_sampler(config, _dataset(config)).iterations_per_epoch)
+
+
+def classes_of(config: Config) -> int | None:
+    """Return the number of classes of a run's data, or the size of its vocabulary."""
+    return None if config.is_analytic else int(_dataset(config).classes)
 
 
 def _dataset(config: Config) -> "Dataset":

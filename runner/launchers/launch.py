@@ -251,6 +251,7 @@ def _shown(run: PlannedRun, progress: Progress, has_bar: bool = True) -> context
     judged_by, in_steps = config.judged_by or "top1", bool(config.steps or config.tokens)
     view = View(config.epochs, config.evaluation.every, config.evaluated_model, judged_by, in_steps)
     view.speed = partial(speed_so_far, run.files, config)
+    view.tells_epochs = not (config.tuning.trial or config.is_analytic)
     view.gpus_per_worker = config.gpus_per_worker
     view.own_ranks = own_ranks(config) if config.launcher.rendezvous else ()
     return shown(run.folder, run.heading, view, progress, has_bar)

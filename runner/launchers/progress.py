@@ -52,6 +52,7 @@ class View:
         self.evaluating: Row | None = None  # the step and epoch of a slow evaluation in progress
         self.speed: Callable[[float], str] = "{:,.0f} samples/s".format
         self.gpus_per_worker = 1
+        self.tells_epochs = True  # whether a log gets a line after each epoch
         self.own_ranks: Sequence[int] = ()  # if the run has other machines too
         self._noted: Row | None = None
 
@@ -212,7 +213,7 @@ def _poll(progress: Progress, run: RunFolder, view: View, task: TaskID, done: th
             view.trained([row for row in trained if row["step"] <= evaluation["step"]])
             trained = [row for row in trained if row["step"] > evaluation["step"]]
             view.evaluated(evaluation)
-            if evaluation["epoch"] >= printed_epoch + 1:
+            if view.tells_epochs and evaluation["epoch"] >= printed_epoch + 1:
                 printed_epoch = math.floor(evaluation["epoch"])
                 yield view.words(evaluation)
                 silence.broken(time.monotonic())

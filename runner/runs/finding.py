@@ -87,6 +87,17 @@ def read_run(run: Run) -> Run:
     return read(run.folder, run.group, file_names)
 
 
+def without_trials(runs: list[Run], where: Iterable[str] = ()) -> list[Run]:
+    """Leave out the runs that only chose a learning rate, unless a condition is about `tuning.trial`."""
+    if any(condition.partition("=")[0] in ("trial", "tuning.trial") for condition in where):
+        return runs
+    kept = [run for run in runs if not (run.readable and "tuning.trial=true" in (run.values.get("settings") or ""))]
+    if runs and not kept:
+        remedy = "repeat their command for the final runs, or show them with --where tuning.trial=true"
+        raise LookupError(f"there are only tuning runs so far; {remedy}")
+    return kept
+
+
 def filter_runs(runs: list[Run], where: Iterable[str], tell: Notify = lambda note: None) -> list[Run]:
     """Keep the runs that meet every condition `key=value[,value]`, or raise LookupError if none does.
 

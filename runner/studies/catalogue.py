@@ -3,15 +3,16 @@
 `conf/experiment/<paper>/<study>.yaml` lists command lines for each scale. The settings that they share are an ordinary
 preset, `conf/experiment/<paper>/<scale>.yaml`. So `experiment=sgp/scaling scale=virtual` expands to several lines
 `-m experiment=sgp/virtual ...`, and all studies of a paper share their runs in results/runs/<paper>/<scale>.
+
+A user's folders of options are searched first. A study there needs no preset.
 """
 
 import hashlib
 import itertools
 import re
 import shlex
-import sys
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
@@ -19,14 +20,17 @@ from typing import Any
 from distsgd.core.conf.build import nearest
 from distsgd.core.conf.yaml_files import IN_A_FOLDER, find_yaml, read_yaml
 from distsgd.core.text import read_text
-from distsgd.runner.config import conf_dir
-from distsgd.runner.configuration.typed import own_folders
+from distsgd.runner.config import RATES as RATES
+from distsgd.runner.config import TUNE, conf_dir
+from distsgd.runner.configuration.own_code import OWN_CODE
+from distsgd.runner.configuration.typed import own_folders, settings
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.identity import is_outside
 from distsgd.runner.studies.file_format import SCALES as SCALES
 from distsgd.runner.studies.file_format import check_format, file_error
 
-RATES = ("optimizer.reference_lr", "optimizer.lr")  # the keys that a study may tune
+WITHOUT_PRESET = {"virtual": ["launcher=simulated"], "laptop": ["launcher=local"]}  # in place of experiment=PRESET
+OF_A_METHOD = ("algorithm", "topology", "server")  # the groups whose settings belong to one method
 BATCHED = "problem.batched=true"  # it only makes a simulation quicker
 MAX_SUFFIX = 150  # characters; a file name can have 255
 
@@ -47,6 +51,8 @@ class Study:
     target: float | dict[str, float] | None = None
     figures: list[dict[str, Any]] = field(default_factory=list)
 
+    folders: Sequence[Path] = field(default=(), kw_only=True)  # the user's folders of options
+
     @property
     def paper(self) -> str:
         return self.name.partition("/")[0]
@@ -64,6 +70,17 @@ class Study:
         """Return the preset of its runs, which is also their folder below results/runs."""
         return f"{self.paper}/{self.of.format(scale=scale)}"
 
+    def opening(self, scale: str) -> list[str]:
+        """Return the words with which its command lines begin."""
+        has_preset = path_of(self.preset(scale), self.folders).is_file()
+        return [f"experiment={self.preset(scale)}"] if has_preset else WITHOUT_PRESET.get(scale, [])
+
+    def recorded_rates(self, scale: str) -> tuple[str, dict[str, float]]:
+        """Return the key of the learning rate, and the values that are recorded for it."""
+        known = tuned(self.paper, self.folders)
+        rates = known.get(self.of.format(scale=scale)) or known.get(scale) or {}  # a preset may have its own
+        return known.get("key", RATES[0]), rates
+
     def notes_at(self, scale: str) -> list[str]:
         return [note for each in self.notes if (note := each if isinstance(each, str) else each.get(scale))]
 
@@ -72,43 +89,59 @@ class Study:
         return [shlex.split(f"{line} {self.common.get(scale, '')}") for line in self.lines[scale]]
 
     def commands(self, scale: str, typed: Sequence[str] = ()) -> list[list[str]]:
-        """Return one command line per line and method, with its tuned learning rate and the `typed` overrides."""
-        known = tuned(self.paper)
-        rates = known.get(self.of.format(scale=scale)) or known.get(scale) or {}  # a preset may have its own
-        rate_key = known.get("key", RATES[0])
+        """Return one command line per line and method, with its recorded learning rate and the `typed` overrides."""
+        rate_key, rates = self.recorded_rates(scale)
         typed_keys, commands = {*map(_key, typed)}, dict[tuple[str, ...], list[str]]()
+        opening = [word for word in self.opening(scale) if _key(word) not in typed_keys]
         for line in self.whole_lines(scale):
-            needs_rate = not ("problem=none" in line or rate_key in typed_keys or {*RATES} & {*map(_key, line)})
+            own_keys = {_key(word) for word in line if word != f"{rate_key}={TUNE}"}
+            needs_rate = not ("problem=none" in line or rate_key in typed_keys or {*RATES} & own_keys)
+            if typed_keys & {*RATES}:
+                line = [word for word in line if word not in (f"{key}={TUNE}" for key in RATES)]
             for method in _values("algorithm", line)[0].split(","):
                 words = [f"algorithm={method}", *(word for word in line if _key(word) != "algorithm")]
                 changed = [*(word for word in words if _key(word) not in typed_keys), *typed]
                 if needs_rate and (rate := _rate(changed, rates) or _rate(words, rates)):
-                    changed.append(f"{rate_key}={rate:g}")
+                    changed = [*(word for word in changed if _key(word) != rate_key), f"{rate_key}={rate:g}"]
                 same = tuple(word for word in changed if word != BATCHED)  # a typed size may merge two lines
                 if same not in commands or {*typed} & {*words}:
-                    commands[same] = ["-m", f"experiment={self.preset(scale)}", *changed]
+                    commands[same] = ["-m", *opening, *changed]
         return [*commands.values()]
 
+    def joined_by(self, method: str, scale: str) -> "Study":
+        """Return the study with only this method, in the runs of its first one. It is tuned if the others are."""
+        lines = self.whole_lines(scale)
+        first = _values("algorithm", lines[0])[0].split(",")[0]
+        rate_key, rates = self.recorded_rates(scale)
+        joined = []
+        for line in (line for line in lines if first in _values("algorithm", line)[0].split(",")):
+            kept = [word for word in line if not _is_of_method(word) or (_key(word) == "topology" and "," in word)]
+            is_tuned = rates and "problem=none" not in line and {*RATES}.isdisjoint(map(_key, line))
+            joined.append(shlex.join([f"algorithm={method}", *kept, *([f"{rate_key}={TUNE}"] if is_tuned else [])]))
+        return replace(self, lines={scale: [*dict.fromkeys(joined)]}, common={})
 
-def names() -> list[str]:
-    """Return the names of all studies."""
-    root = conf_dir() / "experiment"
-    files = (str(path.relative_to(root).with_suffix("")) for path in root.glob(f"*/{IN_A_FOLDER}"))
-    return sorted(filter(is_study, files))
+
+def names(folders: Sequence[Path] = ()) -> list[str]:
+    """Return the names of all studies, with those in the user's `folders`."""
+    roots = [folder / "experiment" for folder in (*folders, conf_dir())]
+    paths = ((root, path) for root in roots for depth in ("", "*/") for path in root.glob(f"{depth}{IN_A_FOLDER}"))
+    files = {str(path.relative_to(root).with_suffix("")) for root, path in paths}
+    return sorted(name for name in files if is_study(name, folders))
 
 
 def of_paper(paper: str) -> list[Study]:
     return [load(name) for name in names() if name.startswith(f"{paper}/")]
 
 
-def load(name: str) -> Study:
+def load(name: str, folders: Sequence[Path] = ()) -> Study:
     """Read and check a study."""
-    if not is_study(name):
-        require(path_of(name).is_file(), "experiment", name, "there is no such study", nearest(name, names()))
+    if not is_study(name, folders):
+        is_there = path_of(name, folders).is_file()
+        require(is_there, "experiment", name, "there is no such study", nearest(name, names(folders)))
         raise ConfigError("experiment", name, "is a preset, not a study", "run it with a separate command")
-    check_format(name, content := read(name))
+    check_format(name, content := read(name, folders))
     lines = {scale: [*_combinations(content.pop(scale))] for scale in SCALES if scale in content}
-    study = Study(name=name, lines=lines, **content)
+    study = Study(name=name, lines=lines, folders=folders, **content)
     for scale in lines:
         try:
             wrong = [line for line in study.whole_lines(scale) if len(_values("algorithm", line)) != 1]
@@ -116,77 +149,107 @@ def load(name: str) -> Study:
             raise file_error(name, f"{scale}: a line cannot be read ({error})", "check its quotes") from error
         if wrong:
             raise file_error(name, f"{' '.join(wrong[0])}: must have exactly one algorithm=")
-    return study
+    return study if path_of(name, folders) == path_of(name) else _as_typed(study)
 
 
-def tuned(paper: str) -> dict[str, Any]:
-    """Return the learning rates that scripts/choose_rates.py has chosen, by preset. The entry `key` is one of RATES."""
-    return read(f"{paper}/tuned") if path_of(f"{paper}/tuned").exists() else {}
+def _as_typed(study: Study) -> Study:
+    """Read the lines of a user's study as if they were typed, so that `topology=my graph.txt` gets its quotes."""
+
+    def typed(line: str) -> str:
+        folders = [f"--config-dir={folder}" for folder in study.folders]
+        words = shlex.split(line)
+        return shlex.join(word if OWN_CODE.fullmatch(word) else settings([word, *folders])[0] for word in words)
+
+    lines = {scale: [*map(typed, own)] for scale, own in study.lines.items()}
+    return replace(study, lines=lines, common={scale: typed(line) for scale, line in study.common.items()})
+
+
+def tuned(paper: str, folders: Sequence[Path] = ()) -> dict[str, Any]:
+    """Return a paper's recorded learning rates by preset, ours and the user's. The entry `key` is one of RATES."""
+    name = f"{paper}/tuned"
+    found: dict[str, Any] = {}
+    for places in ((), folders):
+        for key, value in (read(name, places) if path_of(name, places).exists() else {}).items():
+            found[key] = found.get(key, {}) | value if isinstance(value, dict) else value
+    return found
 
 
 def asked(arguments: list[str]) -> list[tuple[Study, str]]:
     """Return the studies that a command line asks for, each with its scale. Most command lines ask for none."""
     typed, scales = _values("experiment", arguments) or [""], _values("scale", arguments)
     require(len(typed) == 1, "experiment", typed[-1], "is typed twice", "for several, write experiment=ONE,OTHER")
-    wanted, scale = _chosen("experiment", typed[0], names), scales[-1] if scales else "virtual"
-    own = [name for name in wanted if _is_own_preset(name, arguments)]
+    folders = [folder for folder in own_folders(arguments, check=False) if folder.resolve() != conf_dir()]
+    wanted, scale = _chosen("experiment", typed[0], lambda: names(folders)), scales[-1] if scales else "virtual"
+    own = [name for name in wanted if path_of(name, folders) != path_of(name) and not is_study(name, folders)]
     others = [name for name in wanted if name not in own]
-    if not any(map(is_study, others)):
+    if not any(is_study(name, folders) for name in others):
         for name in others:
-            _refuse_misspelt_study(name, arguments)
+            _refuse_misspelt_study(name, folders)
         if scales:
-            raise ConfigError("scale", scale, "needs a study, experiment=<paper>/<study>", nearest("", names()))
+            raise ConfigError("scale", scale, "needs a study, experiment=<paper>/<study>", nearest("", names(folders)))
         return []
     require(not own, "experiment", ",".join(own), "is your preset, not a study", "run it with a separate command")
-    studies = [load(name) for name in wanted]
+    studies = [load(name, folders) for name in wanted]
     for study in studies:
         require(scale in study.lines, "scale", scale, f"{study.name} has no such scale", nearest(scale, study.lines))
-        if not path_of(study.preset(scale)).is_file():
+        is_ours = path_of(study.name, folders) == path_of(study.name)
+        if is_ours and not path_of(study.preset(scale), folders).is_file():
             raise file_error(study.preset(scale), "is missing", f"{study.name} needs this preset at scale={scale}")
     return [(study, scale) for study in studies]
 
 
-def _is_own_preset(name: str, arguments: list[str]) -> bool:
-    """Return whether the user has a preset of this name. It wins over a study, and is no misspelling of one."""
-    folders = [folder for folder in own_folders(arguments, check=False) if folder.resolve() != conf_dir()]
-    path = next(filter(Path.is_file, (find_yaml(folder / "experiment", name) for folder in folders)), None)
-    if path is None or not _holds_study(path):
-        return path is not None
-    if is_study(name) and read_text(path) != read_text(path_of(name)):
-        text = f"warning: {path} is not read, because studies must be in the checkout's conf/experiment"
-        print(text, file=sys.stderr)
-    return False
-
-
-def _refuse_misspelt_study(name: str, arguments: list[str]) -> None:
+def _refuse_misspelt_study(name: str, folders: Sequence[Path]) -> None:
     """Refuse a name that resembles a study. Any other name may be a user's preset."""
+    known = names(folders)
     if path_of(name).is_file():
         if name.endswith("/tuned"):
-            raise ConfigError("experiment", name, "holds learning rates and is not a preset", nearest(name, names()))
+            raise ConfigError("experiment", name, "holds learning rates and is not a preset", nearest(name, known))
         return
-    known = names()
+    if is_study(name, [Path("conf")]):
+        raise ConfigError("experiment", name, "is a study in ./conf, which is not searched", "add --config-dir conf")
     if meant := [each for each in known if each.partition("/")[2].lower() == name.lower()]:
         raise ConfigError("experiment", name, "does not name the paper", f"write {' or '.join(meant)}")
     papers = {each.partition("/")[0] for each in known}
     if name.partition("/")[0] in papers or get_close_matches(name.lower(), known, cutoff=0.8):
-        has_folder = any(word.startswith(("--config-dir", "-cd")) for word in arguments)
-        where = "; put studies in the checkout's conf/experiment; --config-dir is not searched" if has_folder else ""
-        raise ConfigError("experiment", name, "there is no such study", nearest(name, known) + where)
+        where = " in distsgd or in --config-dir" if folders else ""
+        raise ConfigError("experiment", name, f"there is no such study{where}", nearest(name, known))
 
 
 def expand(study: Study, scale: str, arguments: list[str]) -> list[list[str]]:
-    """Return the lines of a study. A typed `algorithm=` selects lines; other typed settings go into every line."""
+    """Return the lines of a study. Typed settings go into every line, but `algorithm=` selects lines.
+
+    A method that the study lacks joins it. Typed settings of methods and topologies are then for that one alone.
+    """
+    selections = _values("algorithm", arguments)
+    if not selections and (own := _values("algorithm._target_", arguments)):  # algorithm=mine:Method, rewritten
+        selections = [",".join(":".join(each.rsplit(".", 1)) for each in own[-1].split(","))]
+        arguments = [word.removeprefix("++") if _is_of_method(word) else word for word in arguments]
+        arguments = [word for word in arguments if _key(word) != "algorithm._target_"]
     rest = [word for word in arguments if _key(word) not in ("experiment", "scale", "algorithm", "-m", "--multirun")]
     overrides = [word for word in rest if "=" in word and not word.startswith("-")]
     flags = [word for word in rest if word not in overrides]
-    commands = study.commands(scale, overrides)
-    for value in _values("algorithm", arguments):
-        known = sorted({_values("algorithm", command)[0] for command in commands})
-        for name in (methods := _chosen("algorithm", value, known.copy)):
+    known = sorted({_values("algorithm", command)[0] for command in study.commands(scale)})
+    chosen = [_chosen("algorithm", value, known.copy) for value in selections]
+    new = [name for name in chosen[0] if name not in known and _is_method(name, study.folders)] if chosen else []
+    commands = study.commands(scale, [word for word in overrides if not (new and _is_of_method(word))])
+    commands += [line for name in new for line in study.joined_by(name, scale).commands(scale, overrides)]
+    for value, methods in zip(selections, chosen, strict=True):
+        left = sorted({_values("algorithm", command)[0] for command in commands})
+        for name in methods:
             problem = f"{study.name} has no run of {name} at scale={scale}"
-            require(name in known, "algorithm", value, problem, nearest(name, known))
+            require(name in left, "algorithm", value, problem, nearest(name, left))
         commands = [command for command in commands if _values("algorithm", command)[0] in methods]
     return [[*command, *flags] for command in commands]
+
+
+def _is_method(name: str, folders: Sequence[Path]) -> bool:
+    """Return whether a name is a user's class or an option of `algorithm`."""
+    is_option = any(find_yaml(folder / "algorithm", name).is_file() for folder in (*folders, conf_dir()))
+    return is_option or OWN_CODE.fullmatch(f"algorithm={name}") is not None
+
+
+def _is_of_method(word: str) -> bool:
+    return _key(word).lstrip("+").partition(".")[0] in OF_A_METHOD
 
 
 def narrowing(arguments: list[str]) -> str:
@@ -201,25 +264,24 @@ def narrowing(arguments: list[str]) -> str:
     return name if name == typed else f"{name}-{hashlib.sha256(typed.encode()).hexdigest()[:6]}"
 
 
-def is_study(name: str) -> bool:
+def is_study(name: str, folders: Sequence[Path] = ()) -> bool:
     """Return whether the file exists and has a title or a source, which presets do not have."""
-    return _holds_study(path_of(name))
-
-
-def _holds_study(path: Path) -> bool:
+    path = path_of(name, folders)
     return path.is_file() and re.search("^(title|source):", read_text(path), re.M) is not None
 
 
-def path_of(name: str) -> Path:
-    """Return the path of a study or preset, which need not exist."""
+def path_of(name: str, folders: Sequence[Path] = ()) -> Path:
+    """Return the path of a study or preset, which need not exist. The user's `folders` come first."""
+    if own := next(filter(Path.is_file, (find_yaml(folder / "experiment", name) for folder in folders)), None):
+        return own
     path = conf_dir() / "experiment" / f"{name}.yaml"
     others = () if path.is_file() else path.parent.glob(IN_A_FOLDER)
     return next((other for other in others if other.stem == path.stem), path)
 
 
-def read(name: str) -> dict[str, Any]:
+def read(name: str, folders: Sequence[Path] = ()) -> dict[str, Any]:
     """Return the content of a study or preset."""
-    content, _ = read_yaml(path_of(name))
+    content, _ = read_yaml(path_of(name, folders))
     if not isinstance(content, dict):
         raise file_error(name, "must have a key and its value on each line")
     return {**content}

@@ -18,6 +18,14 @@ def gpu_of(config: Config) -> str | None:
     return torch.cuda.get_device_name() if config.device == "cuda" else None
 
 
+def _tuning(config: Config) -> Row:
+    """Mark a tuning run, or a run whose rate a search has chosen."""
+    settings = config.tuning
+    if settings.trial:
+        return {"trial": True}
+    return {"tuned": settings.key} if settings.key else {}
+
+
 def summarise(
     config: Config,
     totals: Tensor,
@@ -72,6 +80,7 @@ def summarise(
         "batch_size": config.batch_size,
         "global_batch_size": config.global_batch_size,
         "lr": config.optimizer["lr"],
+        **_tuning(config),
         "seed": config.seed,
         "epochs": config.epochs,
         "iterations": taken if diverged_at is None else int(totals[:, 2].max()),

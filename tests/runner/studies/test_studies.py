@@ -84,8 +84,8 @@ def test_a_typed_method_chooses_among_the_lines() -> None:
         [nodes] = [word for word in line if word.startswith("nodes=")]
         [method] = [word for word in line if word.startswith("algorithm=")]
         assert f"optimizer.reference_lr={rates[f'{method} {nodes}']:g}" in line
-    with refused("algorithm", "easgd", mentions="sgp/accuracy"):
-        lines_of("experiment=sgp/accuracy", "algorithm=easgd")
+    with refused("algorithm", "unheard_of", mentions="sgp/accuracy"):
+        lines_of("experiment=sgp/accuracy", "algorithm=unheard_of")
     with refused("algorithm", "sgp,allredcue", mentions=["allredcue", "allreduce?"]):
         lines_of("experiment=sgp/accuracy", "algorithm=sgp,allredcue")
     with refused("algorithm", "sgp", mentions="sgp/accuracy"):

@@ -1,0 +1,138 @@
+"""Takes the searches of a command from round to round, on this machine or on SLURM."""
+
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+
+from rich.console import Console
+
+from distsgd.runner.commands import waiting
+from distsgd.runner.commands.options import settled
+from distsgd.runner.errors import require
+from distsgd.runner.identity import method_name
+from distsgd.runner.launchers.launch import dry_run, run_all
+from distsgd.runner.launchers.planned_runs import PlannedRun, say, titles
+from distsgd.runner.launchers.spending import spending
+from distsgd.runner.report.figures import save
+from distsgd.runner.report.searches import MOST_SEARCHES, Tried, draw_searches
+from distsgd.runner.runs.finding import read_run
+from distsgd.runner.runs.folder import run_folder
+from distsgd.runner.runs.run import ACTIVE, Run
+from distsgd.runner.schema import Cell, Config
+from distsgd.runner.tuning.search import Line, Search
+
+Prepare = Callable[[list[tuple[Config, Line]]], list[Cell]]
+"""Composes and resolves command lines. Each comes with the run from which it is derived."""
+LEAVING = "You may stop this command with Ctrl-C. The jobs go on, and the same command continues from them."
+
+
+def names_of(searches: Sequence[Search]) -> list[str]:
+    """Name each search by its method, its size, and the settings that set it apart."""
+    named = titles([search.cells[0] for search in searches])
+    pairs = zip(named, searches, strict=True)
+    return [
+        name if each.seeds == [each.config.seed] else name.replace(f" seed {each.config.seed}", "")
+        for name, each in pairs
+    ]
+
+
+def tune(searches: Sequence[Search], prepare: Prepare) -> int:
+    """Run rounds until each search has ended, or cannot go on. Return the exit status."""
+    console = Console(highlight=False)
+    for search in searches:
+        _check_seeds(search)
+    for line in _plan(searches):
+        say(console, line)
+    names = dict(zip(searches, names_of(searches), strict=True))
+    going = [*searches]
+    status = 0
+    number = 0
+    while going:
+        number += 1
+        lines = [search.trials() for search in going]
+        cells = prepare([(search.config, line) for search, own in zip(going, lines, strict=True) for line in own])
+        missing = [cell for cell in cells if cell[0].rerun or _read(cell).summary is None]
+        if missing:
+            say(console, f"tuning, round {number}: {len(missing)} runs")
+            if cells[0][0].dry_run:
+                return dry_run(missing, console)
+            status = max(status, run_to_the_end(missing, console, is_brief=True))
+        if status >= 128:  # a signal
+            return status
+        runs = map(_read, cells)
+        ended = []
+        for search, own in zip(going, lines, strict=True):
+            trials = [next(runs) for _ in own]
+            if problem := _problem(trials):
+                say(console, f"{names[search]}: {problem}")
+            else:
+                search.record(trials)
+            if not search.rates:
+                say(console, f"{names[search]}: {search.verdict()}")
+                status = max(status, int(search.best is None))
+            if problem or not search.rates:
+                ended.append(search)
+        going = [search for search in going if search not in ended]
+    return status
+
+
+def run_to_the_end(cells: list[Cell], console: Console, is_brief: bool) -> int:
+    """Run or submit the runs. Unless `tuning.wait` is off, wait for those that are still queued or running."""
+    status = run_all(cells, console, is_brief and console.is_terminal)
+    active = [run for run in map(_read, cells) if run.status in ACTIVE]
+    if status >= 128 or not active or not all(config.tuning.wait for config, _ in cells):
+        return status
+    say(console, f"waiting for {len(active)} runs. {LEAVING}")
+    return max(status, waiting.wait(*settled(active), timeout_s=None))
+
+
+def show_searches(searches: Sequence[Search], stem: str) -> Iterator[str]:
+    """Draw the searches that have tried a rate. Yield a line for each file."""
+    tried = [
+        Tried(name, method_name(each.config), each.key, each.label, each.values, each.best)
+        for name, each in zip(names_of(searches), searches, strict=True)
+        if each.outcomes
+    ]
+    if not tried:
+        return
+    figure = draw_searches(tried)
+    for suffix in (".png", ".pdf"):
+        path = Path(searches[0].config.results_dir, "figures", f"{stem}-search{suffix}").expanduser()
+        save(figure, path)
+        yield str(path)
+    if len(tried) > MOST_SEARCHES:
+        yield f"The figure shows the first {MOST_SEARCHES} of {len(tried)} searches."
+
+
+def _read(cell: Cell) -> Run:
+    return read_run(Run(run_folder(cell[0]), "", "unknown"))
+
+
+def _problem(trials: Sequence[Run]) -> str:
+    """Say why a search cannot go on now, or return ""."""
+    if not (unfinished := [run for run in trials if run.summary is None]):
+        return ""
+    if all(run.status in ACTIVE for run in unfinished):
+        return "when its jobs have finished, the same command goes on with the search"
+    run = next(run for run in unfinished if run.status not in ACTIVE)
+    return f"the search cannot go on, because {run.folder} has not finished; the same command tries it again"
+
+
+def _check_seeds(search: Search) -> None:
+    reported = {config.seed for config, _ in search.cells}
+    is_apart = search.config.tuning.seeds == "same" or reported.isdisjoint(search.seeds)
+    problem = "has a seed of the final runs, whose results would then look too good"
+    require(is_apart, "tuning.seeds", search.seeds, problem, "choose others, such as tuning.seeds=[2000]")
+
+
+def _plan(searches: Sequence[Search]) -> Iterator[str]:
+    """Say what is tuned, and what that may cost."""
+    first = sum(len(search.rates) * len(search.seeds) for search in searches)
+    most = sum(search.most_trials for search in searches)
+    finals = [cell for search in searches for cell in search.cells]
+    keys = ", ".join(dict.fromkeys(search.key for search in searches))
+    criteria = " or ".join(dict.fromkeys(search.label.removesuffix(" (%)") for search in searches))
+    count = "1 combination" if len(searches) == 1 else f"{len(searches)} combinations"
+    yield f"tuning {keys} for {count} by the {criteria}: {first} to {most} tuning runs, and then {len(finals)} final"
+    at_most = [*finals, *(search.cells[0] for search in searches for _ in range(search.most_trials))]
+    jobs = [PlannedRun(config, words, "", run_folder(config)) for config, words in at_most if config.launcher.on_slurm]
+    yield from spending(jobs, "at the most, the search and the final runs take")

@@ -1,0 +1,82 @@
+"""The figure of a search for learning rates: the criterion against the rate, with a panel for each search."""
+
+import math
+import textwrap
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from distsgd.runner.report.looks import STYLE, Labels
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+    from matplotlib.figure import Figure
+
+PER_ROW = 4
+MOST_SEARCHES = 200
+_LOG_RATIO = 6  # values that differ by more than this factor get a logarithmic axis
+
+
+class Tried(NamedTuple):
+    """The rates of one search, with the criterion's value for each. It is not finite if a run has failed."""
+
+    name: str
+    method: str
+    key: str
+    label: str
+    values: Mapping[float, float]
+    best: float | None
+
+
+def draw_searches(searches: Sequence[Tried]) -> "Figure":
+    """Draw the first `MOST_SEARCHES` searches."""
+    import matplotlib as mpl
+    from matplotlib.figure import Figure
+
+    shown = searches[:MOST_SEARCHES]
+    columns = min(len(shown), PER_ROW if len(shown) <= 6 * PER_ROW else 2 * PER_ROW)
+    rows = -(-len(shown) // columns)
+    columns = -(-len(shown) // rows)
+    methods = [(method,) for method in dict.fromkeys(each.method for each in shown)]
+    labels = Labels(["method"], methods[:1], among=methods)
+    with mpl.rc_context(STYLE | {"text.parse_math": False}):
+        figure = Figure(figsize=(max(4.0, 2.9 * columns), 2.3 * rows + 0.4), layout="constrained")
+        axes = [*figure.subplots(rows, columns, squeeze=False).flat]
+        for axis, search in zip(axes, shown, strict=False):
+            _draw(axis, search, labels.look((search.method,))["color"])
+        for axis in axes[len(shown) :]:
+            axis.remove()
+        entries = {
+            text: line for axis in figure.axes for line, text in zip(*axis.get_legend_handles_labels(), strict=True)
+        }
+        figure.legend(entries.values(), entries.keys(), loc="outside lower center", ncols=2)
+    return figure
+
+
+def _draw(axis: "Axes", search: Tried, colour: str) -> None:
+    from matplotlib.ticker import LogLocator
+
+    rates = sorted(search.values)
+    values = [search.values[rate] if math.isfinite(search.values[rate]) else math.nan for rate in rates]
+    finite = [value for value in values if not math.isnan(value)]
+    is_top1 = "%" in search.label
+    axis.plot(rates, values, color=colour, marker="o")
+    if failed := [rate for rate, value in zip(rates, values, strict=True) if math.isnan(value)]:
+        label = "diverged, or missed the target" if " to a " in search.label else "diverged"
+        edge = [0.0 if is_top1 else 1.0] * len(failed)  # at the bad end of the axis
+        axis.plot(failed, edge, "x", color="0.3", transform=axis.get_xaxis_transform(), clip_on=False, label=label)
+    if search.best is not None and math.isfinite(best := search.values[search.best]):
+        axis.plot([search.best], [best], "o", markersize=10, fillstyle="none", color="black", label="chosen rate")
+    axis.set_xscale("log")
+    ticks = rates[:: -(-len(rates) // 4)] if len({*(round(math.log2(rate)) for rate in rates)}) == len(rates) else []
+    if ticks:
+        axis.set_xticks(ticks)
+    else:
+        axis.xaxis.set_major_locator(LogLocator(subs=(1, 2, 5) if rates[-1] < 20 * rates[0] else (1,)))
+    axis.xaxis.set_major_formatter("{x:.3g}")
+    axis.xaxis.set_minor_formatter("")
+    if finite and not is_top1 and max(finite) > _LOG_RATIO * min(finite) > 0:
+        axis.set_yscale("log")
+    axis.margins(0.1)
+    axis.set_title(textwrap.fill(search.name, 40), fontsize=8)
+    axis.set_xlabel(search.key)
+    axis.set_ylabel(textwrap.fill(search.label, 28))

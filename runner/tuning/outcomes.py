@@ -1,0 +1,86 @@
+"""How well a rate did: the criteria of `tuning.by`, and the order of their outcomes."""
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from statistics import fmean
+
+from distsgd.runner.runs.metrics import score_key
+from distsgd.runner.runs.run import Run, read_evaluations
+
+TO_A_TARGET = {"steps": "step", "time": "time_s"}  # the key of each in an evaluation
+LEARNS_BELOW = 0.97  # of the loss of a uniform guess
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """The result of one rate. A lower `cost` is better, and `loss` decides between equal costs."""
+
+    cost: float  # infinite after divergence, or if the target was not reached
+    loss: float
+    has_learnt: bool = True
+    broke_off: bool = False  # it diverged, or stopped for lack of progress
+
+    @property
+    def is_useful(self) -> bool:
+        return self.has_learnt and self.cost < math.inf
+
+    @property
+    def has_diverged(self) -> bool:
+        return self.loss == math.inf
+
+
+DIVERGED = Outcome(math.inf, math.inf, has_learnt=False, broke_off=True)
+
+
+def best_of(outcomes: Mapping[float, Outcome]) -> float:
+    """Return the best rate. The smaller one wins a tie."""
+    return ranked(outcomes)[0]
+
+
+def ranked(outcomes: Mapping[float, Outcome]) -> list[float]:
+    return sorted(outcomes, key=lambda rate: (outcomes[rate].cost, outcomes[rate].loss, rate))
+
+
+def mean_of(outcomes: Sequence[Outcome]) -> Outcome:
+    """Combine the seeds of one rate. One that diverges spoils the rate."""
+    return Outcome(
+        fmean(each.cost for each in outcomes),
+        fmean(each.loss for each in outcomes),
+        has_learnt=all(each.has_learnt for each in outcomes),
+        broke_off=any(each.broke_off for each in outcomes),
+    )
+
+
+@dataclass(frozen=True)
+class Criterion:
+    """What a search compares: `by` is top1, loss, train_loss, steps or time. The last two need a `target`."""
+
+    by: str
+    target: float | None = None
+    classes: int | None = None  # they tell whether a model does better than guessing
+
+    def of(self, run: Run) -> Outcome:
+        """Judge a finished run."""
+        values = run.values
+        if values["diverged_at"] is not None:
+            return DIVERGED
+        cost = self._spent(run) if self.by in TO_A_TARGET else values[self.by]
+        if self.by == "top1":
+            cost = -cost
+        is_guessing = self.classes is not None and values["loss"] > LEARNS_BELOW * math.log(self.classes)
+        is_right = self.classes is not None and values["top1"] > 1.5 / self.classes  # an overconfident model
+        broke_off = "stopped_at" in values and cost == math.inf
+        return Outcome(math.inf if cost is None else cost, values["loss"], is_right or not is_guessing, broke_off)
+
+    def value(self, outcome: Outcome) -> float:
+        """Return an outcome's cost as people read it: a top-1 in percent, a loss, steps or seconds."""
+        return -100 * outcome.cost if self.by == "top1" else outcome.cost
+
+    def _spent(self, run: Run) -> float:
+        assert self.target is not None
+        judged_by = run.values.get("judged_by")
+        key = score_key(judged_by, run.values["evaluated_model"])
+        sign = -1 if judged_by == "loss" else 1
+        rows = (row for row in read_evaluations(run)[0] if row.get(key) is not None)
+        return next((row[TO_A_TARGET[self.by]] for row in rows if sign * row[key] >= sign * self.target), math.inf)
