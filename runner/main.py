@@ -104,7 +104,7 @@ def parse_settings(words: list[str], baseline: bool = False) -> Command:
         require(not shows_config, "--cfg", ..., "a study is several runs", "use dry_run=true to list them")
         for study, _ in studies:
             presentation.check(study)
-    lines = [catalogue.expand(study, scale, words) for study, scale in studies] or [[words]]
+    lines = [_of_study(study, scale, words) for study, scale in studies] or [[words]]
     try:
         composed = [_cells(each) for each in lines]
     except ConfigError as error:
@@ -241,8 +241,14 @@ def _runs_here(config: Settings) -> bool:
 
 def _lines(words: list[str]) -> list[list[str]]:
     """Return the lines of the studies that a command line asks for, or else the line itself."""
-    lines = [line for study, scale in catalogue.asked(words) for line in catalogue.expand(study, scale, words)]
+    lines = [line for study, scale in catalogue.asked(words) for line in _of_study(study, scale, words)]
     return lines or [words]
+
+
+def _of_study(study: catalogue.Study, scale: str, words: list[str]) -> list[list[str]]:
+    """Return the lines of a study. Those of a user may have short names of keys."""
+    lines = catalogue.expand(study, scale, words)
+    return [in_full(line, lambda rest: [rest]) for line in lines] if study.folders else lines
 
 
 def _cells(lines: list[list[str]]) -> list[ComposedCell]:
