@@ -177,7 +177,7 @@ def _distance(x: Tensor, mean: Tensor) -> Tensor:
 
 def _joined(distances: list[Tensor]) -> float:
     """Return the distance between two vectors, given those between their pieces."""
-    return math.hypot(*torch.stack(distances).tolist())
+    return float(distances[0]) if len(distances) == 1 else math.hypot(*torch.stack(distances).tolist())
 
 
 def scores(distance: float, own: Score, together: Score, bytes_sent: int) -> list[float]:
