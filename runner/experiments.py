@@ -21,6 +21,7 @@ from distsgd.runner.machine import terminal, variables
 from distsgd.runner.report import frames, tables
 from distsgd.runner.report.curves import csv_of
 from distsgd.runner.report.formats import FORMATS, SUFFIXES, Table
+from distsgd.runner.report.renaming import as_typed_in
 from distsgd.runner.runs import archives
 from distsgd.runner.runs.metrics import TO_A_TARGET
 from distsgd.runner.runs.order import unknown_name
@@ -30,6 +31,9 @@ from distsgd.runner.version import full
 TableFormat = Annotated[Format | None, option("The output format.", "--format", default="terminal, or from --output")]
 Output = Annotated[Path | None, options.output_option("standard output")]
 _VALUES = "top-1 or loss, epoch time, time split, bytes"
+_TARGET = "Show the time, bytes or steps to reach this top-1 (0 to 1), or this loss of text or a quadratic."
+_ROW = "Rename a row, as in 'd2=D$^2$'. Repeat the option to set the order of the rows."
+_COLUMN = 'Rename a column, as in "top1=Accuracy", or "ring=Ring" in a grid. May be repeated.'
 
 app = typer.Typer(
     name="experiments",
@@ -80,12 +84,14 @@ def table(
     rows: Annotated[str | None, option("Make a grid with these settings down the side.", metavar="KEY,...")] = None,
     columns: Annotated[str | None, option("The setting across the top of the grid.", metavar="KEY")] = None,
     values: Annotated[str | None, option("The metrics to show.", metavar="METRIC,...", default=_VALUES)] = None,
-    target: Annotated[float | None, option("Show time and bytes to reach this top-1 (0 to 1) or text loss.")] = None,
+    target: Annotated[float | None, option(_TARGET)] = None,
     sort: Annotated[str | None, option("Sort by these columns, lowest or best first.", metavar="COLUMN,...")] = None,
     mixed: Annotated[bool, option("Allow simulated and real runs, or several scales of a study.", "--mixed")] = False,
     table_format: TableFormat = None,
     output: Output = None,
     results_dir: ResultsDir = Path("results"),
+    row: Annotated[list[str] | None, option(_ROW, metavar="ROW=NAME")] = None,
+    column: Annotated[list[str] | None, option(_COLUMN, metavar="COLUMN=NAME")] = None,
 ) -> None:
     """Compare methods: mean ± std over their seeds.
 
@@ -98,18 +104,18 @@ def table(
     runs = options.read(results_dir, experiment, where)
     keys = [key for text in (by, rows, columns) for key in names_in(text) or ()]
     shown, notes = names_in(values) or [], []
-    frame = frames.summaries(runs, keys)
+    frame = frames.summaries(runs, [*keys, *{"lr"}.intersection(shown)])
     if not mixed:
         frames.refuse_mixtures(frame, keys)
     if target is not None:
         scores = frames.judged_by(frame.to_dict("records"))
-        if target <= 0 or (target > 1 and "top1" in scores):
-            raise ConfigError("--target", f"{target:g}", "must be a top-1 from 0 to 1, such as 0.8, or a loss for text")
+        frames.check_target(target, frame)
         frame, problems = frames.with_spent_to(frame, runs, target)
         notes = [tables.target_note(target, scores), *problems]
-        shown = shown or [*scores, "time_to_target_s", "bytes_to_target", "training_time_s"]
+        first = "steps_to_target" if frames.all_have_optimum(frame) else "time_to_target_s"
+        shown = shown or [*scores, first, "bytes_to_target", "training_time_s"]
         if TO_A_TARGET.isdisjoint(shown):
-            shown.append("time_to_target_s")
+            shown.append(first)
     elif need_target := TO_A_TARGET.intersection(shown):
         raise ConfigError("--values", min(need_target), "needs a target score", "add one, such as --target 0.8")
     if rows is not None and columns is not None:
@@ -117,6 +123,7 @@ def table(
     else:
         result = tables.comparison(frame, keys, shown)
     result.notes.extend(filter(None, [*notes, tables.left_out(runs)]))
+    result = as_typed_in(result, row or (), column or ())
     _write_table(result if sort is None else result.sorted_by(sort), table_format, output)
 
 

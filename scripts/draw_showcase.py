@@ -24,16 +24,9 @@ STUDIES = {"text": "text/methods", "communication": "communication/trade", "fast
 STUDIES |= {study.name: study.name for study in catalogue.of_paper("questions")}
 IN_README = "sgp-scaling-paper"  # the README has its caption
 README_SIZE = 4.0, 2.8
-SHORTER = {  # parts of their figures' file names
-    "cluster.inter.bandwidth=1.25e+8": "1gbit",
-    "cluster.inter.bandwidth=1.25e+7": "100mbit",
-    "trade-dataset=shakespeare": "text",
-    "trade-dataset=fashion_mnist": "images",
-    "1gbit-loss-bytes_sent-ends": "bytes_sent",
-    "1gbit-top1-bytes_sent-ends": "bytes_sent",
-    "cluster=sgp_2018-time_per_iteration-nodes": "paper",
-    "loss-time-ends": "time",
-    "top1-time-ends": "time",
+SHORTER = {  # the names under which the manual links to some figures
+    "text-methods-bandwidth=1.25e+8-loss-time": "text-methods-1gbit-loss-time",
+    "sgp-scaling-cluster=sgp_2018-time_per_iteration-nodes": IN_README,
 }
 
 
@@ -42,8 +35,7 @@ def export(name: str, table: Table, figures: list[tuple[str, Figure]]) -> None:
     if (path := SHOWCASE / "tables" / f"{name}.md").exists():
         path.write_text(markdown(table), encoding="utf-8")
     for stem, figure in figures:
-        for long, short in SHORTER.items():
-            stem = stem.replace(long, short)
+        stem = SHORTER.get(stem, stem)
         if (path := SHOWCASE / "figures" / f"{stem}.png").exists():
             save(for_a_paper(figure, README_SIZE) if stem == IN_README else figure, path)
 

@@ -35,6 +35,7 @@ MAY_SKIP = {  # a pattern for the reason that the test gives, and why CI cannot 
     "this kernel (delays packets|has no netem)": "of these two tests, each kernel can run only one",
     "root writes everywhere": "CI runs as root",
     "there is no IPv6 here": "containers often have none",
+    "needs pdflatex": "CI has no TeX",
 }
 
 

@@ -14,6 +14,7 @@ from distsgd.api.words import plain
 from distsgd.errors import as_typed, require
 from distsgd.runner.commands.options import settled
 from distsgd.runner.configuration.typed import TOP, built_in_options
+from distsgd.runner.runs.differences import differing
 from distsgd.runner.runs.finding import configured_values, find_runs, is_equal
 from distsgd.runner.runs.order import natural_order
 from distsgd.runner.runs.run import Run
@@ -32,6 +33,7 @@ def runs(
 ) -> pd.DataFrame:
     """Return one row per run, finished or not, with its settings and results. `distsgd.Run(row)` opens a run.
 
+    Each setting in which the runs differ has a column, such as `sampling.alpha`.
     Missing values are NaN. A run that cannot be read is left out with a warning.
 
     Args:
@@ -52,13 +54,16 @@ def runs(
             rows = {folder: row | {key: values.get(folder)} for folder, row in rows.items()}
     for problem in (run.problem for run in found if run.problem):
         warnings.warn(problem, stacklevel=2)
-    chosen = [rows[run.folder] | {"folder": str(run.folder)} for run in found if run.readable]
+    settings = {str(run.folder): run.settings for run in found if run.readable}
+    chosen = [run.settings | rows[run.folder] | {"folder": str(run.folder)} for run in found if run.readable]
     for key, wanted in conditions:
         _warn_of_typos(key, wanted, [row.get(key) for row in rows.values()])
         chosen = [row for row in chosen if any(is_equal(row.get(key), text) for text in wanted)]
     chosen.sort(key=lambda row: [natural_order(row.get(key)) for key in ORDER])
     present = [{key: value for key, value in row.items() if value is not None} for row in chosen]
-    return pd.DataFrame(present, columns=[*names, *added])
+    named = {*names, *added, *map(_in_full, added)}
+    varied = [key for key in differing([settings[row["folder"]] for row in chosen]) if key not in named]
+    return pd.DataFrame(present, columns=[*names, *varied, *added])
 
 
 def _find(results_dir: Path, experiment: str | None) -> list[Run]:

@@ -10,12 +10,15 @@ import typer
 from distsgd.runner.commands import options
 from distsgd.runner.commands.options import option
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.report import figures, tables
+from distsgd.runner.report import figures, frames, tables
 from distsgd.runner.report.sizes import parse_size
+from distsgd.runner.runs.metrics import TO_A_TARGET
 
 Picture = StrEnum("Picture", ["png", "pdf", "svg"])
-X = StrEnum("X", figures.X_AXES)  # type: ignore[misc]
-Y = StrEnum("Y", list(figures.QUANTITIES))  # type: ignore[misc]
+_X = f"The x axis: {', '.join(figures.X_AXES)}, or any other setting, such as lr, topology or sampling.alpha."
+_Y = f"The y axis: {', '.join(figures.QUANTITIES)}, or any value of a table, such as steps_to_target."
+_PANELS = "Draw one panel for each value of these settings."
+_TARGET = "Draw the time, bytes or steps to reach this top-1 (0 to 1), or this loss of text or a quadratic."
 _LINE = 'Rename a legend entry, as in "sgp, 8 nodes=SGP". Repeat the option to set the order of the entries.'
 _CAPTION = "Print the settings below the figure. They are always in the file's metadata."
 
@@ -24,8 +27,10 @@ _CAPTION = "Print the settings below the figure. They are always in the file's m
 def plot(
     experiment: options.Experiment = None,
     where: options.Where = None,
-    y: Annotated[Y | None, option("The y axis.", default="top1 or loss; time_per_iteration with --x nodes")] = None,
-    x: Annotated[X | None, option("The x axis.", default="epoch and time, one panel each")] = None,
+    y: Annotated[
+        str | None, option(_Y, metavar="VALUE", default="top1 or loss; time_per_iteration with --x nodes")
+    ] = None,
+    x: Annotated[str | None, option(_X, metavar="KEY", default="epoch and time, one panel each")] = None,
     ends: Annotated[bool, option("Show only the final score of each run, and connect the best.", "--ends")] = False,
     by: Annotated[str | None, option("The settings that define a line.", metavar="KEY,...", default=options.BY)] = None,
     picture: Annotated[Picture | None, option("The file format.", "--format", default="png, or from --output")] = None,
@@ -37,8 +42,10 @@ def plot(
     ylim: Annotated[str | None, option("The range of the y axis.", metavar="FROM:TO")] = None,
     caption: Annotated[bool | None, option(_CAPTION, "--caption/--no-caption", default="on without --size")] = None,
     results_dir: options.ResultsDir = Path("results"),
+    panels: Annotated[str | None, option(_PANELS, metavar="KEY,...")] = None,
+    target: Annotated[float | None, option(_TARGET)] = None,
 ) -> None:
-    """Plot learning curves, scaling or staleness.
+    """Plot learning curves, or results against any setting.
 
     Writes a figure and prints its path. Times that are not comparable, such as simulated and real ones, get separate
     panels. Example: experiments plot --y loss --x bytes_sent
@@ -48,11 +55,20 @@ def plot(
         require(picture in (None, output.suffix[1:]), "--output", output, f"disagrees with --format {picture}")
     inches = None if size is None else parse_size(size)
     x_limits, y_limits = _parse_limits("--xlim", xlim), _parse_limits("--ylim", ylim)
+    figures.check_axes(x, y)
     runs = options.read(results_dir, experiment, where)
+    if target is not None:
+        frames.check_target(target, frames.summaries(runs))
+        y = y or "time_to_target_s"
+        require(
+            y in TO_A_TARGET, "--target", target, f"has no effect on --y {y}", f"use {', '.join(sorted(TO_A_TARGET))}"
+        )
 
     from distsgd.runner.report.finishing import Finish, finish
 
-    figure, name, problems = figures.draw(runs, x=x, y=y, by=options.names_in(by), ends=ends)
+    figure, name, problems = figures.draw(
+        runs, x=x, y=y, by=options.names_in(by), ends=ends, panels=options.names_in(panels), target=target
+    )
     options.say(*problems, tables.left_out(runs))
     stem = re.sub(r"[^\w=.,]+", "-", "-".join([(experiment or "all").strip("/"), *(where or ()), name]))
     path = output or results_dir / "figures" / f"{stem}.{picture or 'png'}"

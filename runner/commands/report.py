@@ -12,7 +12,7 @@ import typer
 from distsgd.runner.claims.assumptions import COSTS, COSTS_NOTE
 from distsgd.runner.commands.options import ResultsDir, is_folder, option, output_option, put, say, settled, user_errors
 from distsgd.runner.errors import require
-from distsgd.runner.report.formats import FORMATS, SUFFIXES, Table
+from distsgd.runner.report.formats import SUFFIXES, Table
 from distsgd.runner.report.sizes import parse_size
 from distsgd.runner.runs.archives import kept_beside
 from distsgd.runner.runs.files import read_json
@@ -21,7 +21,7 @@ from distsgd.runner.runs.folder import RunFolder
 from distsgd.runner.runs.order import unknown_name
 from distsgd.runner.runs.run import Run
 from distsgd.runner.studies import catalogue, missing
-from distsgd.runner.studies.figure_files import save_figure
+from distsgd.runner.studies.figure_files import save_figure, save_table
 from distsgd.runner.studies.file_format import ON_A_CLUSTER
 
 if TYPE_CHECKING:
@@ -73,8 +73,6 @@ def report(
 
 def page_of(paper: str, scale: str, results_dir: Path, files: Path | Export | None) -> str:
     """Return the paper's page as HTML. Pass each study's table and figures to `files`, a folder or a function."""
-    from rich.console import Console
-
     from distsgd.runner.claims.published import beside_measured, systems_of
     from distsgd.runner.claims.register import judge
     from distsgd.runner.report import maps
@@ -90,16 +88,17 @@ def page_of(paper: str, scale: str, results_dir: Path, files: Path | Export | No
     sections: list[Section] = []
     export = partial(write, files) if isinstance(files, Path) else files
     real = [ClusterRuns(paper, each, places) for each in {"paper": ON_A_CLUSTER, "timing": [scale]}.get(scale, ())]
-    with Console(stderr=True).status("") as status:  # each study takes seconds
-        for number, study in enumerate(studies, 1):
-            status.update(f"{study.name}, {number} of {len(studies)}")
-            sections += _on_cluster(study, real, export) if real else [section_of(study, scale, places, export)]
+    steps = len(studies) + 1  # each takes seconds
+    for number, study in enumerate(studies, 1):
+        say(f"[{number}/{steps}] drawing {study.name}")
+        sections += _on_cluster(study, real, export) if real else [section_of(study, scale, places, export)]
     say(*(problem for runs in real for problem in runs.problems))
     say(*dict.fromkeys(problem for section in sections for problem in section.unread))
     for section in (section for section in sections if section.anchor in {study.stem for study in studies}):
         say(section.unfinished)
         if real and section.deviations:
             say(f"{section.anchor.replace('-', '/', 1)} differs from the paper in {', '.join(section.deviations)}.")
+    say(f"[{steps}/{steps}] testing the claims")
     claims = judge(places, scale, paper)
     simulated = [claim for claim in claims if claim.by_system and not claim.is_real]
     regions = [region for claim in simulated if (region := maps.load(places[1], claim.id))]
@@ -183,9 +182,7 @@ def _section(
 def write(
     folder: Path, name: str, table: Table, figures: list[tuple[str, Any]], size: tuple[float, float] | None = None
 ) -> None:
-    folder.mkdir(parents=True, exist_ok=True)
-    for suffix, table_format in SUFFIXES.items():
-        (folder / f"{name}{suffix}").write_text(FORMATS[table_format](table), encoding="utf-8")
+    save_table(table, folder / name, [*SUFFIXES])
     for stem, figure in figures:
         save_figure(figure, folder / stem, size, (".png", ".pdf", ".svg"))
 

@@ -65,8 +65,8 @@ def cost_titles(frame: Frame, keys: Sequence[str]) -> dict[Key, str]:
 
 
 def task_of(frame: Frame) -> str:
-    """Name the dataset and the model."""
-    return frames.setting_sentence(frame, set(frame.columns) - {"dataset", "model"}) or "time only"
+    """Name the dataset and the model, or the problem."""
+    return frames.setting_sentence(frame, set(frame.columns) - {"dataset", "model", "problem"}) or "time only"
 
 
 def timed_of(frame: Frame) -> str:
@@ -79,7 +79,8 @@ def timed_of(frame: Frame) -> str:
 
 def shared_settings(frame: Frame, keys: Sequence[str]) -> str:
     """List the settings that neither the title nor the legend shows."""
-    text = frames.setting_sentence(frame, {"dataset", "model", *(key for key in keys if frames.differs(frame, key))})
+    in_legend = [key for key in keys if frames.differs(frame, key)]
+    text = frames.setting_sentence(frame, {"dataset", "model", "problem", *in_legend})
     return f"{text[:1].upper()}{text[1:]}."
 
 

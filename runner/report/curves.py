@@ -3,15 +3,16 @@
 import itertools
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.report.derived import tell_apart
 from distsgd.runner.report.formats import csv_lines
+from distsgd.runner.runs.differences import differing
 from distsgd.runner.runs.divergence import has_diverged, without_scores
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.runs.metrics import SCORES, score_key
+from distsgd.runner.runs.metrics import NOT_IN_ALL_RUNS, SCORES, score_key, why_missing
 from distsgd.runner.runs.order import Key, grouped
 from distsgd.runner.runs.run import COUNTS, Run, own_scores, read_evaluations
 
@@ -24,6 +25,7 @@ _RUN_COLUMNS = (
     *("cluster", "cost", "failures", "time_as_for", "evaluated_model"),
 )
 _EVALUATION_COLUMNS = ("epoch", "step", "samples", "clock", "time_s", *SCORES, "loss_centre", "bytes_sent")
+_SPENT = {"time_to_target_s": "time_s", "bytes_to_target": "bytes_sent", "steps_to_target": "step"}
 
 
 @dataclass(frozen=True)
@@ -40,41 +42,73 @@ class Curve:
     runs: int
     diverged: int
     bytes_estimated: bool = False  # whether a run recorded only its total bytes
+    steps_per_epoch: float = 0.0
+    tails: Sequence["Curve"] = ()  # the mean ends with the shortest run; these are the rests of the longer ones
 
 
 def csv_of(runs: Sequence[Run]) -> tuple[str, list[str]]:
-    """Return a CSV with one row per evaluation of each finished run, and what could not be read."""
+    """Return a CSV with one row per evaluation of each finished run, and what could not be read.
+
+    The last columns are the other settings in which the runs differ.
+    """
     trained, problems = _with_evaluations(runs)
-    lines: list[list[object]] = [[*_RUN_COLUMNS, *_EVALUATION_COLUMNS]]
+    recorded = dict.fromkeys(key for _, rows in trained for row in rows[:1] for key in row)
+    scores = [*_EVALUATION_COLUMNS, *(key for key in recorded if key.startswith(tuple(NOT_IN_ALL_RUNS)))]
+    settings = [key for key in differing([run.settings for run, _ in trained]) if key not in _RUN_COLUMNS]
+    lines: list[list[object]] = [[*_RUN_COLUMNS, *scores, *settings]]
     for run, rows in trained:
-        lines += ([*map(run.values.get, _RUN_COLUMNS), *map(row.get, _EVALUATION_COLUMNS)] for row in rows)
+        lines += (
+            [*map(run.values.get, _RUN_COLUMNS), *map(row.get, scores), *map(run.settings.get, settings)]
+            for row in rows
+        )
     return csv_lines(lines), problems
 
 
 def folded_curves(runs: Sequence[Run], by: Sequence[str], value: str) -> tuple[list[Curve], list[str]]:
     """Average the curves of `value` over the runs that agree in `by`. Also return what could not be read."""
-    trained, problems = _with_evaluations(runs)
+    finished = [run for run in runs if run.summary is not None]
+    return mean_curves(tell_apart(run.values | {"run": run} for run in finished), by, value)
+
+
+def mean_curves(labelled: Sequence[Row], by: Sequence[str], value: str) -> tuple[list[Curve], list[str]]:
+    """Like `folded_curves`, for the rows of a frame."""
+    labelled = [labels for labels in labelled if not labels["run"].timing_only]
+    trained, problems = _with_evaluations([labels["run"] for labels in labelled])
+    reason = f": {why}" if (why := why_missing(value)) else ""
     usable = []
-    for (run, rows), labels in zip(trained, tell_apart(run.values for run, _ in trained), strict=True):
+    for (run, rows), labels in zip(trained, labelled, strict=True):
         if any(row.get(value) is not None for row in rows):
             usable.append(labels | {"rows": rows})
         elif rows:
-            problems.append(f"{RunFolder(run.folder).evaluations_file}: contains no {value}")
+            problems.append(f"{RunFolder(run.folder).evaluations_file}: contains no {value}{reason}")
     if not usable:
-        raise LookupError(f"no finished run has recorded {value}")
-    curves = [_average(key, [run["rows"] for run in group], value) for key, group in grouped(usable, by).items()]
-    return curves, problems
+        raise LookupError(f"no finished run has recorded {value}{reason}")
+    curves = [_with_tails(key, group, value) for key, group in grouped(usable, by).items()]
+    return curves, [*dict.fromkeys(problems)]  # a run may be in several panels
 
 
-def _average(key: Key, group: list[list[Row]], value: str) -> Curve:
+def _with_tails(key: Key, runs: list[Row], value: str) -> Curve:
+    """Return the mean curve. If a run has stopped early, the others go on one by one."""
+    mean = _average(key, runs, value)
+    end = mean.epoch[-1]
+    longer = [run for run in runs if run["rows"][-1]["epoch"] > end] if any(map(_last_step, runs)) else []
+    tails = [_average(key, [run], value, since=end) for run in longer]
+    return replace(mean, tails=tails)
+
+
+def _average(key: Key, runs: list[Row], value: str, since: float = -math.inf) -> Curve:
     """Interpolate each run linearly at the epochs of all runs, within the range that they all cover."""
     import numpy as np
 
     def column(rows: list[Row], name: str) -> list[float]:
         return [_finite_or_nan(row.get(name)) for row in rows]
 
-    first, last = max(rows[0]["epoch"] for rows in group), min(rows[-1]["epoch"] for rows in group)
+    group = [run["rows"] for run in runs]
+    last = min(rows[-1]["epoch"] for rows in group)
+    first = max(since, *(rows[0]["epoch"] for rows in group))
     grid = np.unique([epoch for rows in group for epoch in column(rows, "epoch") if first <= epoch <= last])
+    if not grid.size and any(map(_last_step, runs)):
+        grid = np.array([last])
     if not grid.size:
         raise LookupError("the runs of one line have no epoch in common; separate them with --by, or use --where")
     times, sent, values = (
@@ -85,7 +119,23 @@ def _average(key: Key, group: list[list[Row]], value: str) -> Curve:
     low, high = values.min(axis=0), values.max(axis=0)
     estimated = any(row.get("bytes_estimated") for rows in group for row in rows)
     time_s, bytes_sent, mean = (each.mean(axis=0) for each in (times, sent, values))
-    return Curve(key, grid, time_s, bytes_sent, mean, low, high, len(group), diverged, estimated)
+    steps = sum((run.get("iterations") or 0) / (_epochs_done(run, run["rows"]) or 1) for run in runs) / len(runs)
+    return Curve(key, grid, time_s, bytes_sent, mean, low, high, len(group), diverged, estimated, steps)
+
+
+def _last_step(values: Row) -> int | None:
+    """Return a step that the evaluations must reach, if the run may have ended before its planned length."""
+    return values.get("stopped_at") or values.get("diverged_at")
+
+
+def _epochs_done(values: Row, rows: Sequence[Row]) -> float:
+    planned = values.get("epochs") or 0
+    return min(planned, rows[-1]["epoch"]) if rows else planned
+
+
+def as_trained(row: Row) -> Row:
+    """Return a frame's row with the epochs that the run has trained, instead of the planned ones."""
+    return row | {"epochs": _epochs_done(row, read_evaluations(row["run"])[0])} if _last_step(row) else row
 
 
 def top1_curve(run: Run) -> tuple[Heights, str | None]:
@@ -104,10 +154,18 @@ def rising_curves(run: Run, judged_by: str | None, *against: str) -> tuple[list[
 
 def spent_to(run: Run, target: float) -> tuple[float | None, float | None, str | None]:
     """Return the seconds and bytes until the run first reached this top-1 or loss, and what is wrong with the file."""
+    spent, problem = costs_of_target(run, target)
+    return spent["time_to_target_s"], spent["bytes_to_target"], problem
+
+
+def costs_of_target(run: Run, target: float) -> tuple[dict[str, float | None], str | None]:
+    """Return the values of TO_A_TARGET, and what is wrong with the file. They are infinite if the run missed it."""
     judged_by = run.values.get("judged_by")
-    [by_time, by_bytes], problem = rising_curves(run, judged_by, "time_s", "bytes_sent")
+    curves, problem = rising_curves(run, judged_by, *_SPENT.values())
     height = -target if judged_by == "loss" else target
-    return time_to(by_time, height), time_to(by_bytes, height), problem
+    unscored = math.inf if run.values.get("diverged_at") is not None and not problem else None
+    spent = [time_to(curve, height) if curve else unscored for curve in curves]
+    return dict(zip(_SPENT, spent, strict=True)), problem
 
 
 def time_to(curve: Heights, top1: float) -> float | None:
@@ -154,12 +212,13 @@ def _complete_evaluations(run: Run) -> tuple[list[Row], str | None]:
     """Read the evaluations, but reject a file that ends before training did."""
     rows, problem = read_evaluations(run)
     epochs = run.values.get("epochs") or 0
-    if rows and (last := rows[-1]["epoch"]) < epochs:
+    has_stopped = bool(rows) and (rows[-1].get("step") or 0) >= (_last_step(run.values) or math.inf)
+    if rows and (last := rows[-1]["epoch"]) < epochs and not has_stopped:
         path = RunFolder(run.folder).evaluations_file
         return [], f"skipped {path}: it ends at epoch {last:g} of {epochs}; rerun=true repeats the run"
     for row in rows:
         if row.get("bytes_sent") is None and epochs:  # older runs recorded only the total
-            row["bytes_sent"] = (run.values.get("bytes_sent") or 0) * row["epoch"] / epochs
+            row["bytes_sent"] = (run.values.get("bytes_sent") or 0) * row["epoch"] / (min(epochs, last) or 1)
             row["bytes_estimated"] = True
     return rows, problem
 

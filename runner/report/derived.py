@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from distsgd.errors import as_typed
 from distsgd.runner.corrections import OF_DATA
-from distsgd.runner.identity import DEFAULTS_SINCE, PROVENANCE, ledger, settings_in
+from distsgd.runner.identity import DEFAULTS_SINCE, PROVENANCE, ledger, method, settings_in
+from distsgd.runner.runs.differences import differing
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.order import grouped
 
@@ -19,6 +20,12 @@ _SETUP = (
     *("algorithm", "variant", "settings", "topology", "dataset", "model", "problem"),
     *("optimizer", "schedule", "sampling", "cluster", "cost", "failures"),
 )
+_ALL_BUT_RATE_AND_SEED = (
+    *(*_SETUP, "experiment", "provenance", "launcher", "device", "gpu", "backend", "precision", "epochs"),
+    *("nodes", "workers", "gpus_per_node", "batch_size", "batch_norm", "evaluated_model"),
+)
+RATES = ("optimizer.lr", "optimizer.reference_lr")
+TUNED = "tuned"  # the `lr` of a run whose rate a search has chosen
 
 
 def frame_of(rows: Sequence[Row], more_keys: Iterable[str] = ()) -> Frame:
@@ -36,7 +43,55 @@ def records(frame: Frame) -> list[Row]:
 
 def tell_apart(runs: Iterable[Row]) -> list[Row]:
     """Return copies of the runs with the labels that tables and figures show."""
-    return name_alike(share_settings(with_provenance(runs)))
+    return name_alike(share_settings(with_tuned_rates(with_hidden_settings(with_provenance(runs)))))
+
+
+def with_hidden_settings(rows: list[Row]) -> list[Row]:
+    """Add to `settings` what only the configurations tell apart, such as a default that the user has since edited."""
+    for alike in grouped((row for row in rows if "run" in row), _ALL_BUT_RATE_AND_SEED).values():
+        configured = [row["run"].settings for row in alike] if len(alike) > 1 else []
+        for key in differing(configured):
+            follows_seed = all(each.get(key) == each.get("seed") for each in configured)
+            if key not in ("lr", *RATES, *PROVENANCE) and not follows_seed:
+                for row, settings in zip(alike, configured, strict=True):
+                    told = [row.get("settings"), f"{key}={as_typed(settings.get(key))}"]
+                    row["settings"] = ", ".join(filter(None, told))
+    return rows
+
+
+def with_tuned_rates(rows: list[Row]) -> list[Row]:
+    """Move each tuned rate from `lr` to `tuned_lr`, because it is a result, and so separates no runs.
+
+    Only if two searches have chosen different rates for the same run does `provenance` keep the rates apart.
+    """
+    for alike in grouped((row for row in rows if row.get("tuned")), _ALL_BUT_RATE_AND_SEED).values():
+        has_twins = len({(row.get("seed"), row.get("lr")) for row in alike}) > len({row.get("seed") for row in alike})
+        for row in alike:
+            if has_twins:
+                row["provenance"] = ", ".join(filter(None, [row.get("provenance"), f"tuned to {row['lr']:g}"]))
+            row["tuned_lr"] = row.get("lr")
+            row["lr"] = TUNED
+    has_provenance = any(row.get("provenance") for row in rows)
+    return [{"provenance": ""} | row for row in rows] if has_provenance else rows
+
+
+def said_once(frame: Frame, keys: Iterable[str]) -> Frame:
+    """Remove from `settings` and `method` the settings in `keys`, which have a column, an axis or a panel."""
+    keys = {*keys}
+    if keys & {"lr", *RATES}:
+        keys.update(RATES)
+
+    def kept(text: str | None, prefix: str = "") -> str:
+        parts = (text or "").split(", ")
+        return ", ".join(part for part in parts if keys.isdisjoint(x + part.partition("=")[0] for x in ("", prefix)))
+
+    rows = records(frame)
+    for row in rows:
+        row["settings"] = kept(row.get("settings"))
+        row["variant"] = kept(row.get("variant"), "algorithm.")
+        name, _, listed = row["method"].partition(" (")
+        row["method"] = method(name, kept(listed.removesuffix(")"), "algorithm."))
+    return frame_of(rows).set_axis(frame.index)
 
 
 def with_provenance(rows: Iterable[Row]) -> list[Row]:

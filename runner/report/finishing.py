@@ -11,6 +11,7 @@ from matplotlib.figure import Figure
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.report.fitting import fit_labels, fit_width
 from distsgd.runner.report.looks import STYLE, Wording, add_legend, fill_title, lacking_height, wording_of
+from distsgd.runner.report.naming import check_math, for_a_figure
 from distsgd.runner.report.short_names import shortened
 from distsgd.runner.runs.order import unknown_name
 
@@ -124,5 +125,7 @@ def _legend_names(now: Mapping[str, str], asked: Sequence[str]) -> dict[str, str
         label = max((label for label in labels if f"{entry}=".startswith(f"{label}=")), key=len, default=None)
         if label is None:
             raise unknown_name("--line", entry, labels)
-        names |= {each: entry[len(label) + 1 :] or name for each, name in now.items() if label in (each, name)}
+        typed = entry[len(label) + 1 :]
+        check_math("--line", typed)
+        names |= {each: for_a_figure(typed) or name for each, name in now.items() if label in (each, name)}
     return names | {label: name for label, name in now.items() if label not in names}

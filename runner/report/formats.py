@@ -6,12 +6,14 @@ import json
 import math
 import re
 import textwrap
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 from distsgd.runner.errors import require
 from distsgd.runner.report import tex
+from distsgd.runner.report.naming import Name
+from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import Kind, written
 from distsgd.runner.runs.order import natural_order
 
@@ -22,6 +24,7 @@ _CONTROL_CODES = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]|[\x00-\x08\x0e-\x1f\x7f-\x
 _FORMULA = re.compile(r"(?![+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?\Z)\s*[=+@-]")  # a number such as -1.5 is none
 _MARKUP = r"[\\|<>*`~$]|(?<![^\W_])_|_(?![^\W_])|(?<=\])\(|&(?=#?\w+;)"  # an _ inside a word has no effect
 _CODE = r"(?<!`)`[^`|]+`(?!`)"
+_ADVICE = re.compile(r"(?<!\S)--[a-z]|\b(?:[Ss]et|[Aa]dd|[Uu]se|[Tt]ype) [\w.]+=|rerun=true|`(?:run-)?experiment")
 COLOURS = {"failed": "31", "finished": "32", "interrupted": "33", "running": "36"}
 
 
@@ -34,6 +37,8 @@ class Column:
     redundant: bool = False  # left out of CSV and JSON
     wraps: bool = False  # holds sentences, which get the width that the other columns leave
     spare: int = 0  # a narrow terminal hides the columns with the highest number first
+    names_row: bool = False  # holds a setting that tells the rows apart
+    parts: tuple[tuple[str, str], ...] = ()  # in a grid: a label that users can type, and its part of the header
 
     def pad(self, text: str, width: int) -> str:
         """Align text to the left and numbers to the right."""
@@ -48,6 +53,8 @@ class Cell:
     value: float | str | None
     std: float | None = None
     n: int | None = None
+    name: str | None = None  # what readers see instead of the value
+    is_best: bool = field(default=False, compare=False)
 
 
 @dataclass(frozen=True)
@@ -56,6 +63,8 @@ class Table:
     columns: list[Column]
     rows: list[list[Cell]]
     notes: list[str] = field(default_factory=list)
+    settings: list[Row] = field(default_factory=list)  # of each row: the other settings that differ, for CSV and JSON
+    about_best: str = ""  # the note of a format that marks the best values
 
     def sorted_by(self, keys: str) -> "Table":
         """Sort by comma-separated columns, lowest first. Accuracies and `speedup_over_one` come highest first."""
@@ -70,12 +79,18 @@ class Table:
             missing = value is None or (isinstance(value, float) and math.isnan(value))
             return missing, natural_order(-value if higher_is_better and isinstance(value, int | float) else value)
 
-        rows = sorted(self.rows, key=lambda row: [rank(row[i].value, self.columns[i]) for i in indices])
-        return replace(self, rows=rows)
+        return self.in_order([[rank(row[i].value, self.columns[i]) for i in indices] for row in self.rows])
+
+    def in_order(self, ranks: Sequence[Any]) -> "Table":
+        """Sort the rows by their ranks."""
+        order = sorted(range(len(self.rows)), key=ranks.__getitem__)
+        settings = [self.settings[i] for i in order] if self.settings else []
+        return replace(self, rows=[self.rows[i] for i in order], settings=settings)
 
     def without_empty_columns(self) -> "Table":
         """Leave out the columns in which no row has a value. A table without any value stays as it is."""
-        kept = [i for i in range(len(self.columns)) if any(row[i].value not in (None, "", "–") for row in self.rows)]
+        texts = self.texts()
+        kept = [i for i in range(len(self.columns)) if any(row[i] not in ("", "–") for row in texts)]
         rows = [[row[i] for i in kept] for row in self.rows]
         return replace(self, columns=[self.columns[i] for i in kept], rows=rows) if kept else self
 
@@ -84,10 +99,11 @@ class Table:
 
     def texts(self) -> list[list[str]]:
         """Return the rows with their numbers rounded and in the units of the headers."""
-        return [
-            [written(cell.value, cell.std, column.kind) for column, cell in zip(self.columns, row, strict=True)]
-            for row in self.rows
-        ]
+        return [[*map(_text, self.columns, row)] for row in self.rows]
+
+
+def _text(column: Column, cell: Cell) -> str:
+    return written(cell.value, cell.std, column.kind) if cell.name is None else cell.name
 
 
 def markdown_text(text: str) -> str:
@@ -113,12 +129,37 @@ def markdown(table: Table) -> str:
 
 
 def latex(table: Table) -> str:
-    """Write a `table` environment for the package booktabs, with the title as its caption and no empty column."""
+    """Write a `table` environment for the package booktabs, with the title as its caption and no empty column.
+
+    It is meant for a paper, so the best values are bold, and the notes give no advice about commands.
+    """
     table = table.without_empty_columns()
-    rows = [[_printable(text, wrap=False) for text in row] for row in (table.headers(), *table.texts())]
+    rows = [[*map(_on_one_line, row)] for row in (table.headers(), *table.texts())]
+    bold = {(i, j) for i, row in enumerate(table.rows, 1) for j, cell in enumerate(row) if cell.is_best}
+    facts = filter(None, [*map(without_advice, table.notes), table.about_best if bold else ""])
     alignments = ["p" if column.wraps else "l" if column.kind == "text" else "r" for column in table.columns]
-    title, notes = (_printable(text, wrap=False) for text in (table.title, " ".join(table.notes)))
-    return tex.floats(title, rows, alignments, notes)
+    title, notes = (_printable(text, wrap=False) for text in (table.title, " ".join(facts)))
+    return tex.floats(title, rows, alignments, notes, bold)
+
+
+def _on_one_line(text: str) -> str:
+    line = _printable(text, wrap=False)
+    return Name(line) if isinstance(text, Name) else line
+
+
+def without_advice(note: str) -> str:
+    """Leave out the clauses of a note that tell what to type.
+
+    >>> without_advice("One run diverged; --where diverged_at=null hides it. n = 3. Select runs with --where.")
+    'One run diverged. n = 3.'
+    """
+    sentences = []
+    for sentence in re.split(r"(?<=\.) ", note):
+        clauses = sentence.split("; ")
+        facts = [clause for clause in clauses if not _ADVICE.search(clause)]
+        if facts:
+            sentences.append(sentence if facts == clauses else "; ".join(facts).removesuffix(".") + ".")
+    return " ".join(sentences)
 
 
 def csv_text(table: Table) -> str:
@@ -130,7 +171,9 @@ def csv_text(table: Table) -> str:
         if not column.redundant and (column.measured or attribute == "value")
     ]
     rows = [[getattr(row[index], attribute) for index, attribute, _ in fields] for row in table.rows]
-    return csv_lines([[name for _, _, name in fields], *rows])
+    for row, settings in zip(rows, table.settings, strict=False):
+        row += settings.values()
+    return csv_lines([[*(name for _, _, name in fields), *next(iter(table.settings), ())], *rows])
 
 
 def csv_lines(rows: Iterable[Iterable[object]]) -> str:
@@ -156,6 +199,8 @@ def json_text(table: Table) -> str:
 
     columns = [(i, column) for i, column in enumerate(table.columns) if not column.redundant]
     rows = [{column.key: raw(column, row[i]) for i, column in columns} for row in table.rows]
+    for row, settings in zip(rows, table.settings, strict=False):
+        row |= settings
     return json.dumps({"title": table.title, "rows": rows, "notes": table.notes}, indent=2, ensure_ascii=False) + "\n"
 
 

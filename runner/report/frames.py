@@ -9,15 +9,23 @@ from typing import Any
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import GROUPS, ledger, settings_in
 from distsgd.runner.report import baseline, curves
-from distsgd.runner.report.derived import Frame, frame_of, records, tell_apart, with_scaling
+from distsgd.runner.report.derived import Frame, frame_of, records, said_once, tell_apart, with_scaling
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.finding import configured_values
-from distsgd.runner.runs.metrics import METRICS, late_share, score_key, whose_score
+from distsgd.runner.runs.metrics import (
+    METRICS,
+    TO_A_TARGET,
+    has_optimum,
+    late_share,
+    score_key,
+    whose_score,
+    why_missing,
+)
 from distsgd.runner.runs.order import grouped, is_number, natural_order, shorten, unknown_name
 from distsgd.runner.runs.run import COUNTS, Run
 
 Target = float | Mapping[str, float]  # a top-1 or a loss, or {"top1": ..., "loss": ...}
-MODEL_SCORES = ("top1", "error", "loss", "perplexity", "bits_per_byte")  # these depend on the evaluated model
+MODEL_SCORES = ("top1", "top5", "error", "loss", "perplexity", "bits_per_byte")  # these depend on the evaluated model
 OF_VIRTUAL_RUNS = ("cluster", "cost", "failures")  # null in real runs, which the clock already sets apart
 # These settings get a column whenever the runs differ in them.
 SHOWN = (
@@ -26,6 +34,7 @@ SHOWN = (
 )
 # These get a column only if they do not follow from other columns. `settings` holds all other non-default values.
 _IF_NEEDED = (
+    "problem",
     "topology",
     "launcher",
     "global_batch_size",
@@ -40,8 +49,9 @@ _FOLLOWS_FROM = {"topology": ["method"], "lr": ["method", "global_batch_size"], 
 # All settings that can define a row or a line.
 SETTINGS = (
     *("method", "algorithm", "variant", "nodes", "workers", "seed", "identity", *SHOWN, *_IF_NEEDED),
-    *("problem", "time_as_for", "scale", "provenance"),
+    *("time_as_for", "scale", "provenance", "tuned", "trial"),
 )
+_NO_SETTINGS = ("status", "group", "staleness", "run", "inapplicable", "tuned_lr", "error")  # columns of a frame
 _PHRASES = {
     "experiment": "experiment {}",
     "dataset": "{}",
@@ -64,20 +74,32 @@ _PHRASES = {
 def summaries(runs: Iterable[Run], asked: Iterable[str] = ()) -> Frame:
     """Return one row per finished run, with None for missing values. Raise LookupError if no run has finished.
 
-    `asked` adds columns from the configuration, such as `algorithm.H`.
+    `asked` adds columns from the configuration, such as `algorithm.H`. The column `inapplicable` lists those that
+    a run does not have, and the column `run` holds the `Run`.
     """
     finished = [run for run in runs if run.summary is not None]
     if not finished:
         raise LookupError("none of the runs has finished; `experiments list` shows their status")
-    rows = tell_apart(run.values for run in finished)
+    rows = tell_apart(run.values | {"run": run} for run in finished)
+    for row in rows:
+        row["inapplicable"] = ("topology",) if row.get("topology") == "none" else ()
     for key in asked:
-        if ("." in key or key in GROUPS) and key not in SHOWN and not any(key in row for row in rows):
+        if key == "lr":
+            rows = [row | {"lr": row["run"].values.get("lr")} for row in rows]
+        elif is_configured(key) and not any(key in row for row in rows):
             _, values = configured_values(finished, key, SETTINGS, "a row, a column or a line")
-            rows = [row | {key: values.get(run.folder)} for row, run in zip(rows, finished, strict=True)]
+            for row, run in zip(rows, finished, strict=True):
+                row[key] = values.get(run.folder)
+                row["inapplicable"] += () if run.folder in values else (key,)
     for row, speedup in zip(rows, baseline.speedups(finished), strict=False):
         row["speedup_over_one"] = speedup
     frame = frame_of(rows, (*SHOWN, "nodes", "workers", "seed"))
     return with_scaling(frame, ("method", "topology", "settings", *SHOWN))
+
+
+def is_configured(key: str) -> bool:
+    """Return whether a key is a setting that only the runs' configurations have."""
+    return ("." in key or key in GROUPS or key in ledger()[""]) and key not in SHOWN
 
 
 def refuse_mixtures(frame: Frame, besides: Iterable[str] = ()) -> None:
@@ -89,16 +111,23 @@ def refuse_mixtures(frame: Frame, besides: Iterable[str] = ()) -> None:
 
 
 def with_spent_to(frame: Frame, runs: Iterable[Run], target: Target) -> tuple[Frame, list[str]]:
-    """Add the time and the bytes until each run first reached the target. Also return what could not be read."""
+    """Add the time, bytes and steps until each run first reached the target. Also return what could not be read."""
     rows, problems = records(frame), []
     for row, run in zip(rows, (run for run in runs if run.summary is not None), strict=True):
         kind = run.values.get("judged_by") or "top1"
         score = target.get(kind) if isinstance(target, Mapping) else target
-        row["time_to_target_s"] = row["bytes_to_target"] = None
+        row |= dict.fromkeys(sorted(TO_A_TARGET))
         if score is not None and not run.timing_only:
-            row["time_to_target_s"], row["bytes_to_target"], problem = curves.spent_to(run, score)
+            spent, problem = curves.costs_of_target(run, score)
+            row |= spent
             problems += [problem] if problem else []
     return frame_of(rows).set_axis(frame.index), problems
+
+
+def check_target(target: float, frame: Frame) -> None:
+    """Refuse a typed target that cannot be a score of these runs."""
+    if not 0 < target < math.inf or (target > 1 and "top1" in judged_by(records(frame))):
+        raise ConfigError("--target", f"{target:g}", "must be a top-1 from 0 to 1, such as 0.8, or a loss for text")
 
 
 def fold(frame: Frame, by: Sequence[str], values: Sequence[str]) -> Frame:
@@ -114,6 +143,7 @@ def fold(frame: Frame, by: Sequence[str], values: Sequence[str]) -> Frame:
             row[f"{value}_mean"], row[f"{value}_std"] = mean_and_std(present)
             row[f"{value}_low"], row[f"{value}_high"] = min(present, default=None), max(present, default=None)
             row[f"{value}_n"] = len(present)
+            row[f"{value}_lost"] = sum(not math.isfinite(each) for each in present)  # diverged, or missed the target
         rows.append(row)
     return frame_of(rows)
 
@@ -138,6 +168,13 @@ def row_keys(frame: Frame, first: Sequence[str] = ("method", "workers")) -> list
         if differs(frame, key, within=_FOLLOWS_FROM.get(key, keys)):
             keys.append(key)
     return [*keys, "epochs"] if differs(frame, "epochs", within=[*keys, "provenance"]) else keys
+
+
+def default_keys(frame: Frame, first: Sequence[str] = ("method", "workers")) -> tuple[Frame, list[str]]:
+    """Return `row_keys`, and the frame in which no other key repeats the rate."""
+    if "lr" in row_keys(frame, first):
+        frame = said_once(frame, ["lr"])
+    return frame, row_keys(frame, first)
 
 
 def differs(frame: Frame, key: str, within: Sequence[str] = ()) -> bool:
@@ -168,12 +205,14 @@ def evaluated_apart(frame: Frame, keys: Sequence[str], values: Sequence[str]) ->
 
 def judged_by(runs: Iterable[Mapping[Any, Any]]) -> list[str]:
     """Return the main scores of the runs: `top1`, `loss` or both."""
-    return sorted({run.get("judged_by") or "top1" for run in runs if run.get("dataset")}, reverse=True) or ["top1"]
+    trained = [run for run in runs if run.get("dataset") or has_optimum(run)]
+    return sorted({run.get("judged_by") or "top1" for run in trained}, reverse=True) or ["top1"]
 
 
 def evaluated(runs: Iterable[Row]) -> list[str]:
     """Return the models on which the runs were scored, such as `mean` and `centre`."""
-    return sorted({run["evaluated_model"] for run in runs if run.get("top1") is not None}, reverse=True)
+    scored = [run for run in runs if run.get("top1") is not None or run.get("loss") is not None]
+    return sorted({run["evaluated_model"] for run in scored}, reverse=True)
 
 
 def shown_scores(runs: Iterable[Row]) -> list[str]:
@@ -183,9 +222,9 @@ def shown_scores(runs: Iterable[Row]) -> list[str]:
     return [kind if len(models) > 1 else score_key(kind, models[0]) for kind in judged_by(runs)]
 
 
-def check_keys(option: str, keys: Sequence[str] | None, frame: Frame) -> None:
-    """Refuse a key that is not a setting of these runs."""
-    allowed = set(frame.columns) - {"status", "group", "staleness", *METRICS}
+def check_keys(option: str, keys: Sequence[str] | None, frame: Frame, also: Iterable[str] = ()) -> None:
+    """Refuse a key that is neither a setting of these runs nor in `also`."""
+    allowed = set(frame.columns) - {*_NO_SETTINGS, *METRICS} | {*also}
     for key in keys or ():
         if key not in allowed:
             error = unknown_name(option, key, allowed)
@@ -198,6 +237,8 @@ def check_values(option: str, values: Sequence[str] | None, frame: Frame) -> Non
     numeric = {key for key in frame.columns if {is_number(x) for x in frame[key].tolist() if x is not None} == {True}}
     allowed = (numeric - {*COUNTS, "epochs"}) | {key for key in METRICS if key in frame}
     for value in values or ():
+        if value not in numeric and (reason := why_missing(value)) and value in METRICS:
+            raise ConfigError(option, value, "none of these runs has recorded it", reason)
         if value == "speedup_over_one" and value not in allowed:
             problem = "needs runs on one machine and on several, with the same data, model and length"
             raise ConfigError(option, value, problem, "run on two or more nodes, with --baseline")
@@ -210,20 +251,28 @@ def check_values(option: str, values: Sequence[str] | None, frame: Frame) -> Non
 def setting_sentence(frame: Frame, besides: Iterable[str] = ()) -> str:
     """List the runs' settings, except those in `besides`: `digits, mlp, 4 nodes, ..., wall clock`."""
     parts, besides = [], set(besides)
+    if "problem" in frame and "problem" not in besides:
+        parts += sorted({f"{run['problem']} problem" for run in records(frame) if has_optimum(run)})
     for key, phrase in _PHRASES.items():
         if key in besides or key not in frame or (key == "experiment" and frame[key].isna().any()):
             continue
         values = sorted(frame[key].dropna().unique(), key=natural_order)
-        given_in_steps = key == "epochs" and any(value % 1 for value in values)
+        given_in_steps = key == "epochs" and (any(value % 1 for value in values) or all_have_optimum(frame))
         in_columns = key in ("nodes", "global_batch_size", "settings") and len(values) > 1
         if values not in ([], [""], ["none"], ["float32"]) and not given_in_steps and not in_columns:
             text = phrase.format(shorten([f"{value:g}" if isinstance(value, float) else value for value in values]))
             parts.append(re.sub(r"\((e?s)\)", "" if values == [1] else r"\1", text))
-    return ", ".join(parts)
+    return re.sub(r"optimizer\.\w*lr=tune\b", "tuned learning rates", ", ".join(parts))
+
+
+def all_have_optimum(frame: Frame) -> bool:
+    """Return whether all runs solve problems with a known optimum. Those are counted in steps."""
+    return all(map(has_optimum, records(frame)))
 
 
 def _changed_settings(run: Row) -> dict[str, str]:
-    return settings_in(", ".join(str(run.get(key) or "") for key in ("settings", "shared_settings")))
+    values = run["run"].values if "run" in run else run  # a frame leaves out what has a column of its own
+    return settings_in(", ".join(str(values.get(key) or "") for key in ("settings", "shared_settings")))
 
 
 def _cluster_of(run: Row) -> str:
@@ -257,9 +306,11 @@ def time_notes(runs: Iterable[Row], shown: Sequence[str] = ("time",)) -> list[st
     for run in runs:
         model, dataset = run.get("time_as_for"), run.get("dataset")
         modelled = " and ".join(what for what in shown if what == "times" or bytes_as_for(run))
-        if (run.get("clock") == "virtual" or run.get("launcher") == "emulated") and modelled and (model or not dataset):
+        is_borrowed = model or not (dataset or has_optimum(run))
+        if (run.get("clock") == "virtual" or run.get("launcher") == "emulated") and modelled and is_borrowed:
             score = whose_score(run.get("judged_by"), run.get("model"), dataset)
             trained = f"the score is the {score}" if dataset else "nothing was trained"
+            trained = f"the problem is {run.get('problem')}" if has_optimum(run) else trained
             clusters[modelled, model or "the given cost", trained].add(_cluster_of(run))
         else:
             has_others = True
@@ -298,7 +349,9 @@ def optimizers_note(frame: Frame) -> list[str]:
 def seeds_note(frame: Frame, by: Sequence[str]) -> list[str]:
     """Warn of means over runs that differ in more than the seed."""
     candidates = ("method", "topology", *SHOWN, "settings", "lr", "nodes", "workers")
-    if mixed := [key for key in candidates if differs(frame, key, within=by)]:
+    others = [key for key in _IF_NEEDED if key not in candidates and key != "evaluated_model"]
+    mixed = [key for key in candidates if differs(frame, key, within=by)]
+    if mixed := mixed or [key for key in others if differs(frame, key, within=by)]:
         return [f"Caution: some means are over runs that differ in {shorten(mixed)}, not only in the seed."]
     if len(grouped(records(frame), [*by, "seed"])) < len(frame):
         return ["Caution: some means include a seed twice, so another setting differs. Select runs with --where."]
@@ -309,6 +362,18 @@ def cells_note(frame: Frame, by: Sequence[str]) -> list[str]:
     """Warn if the cells of a grid differ in more than its rows and columns."""
     mixed = [key for key in SHOWN if key not in by and differs(frame, key)]
     return [f"Caution: the cells differ in {shorten(mixed)} too; narrow them down with --where."] if mixed else []
+
+
+def stopped_note(frame: Frame) -> list[str]:
+    """Count the runs that ended before their planned length, but did not diverge."""
+    count = sum(run.get("stopped_at") is not None and run.get("diverged_at") is None for run in records(frame))
+    return [f"{count} of {len(frame)} runs stopped early, at a target or for lack of progress."] if count else []
+
+
+def rates_of(runs: Iterable[Row]) -> float | str | None:
+    """Return the tuned rate of some runs, their range if they have several, or None if none was tuned."""
+    rates = sorted({run["tuned_lr"] for run in runs if run.get("tuned_lr") is not None})
+    return f"{rates[0]:g} to {rates[-1]:g}" if len(rates) > 1 else next(iter(rates), None)
 
 
 def diverged_note(frame: Frame) -> list[str]:

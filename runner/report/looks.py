@@ -7,12 +7,15 @@ import textwrap
 import warnings
 import zlib
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.report import frames
+from distsgd.runner.report.naming import Names, for_a_figure, name_of
 from distsgd.runner.report.short_names import PUBLISHED
 from distsgd.runner.runs.metrics import EVALUATED, header_of
+from distsgd.runner.runs.order import natural_order
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -61,68 +64,115 @@ _LEAST_LOG_RATIO = 6  # a shorter logarithmic axis may have only one tick at 1, 
 _OVERLAP = 0.005  # lines that are closer than this fraction of a panel look like one
 _MOST_WIDENING_POINTS = 3.5
 _MOST_LINES_ABOVE = 3  # a line that is hidden by more lines than this is not widened
+LOG_RATIO = 6  # times or bytes that differ by more than this factor get a logarithmic axis
+HEADROOM = 0.08  # above the highest line, as a share of the axis
 AS_WIDE_AS_BOLD = 13  # bold 11-point text is as wide as regular text of this size
 
 Line = tuple[Any, ...]  # the values of the keys that tell lines apart
 
 
+@dataclass(frozen=True)
+class Theme:
+    """What the figures of a study share: the user's names, and the colour that each method has been given so far."""
+
+    names: Names = field(default_factory=dict)
+    colours: dict[Line, str] = field(default_factory=dict)
+
+    def name(self, value: Any) -> str | None:
+        """Return the user's name for the value of a setting."""
+        name = name_of(self.names, f"{value:g}" if isinstance(value, float) else str(value))
+        return name and for_a_figure(name)
+
+    def words(self, key: str, value: Any) -> str:
+        """Describe a setting, as in `8 nodes`."""
+        return self.name(value) or _words(key, value)
+
+
 class Labels:
     """The labels and looks of a figure's lines.
 
-    The line style shows the number of nodes, or else the cluster. The colour shows everything else. If all lines have
-    the same nodes and cluster, the style shows a method's variant, so that overlapping lines stay visible.
+    The colour shows the method. Line style and marker show the settings in which a method's lines differ, such as the
+    nodes. If there are none, the style shows a method's variant, so that overlapping lines stay visible.
+    In a figure of one method, the colour shows all settings but the nodes, or else the cluster.
     `among` also lists the lines of related figures, so that a line looks the same in all of them.
     The keys in `hidden` change neither labels nor looks, because the panels show them.
     """
 
     def __init__(
-        self, keys: Sequence[str], lines: Sequence[Line], among: Sequence[Line] = (), hidden: Sequence[str] = ()
+        self,
+        keys: Sequence[str],
+        lines: Sequence[Line],
+        among: Sequence[Line] = (),
+        hidden: Sequence[str] = (),
+        theme: Theme | None = None,
     ) -> None:
-        if len(lines) > DISTINCT:
-            raise ConfigError(f"{len(lines)} lines", ..., "more than can be told apart", "select fewer with --where")
         self.keys = list(keys)
+        self.theme = theme or Theme()
         self.shown = [i for i, key in enumerate(keys) if key not in hidden]
+        if (count := len({tuple(line[i] for i in self.shown) for line in lines})) > DISTINCT:
+            raise ConfigError(f"{count} lines", ..., "more than can be told apart", "select fewer with --where")
         self.named = [i for i in self.shown if i == 0 or len({line[i] for line in lines}) > 1]
         self.texts = [*dict.fromkeys(map(self.text, lines))]
-        self.by_style = next((key for key in ("nodes", "cluster") if key in keys), None)
-        self.styled = sorted({self._style_value(line) for line in lines} - {None})
-        self.style_values = sorted({*map(self._style_value, among or lines)}, key=lambda value: (value is None, value))
-        preferred = {series: self._preferred_colour(series) for series in map(self._series, among or lines)}
-        free = (colour for colour in _PALETTE if colour not in preferred.values())
-        self.colours: dict[Line, str] = {}
-        for number, (series, colour) in enumerate(preferred.items()):
-            if colour is None or colour in self.colours.values():
-                colour = next(free, _COLOURS[number % len(_PALETTE)])
-            self.colours[series] = colour
+        self.by_style = self._style_keys(among or lines)
+        self.styled = sorted({*map(self._style_value, lines)} - {None}, key=_style_order)
+        self.style_values = sorted({*map(self._style_value, among or lines)}, key=_style_order)
+        self.colours = self._choose_colours([*dict.fromkeys(map(self._series, among or lines))])
         self.variants = self._variant_styles()
 
+    def _style_keys(self, lines: Sequence[Line]) -> list[int]:
+        """Return the indices of the keys that the line style shows."""
+        sizes = [i for key in ("nodes", "cluster") for i in self.shown if self.keys[i] == key][:1]
+        methods = {line[0] for line in lines}
+        if self.keys[0] not in ("method", "algorithm") or len(methods) == 1:
+            return sizes
+        return [i for i in self.shown if i in sizes or len({(line[0], line[i]) for line in lines}) > len(methods)]
+
+    def _choose_colours(self, series: Sequence[Line]) -> dict[Line, str]:
+        """Give each series the colour that it has in earlier figures, or else its preferred one, or else a free one."""
+        is_method = self.keys[0] in ("method", "algorithm") and len({each[:1] for each in series}) == len(series)
+        memory = self.theme.colours if is_method else {}
+        colours = {each: memory[each[:1]] for each in series if each[:1] in memory}
+        preferred = {each: self._preferred_colour(each) for each in series}
+        taken = {*preferred.values(), *colours.values()}
+        free = (colour for colour in _PALETTE if colour not in taken)
+        for number, (each, colour) in enumerate(preferred.items()):
+            if each not in colours:
+                is_free = colour is not None and colour not in colours.values()
+                colours[each] = colour if colour and is_free else next(free, _COLOURS[number % len(_PALETTE)])
+                memory[each[:1]] = colours[each]
+        return {each: colours[each] for each in series}
+
     def _preferred_colour(self, series: Line) -> str | None:
-        name = str(series[0]).partition(" (")[0]
+        name = str(series[0] if series else "").partition(" (")[0]
         if name not in _OF_METHODS and self.keys[0] in ("method", "algorithm") and re.fullmatch(r"[\w./:-]+", name):
             return _FOR_NEW_METHODS[zlib.crc32(name.encode()) % len(_FOR_NEW_METHODS)]
         return _OF_METHODS.get(name)
 
     def _variant_styles(self) -> dict[Line, int]:
         """Give each variant of a method the next line style. Skip styles that are already used with its colour."""
-        methods = list(dict.fromkeys(str(series[0]) for series in self.colours))
+        methods = list(dict.fromkeys(str(*series[:1]) for series in self.colours))
         names = [method.partition(" (")[0] for method in methods]
         styles: dict[Line, int] = {}
         for series, colour in self.colours.items():
-            index = methods.index(str(series[0]))
+            index = methods.index(str(*series[:1]))
             candidates = [(names[:index].count(names[index]) + i) % len(_STYLES) for i in range(len(_STYLES))]
             taken = {style for other, style in styles.items() if self.colours[other] == colour}
             styles[series] = next((style for style in candidates if style not in taken), candidates[0])
         return styles
 
     def _series(self, line: Line) -> Line:
-        return tuple(line[i] for i in self.shown if self.keys[i] != self.by_style)
+        return tuple(line[i] for i in self.shown if i not in self.by_style)
 
     def _style_value(self, line: Line) -> Any:
-        return line[self.keys.index(self.by_style)] if self.by_style else None
+        values = tuple(line[i] for i in self.by_style)
+        is_size = len(values) == 1 and self.keys[self.by_style[0]] in ("nodes", "cluster")
+        return values[0] if is_size else values or None
 
     def text(self, line: Line) -> str:
         """Return a label such as `sgp (overlap=1), 8 nodes`."""
-        return ", ".join(filter(None, (_words(self.keys[i], line[i]) for i in self.named)))
+        has_no = [i for i in self.named[1:] if (self.keys[i], line[i]) == ("topology", "none")]
+        has_no += [i for i in self.named[1:] if "." in self.keys[i] and line[i] is None]
+        return ", ".join(filter(None, (self.theme.words(self.keys[i], line[i]) for i in self.named if i not in has_no)))
 
     def look(self, line: Line, points: int = 1) -> dict[str, Any]:
         """Return the colour, line style and marker. Lines of one colour get different markers."""
@@ -144,6 +194,12 @@ class Labels:
         return look | ({"markevery": 2 * points // _MOST_MARKERS} if needs_marker else {"marker": None})
 
 
+def _style_order(value: Any) -> tuple[bool, list[Any]]:
+    """Sort naturally. What has no value comes last, and so leaves the solid line to the others."""
+    values = value if isinstance(value, tuple) else (value,)
+    return None in values or "none" in values, [*map(natural_order, values)]
+
+
 _SPEAKS_FOR_ITSELF = ("method", "algorithm", "variant", "group", "experiment", "dataset", "model", "settings")
 
 
@@ -160,6 +216,8 @@ def _words(key: str, value: Any) -> str:
         return f"{value} clock"
     if (key, value) == ("method", "dpsgd"):  # unlike sgp, and unlike the D-PSGD in the SGP paper
         return "dpsgd (overlapped)"
+    if isinstance(value, bool):
+        return f"{header_of(key)} {str(value).lower()}"
     if isinstance(value, str):
         return value if key in _SPEAKS_FOR_ITSELF or not value else f"{header_of(key)} {value}"
     return f"{header_of(key)} {value:g}"
@@ -199,6 +257,27 @@ def show_spent(axis: "Axes", unit: str | None, logarithmic: bool) -> None:
         axis.xaxis.set_major_locator(MaxNLocator(5, steps=[1, 2, 2.5, 5, 10]))
     plain = FuncFormatter(lambda value, _: f"{value:,g} {unit or ''}".strip())  # seconds get no prefix
     axis.xaxis.set_major_formatter(plain if unit in ("s", None) else EngFormatter(unit=unit))
+
+
+def whole_ticks(axis: "Axes") -> None:
+    from matplotlib.ticker import MaxNLocator
+
+    axis.xaxis.set_major_locator(MaxNLocator(integer=True))
+
+
+def write_in_corner(axis: "Axes", text: str, colour: str) -> None:
+    """Write a remark about a line into the upper right corner of its panel, below earlier remarks."""
+    look: dict[str, Any] = {"color": colour, "fontsize": 7, "ha": "right", "va": "top"}
+    axis.annotate(text, (1, 1), (0, -9 * len(axis.texts)), "axes fraction", "offset points", **look)
+
+
+def completed(figure: "Figure", y_label: str, caption: str) -> "Figure":
+    """Label the first y axis, and add the legend and the caption."""
+    figure.axes[0].set_ylabel(y_label)
+    for axis in figure.axes:
+        let_all_show(axis)
+    add_legend(figure, figure.axes, caption)
+    return figure
 
 
 def let_all_show(axis: "Axes") -> None:

@@ -2,21 +2,26 @@
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
 from distsgd.runner.errors import require
 from distsgd.runner.report import baseline, frames
-from distsgd.runner.report.derived import Frame, records, share_settings, with_provenance
+from distsgd.runner.report.best import METHOD_KEYS, with_best
+from distsgd.runner.report.derived import Frame, records, said_once, share_settings, with_provenance
 from distsgd.runner.report.formats import Cell, Column, Table
+from distsgd.runner.report.spreading import once_each, spread, spread_note
+from distsgd.runner.runs.differences import differing
 from distsgd.runner.runs.files import Row
-from distsgd.runner.runs.metrics import EVALUATED, header_of, metric_of
-from distsgd.runner.runs.order import grouped, is_number, natural_order
+from distsgd.runner.runs.metrics import EVALUATED, METRICS, TO_A_TARGET, header_of, metric_of, why_missing
+from distsgd.runner.runs.order import Key, grouped, is_number, natural_order, shorten
 from distsgd.runner.runs.run import Run
 from distsgd.runner.runs.throughput import SPEEDS
 
 _DEFAULT_VALUES = ("speedup_over_one", "epoch_time_s", "compute_share", "wait_share", "data_share", "bytes_sent")
 _SPARE = {"method": 2, "workers": 2, "seed": 3, "evaluated_model": 3, "model": 5, "dataset": 6}  # see Column.spare
+_RATE = Column("tuned_lr", "tuned lr", "count")
 _EXPLANATIONS = {
     ("compute_share", "wait_share", "data_share"): (
         "Compute, wait and data are the parts of a worker's time spent computing, waiting for the network or other "
@@ -88,15 +93,26 @@ def comparison(frame: Frame, by: Sequence[str] | None = None, values: Sequence[s
     frames.check_keys("--by", by, frame)
     frames.check_values("--values", values, frame)
     values = values or _default_values(frame)
-    keys = frames.evaluated_apart(frame, frames.timed_apart(frame, by or frames.row_keys(frame)), values)
+    frame, keys = (said_once(frame, by), by) if by else frames.default_keys(frame)
+    keys = frames.evaluated_apart(frame, frames.timed_apart(frame, keys), values)
     means = records(frames.fold(frame, keys, values))
+    groups = grouped(records(frame), keys)
+    has_rates = _has_rates(frame, keys, values)
     columns = [*(_setting_column(key, means) for key in keys), Column("runs", "n", "count")]
-    rows = [[Cell(row[column.key]) for column in columns] + [_mean(row, value) for value in values] for row in means]
-    columns += [_metric_column(value, measured=True) for value in values]
+    rows = [
+        [
+            *(Cell(mean[column.key]) for column in columns),
+            *([Cell(frames.rates_of(runs))] if has_rates else []),
+            *(_mean(mean, value) for value in values),
+        ]
+        for mean, runs in zip(means, groups.values(), strict=True)
+    ]
+    columns += [_RATE] if has_rates else []
+    columns += [_value_column(value, frame) for value in values]
     notes = _notes(frame, keys, values, rows)
     if fewer := [metric_of(key).header for key in values if any(0 < row[f"{key}_n"] < row["runs"] for row in means)]:
         notes.append(f"Some runs lack these values, so their means are over fewer than n runs: {', '.join(fewer)}.")
-    return Table(frames.setting_sentence(frame, keys), columns, rows, notes)
+    return with_best(Table(frames.setting_sentence(frame, keys), columns, rows, notes, _other_settings(groups, keys)))
 
 
 def pivot(frame: Frame, rows: str, columns: str, values: Sequence[str] | None = None) -> Table:
@@ -107,6 +123,10 @@ def pivot(frame: Frame, rows: str, columns: str, values: Sequence[str] | None = 
     frames.check_values("--values", values, frame)
     require(columns not in asked, "--columns", columns, "is also in --rows", "name two different settings")
     values = values or _default_values(frame)[:1]
+    frame = said_once(frame, [*asked, columns])
+    repeated = [columns] if {*METHOD_KEYS} & {*asked} else [*asked, columns]  # a method's own row is shown once
+    for key in repeated:
+        frame = spread(frame, key, [other for other in (*asked, columns) if other != key])
     models = {top: frames.evaluated(group) for (top,), group in grouped(records(frame), [columns]).items()}
     keys = frames.evaluated_apart(frame, [*asked, columns], values)
     # If the evaluated model was added as a key but each column has only one, the headers name it instead.
@@ -114,22 +134,56 @@ def pivot(frame: Frame, rows: str, columns: str, values: Sequence[str] | None = 
     down = [key for key in frames.timed_apart(frame, keys[:-1] if model_in_header else keys) if key != columns]
     keys = [*down, columns]
     means = records(frames.fold(frame, keys, values))
+    runs = grouped(records(frame), keys)
+    shown = [_value_column(value, frame) for value in values]
+    shown += [_RATE] if _has_rates(frame, keys, values) else []
     heads, body = [_setting_column(key, means) for key in down], []
     for top, model in models.items():
-        label = f"{header_of(columns)} {f'{top:g}' if isinstance(top, float) else top}"
-        label += f" ({EVALUATED[model[0]]})" if model_in_header and model else ""
-        for value in values:
-            header = label if len(values) == 1 else f"{label}: {metric_of(value).header}"
-            heads.append(Column(f"{value}[{columns}={top}]", header, metric_of(value).kind, measured=True))
-    for key, group in grouped(means, down).items():
+        suffix = f" ({EVALUATED[model[0]]})" if model_in_header and model else ""
+        heads += [_grid_column(column, columns, top, suffix, is_alone=len(values) == 1) for column in shown]
+    for side, group in grouped(means, down).items():
         across = {row[columns]: row for row in group}
-        body.append([*map(Cell, key), *(_mean(across.get(top, {}), value) for top in models for value in values)])
+        body.append([*map(Cell, side)])
+        for top in models:
+            body[-1] += [_mean(across.get(top, {}), value) for value in values]
+            body[-1] += [Cell(frames.rates_of(runs.get((*side, top), [])))] if _RATE in shown else []
     title = f"{', '.join(map(header_of, asked))} by {header_of(columns)}"
-    title += f": {metric_of(values[0]).header}" if len(values) == 1 else ""
+    title += f": {shown[0].header}" if len(values) == 1 else ""
     counts = sorted({row["runs"] for row in means})
     notes = [f"n = {counts[0]}{f' to {counts[-1]}' if len(counts) > 1 else ''} per cell."]
-    notes += frames.cells_note(frame, keys) + _notes(frame, keys, values, body)
-    return Table(f"{title}. {frames.setting_sentence(frame, keys)}", heads, body, notes)
+    notes += spread_note(frame, repeated) + frames.cells_note(frame, keys) + _notes(frame, keys, values, body)
+    settings = _other_settings(grouped(records(frame), down), keys)
+    return with_best(Table(f"{title}. {frames.setting_sentence(frame, keys)}", heads, body, notes, settings), columns)
+
+
+def _grid_column(column: Column, setting: str, top: Any, suffix: str, is_alone: bool) -> Column:
+    """Return the column of one metric at the value `top` of a setting. `is_alone` says that the title names it."""
+    text = f"{top:g}" if isinstance(top, float) else str(top)
+    label = f"{header_of(setting)} {text}"
+    header = label + suffix if is_alone else f"{label}{suffix}: {column.header}"
+    if column == _RATE:
+        return Column(f"{column.key}[{setting}={top}]", "lr", column.kind, parts=((column.key, "lr"), ("lr", "lr")))
+    parts = ((text, label), (label, label), (column.key, column.header), (column.header, column.header))
+    return replace(column, key=f"{column.key}[{setting}={top}]", header=header, parts=parts)
+
+
+def _has_rates(frame: Frame, keys: Sequence[str], values: Sequence[str]) -> bool:
+    """Return whether the table needs a column for tuned rates, because nothing else shows them."""
+    is_shown = "lr" in (*keys, *values) and all(map(is_number, frame["lr"]))
+    return "tuned_lr" in frame and not is_shown and "tuned_lr" not in values
+
+
+def _other_settings(groups: Mapping[Key, list[Row]], keys: Sequence[str]) -> list[Row]:
+    """Return, for each group of runs, the settings that differ among all runs and have no column yet."""
+    everything = [run["run"].settings for runs in groups.values() for run in runs]
+    others = [key for key in differing(everything) if key not in (*keys, "seed", *METRICS)]
+    others = [key for key in others if key != "algorithm" or "method" not in keys]
+
+    def listed(runs: list[Row], key: str) -> Any:
+        values = sorted({run["run"].settings.get(key) for run in runs}, key=natural_order)
+        return values[0] if len(values) == 1 else "; ".join(map(str, values))
+
+    return [{key: listed(runs, key) for key in others} for runs in groups.values()]
 
 
 def left_out(runs: Sequence[Run]) -> str | None:
@@ -140,14 +194,26 @@ def left_out(runs: Sequence[Run]) -> str | None:
 
 
 def target_note(target: frames.Target, judged_by: Sequence[str] = ("top1",)) -> str:
+    return f'{target_sentence(target, judged_by)} "never" means that at least one run missed it.'
+
+
+def target_sentence(target: frames.Target, judged_by: Sequence[str]) -> str:
     scores = target if isinstance(target, Mapping) else dict.fromkeys(judged_by, target)
     goals = {kind: f"a loss of {x:g}" if kind == "loss" else f"a top-1 of {100 * x:g} %" for kind, x in scores.items()}
     goal = " or ".join(goals[kind] for kind in judged_by if kind in goals)
-    return f'Target: {goal}, at the first evaluation that reaches it. "never" means that at least one run missed it.'
+    return f"Target: {goal}, at the first evaluation that reaches it."
 
 
 def _notes(frame: Frame, keys: Sequence[str], values: Sequence[str], cells: list[list[Cell]]) -> list[str]:
-    runs, notes = records(frame), frames.seeds_note(frame, keys) + frames.diverged_note(frame)
+    notes = frames.seeds_note(frame, keys) + _missed_note(frame, keys, values)
+    frame = once_each(frame)
+    runs = records(frame)
+    notes += frames.diverged_note(frame)
+    notes += frames.stopped_note(frame)
+    for value in values:
+        lacking = sum(run[value] is None for run in runs)
+        if lacking and (reason := why_missing(value)):
+            notes.append(f"{lacking} of {len(runs)} runs have no {value}: {reason}.")
     if any(cell.std is not None for row in cells for cell in row):
         notes.append("± is the sample standard deviation over n runs.")
     notes += [note for explained, note in _EXPLANATIONS.items() if any(value in explained for value in values)]
@@ -160,17 +226,38 @@ def _notes(frame: Frame, keys: Sequence[str], values: Sequence[str], cells: list
     return [*notes, *frames.time_notes(runs, shown), *frames.optimizers_note(frame)]
 
 
+def _missed_note(frame: Frame, keys: Sequence[str], values: Sequence[str]) -> list[str]:
+    """Name the means that say "never" although some of their runs have reached the target."""
+    if not (value := next((value for value in values if value in TO_A_TARGET), None)):
+        return []
+    varied = [key for key in keys if key == keys[0] or frames.differs(frame, key)]
+    counts = [
+        f"{mean[f'{value}_lost']} of {mean['runs']} runs of {' / '.join(str(mean[key]) for key in varied)}"
+        for mean in records(frames.fold(frame, keys, [value]))
+        if 0 < mean[f"{value}_lost"] < mean["runs"]
+    ]
+    return [f"Only some runs missed the target: {shorten(counts, 6)}."] if counts else []
+
+
 def _default_values(frame: Frame) -> list[str]:
     """Choose the usual values, except those that no run has."""
     runs = records(frame)
     speeds = SPEEDS if any(run.get("device") == "cuda" and run.get("clock") == "wall" for run in runs) else ()
+    if frames.all_have_optimum(frame):
+        return [key for key in ("loss", "distance_to_optimum", "iterations", "bytes_sent") if key in frame]
     usual = *frames.shown_scores(runs), *speeds, *_DEFAULT_VALUES, "present_share", "steps_lost", "time_lost_s"
     values = [key for key in usual if any(run.get(key) is not None for run in runs)]
     return [*values, "staleness_mean"] if any((run.get("staleness_mean") or 0) > 0 for run in runs) else values
 
 
 def _setting_column(key: str, rows: list[Row], spare: int = 0) -> Column:
-    return Column(key, header_of(key), "count" if any(is_number(row.get(key)) for row in rows) else "text", spare=spare)
+    has_numbers = any(is_number(row.get(key)) for row in rows)
+    return Column(key, header_of(key), "count" if has_numbers else "text", spare=spare, names_row=True)
+
+
+def _value_column(key: str, frame: Frame) -> Column:
+    column = _metric_column(key, measured=True)
+    return replace(column, header="suboptimality") if key == "loss" and frames.all_have_optimum(frame) else column
 
 
 def _metric_column(key: str, **options: Any) -> Column:

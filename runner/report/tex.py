@@ -3,7 +3,9 @@
 import re
 import textwrap
 import unicodedata
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
+
+from distsgd.runner.report.naming import Name, parts_of
 
 _MATH = {"±": "pm", "×": "times", "≤": "leq", "≥": "geq", "≈": "approx", "≠": "neq", "→": "to", "∞": "infty"}
 _MATH |= {"·": "cdot", "†": "dagger", "✓": "surd", "√": "surd", "✗": "times", "µ": "mu", "Δ": "Delta"}
@@ -43,21 +45,31 @@ def _character(character: str) -> str:
     return _ESCAPES.get(character) or (character if _KNOWN.match(character) else f"U+{ord(character):04X}")
 
 
-def floats(title: str, rows: Sequence[Sequence[str]], alignments: Sequence[str], notes: str) -> str:
-    """Write `table` environments. The first row is the header. An alignment is l, r, or p for a column that wraps."""
+def floats(
+    title: str,
+    rows: Sequence[Sequence[str]],
+    alignments: Sequence[str],
+    notes: str,
+    bold: Container[tuple[int, int]] = (),
+) -> str:
+    """Write `table` environments. The first row is the header. An alignment is l, r, or p for a column that wraps.
+
+    `bold` holds the row and the column of each bold cell.
+    """
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     wrapped = [i for i, width in enumerate(widths) if alignments[i] == "p" and width > _SENTENCE]
     columns = [f"p{{{_SENTENCE // 2}em}}" if i in wrapped else x.replace("p", "l") for i, x in enumerate(alignments)]
-    parts = [*_pages(rows[1:], wrapped)]
+    parts = [*_pages(rows, wrapped)]
+    written = [_row([_cell(text, (i, j) in bold) for j, text in enumerate(row)]) for i, row in enumerate(rows)]
     lines = []
     for part in parts:
         caption = title if part is parts[0] else f"{title} (continued)"
         tabular = [
             rf"  \begin{{tabular}}{{{''.join(columns)}}}",
             r"    \toprule",
-            _row(rows[0]),
+            written[0],
             r"    \midrule",
-            *map(_row, part),
+            *(written[i] for i in part),
             r"    \bottomrule",
             r"  \end{tabular}",
         ]
@@ -72,22 +84,29 @@ def floats(title: str, rows: Sequence[Sequence[str]], alignments: Sequence[str],
     return "\n".join(lines) + "\n"
 
 
+def _cell(text: str, is_bold: bool) -> str:
+    parts = parts_of(text) if isinstance(text, Name) else [text]
+    written = "".join(f"${part}$" if i % 2 else escaped(part) for i, part in enumerate(parts))
+    return rf"\textbf{{{written}}}" if is_bold else written
+
+
 def _row(cells: Sequence[str]) -> str:
-    text = " & ".join(map(escaped, cells))
+    text = " & ".join(cells)
     guard = "{}" if text.lstrip().startswith(("[", "*")) else ""  # or the line above would take it for an argument
     return rf"    {guard}{text} \\"
 
 
-def _pages(rows: Sequence[Sequence[str]], wrapped: Sequence[int]) -> Iterator[list[Sequence[str]]]:
-    page: list[Sequence[str]] = []
+def _pages(rows: Sequence[Sequence[str]], wrapped: Sequence[int]) -> Iterator[list[int]]:
+    """Yield the numbers of the rows on each page, without the header."""
+    page: list[int] = []
     lines = 0
-    for row in rows:
+    for number, row in enumerate(rows[1:], 1):
         height = max([1, *(len(textwrap.wrap(row[i], _SENTENCE)) for i in wrapped)])
         if page and lines + height > _MOST_LINES:
             yield page
             page = []
             lines = 0
-        page.append(row)
+        page.append(number)
         lines += height
     yield page
 

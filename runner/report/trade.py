@@ -7,11 +7,16 @@ from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.report import captions, frames
-from distsgd.runner.report.derived import Frame, records
-from distsgd.runner.report.looks import Labels, add_legend, let_all_show, panels_of, show_spent
+from distsgd.runner.report.curves import as_trained
+from distsgd.runner.report.derived import Frame, frame_of, records
+from distsgd.runner.report.looks import completed, panels_of, show_spent, write_in_corner
+from distsgd.runner.report.quantities import Quantity, spans_decades
+from distsgd.runner.report.sheets import Sheet
+from distsgd.runner.runs.metrics import direction_of
 from distsgd.runner.runs.order import Key, grouped
 
 if TYPE_CHECKING:
+    from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
 # The x axes that grow during training: the summary's key for the total, the label, and the unit.
@@ -23,6 +28,8 @@ SO_FAR = {
     "time": ("training_time_s", "training time", "s"),
 }
 _MOST_NAMED = 12  # with more methods, a figure of final scores names only the best ones
+_OTHERS = {"color": "0.7", "marker": ".", "linestyle": "none", "zorder": 0}
+_FRONT = {"color": "0.5", "linewidth": 1, "zorder": 1.9}
 
 
 @dataclass
@@ -40,43 +47,62 @@ def ends_of(frame: Frame, keys: Sequence[str], spent: str, value: str, scale: fl
 
 
 def draw_ends(frame: Frame, keys: Sequence[str], value: str, scale: float, texts: tuple[str, str], x: str) -> "Figure":
-    """Draw each run's final score against its total cost, and connect the Pareto front. `texts` is (title, y label)."""
+    """Like `draw_fronts`, for one panel. `texts` is (title, y label)."""
+    return draw_fronts(Sheet(frame, [*keys]), Quantity(value, *texts, scale), x)
+
+
+def draw_fronts(sheet: Sheet, quantity: Quantity, x: str) -> "Figure":
+    """Draw each run's final score against its total cost, and connect the Pareto front of each panel."""
+    frame = frame_of([*map(as_trained, records(sheet.frame))])
+    keys, value = sheet.keys, quantity.key
     cost, label, unit = SO_FAR[x]
     frames.check_values("--y", [value], frame)
     if cost not in frame:
         frames.check_values("--x", [cost], frame)
-    if len(captions.split_panels(frame, keys, x)) > 1:
+    kinds = captions.Kinds(frame, keys, x).of
+    panels = sheet.split(kinds)
+    if any(len({kinds[line] for line in lines}) > 1 for lines in panels):
         key = "clock" if x == "time" and frames.differs(frame, "clock") else "cost"
         remedy = f"choose one with --where {key}={max(frame[key].dropna())}"
         raise ConfigError("--ends", ..., f"these runs differ in {key}, so they cannot share the axis --x {x}", remedy)
-    ends = ends_of(frame, keys, cost, value, scale)
-    points = {line: each.points for line, each in ends.items()}
-    front = best([point for line in points for point in points[line]], value.startswith("top1"))
-    if not front:
+    ends = ends_of(frame, keys, cost, value, quantity.scale)
+    fronts = [
+        best([point for line in lines for point in ends[line].points], direction_of(value) > 0) for lines in panels
+    ]
+    if not any(fronts):
         raise LookupError("none of these runs has a final score")
-    named = [line for line in points if len(points) <= _MOST_NAMED or {*points[line]} & {*front}]
-    labels = Labels(keys, named)
+    on_a_front = {point for front in fronts for point in front}
+    has_few = max(map(len, panels)) <= _MOST_NAMED
+    named = [line for line in ends if has_few or not on_a_front.isdisjoint(ends[line].points)]
+    labels = sheet.labels(named)
     explanation = "Each point is one run. The grey line connects the runs that no cheaper run beats (the Pareto front)."
-    caption = captions.caption_of(frame, keys, [explanation], x)
-    figure, [axis] = panels_of(1, labels, f"{texts[0]}: {captions.task_of(frame)}", caption)
+    caption = sheet.noted(captions.caption_of(frame, keys, [explanation], x))
+    title = f"{quantity.title}: {captions.task_of(frame)}"
+    figure, axes = panels_of(len(panels), labels, title, caption, sheet.shares_y, sheet.per_row(ends))
+    for axis, lines, front in zip(axes, panels, fronts, strict=True):
+        for line in (line for line in lines if line in named):
+            look = labels.look(line) | {"linestyle": "none"}
+            lost = ends[line].lost
+            remark = f"{lost} of {lost + len(ends[line].points)} without a score"
+            _plot(
+                axis, ends[line].points, labels.text(line) + (f" ({remark})" if lost and not sheet.panels else ""), look
+            )
+            if lost and sheet.panels:
+                write_in_corner(axis, remark, look["color"])
+        if others := [line for line in lines if line not in named]:
+            points = [point for line in others for point in ends[line].points]
+            _plot(axis, points, "others" if sheet.panels else f"{len(others)} others", _OTHERS)
+        _plot(axis, front, "best", _FRONT)
+        show_spent(axis, unit, logarithmic=bool(front) and front[-1][0] > 0)
+        axis.set_xlabel(f"{label}s" if x in ("epoch", "step") else label)
+        axis.set_title(sheet.title(lines[0]), fontsize=9)
+        if spans_decades(quantity, [score for line in lines for _, score in ends[line].points], frame):
+            axis.set_yscale("log")
+    return completed(figure, quantity.label, caption)
 
-    def plot(points: list[tuple[float, float]], label: str, **look: Any) -> None:
-        axis.plot([cost for cost, _ in points], [score for _, score in points], label=label, **look)
 
-    for line in named:
-        missing = ends[line].lost
-        note = f" ({missing} of {missing + len(points[line])} without a score)" if missing else ""
-        plot(points.pop(line), labels.text(line) + note, **labels.look(line) | {"linestyle": "none"})
-    if points:
-        others = [point for line in points for point in points[line]]
-        plot(others, f"{len(points)} others", color="0.7", marker=".", linestyle="none", zorder=0)
-    plot(front, "best", color="0.5", linewidth=1, zorder=1.9)
-    show_spent(axis, unit, logarithmic=front[-1][0] > 0)
-    axis.set_xlabel(f"{label}s" if x in ("epoch", "step") else label)
-    axis.set_ylabel(texts[1])
-    let_all_show(axis)
-    add_legend(figure, [axis], caption)
-    return figure
+def _plot(axis: "Axes", points: Sequence[tuple[float, float]], label: str, look: dict[str, Any]) -> None:
+    axis.plot([cost for cost, _ in points], [score for _, score in points], label=label, **look)
 
 
 def best(points: Sequence[tuple[float, float]], is_higher_better: bool) -> list[tuple[float, float]]:

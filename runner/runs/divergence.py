@@ -21,7 +21,7 @@ def has_diverged(scores: Mapping[str, Any]) -> bool:
 def without_scores(values: Mapping[str, Any]) -> dict[str, Any]:
     """Set all scores to NaN. A diverged network always predicts class 0, and that accuracy would look like a result."""
     scores = {key for key, value in values.items() if key.startswith(SCORES) and value is not None}
-    scores |= {*LOST, "loss_centre"}
+    scores |= {*LOST, "loss_centre", "train_loss", "distance_to_optimum"}
     return {key: math.nan if key in scores else value for key, value in values.items()}
 
 

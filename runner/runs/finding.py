@@ -14,7 +14,7 @@ from distsgd.runner.identity import GROUPS, as_before, flat
 from distsgd.runner.runs import archives, configured
 from distsgd.runner.runs.copies import without_copies
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.runs.order import natural_order, shorten, unknown_name
+from distsgd.runner.runs.order import as_meant, natural_order, shorten, unknown_name
 from distsgd.runner.runs.run import Run, is_scalar, read
 
 Notify = Callable[[str], None]
@@ -126,9 +126,9 @@ def is_equal(value: Any, typed: str) -> bool:
     if value is None or isinstance(value, bool):
         return typed.lower() in (("null", "none", "") if value is None else (str(value).lower(),))
     if isinstance(value, str):
-        return value == typed or (value[:1] in ("{", "[") and value == typed.replace(" ", ""))
+        return as_meant(value) == as_meant(typed) or (value[:1] in ("{", "[") and value == typed.replace(" ", ""))
     try:
-        return bool(float(typed) == value)
+        return bool(as_meant(float(typed)) == as_meant(value))
     except ValueError:
         return False
 
@@ -159,7 +159,7 @@ def configured_values(
             suggestions |= {name for name, _ in flat(config)}
     if not values:
         raise unknown_name(option, key, suggestions)
-    return runs, {folder: value if is_scalar(value) else as_typed(value) for folder, value in values.items()}
+    return runs, {path: as_meant(value if is_scalar(value) else as_typed(value)) for path, value in values.items()}
 
 
 def _runs_below(folder: Path, root: Path) -> list[Run]:

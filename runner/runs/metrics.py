@@ -5,7 +5,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Literal
 
-Kind = Literal["text", "count", "accuracy", "share", "seconds", "milliseconds", "bytes", "bytes to", "number"]
+Kind = Literal[
+    "text", "count", "accuracy", "share", "seconds", "milliseconds", "bytes", "bytes to", "steps to", "number"
+]
 
 
 @dataclass(frozen=True)
@@ -20,7 +22,13 @@ METRICS = {
     "top1_workers_mean": Metric("top-1, workers' mean (%)", "accuracy"),
     "top1_workers_std": Metric("top-1, std over workers (%)", "accuracy"),
     "top1_centre": Metric("top-1, centre (%)", "accuracy"),
+    "top5": Metric("top-5 (%)", "accuracy"),  # of the run's evaluated model
+    "top5_mean_model": Metric("top-5, mean model (%)", "accuracy"),
+    "top5_workers_mean": Metric("top-5, workers' mean (%)", "accuracy"),
+    "top5_centre": Metric("top-5, centre (%)", "accuracy"),
     "loss": Metric("loss (nats)", "number"),  # of the run's evaluated model
+    "train_loss": Metric("training loss", "number"),  # of that model on training samples
+    "distance_to_optimum": Metric("distance to the optimum", "number"),
     "perplexity": Metric("perplexity", "number"),
     "bits_per_byte": Metric("bits per byte", "number"),
     "loss_mean_model": Metric("loss, mean model", "number"),
@@ -33,6 +41,7 @@ METRICS = {
     "iteration_time_s": Metric("time per iteration (ms)", "milliseconds"),
     "time_to_target_s": Metric("time to target (s)", "seconds"),  # see --target
     "bytes_to_target": Metric("sent to target", "bytes to"),
+    "steps_to_target": Metric("steps to target", "steps to"),
     "samples_per_s": Metric("samples per second", "number"),
     "images_per_s": Metric("images/s", "number"),
     "images_per_s_per_gpu": Metric("images/s per GPU", "number"),  # per process on CPUs
@@ -59,8 +68,20 @@ METRICS = {
     "restarts": Metric("restarts", "count"),
     "suspended_s": Metric("suspended (s)", "seconds"),
     "diverged_at": Metric("diverged at step", "count"),
+    "stopped_at": Metric("stopped at step", "count"),  # of a run that ended before its planned length
 }
-TO_A_TARGET = {"time_to_target_s", "bytes_to_target"}  # these need --target
+TO_A_TARGET = {"time_to_target_s", "bytes_to_target", "steps_to_target"}  # these need --target
+NOT_IN_ALL_RUNS = {
+    "train_loss": "runs of earlier versions have no training loss; repeat their command with rerun=true",
+    "top5": "top-5 needs images of more than 5 classes, and earlier versions did not record it; "
+    "repeat older runs with rerun=true",
+    "distance_to_optimum": "only problem=quadratic and problem=consensus have a known optimum; use loss for the others",
+}
+"""Why a run may lack a value, and what to do."""
+LOSSES = ("loss", "train_loss", "perplexity", "bits_per_byte", "distance_to_optimum", "consensus_distance")
+"""The beginnings of the keys whose values fall as a run learns."""
+_HIGHER_IS_BETTER = ("top1", "top5", "samples_per", "images_per", "tokens_per", "tflops", "mfu", "speedup", "scaling")
+_LOWER_IS_BETTER = (*LOSSES, *TO_A_TARGET, "epoch_time_s", "training_time_s", "iteration_time_s", "bytes_sent")
 SCORES = (
     *("top1_mean_model", "top1_workers_mean", "top1_workers_std", "top1_centre", "loss_mean_model"),
     *("consensus_distance", "consensus_distance_max", "loss_workers_mean"),
@@ -84,6 +105,25 @@ def score_key(judged_by: str | None, evaluated_model: str | None) -> str:
     """Return the key under which summaries and evaluations store the top-1 or the loss of the evaluated model."""
     of = {"centre": "centre", "workers": "workers_mean"}.get(evaluated_model or "", "mean_model")
     return f"{judged_by or 'top1'}_{of}"
+
+
+def has_optimum(values: Mapping[str, Any]) -> bool:
+    """Return whether a run solves a problem with a known optimum. It has no data, and its loss is the suboptimality."""
+    return values.get("problem") in ("quadratic", "consensus") or values.get("distance_to_optimum") is not None
+
+
+def direction_of(key: str) -> int:
+    """Return 1 if more of a value is better, -1 if less is, and 0 if neither is.
+
+    >>> [direction_of(key) for key in ("top5", "loss_centre", "steps_to_target", "top1_workers_std", "wait_share")]
+    [1, -1, -1, 0, 0]
+    """
+    return 0 if key.endswith("_std") else key.startswith(_HIGHER_IS_BETTER) - key.startswith(_LOWER_IS_BETTER)
+
+
+def why_missing(key: str) -> str | None:
+    """Say why runs may lack a value that others have, and what to do."""
+    return next((reason for start, reason in NOT_IN_ALL_RUNS.items() if key.startswith(start)), None)
 
 
 def whose_score(judged_by: object, model: object, dataset: object) -> str:
@@ -136,8 +176,10 @@ def written(value: float | str | None, std: float | None, kind: Kind) -> str:
         return str(value)
     if math.isnan(value):
         return "diverged"
-    if value == math.inf and kind in ("seconds", "bytes to"):
+    if value == math.inf and kind in ("seconds", "bytes to", "steps to"):
         return "never"
+    if kind == "steps to":
+        return f"{value:.0f}" + (f" ± {std:.0f}" if std is not None else "")
     if kind in ("bytes", "bytes to"):
         return bytes_written(value) + (f" ± {bytes_written(std)}" if kind == "bytes to" and std else "")
     if kind == "count":
@@ -145,7 +187,8 @@ def written(value: float | str | None, std: float | None, kind: Kind) -> str:
     if kind == "share":
         return f"{value * 100:.1f}"
     scale = {"accuracy": 100, "milliseconds": 1000}.get(kind, 1)
-    form = ".2f" if kind == "accuracy" else ".2e" if 0 < abs(value * scale) < 1e-3 else f".{_places(value * scale)}f"
+    is_extreme = value != 0 and not 1e-3 <= abs(value * scale) < 1e9
+    form = ".2f" if kind == "accuracy" else ".2e" if is_extreme else f".{_places(value * scale)}f"
     return f"{value * scale:{form}}" + (f" ± {std * scale:{form}}" if std is not None else "")
 
 

@@ -11,11 +11,25 @@ from distsgd.runner.runs.files import Row
 
 Key = tuple[Any, ...]
 """The values that a group of runs has in common, such as ("sgp", 8) for method and nodes."""
+_LONG_NUMBER = re.compile(r"(?<![\w.])\d+\.\d{13,}(?:e[+-]\d+)?(?![\w.])")
 
 
 def is_number(value: Any) -> bool:
     """Return whether the value is a float, or an integer that fits into a float."""
     return isinstance(value, float) or (isinstance(value, int) and not isinstance(value, bool) and abs(value) < 1e308)
+
+
+def as_meant(value: Any) -> Any:
+    """Remove the rounding error that a sweep such as range(0.1,0.4,0.1) leaves in a number, or in a text's numbers.
+
+    >>> as_meant(0.1 + 0.2), as_meant("a=0.7999999999999999, b=2"), as_meant(1 / 3)
+    (0.3, 'a=0.8, b=2', 0.3333333333333333)
+    """
+    if isinstance(value, str):
+        return _LONG_NUMBER.sub(lambda found: str(as_meant(float(found[0]))), value)
+    if isinstance(value, float) and math.isclose(short := float(f"{value:.9g}"), value, rel_tol=1e-13):
+        return short
+    return value
 
 
 def unknown_name(key: str, value: str, allowed: Iterable[str]) -> ConfigError:

@@ -14,11 +14,12 @@ from distsgd.core.text import read_text
 from distsgd.runner.identity import PROVENANCE, method, named_today
 from distsgd.runner.machine.locks import deserted, lock_file
 from distsgd.runner.runs import configured
+from distsgd.runner.runs.differences import settings_in_file
 from distsgd.runner.runs.divergence import diverged_since, has_diverged, without_scores
 from distsgd.runner.runs.files import Row, json_or_problem
 from distsgd.runner.runs.folder import RunFolder
-from distsgd.runner.runs.metrics import METRICS, score_key
-from distsgd.runner.runs.order import is_number, shorten
+from distsgd.runner.runs.metrics import METRICS, has_optimum, score_key
+from distsgd.runner.runs.order import as_meant, is_number, shorten
 from distsgd.runner.runs.throughput import rates_of
 
 STATUSES = ("queued", "running", "finished", "failed", "interrupted")
@@ -31,6 +32,10 @@ _TEXTS = (
     *("clock", "cluster", "cost", "failures", "time_as_for", "batch_norm", "evaluated_model", "judged_by"),
 )
 _OPTIONAL_TEXTS = ("optimizer", "schedule", "sampling", "precision", "data", *PROVENANCE)
+_SUMMARISED = (
+    *("algorithm", "topology", "dataset", "model", "problem", "launcher", "cluster", "cost", "failures", "lr"),
+    *("epochs", "device", "gpu", "backend", "batch_norm", "evaluated_model", *COUNTS, *_OPTIONAL_TEXTS),
+)
 _SUMMARY_TYPES: list[tuple[tuple[str, ...], str, Callable[[Any], object]]] = [
     (_TEXTS, "text", lambda value: type(value) is str),
     (COUNTS, "a whole number", lambda value: type(value) is int),
@@ -68,7 +73,16 @@ class Run:
     @property
     def timing_only(self) -> bool:
         """Whether it is a finished simulation that trained nothing (problem=none)."""
-        return self.summary is not None and self.summary.get("clock") == "virtual" and not self.summary.get("dataset")
+        summary = self.summary or {}
+        return summary.get("clock") == "virtual" and not summary.get("dataset") and not has_optimum(summary)
+
+    @cached_property
+    def settings(self) -> Row:
+        """All that determines its results, by dotted key. The rate is `lr`, and options have the summary's names."""
+        found = settings_in_file(RunFolder(self.folder).config_file)
+        if "optimizer.lr" in found:
+            found["lr"] = found.pop("optimizer.lr")
+        return found | {key: self.values[key] for key in _SUMMARISED if self.values.get(key) is not None}
 
     @cached_property
     def values(self) -> Row:
@@ -79,6 +93,7 @@ class Run:
             found = configured.as_summarised(RunFolder(self.folder).config_file)
             values = {key: found.get(key) for key in (*_TEXTS, *COUNTS, "epochs") if is_scalar(found.get(key))}
             values |= {key: found[key] for key in _OPTIONAL_TEXTS if isinstance(found.get(key), str)}
+        values |= {key: as_meant(values[key]) for key in ("lr", "epochs", "variant", "settings") if key in values}
         algorithm = str(values.get("algorithm") or "?")
         variant = "" if values.get("variant") is None else named_today(algorithm, values["variant"])
         scale = re.search(r"/(?:trial_)?(?:tuning_)?(paper|timing|virtual|laptop)$", values.get("experiment") or "")
@@ -99,17 +114,23 @@ class Run:
             values["diverged_at"] = diverged_since(read_evaluations(self)[0]) or summary.get("iterations") or 0
         if values.setdefault("diverged_at", None) is not None:
             values = without_scores(values)
+        if has_optimum(summary):
+            values |= {key: None for key in values if key.startswith("top1") or key in ("dataset", "model")}
         return values | own_scores(values)
 
 
 def own_scores(values: Row, settings: Row | None = None) -> Row:
-    """Pick the top-1 and the loss of the run's evaluated model from a summary or an evaluation.
+    """Pick the top-1, the top-5 and the loss of the run's evaluated model from a summary or an evaluation.
 
     Text also gets its perplexity and its bits per byte, which are comparable across tokenizers (Gao et al. 2020).
     """
     settings = settings or values  # a summary holds its own settings
     found = {kind: values.get(score_key(kind, settings.get("evaluated_model"))) for kind in ("top1", "loss")}
-    if settings.get("judged_by") == "loss" and isinstance(loss := found["loss"], int | float):
+    if (top5 := score_key("top5", settings.get("evaluated_model"))) in values:
+        found["top5"] = values[top5]
+    if has_optimum(settings):
+        found["top1"] = None
+    elif settings.get("judged_by") == "loss" and isinstance(loss := found["loss"], int | float):
         found["perplexity"] = math.exp(min(loss, 700.0))
         if settings.get("bytes_per_token"):
             found["bits_per_byte"] = loss / math.log(2) / settings["bytes_per_token"]

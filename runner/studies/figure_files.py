@@ -1,14 +1,18 @@
-"""Write a study's figure as pictures, with its caption in a text file."""
+"""Write a study's files: each figure as pictures with its caption in a text file, and the table."""
 
+import hashlib
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from distsgd.runner.report.figures import save
+from distsgd.runner.report.formats import FORMATS, SUFFIXES, Table
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
+
+_LONGEST_PART = 40  # characters of typed settings in a file's name
 
 
 def save_figure(
@@ -33,3 +37,21 @@ def save_figure(
     text = Path(f"{stem}.txt")
     text.write_text(f"{caption}\n", encoding="utf-8")
     return [*pictures, text]
+
+
+def save_table(table: Table, stem: Path, suffixes: Sequence[str] = (".tex", ".csv")) -> list[Path]:
+    """Write `<stem><suffix>` for each suffix, and return the paths."""
+    stem.parent.mkdir(parents=True, exist_ok=True)
+    paths = [Path(f"{stem}{suffix}") for suffix in suffixes]
+    for path in paths:
+        path.write_text(FORMATS[SUFFIXES[path.suffix]](table), encoding="utf-8")
+    return paths
+
+
+def shortened(part: str) -> str:
+    """Replace a long list of typed settings by its hash.
+
+    >>> shortened("-nodes=4"), len(shortened("-nodes=4" * 9))
+    ('-nodes=4', 7)
+    """
+    return part if len(part) <= _LONGEST_PART else f"-{hashlib.sha256(part.encode()).hexdigest()[:6]}"

@@ -19,10 +19,14 @@ FORMAT = {
     "common": TEXT_BY_SCALE,  # arguments that are added to every line
     "of": str,  # the name of the preset; {scale} stands for the scale
     "by": [str],  # in a tuning study, the keys that get their own learning rate
-    "target": (float, {"top1": float, "loss": float}),  # for time_to_target_s and bytes_to_target; a number is a top-1
+    "target": (float, {"top1": float, "loss": float}),  # for values such as steps_to_target; a number is a top-1
     # The options of `experiments table` and `experiments plot`. `published` adds a paper's values to a figure.
     "table": {"by": [str], "rows": str, "columns": str, "values": [str], "sort": str},
-    "figures": [{"x": str, "y": str, "by": [str], "where": [str], "ends": bool, "published": (str, [str])}],
+    "figures": [
+        {"x": str, "y": str, "by": [str], "panels": (str, [str]), "where": [str], "ends": bool}
+        | {"published": (str, [str]), "name": str}  # `name` ends the names of its files
+    ],
+    "names": {str: str},  # for methods, other settings' values and columns, as in {d2: D$^2$, ring: Ring}
 }
 """[x] is a list of x, (x, y) is either of them, and the key `str` stands for any name."""
 TYPE_NAMES = {str: "text", list: "a list", dict: "a mapping", float: "a number", bool: "true or false"}

@@ -1,14 +1,20 @@
 """The table and the figures of a study."""
 
+import re
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from distsgd.core.conf.build import nearest
 from distsgd.runner.report import figures, frames, tables
 from distsgd.runner.report.formats import Table
+from distsgd.runner.report.looks import Theme
+from distsgd.runner.report.naming import check_math
 from distsgd.runner.report.published import by_nodes
+from distsgd.runner.report.quantities import Y_AXES
+from distsgd.runner.report.renaming import renamed
 from distsgd.runner.runs.finding import filter_runs
-from distsgd.runner.runs.metrics import METRICS, TO_A_TARGET, metric_of
+from distsgd.runner.runs.metrics import METRICS, TO_A_TARGET, metric_of, why_missing
 from distsgd.runner.runs.run import Run
 from distsgd.runner.studies.catalogue import Study
 from distsgd.runner.studies.file_format import file_error
@@ -32,7 +38,9 @@ def table_of(study: Study, runs: Sequence[Run]) -> Table:
         measured = [value for value in values if value in frame and frame[value].notna().any()]
         if missing := [metric_of(value).header for value in values if value not in measured]:
             notes.append(f"None of these runs has: {', '.join(missing)}.")
-        table = make(frame, **asked, values=measured or None)
+            reasons = filter(None, (why_missing(value) for value in values if value not in measured))
+            notes += [f"{reason[0].upper()}{reason[1:]}." for reason in reasons]
+        table = renamed(make(frame, **asked, values=measured or None), _names(study), _names(study))
         if sort is not None:
             table = table.sorted_by(sort)
     except ValueError as error:
@@ -41,13 +49,18 @@ def table_of(study: Study, runs: Sequence[Run]) -> Table:
     return table.without_empty_columns()
 
 
+def _names(study: Study) -> dict[str, str]:
+    """YAML reads a label such as 0.1 as a number."""
+    return {f"{key:g}" if isinstance(key, float) else str(key): name for key, name in study.names.items()}
+
+
 def check(study: Study) -> None:
     """Refuse unknown settings and metrics in the study's table and figures, before any run starts."""
 
     def check_names(where: str, names: Sequence[str], known: Collection[str]) -> None:
-        takes_any_setting = where.startswith(("table", "figures: where"))  # dotted keys are looked up in the runs
+        takes_any_setting = "method" in known  # the others are looked up in the runs' configurations
         for name in names:
-            if name not in known and not (takes_any_setting and "." in name):
+            if name not in known and not (takes_any_setting and frames.is_configured(name)):
                 raise file_error(study.name, f"{where}: {name}: is unknown", nearest(name, known))
 
     for key in study.table:
@@ -56,12 +69,20 @@ def check(study: Study) -> None:
     if study.target is None and (need_one := TO_A_TARGET & {*study.table.get("values", [])}):
         raise file_error(study.name, f"table: values: {min(need_one)}: needs a target", "add one, such as target: 0.8")
     allowed = {
-        "x": [*figures.X_AXES],
-        "y": [*figures.QUANTITIES],
+        "x": [*figures.X_AXES, *frames.SETTINGS],
+        "y": [*Y_AXES],
         "by": [*frames.SETTINGS],
+        "published": ["sgp", "slowmo"],
     }
-    allowed["published"] = ["sgp", "slowmo"]
+    try:
+        for name in study.names.values():
+            check_math("names", name)
+    except ValueError as error:
+        raise file_error(study.name, str(error)) from error
     for figure in study.figures:
+        check_names("figures: panels", _names_in(figure, "panels"), frames.SETTINGS)
+        if study.target is None and figure.get("y") in TO_A_TARGET:
+            raise file_error(study.name, f"figures: y: {figure['y']}: needs a target", "add one, such as target: 0.8")
         for key, known in allowed.items():
             value = figure.get(key, [])
             check_names(f"figures: {key}", value if isinstance(value, list) else [value], known)
@@ -77,7 +98,7 @@ def check(study: Study) -> None:
 
 def _names_in(options: Mapping[str, Any], key: str) -> list[str]:
     value = options.get(key, [])
-    return value if isinstance(value, list) else str(value).split(",")
+    return value if isinstance(value, list) else [name.strip() for name in str(value).split(",")]
 
 
 def figures_of(
@@ -85,7 +106,7 @@ def figures_of(
 ) -> tuple[list[tuple[str, "Figure"]], list[str]]:
     """Return each figure with a name for its file, and messages about what could not be read or drawn.
 
-    A figure is left out if another one shows the same for more runs. `notes` are added to each caption.
+    A figure is left out if another one shows the same, or the same for more runs. `notes` are added to each caption.
     """
     from distsgd.runner.report.finishing import shorten_legend
 
@@ -100,20 +121,60 @@ def figures_of(
             problems.append(f"{study.name}: figures: {error}")
             continue
         options: Any = {key: asked.get(key) for key in ("x", "y", "by")} | {"ends": bool(asked.get("ends"))}
-        wanted.append((asked, options, chosen))
+        wanted.append((asked, options | {"panels": _names_in(asked, "panels")}, chosen))
+    theme = Theme(_names(study))
+    contents = set()
     for asked, options, chosen in wanted:
         if any(options == other and chosen.keys() < others.keys() for _, other, others in wanted):
             continue
         try:
             papers = _names_in(asked, "published") if scale != "laptop" else []
             marks = [mark for paper in papers for mark in by_nodes(paper, options["y"])]
-            figure, name, unread = figures.draw([*chosen.values()], **options, marks=marks)
+            figure, name, unread = figures.draw(
+                [*chosen.values()], **options, marks=marks, target=study.target, theme=theme
+            )
         except KeyError:  # a bug, unlike other LookupErrors
             raise
         except (LookupError, ValueError) as error:
             problems.append(f"{study.name}: {error}")
             continue
-        shorten_legend(figure, notes)
-        drawn.append(("-".join([study.stem, *asked.get("where", []), name]), figure))
         problems += unread
-    return drawn, problems
+        if (content := _content_of(figure)) not in contents:
+            contents.add(content)
+            shorten_legend(figure, notes)
+            drawn.append((_file_name(study, asked, name), figure))
+    return _numbered(drawn), [*dict.fromkeys(problems)]
+
+
+def _content_of(figure: "Figure") -> str:
+    """Return what the panels show, whatever the legend calls it."""
+    import numpy as np
+
+    panels = []
+    for axis in figure.axes:
+        lines = sorted(np.asarray(line.get_xydata()).tobytes() for line in axis.lines)
+        bars = [patch.get_transform().transform(patch.get_path().vertices).tobytes() for patch in axis.patches]
+        panels.append((axis.get_xlabel(), axis.get_ylabel(), lines, bars))
+    return repr(panels)
+
+
+def _file_name(study: Study, asked: Mapping[str, Any], axes: str) -> str:
+    """Name a figure after its axes, and after the conditions that tell it from the study's others with those axes."""
+
+    def axes_of(figure: Mapping[str, Any]) -> list[Any]:
+        return [figure.get(key) for key in ("x", "y", "ends", "panels", "name")]
+
+    alike = [other.get("where", []) for other in study.figures if axes_of(other) == axes_of(asked)]
+    own = [condition for condition in asked.get("where", []) if not all(condition in other for other in alike)]
+    short = [re.sub(r"^[\w.]*\.(?=\w+=)", "", condition) for condition in own]  # sampling.alpha=1 becomes alpha=1
+    return re.sub(r"[^\w.,=+-]+", "_", "-".join([study.stem, *short, asked.get("name", axes)]))
+
+
+def _numbered(drawn: list[tuple[str, "Figure"]]) -> list[tuple[str, "Figure"]]:
+    """Number the figures that would overwrite an earlier one."""
+    counts = Counter[str]()
+    named = []
+    for name, figure in drawn:
+        counts[name] += 1
+        named.append((name if counts[name] == 1 else f"{name}-{counts[name]}", figure))
+    return named

@@ -64,10 +64,11 @@ def test_latex(small: Table) -> None:
     method & workers & n & top-1, mean model (\%) & epoch time (s) & sent per worker \\
     \midrule
     allreduce & 4 & 1 & 96.00 & 12.5 & 15 MB \\
-    sgp (overlap=1) & 4 & 2 & 97.50 $\pm$ 0.71 & 1.38 $\pm$ 0.18 & 15 MB \\
+    sgp (overlap=1) & 4 & 2 & \textbf{97.50 $\pm$ 0.71} & \textbf{1.38 $\pm$ 0.18} & 15 MB \\
     \bottomrule
   \end{tabular}
-  \par\footnotesize $\pm$ is the sample standard deviation over n runs. Sent is the payload of the whole run.
+  \par\footnotesize $\pm$ is the sample standard deviation over n runs. Sent is the payload of the whole run. """
+        + r"""Bold marks the best mean in each column.
 \end{table}
 """
     )

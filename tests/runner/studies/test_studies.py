@@ -152,7 +152,10 @@ def test_a_quote_that_is_not_closed_is_told_by_file(conf: Path) -> None:
 
 
 WRONG_NAMES = {
-    "figures: [{x: algorithm.period}]": "x: algorithm.period",
+    "figures: [{y: algorithm.period}]": "y: algorithm.period",
+    "figures: [{panels: topolgy}]": ["figures: panels: topolgy", "mean topology"],
+    "figures: [{y: steps_to_target}]": ["figures: y: steps_to_target", "target: 0.8"],
+    "names: {sgp: 'S$^$'}": ["names", "cannot be typeset"],
     "figures: [{y: 'top1,loss'}]": "y: top1,loss",
     "figures: [{published: slowmo.csv}]": "published: slowmo.csv",
     "figures: [{x: nods, y: top1}]": ["figures: x: nods", "nodes?"],

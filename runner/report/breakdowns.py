@@ -1,0 +1,79 @@
+"""The figures that divide a whole into parts: an epoch's time by activity, and the updates by their staleness."""
+
+import textwrap
+from typing import TYPE_CHECKING, Any
+
+from distsgd.runner.report import captions, frames, staleness
+from distsgd.runner.report.derived import records
+from distsgd.runner.report.looks import HEADROOM, Labels, completed, panels_of, whole_ticks, write_in_corner
+from distsgd.runner.report.quantities import Quantity
+from distsgd.runner.report.sheets import Sheet
+from distsgd.runner.runs.order import grouped
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
+SPLIT = {"compute_share": "computing", "wait_share": "waiting for communication", "data_share": "waiting for data"}
+_SPLIT_LOOKS = (("#0072B2", ""), ("#E69F00", "///"), ("#999999", "..."))  # hatched for printing without colour
+
+
+def draw_time_split(sheet: Sheet, quantity: Quantity) -> "Figure":
+    """Draw the parts of an epoch's time as stacked bars against nodes, with one panel per method."""
+    frame = sheet.frame
+    frames.check_values("--y", [quantity.key, *SPLIT], frame)
+    keys = frames.timed_apart(frame, sheet.keys)
+    means = frames.fold(frame, [*keys, "nodes"], [quantity.key, *SPLIT])
+    bars, comparable = grouped(records(means), keys), captions.split_panels(frame, keys, "time").values()
+    labels = Labels(keys, list(bars), theme=sheet.theme)
+    caption = sheet.noted(captions.caption_of_means(frame, [*keys, "nodes"], list(means["runs"]), ""))
+    shares = [share for share in SPLIT if any(means[f"{share}_mean"])]
+    title = f"{quantity.title} by activity: {captions.timed_of(frame)}"
+    figure, axes = panels_of(len(bars), labels, title, caption, sharey=len(comparable) == 1)
+    axis_of = dict(zip(bars, axes, strict=True))
+    for line, axis in axis_of.items():
+        nodes, bottoms = [str(bar["nodes"]) for bar in bars[line]], [0.0] * len(bars[line])
+        for share, (colour, hatch) in zip(shares, _SPLIT_LOOKS, strict=False):
+            heights = [bar[f"{quantity.key}_mean"] * (bar[f"{share}_mean"] or 0.0) for bar in bars[line]]
+            look: dict[str, Any] = {"facecolor": colour, "hatch": hatch, "edgecolor": "white", "linewidth": 0.5}
+            axis.bar(nodes, heights, bottom=bottoms, width=0.7, label=SPLIT[share], **look)
+            bottoms = [bottom + height for bottom, height in zip(bottoms, heights, strict=True)]
+        axis.set_title(textwrap.fill(labels.text(line), 38), fontsize=9)
+        axis.set(xlabel="nodes", axisbelow=True)
+        axis.grid(visible=False, axis="x")
+    for lines in comparable:
+        for line in lines:
+            axis_of[line].set_ylim(0, (1 + HEADROOM) * max(0, *(axis_of[other].dataLim.y1 for other in lines)))
+    return completed(figure, quantity.label, caption)
+
+
+def draw_staleness(sheet: Sheet) -> "Figure":
+    """Draw a histogram of the age of updates for each method."""
+    frame, keys = sheet.frame, sheet.keys
+    if not (histograms := staleness.folded(frame, keys)):
+        raise LookupError("none of these runs has recorded a staleness; asynchronous and overlapped methods do")
+    drawn = {line: counts for line, counts in histograms.items() if max(counts) > 0} or histograms
+    labels = sheet.labels(list(drawn))
+    caption = sheet.noted("\n".join([captions.shared_settings(frame, keys), *frames.seeds_note(frame, keys)]))
+    if fresh := dict.fromkeys(labels.text(line) for line in histograms if line not in drawn):
+        caption += f"\nNever stale: {'; '.join(fresh)}."
+    task = captions.task_of(frame[[tuple(map(run.get, keys)) in drawn for run in records(frame)]])
+    panels = sheet.split(drawn)
+    title = f"Staleness of applied updates: {task}"
+    figure, axes = panels_of(len(panels), labels, title, caption, per_row=sheet.per_row(drawn))
+    for axis, lines in zip(axes, panels, strict=True):
+        for line in lines:
+            counts = drawn[line]
+            look = labels.look(line)
+            mean = f"mean {staleness.mean(counts):.3g}"
+            label = labels.text(line) if sheet.panels else f"{labels.text(line)}: {mean}"
+            shares = [100 * counts[age] / counts.total() for age in range(max(counts) + 1)]
+            edges = [age - 0.5 for age in range(len(shares) + 1)]
+            axis.stairs(shares, edges, fill=True, alpha=0.1, color=look["color"])
+            axis.stairs(shares, edges, label=label, color=look["color"], linestyle=look["linestyle"], linewidth=1.5)
+            if sheet.panels:
+                write_in_corner(axis, mean, look["color"])
+        axis.set_title(sheet.title(lines[0]), fontsize=9)
+        axis.set(xlabel="staleness (steps or server updates)", axisbelow=True)
+        whole_ticks(axis)
+    axes[0].set_ylim(0, None)
+    return completed(figure, "updates (%)", caption)

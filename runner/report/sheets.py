@@ -1,0 +1,120 @@
+"""Decide which runs form a line of a figure, and which lines share a panel."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
+
+from distsgd.runner.report import captions, frames
+from distsgd.runner.report.derived import RATES, Frame, records, said_once
+from distsgd.runner.report.looks import Labels, Theme
+from distsgd.runner.report.spreading import once_each, spread, spread_note
+from distsgd.runner.runs.metrics import header_of
+from distsgd.runner.runs.order import Key, grouped, in_order, shorten
+
+_SIZES = ("nodes", "workers", "gpus_per_node", "batch_size", "global_batch_size", "epochs", "steps")
+_TASK = ("dataset", "model", "problem")  # panels that differ in these have their own y axes
+_MOST_RATES = 24  # in a caption
+
+
+@dataclass(frozen=True)
+class Sheet:
+    """The runs of a figure, and how they are divided. A run that belongs into several panels is there several times."""
+
+    frame: Frame
+    keys: list[str]  # the settings that define a line, including `panels`
+    panels: Sequence[str] = ()
+    theme: Theme = field(default_factory=Theme)
+    notes: Sequence[str] = ()  # for the caption
+
+    @property
+    def shares_y(self) -> bool:
+        return not {*self.panels} & {*_TASK}
+
+    def apart(self, value: str) -> "Sheet":
+        """Add the keys that keep incomparable times and scores out of one mean."""
+        return replace(
+            self, keys=frames.evaluated_apart(self.frame, frames.timed_apart(self.frame, self.keys), [value])
+        )
+
+    def panel_of(self, line: Key) -> Key:
+        return tuple(line[self.keys.index(key)] for key in self.panels)
+
+    def split(self, lines: Iterable[Key]) -> list[list[Key]]:
+        """Return the lines of each panel."""
+        panels: dict[Key, list[Key]] = {}
+        for line in lines:
+            panels.setdefault(self.panel_of(line), []).append(line)
+        return [panels[panel] for panel in in_order(panels)]
+
+    def title(self, line: Key, more: str = "") -> str:
+        """Return the title of a line's panel."""
+        return ", ".join(filter(None, [*map(self.theme.words, self.panels, self.panel_of(line)), more]))
+
+    def per_row(self, lines: Iterable[Key]) -> int:
+        """Return the number of panels side by side. With two settings, the last one changes along a row."""
+        panels = {*map(self.panel_of, lines)}
+        count = len({panel[-1:] for panel in panels})
+        return count if 1 < count <= 4 else 3 if len(panels) in (5, 6, 9) else 4
+
+    def labels(self, lines: Sequence[Key], among: Sequence[Key] = (), hidden: Sequence[str] = ()) -> Labels:
+        in_titles = [key for key in self.panels if key != self.keys[0]]
+        return Labels(self.keys, lines, among, [*hidden, *in_titles], self.theme)
+
+    def noted(self, caption: str) -> str:
+        return "\n".join([caption, *self.notes])
+
+
+def sheet_of(frame: Frame, by: Sequence[str] | None, x: str | None, panels: Sequence[str], theme: Theme) -> Sheet:
+    """Divide the runs. `x` is the setting on the x axis, if it has one. By default, each other setting makes lines."""
+    axes = [*dict.fromkeys([*panels, *([x] if x else [])])]
+    has_free_rates = not by and axes not in ([], ["nodes"])  # each panel or point may have its own rate
+    frame = said_once(frame, [*axes, *(by or ()), *(["lr"] if has_free_rates else [])])
+    if not by:
+        frame, keys = frames.default_keys(frame, ("method", "nodes"))
+    keys = [*by] if by else captions.line_keys(frame) if x == "nodes" else keys
+    keys = [key for key in keys if key not in axes or key in ("method", "algorithm")] or ["method"]
+    for key in axes:
+        frame = spread(frame, key, keys)
+    notes = spread_note(frame, axes) + frames.stopped_note(once_each(frame))
+    if not by:
+        keys, left_out = _without_followers(frame, keys, x, panels)
+        notes += left_out
+    keys += [key for key in panels if key not in keys]
+    hides_rates = has_free_rates and frames.differs(frame, "lr") and not {"lr", *RATES} & {*keys, *axes}
+    sheet = Sheet(frame, keys, panels, theme)
+    return replace(sheet, notes=[*notes, *(_rates_note(sheet) if hides_rates or "tuned_lr" in frame else [])])
+
+
+def _without_followers(
+    frame: Frame, keys: Sequence[str], x: str | None, panels: Sequence[str]
+) -> tuple[list[str], list[str]]:
+    """Leave out the keys that follow from the method, the panel or the place on the x axis. Also say what they are."""
+    kept = [*keys]
+    notes = []
+    if "optimizer" in kept and not frames.differs(frame, "optimizer", ["method"]):
+        kept.remove("optimizer")
+        users = grouped(records(frame), ["optimizer"])
+        methods = {name: ", ".join(dict.fromkeys(run["method"] for run in runs)) for (name,), runs in users.items()}
+        notes.append(f"Optimizers: {'; '.join(f'{name} for {listed}' for name, listed in methods.items())}.")
+    swept = [key for key in kept[1:] if frames.differs(frame, key, ["method"])]
+    if with_panels := [key for key in swept if not frames.differs(frame, key, ["method", *panels])]:
+        kept = [key for key in kept if key not in with_panels]
+        notes.append(f"The panels also differ in {', '.join(map(header_of, with_panels))}.")
+    for key in reversed(swept) if x and x != "nodes" else ():
+        others = [other for other in kept if other != key]
+        may_follow = key == "lr" or (key in _SIZES and x in _SIZES)
+        if may_follow and not frames.tells_apart(frame, key, [*others, *panels, str(x)]):
+            kept = others
+    return kept, notes
+
+
+def _rates_note(sheet: Sheet) -> list[str]:
+    """List the learning rate of each line."""
+    lines = grouped(records(sheet.frame), sheet.keys)
+    varied = [i for i in range(len(sheet.keys)) if i == 0 or len({line[i] for line in lines}) > 1]
+    parts = []
+    for line, runs in lines.items():
+        if rates := sorted({run["run"].values.get("lr") or 0.0 for run in runs} - {0.0}):
+            shown = [i for i in varied if i == 0 or sheet.keys[i] not in runs[0]["inapplicable"]]
+            name = " / ".join(filter(None, (sheet.theme.words(sheet.keys[i], line[i]) for i in shown)))
+            parts.append(f"{rates[0]:g}{f' to {rates[-1]:g}' if len(rates) > 1 else ''} for {name}")
+    return [f"Learning rates: {shorten([*dict.fromkeys(parts)], _MOST_RATES)}."] if parts else []

@@ -1,0 +1,37 @@
+"""Show the runs to which a setting does not apply, such as AllReduce in a sweep over graphs, at each of its values."""
+
+from collections.abc import Sequence
+
+from distsgd.runner.report.derived import Frame, frame_of, records
+from distsgd.runner.runs.metrics import header_of
+from distsgd.runner.runs.order import grouped, shorten
+
+
+def spread(frame: Frame, key: str, within: Sequence[str]) -> Frame:
+    """Repeat those runs for each value of `key`.
+
+    `within` defines a line or a row. A run is not repeated if that would mix it with runs that have the setting.
+    """
+    rows = records(frame)
+    values = dict.fromkeys(row[key] for row in rows if key not in row["inapplicable"])
+    result = []
+    for group in grouped(rows, within).values():
+        if values and all(key in row["inapplicable"] for row in group):
+            group = [row | {key: value} for value in values for row in group]
+        result += group
+    return frame_of(result)
+
+
+def spread_note(frame: Frame, keys: Sequence[str]) -> list[str]:
+    """Say which runs of a frame `spread` has repeated."""
+    notes = []
+    for key in keys:
+        repeated = [row for row in records(frame) if key in row["inapplicable"] and row[key] not in (None, "none")]
+        if methods := shorten([*dict.fromkeys(row["method"] for row in repeated)]):
+            notes.append(f"Runs of {methods} that have no {header_of(key)} are repeated for each value.")
+    return notes
+
+
+def once_each(frame: Frame) -> Frame:
+    """Undo the repetition, so that runs can be counted."""
+    return frame_of([*{id(row["run"]): row for row in records(frame)}.values()])
