@@ -1,0 +1,80 @@
+"""One command tunes each combination, runs the seeds, and writes the table and the figures."""
+
+import csv
+
+import pytest
+from commandline import content, runs, type_in
+
+pytestmark = pytest.mark.multiproc
+SMALL = "nodes=4 gpus_per_node=1 epochs=2 model.hidden=[16] device=cpu"
+
+
+def typed(folder, line, command="run-experiment", status=0):
+    done = type_in(*line.split(), cwd=folder, command=command)
+    assert done.status == status, done.stdout + done.stderr
+    return done
+
+
+def summaries(folder):
+    found = [content(run / "summary.json") for run in runs(folder)]
+    return [each for each in found if each.get("trial")], [each for each in found if not each.get("trial")]
+
+
+def test_from_the_command_to_the_table_and_the_figures(tmp_path):
+    line = f"-m algorithm=dpsgd,allreduce topology=ring,complete {SMALL} launcher=simulated lr=tune tuning.factor=4"
+    typed(tmp_path, f"{line} seed=0,1")
+    trials, finals = summaries(tmp_path)
+    assert len(finals) == 6
+    assert {each["seed"] for each in trials} == {1000}
+    for final in finals:
+        own = [each for each in trials if each["topology"] == final["topology"]]
+        best = max(own, key=lambda each: (each["top1_mean_model"], -each["loss_mean_model"]))
+        assert min(each["lr"] for each in own) < final["lr"] == best["lr"] < max(each["lr"] for each in own)
+        assert "validation" in best["settings"]
+        assert "validation" not in final["settings"]
+    [table] = tmp_path.glob("results/tables/*.csv")
+    assert len(table.read_text().splitlines()) == 1 + 3
+    assert table.with_suffix(".tex").exists()
+    assert len([*tmp_path.glob("results/figures/*.pdf")]) == 3  # top-1, the training loss and the search
+    exported = csv.DictReader(typed(tmp_path, "curves", "experiments").lines)
+    assert {row["identity"] for row in exported} == {each["identity"] for each in finals}
+
+    before = {run: (run / "summary.json").stat().st_mtime_ns for run in runs(tmp_path)}
+    typed(tmp_path, f"{line} seed=0,1,2")
+    assert before == {run: (run / "summary.json").stat().st_mtime_ns for run in before}
+    assert [content(run / "summary.json")["seed"] for run in runs(tmp_path) if run not in before] == [2] * 3
+
+
+def test_a_search_from_far_too_high_ends_its_diverged_runs_early(tmp_path):
+    line = "problem=quadratic launcher=simulated steps=2000 lr=tune tuning.start=100 tuning.factor=10"
+    typed(tmp_path, f"{line} tuning.by=steps evaluation.stop_at=1e-3")
+    trials, [final] = summaries(tmp_path)
+    assert final["lr"] == 1
+    assert sorted(each["lr"] for each in trials if each["diverged_at"]) == [10, 100, 1000]
+    assert all(each["iterations"] < 500 for each in trials)
+
+
+@pytest.mark.slow
+def test_no_final_run_follows_if_every_rate_diverges(tmp_path):
+    line = "problem=quadratic launcher=simulated steps=500 lr=tune tuning.start=500 tuning.most_rates=3"
+    assert "tuning.start" in typed(tmp_path, line, status=1).stdout
+    assert summaries(tmp_path)[1] == []
+    assert "only tuning runs" in typed(tmp_path, "table", "experiments", status=1).stderr
+
+
+@pytest.mark.slow
+def test_real_processes_choose_the_rate_of_the_simulator(tmp_path):
+    line = f"algorithm=sgp {SMALL} nodes=2 lr=tune tuning.by=train_loss"
+    found = []
+    for launcher in ("local", "simulated"):
+        (folder := tmp_path / launcher).mkdir()
+        typed(folder, f"{line} launcher={launcher}")
+        found.append([sorted((each["lr"], each["train_loss"]) for each in part) for part in summaries(folder)])
+    assert found[0] == found[1]
+
+
+def test_a_dry_run_writes_nothing_and_says_what_slurm_may_cost(tmp_path):
+    done = type_in(*f"-m {SMALL} launcher=slurm lr=tune seed=0,1 dry_run=true".split(), cwd=tmp_path)
+    assert "3 to 12 tuning runs" in done.stdout
+    assert "14 jobs" in done.stdout
+    assert not [*tmp_path.iterdir()]

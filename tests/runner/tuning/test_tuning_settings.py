@@ -1,0 +1,88 @@
+"""What a search asks of its runs, and which settings it refuses."""
+
+import pytest
+from harness import configure
+from refusals import refused
+
+from distsgd.runner import main
+from distsgd.runner.commands.tuning import tune
+from distsgd.runner.identity import identity, settings
+from distsgd.runner.tuning.search import searches_of
+
+
+@pytest.fixture
+def searches(tmp_path):
+    def plan(line):
+        words = f"-m launcher=simulated gpus_per_node=1 dry_run=true results_dir={tmp_path} {line}".split()
+        return searches_of(main.plan(main.parse(words)))
+
+    return plan
+
+
+def test_runs_that_differ_only_in_their_seeds_share_a_search(searches):
+    line = "algorithm=dpsgd,sgp nodes=2,4 seed=0,1,2 lr=tune"
+    assert [len(each.cells) for each in searches(line)] == [3] * 4
+    assert [each.seeds for each in searches(f"{line} tuning.seeds=same")] == [[0], [1], [2]] * 4
+
+
+def test_trials_have_their_own_seed_and_data_but_the_same_batch(searches):
+    [search] = searches("nodes=8 seed=0,1 lr=tune")
+    trials = [configure(*line) for line in search.trials()]
+    assert [each.optimizer["lr"] for each in trials] == [0.025, 0.05, 0.1]
+    for trial in trials:
+        assert (trial.seed, trial.evaluation.validation, trial.evaluation.stop_diverged) == (1000, 0.1, True)
+        assert trial.batch_size == search.config.batch_size
+
+
+def test_a_wider_or_finer_search_finds_the_same_trials(searches):
+    def trials(line):
+        [search] = searches(f"lr=tune {line}")
+        return [identity(configure(*each)) for each in search.trials()]
+
+    assert trials("") == trials("tuning.most_rates=20 tuning.refine=2 tuning.by=train_loss tuning.wait=false seed=4")
+
+
+@pytest.mark.parametrize(("line", "rates"), [("optimizer=adamw lr=tune", 0.001), ("reference_lr=tune", 0.1)])
+def test_a_search_begins_around_the_default(searches, line, rates):
+    [search] = searches(line)
+    assert search.rates[0] < rates < search.rates[2]
+
+
+def test_the_settings_of_a_final_run_leave_out_its_rate():
+    one, other = (configure(f"optimizer.lr={lr}", "tuning.key=optimizer.lr") for lr in (0.1, 0.2))
+    assert settings(one) == settings(other) == "optimizer.lr=tune"
+    assert len({identity(one), identity(other), identity(configure("optimizer.lr=0.1"))}) == 3
+
+
+def test_settings_of_a_search_change_no_other_run():
+    assert identity(configure("tuning.refine=2")) == identity(configure())
+
+
+@pytest.mark.parametrize(
+    ("line", "key"),
+    [
+        ("lr=tune tuning.by=steps", "tuning.by"),
+        ("lr=tune tuning.by=time tuning.target=80", "tuning.target"),
+        ("lr=tune tuning.target=0.8", "tuning.target"),
+        ("lr=tune tuning.seeds=[1,1]", "tuning.seeds"),
+        ("lr=tune tuning.factor=1", "tuning.factor"),
+        ("lr=tune tuning.refine=12", "tuning.refine"),
+        ("lr=tune tuning.validation=0", "tuning.validation"),
+        ("lr=tune tuning.by=train_loss evaluation.train_samples=0", "tuning.by"),
+        ("lr=0.1 reference_lr=tune", "optimizer.reference_lr"),
+        ("lr=tune problem=consensus algorithm=sgp", "optimizer.lr"),
+    ],
+)
+def test_wrong_settings_are_refused(searches, line, key):
+    with refused(key):
+        searches(line)
+
+
+def test_a_seed_that_is_reported_cannot_tune(searches):
+    with refused("tuning.seeds", [1]):
+        tune(searches("lr=tune seed=0,1 tuning.seeds=[1]"), prepare=None)
+
+
+def test_other_commands_do_not_take_a_default_for_a_tuned_rate():
+    with refused("optimizer.lr", "tune", mentions="run-experiment"):
+        configure("optimizer.lr=tune")
