@@ -36,7 +36,7 @@ def make_provisional(config: Settings) -> None:
     problem = "needs all results on one machine, and launcher.rendezvous has several"
     require(not config.launcher.rendezvous, key, TUNE, problem, "tune with launcher=simulated, or use launcher=slurm")
     is_derived = name == "lr" and (optimizer.get("reference_lr") or config.choices["optimizer"] == "fine_tuning")
-    optimizer[name] = None if is_derived else ledger_entry(config, "optimizer").get(name) or ANY_RATE
+    optimizer[name] = ledger_entry(config, "optimizer").get(name) or (None if is_derived else ANY_RATE)
     config["tuning"]["key"] = key
 
 
