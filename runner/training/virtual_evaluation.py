@@ -19,12 +19,15 @@ from distsgd.runner.training.evaluation import (
     RECALIBRATION_BATCHES,
     fold,
     mean_in_order,
+    packed,
     partial_scores,
     to_optimum,
 )
 from distsgd.runner.training.recording import Recorder
 from distsgd.runner.training.saving import Keep, Weights
 from distsgd.runner.training.simulation import Simulation
+
+SHORT = 256  # values
 
 
 @dataclass
@@ -65,6 +68,7 @@ class Evaluator:
         centres = [] if centre is None else [as_it_is(centre) for _ in range(parts)]
         shown = centre if centre is not None and self.shows_centre else mean.to(first.x.dtype)
         trained = self._training_scores(shown, buffers, parts)
+        distances = _distances_of_short(xs, mean)
 
         def score_on(gpu: int) -> list[float]:
             rank, lane = gpus[gpu]
@@ -73,9 +77,8 @@ class Evaluator:
                 own = self._score(xs[gpu], workers[rank].buffers[lane] if buffers else {}, lane, self.gpus_per_worker)
             averaged = self._score(mean.to(first.x.dtype), buffers, gpu, parts) if gpu < parts else NOT_SCORED
             central = self._score(centres[gpu], buffers, gpu, parts) if gpu < len(centres) else NOT_SCORED
-            return partial_scores(
-                xs[gpu], mean, workers[rank].bytes_sent, own, averaged, central, trained.get(gpu, NOT_SCORED)
-            )
+            scores = workers[rank].bytes_sent, own, averaged, central, trained.get(gpu, NOT_SCORED)
+            return packed(distances[gpu], *scores) if distances else partial_scores(xs[gpu], mean, *scores)
 
         rows = self.replicas.map(score_on, range(len(gpus)))
         if last and self.keep is not None:
@@ -199,6 +202,14 @@ class EvaluatedRun:
             self.recorders[0].evaluation(scores, self.next_step, self.cluster.engine.now)
         self.reached.pop(self.next_step, None)
         self.next_step = self.steps.after(self.next_step)
+
+
+def _distances_of_short(xs: list[Tensor], mean: Tensor) -> list[float]:
+    """Measure all distances in one call, if the vectors are so short that the calls would take longer than the sums."""
+    if len(mean) > SHORT or not mean.is_cpu:
+        return []
+    distances: list[float] = torch.linalg.vector_norm(torch.stack(xs) - mean, dim=1).tolist()
+    return distances
 
 
 def mean_of(every: list[Buffers]) -> Buffers:

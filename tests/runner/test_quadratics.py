@@ -10,7 +10,9 @@ from hypothesis import strategies as st
 from refusals import refused
 
 from distsgd.runner.quadratics import LeastSquares, Quadratics
+from distsgd.runner.training.evaluation import NOT_SCORED, mean_in_order, partial_scores
 from distsgd.runner.training.simulated_run import simulate
+from distsgd.runner.training.virtual_evaluation import SHORT, _distances_of_short
 
 CPU = torch.device("cpu")
 
@@ -97,3 +99,12 @@ def test_real_processes_compute_the_same_bits(line):
 def test_wrong_settings_are_refused(line, key):
     with refused(key):
         configure("launcher=simulated", *line.split())
+
+
+@pytest.mark.parametrize("dtype", [torch.float32, torch.float64])
+@pytest.mark.parametrize("length", [1, 10, 37, SHORT])
+def test_distances_that_are_measured_together_have_the_bits_of_real_processes(dtype, length):
+    xs = [*torch.randn(5, length, dtype=dtype, generator=torch.Generator().manual_seed(length))]
+    mean = mean_in_order(xs)
+    alone = [partial_scores(x, mean, 0, NOT_SCORED, NOT_SCORED, NOT_SCORED)[0] for x in xs]
+    assert _distances_of_short(xs, mean) == alone

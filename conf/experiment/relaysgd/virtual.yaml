@@ -22,6 +22,6 @@ evaluation:
 tuning:
   by: steps
   seeds: same
-  start: 0.8
+  start: 1.6               # 2 / (mu^2 + L^2), the textbook rate of gradient descent
   most_rates: 20
   refine: 2
