@@ -67,7 +67,9 @@ def _defining_a_contest(entries: list[Row], keys: Sequence[str]) -> list[str]:
 
 def _contests(entries: list[Row], apart: Sequence[str]) -> list[list[Row]]:
     """Group the entries. A method without a topology competes on each graph."""
-    everywhere = [entry for entry in entries if "topology" in apart and entry["topology"] == "none"]
-    graphs = {entry.get("topology") for entry in entries} - {"none"}
-    entries = [*entries, *(entry | {"topology": graph} for entry in everywhere for graph in graphs)]
-    return [*grouped(entries, apart).values()]
+    graphs = {entry["topology"] for entry in entries} - {"none"} if "topology" in apart else set()
+    placed = []
+    for entry in entries:
+        is_everywhere = graphs and entry["topology"] == "none"
+        placed += [entry | {"topology": graph} for graph in graphs] if is_everywhere else [entry]
+    return [*grouped(placed, apart).values()]

@@ -1,6 +1,7 @@
 """The figure of a final value, such as the top-1 or the time to a target, against a setting such as the nodes."""
 
 import math
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -64,11 +65,16 @@ def draw_final_values(sheet: Sheet, quantity: Quantity, x: str, marks: Sequence[
     figure, axes = panels_of(len(panels) + are_apart, labels, title, caption, sharey, sheet.per_row(points))
     for axis, (suffix, lines) in zip(axes, panels, strict=False):
         axis.set_title(sheet.title(lines[0], titles.get(lines[0], "")), fontsize=9)
+        crosses = Counter[Any]()  # at each value of the setting
         for number, line in enumerate(lines):
             beside = (0, 1) if x in keys else (number, len(lines))
             places = [setting.place(point[x], *beside) for point in points[line]]
             look = labels.look(line) | ({} if setting.is_numeric else {"linestyle": "none", "markersize": 5})
             _draw_means(axis, places, points[line], quantity, labels.text(line), look)
+            for place, point in zip(places, points[line], strict=True):
+                if count := point[f"{value}_lost"]:
+                    _draw_cross(axis, place, crosses[point[x]], f"{count}/{point['runs']}", look["color"])
+                    crosses[point[x]] += 1
         own = [mark for mark in marks if belongs(mark, lines)]
         panel = axes[-1] if are_apart else axis
         draw_marks(panel, own, lines, labels, signs=signs_of(marks), scale=quantity.scale, joined=are_apart or is_real)
@@ -100,7 +106,7 @@ def _kind_of(value: str, is_timing: bool) -> str:
 def _draw_means(
     axis: "Axes", places: Sequence[float], points: Sequence[Row], quantity: Quantity, label: str, look: dict[str, Any]
 ) -> None:
-    """Draw a line with its bars. A mean that is not finite becomes a cross at the top, with the number of its runs."""
+    """Draw a line with its bars. It has a gap where a mean is not finite."""
     value = quantity.key
 
     def heights(part: str) -> list[float]:
@@ -108,13 +114,13 @@ def _draw_means(
 
     axis.plot(places, heights("mean"), label=label, **look)
     axis.vlines(places, heights("low"), heights("high"), color=look["color"], linewidth=1, alpha=0.6)
-    for place, point in zip(places, points, strict=True):
-        if lost := point[f"{value}_lost"]:
-            below = -9 * sum(getattr(text, "xy", ())[:1] == (place,) for text in axis.texts)
-            text = f"×{lost}/{point['runs']}"
-            style: dict[str, Any] = {"color": look["color"], "fontsize": 7, "ha": "center", "va": "top"}
-            axis.annotate(text, (place, 1), (0, below), ("data", "axes fraction"), "offset points", **style)
-            axis.update_datalim([(place, 1)], updatey=False)
+
+
+def _draw_cross(axis: "Axes", place: float, row: int, count: str, colour: str) -> None:
+    """Write a cross and a count of runs at the top of the panel, below `row` others."""
+    style: dict[str, Any] = {"color": colour, "fontsize": 7, "ha": "center", "va": "top"}
+    axis.annotate(f"×{count}", (place, 1), (0, -9 * row), ("data", "axes fraction"), "offset points", **style)
+    axis.update_datalim([(place, 1)], updatey=False)
 
 
 def _scale_y(

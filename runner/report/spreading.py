@@ -28,7 +28,7 @@ def spread_note(frame: Frame, keys: Sequence[str]) -> list[str]:
     for key in keys:
         repeated = [row for row in records(frame) if key in row["inapplicable"] and row[key] not in (None, "none")]
         if methods := shorten([*dict.fromkeys(row["method"] for row in repeated)]):
-            notes.append(f"Runs of {methods} that have no {header_of(key)} are repeated for each value.")
+            notes.append(f"Runs without the setting {header_of(key)} ({methods}) are repeated for each of its values.")
     return notes
 
 

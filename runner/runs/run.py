@@ -82,6 +82,8 @@ class Run:
         found = settings_in_file(RunFolder(self.folder).config_file)
         if "optimizer.lr" in found:
             found["lr"] = found.pop("optimizer.lr")
+        if "optimizer.reference_lr=" not in (self.values.get("settings") or ""):  # `lr` may have replaced it
+            found.pop("optimizer.reference_lr", None)
         return found | {key: self.values[key] for key in _SUMMARISED if self.values.get(key) is not None}
 
     @cached_property

@@ -139,7 +139,7 @@ def figures_of(
             problems.append(f"{study.name}: {error}")
             continue
         problems += unread
-        if (content := _content_of(figure)) not in contents:
+        if (content := (frozenset(chosen), _content_of(figure))) not in contents:
             contents.add(content)
             shorten_legend(figure, notes)
             drawn.append((_file_name(study, asked, name), figure))
@@ -153,8 +153,7 @@ def _content_of(figure: "Figure") -> str:
     panels = []
     for axis in figure.axes:
         lines = sorted(np.asarray(line.get_xydata()).tobytes() for line in axis.lines)
-        bars = [patch.get_transform().transform(patch.get_path().vertices).tobytes() for patch in axis.patches]
-        panels.append((axis.get_xlabel(), axis.get_ylabel(), lines, bars))
+        panels.append((axis.get_xlabel(), axis.get_ylabel(), lines, len(axis.patches)))
     return repr(panels)
 
 
