@@ -136,9 +136,13 @@ def score_written(judged_by: str | None, value: float, places: int = 2) -> str:
 
     >>> score_written("top1", 0.93214), score_written("loss", 1.70312), score_written("top1", math.nan)
     ('top-1 93.21 %', 'loss 1.703', 'diverged')
+    >>> score_written("loss", 4.4e-7)
+    'loss 4.40e-07'
     """
     if math.isnan(value):
         return "diverged"
+    if judged_by == "loss" and 0 < value < 0.01:
+        return f"loss {value:.2e}"
     return f"loss {value:.{places + 1}f}" if judged_by == "loss" else f"top-1 {100 * value:.{places}f} %"
 
 

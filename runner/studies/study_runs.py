@@ -78,7 +78,7 @@ def show(
     notes = deviation_notes([*deviations_of(study, cells), *other_data(runs)], runs) if scale in ON_A_CLUSTER else []
     drawn, problems = figures_of(study, scale, runs, notes)
     problems += [f"skipped {run.problem}; rerun=true runs it again" for run in runs if run.problem]
-    suffix = f"-{scale}{shortened(part)}"
+    suffix = (f"-{scale}" if scale else "") + shortened(part)
     paths = []
     for stem, figure in drawn:
         paths += save_figure(figure, Path(results_dir, "figures", stem + suffix), size)
