@@ -74,7 +74,7 @@ def draw(
     quantity = quantity_of(y, frame)
     sheet = sheet_of(frame, by, setting, panels, theme or Theme())
     sheet = replace(sheet, notes=[*notes, *sheet.notes])
-    name = "staleness" if x == "staleness" else "-".join(filter(None, [y, x, ends and "ends"]))
+    name = "staleness" if x == "staleness" else "-".join(filter(None, [y, x, "ends" if ends else None]))
     with mpl.rc_context(STYLE):
         if x == "staleness":
             figure = draw_staleness(sheet)

@@ -41,7 +41,7 @@ class SettingAxis:
     def place(self, value: Any, number: int = 0, count: int = 1) -> float:
         """Return where line `number` of `count` has this value. At a name, the lines stand side by side."""
         if self.is_numeric:
-            return value
+            return float(value)
         return self.values.index(value) + (number - (count - 1) / 2) * min(0.12, 0.6 / count)
 
     def show(self, axis: "Axes") -> None:
