@@ -1,7 +1,7 @@
 """The command `experiments`. It starts fast, because pandas, matplotlib and rich are imported only when needed."""
 
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
@@ -15,7 +15,7 @@ from distsgd.runner.commands.plotting import plot
 from distsgd.runner.commands.recommend import recommend
 from distsgd.runner.commands.report import report
 from distsgd.runner.commands.serve import serve
-from distsgd.runner.config import conf_dir
+from distsgd.runner.commands.topology import topology
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.machine import terminal, variables
 from distsgd.runner.report import frames, tables
@@ -174,34 +174,7 @@ def archive(
     typer.echo(f"{path}: {len(folders)} runs, {path.stat().st_size / 1e3:,.0f} kB")
 
 
-def _topologies(incomplete: str = "") -> list[str]:
-    names = {path.stem for path in (conf_dir() / "topology").glob("*.yaml")} - {"none"}
-    return sorted(name for name in names if name.startswith(incomplete))
-
-
-@app.command()
-@user_errors()
-def topology(
-    name: Annotated[str, typer.Argument(help="A topology from conf/topology.", autocompletion=_topologies)],
-    workers: Annotated[int, typer.Option("--workers", "-n", help="The number of workers.", min=1)] = 8,
-    option: Annotated[list[str] | None, option("Change a setting, such as peers=3.", metavar="KEY=VALUE")] = None,
-) -> None:
-    """Show a topology's mixing matrices and spectral gap.
-
-    Example: experiments topology one_peer_exponential --workers 8
-    """
-    if name not in _topologies():
-        raise unknown_name("topology", name, _topologies())
-    from omegaconf import OmegaConf
-
-    from distsgd.algorithms.topology import describe
-    from distsgd.runner.configuration.graphs import make_schedule
-
-    defaults = OmegaConf.load(conf_dir() / "topology" / f"{name}.yaml")
-    node: Any = OmegaConf.to_container(OmegaConf.merge(defaults, OmegaConf.from_dotlist(option or [])))
-    typer.echo(describe(make_schedule(node, workers, 1), "epoch"))
-
-
+app.command()(topology)
 app.command()(claims)
 app.command(context_settings={"ignore_unknown_options": True})(calibrate)
 app.command(context_settings={"ignore_unknown_options": True})(plan)

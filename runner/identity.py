@@ -16,6 +16,7 @@ from distsgd.core.conf import names
 from distsgd.core.conf.build import renamed, targets
 from distsgd.core.conf.declarations import declared
 from distsgd.core.conf.yaml_files import read_yaml
+from distsgd.core.graphs import naming
 from distsgd.errors import as_typed as as_typed
 from distsgd.runner.config import RATES, TUNE, follows_rule
 from distsgd.runner.corrections import OF_READING
@@ -41,7 +42,7 @@ OUTSIDE = {
 OF_READER = ("marks", "format", "template")  # of a built-in dataset; data_fingerprint covers their effect
 BY_SHAPE = {target for target, value in declared("sized_by_layers").items() if value}  # only these use cost.network
 TIME_TO_COMPRESS = ("compress_on", "compress_bandwidth", "gpu_memory_bandwidth")  # of `cost`; need a compression
-PROVENANCE = ("corrections", "code", "data_fingerprint")  # most runs have none of these keys
+PROVENANCE = ("corrections", "code", "data_fingerprint", "graph_fingerprint")  # most runs have none of these keys
 UNKNOWN = "unknown"  # stands for a fingerprint that an earlier version did not record, and is not hashed
 ALWAYS = {"nodes", "gpus_per_node", "epochs", "batch_size", "seed", "device", "backend"}
 CAME_BESIDE = {"period": "in_turns", "rounds": "biased"}
@@ -83,6 +84,8 @@ def chosen(config: Settings, group: str) -> Any:
         return config["choices"]["problem"] if group == "dataset" else "vector"
     if not isinstance(node, dict) or not isinstance(node.get("_target_"), str):
         return option
+    if option == "file" and naming.is_file(node):
+        return naming.file_name(node)
     target, entry = names.short(node["_target_"]), ledger().get(f"{group}/{option}")
     if entry is None:
         return target if group == "algorithm" and "algorithm._target_" in (config.get("typed") or ()) else option
@@ -123,6 +126,8 @@ def _group_values(config: Settings, group: str) -> dict[str, Any]:
     values = {key: value for key, value in flat(config[group]) if f"{group}.{key}" not in OUTSIDE}
     if group == "dataset" and not has_own_dataset(config):
         values = {key: value for key, value in values.items() if key not in OF_READER}
+    if naming.is_file(config[group]):
+        values = {key: value for key, value in values.items() if key not in naming.OF_READING}
     if group == "cost" and not config.compression:
         values = {key: value for key, value in values.items() if key not in TIME_TO_COMPRESS}
     if group == "cost" and BY_SHAPE.isdisjoint(targets([config.algorithm, config.compression])):

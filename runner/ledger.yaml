@@ -1886,3 +1886,19 @@ optimizer/gradient_descent:
   nesterov: false
   weight_decay: 0.0
   clip_norm: null
+topology/davis:
+  _target_: networkx.davis_southern_women_graph
+  weights: metropolis
+topology/file:
+  _target_: distsgd.core.graphs.graph_files.from_file
+  path: null
+  weights: auto
+  directed: null
+  form: auto
+  name: null
+topology/small_world:
+  _target_: networkx.connected_watts_strogatz_graph
+  k: 4
+  p: 0.1
+  seed: 0
+  weights: metropolis

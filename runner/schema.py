@@ -318,6 +318,7 @@ class Config(Settings):
     flops_per_sample: int | None = None  # of a forward and a backward pass; only counted for GPUs
     data: str | None = None
     data_fingerprint: str | None = None
+    graph_fingerprint: str | None = None
 
     @property
     def ranks(self) -> int:

@@ -35,7 +35,8 @@ LIBRARY = {  # the packages of distsgd/ that work without the runner, and what e
     "cli": ("core", "own_loop", "entry_points"),
     "integrations": ("core", "own_loop", "transformers", "accelerate", "lightning"),
 }
-ON_DEMAND = {"tls.py": "cryptography", "bucket.py": "obstore"}  # the one file of the library that may import each
+ON_DEMAND = {"tls.py": "cryptography", "bucket.py": "obstore", "graph_files.py": "networkx"}
+"""The one file of the library that may import each."""
 FLOORS = {*MAY_IMPORT, "tests", "harness"}
 ROOMS = {  # the packages of runner/ and those that each may import; all may import runner/*.py
     "machine": "",

@@ -60,6 +60,21 @@ def test_the_example_algorithm_runs_from_outside_the_checkout(named: bool, tmp_p
 
 
 @pytest.mark.multiproc
+def test_the_gossip_example_runs_beside_built_in_methods(tmp_path: Path) -> None:
+    [code] = [block for block in blocks("python", EXTENDING) if "class LazyGossip" in block]
+    (tmp_path / "lazy_gossip.py").write_text(code)
+    [typed] = re.findall(r"run-experiment (.*lazy_gossip:.*)", EXTENDING)
+    alike = "algorithm=lazy_gossip:LazyGossip algorithm.part=1", "algorithm=dpsgd algorithm.order=adapt_then_combine"
+    for words in (typed, *(re.sub(r"algorithm=\S+", method, typed) for method in alike)):
+        done = type_in(*words.split(), "gpus_per_node=1", "epochs=1", cwd=tmp_path)
+        assert done.status == 0, done.stdout + done.stderr
+    summaries = [json.loads(path.read_text()) for path in tmp_path.glob("results/runs/*/*/summary.json")]
+    assert len(summaries) == 5 + 2 + 2
+    losses = {(each["variant"], each["topology"]): each["loss_mean_model"] for each in summaries}
+    assert losses["part=1", "chain"] == pytest.approx(losses["order=adapt_then_combine", "chain"], rel=1e-5)
+
+
+@pytest.mark.multiproc
 def test_the_other_examples_run_together(tmp_path: Path) -> None:
     for code in blocks("python", EXTENDING):
         if file := re.match(r'"""(\w+\.py)"""', code):
@@ -97,7 +112,8 @@ def test_the_first_own_loop_prints_what_the_page_shows(tmp_path: Path) -> None:
 def test_every_option_that_the_manual_names_exists() -> None:
     for page in PAGES:
         for group, option in re.findall(
-            r"(?<![\w.])(?<!--set )(algorithm|topology|dataset|model|launcher)=(\w+)\b(?![\w.]*:)", page.read_text()
+            r"(?<![\w.])(?<!--set )(algorithm|topology|dataset|model|launcher)=(\w+)\b(?![\w.]*:|\.txt)",
+            page.read_text(),
         ):
             for name in option.split(","):
                 of_users = name in ("periodic_averaging", "mycluster", "shapes")

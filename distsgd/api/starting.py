@@ -2,10 +2,12 @@
 
 import os
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Any
 
 from distsgd.api.caller import ask
 from distsgd.api.one_run import Run
+from distsgd.api.saved_graphs import is_graph, saved
 from distsgd.api.words import words_of
 from distsgd.runner.errors import ConfigError, RunFailedError, require
 
@@ -26,6 +28,7 @@ def run(*given: Given, config_dir: Folder | None = None, quiet: bool = False, **
         config_dir: a folder with your own options, like --config-dir.
         quiet: print nothing.
         settings: the keys of the command line, or their short names. A dict sets the keys inside a group.
+            `topology` may also be a matrix, a NetworkX graph or a list of them, which is saved in `results_dir`.
 
     Raises:
         ConfigError: a setting is wrong. Nothing was started.
@@ -52,6 +55,9 @@ def _words(given: tuple[Given, ...], settings: dict[str, Any]) -> list[str]:
         else:
             remedy = 'write settings like run("sgp", nodes=4) or run("sgp", {"optimizer.lr": 0.1})'
             raise ConfigError(repr(each), ..., "only the algorithm and dicts may be passed without a name", remedy)
+    if is_graph(graph := dict(pairs).get("topology")):
+        results_dir = Path(dict(pairs).get("results_dir") or "results")
+        pairs = [*saved(graph, results_dir), *(pair for pair in pairs if pair[0] != "topology")]
     return words_of(pairs)
 
 

@@ -3,6 +3,7 @@
 It reads the files in conf/ without Hydra, because the user's script may be a Hydra application itself.
 """
 
+import os
 import re
 import warnings
 from collections.abc import Mapping
@@ -15,15 +16,19 @@ from distsgd.algorithms.stepwise import LocalSteps
 from distsgd.algorithms.topology import Graph, Topology
 from distsgd.algorithms.worker import Algorithm
 from distsgd.core.conf import letters
-from distsgd.core.conf.build import Node, build, locate, misplaced, nearest
+from distsgd.core.conf.build import Node, build, locate, misplaced, nearest, targets
 from distsgd.core.conf.checks import check_compression
-from distsgd.core.conf.graphs import graph_for
+from distsgd.core.conf.graphs import graph_for, make_topology
 from distsgd.core.conf.options import RUNNER_KEYS, options_of, read_option
+from distsgd.core.graphs.naming import is_path
+from distsgd.core.graphs.objects import as_topology
+from distsgd.core.graphs.weights import fingerprint
 from distsgd.core.survival import methods_in, reuses_memory, steps_in_place
 from distsgd.errors import ConfigError, require
 
 AUTO = "auto"  # not in conf/, because `own_loop.auto` chooses one of the methods there
 Option = str | Mapping[str, Any]  # "top_k", or {"name": "top_k", "kept": 0.01}
+AnyGraph = Any  # an `Option`, a path, a function of the number of workers, or what `as_topology` takes
 MISTAKEN = {"algorithm": "write method=", "timeout": "write timeout_s=", "lr": "set it on your own optimizer"}
 
 
@@ -80,7 +85,7 @@ class Method:
 def make_method(
     method: str | Algorithm,
     settings: Mapping[str, Any],
-    topology: Option | Topology | None,
+    topology: AnyGraph,
     compression: Option | Compression | None,
     workers: int,
     steps_per_epoch: int | None,
@@ -97,14 +102,9 @@ def make_method(
     if check := getattr(algorithm, "check", None):
         check(workers)
 
-    topology = defaults.get("topology", "none") if topology is None else topology
-    node: Node | Topology
-    if isinstance(topology, Topology):
-        label, node = topology.name, topology
-    else:
-        label, node = _option("topology", topology)
-        if "phases" in node and steps_per_epoch is None:
-            raise ConfigError("topology", label, "changes at a given epoch", "pass steps_per_epoch=len(loader)")
+    label, node = _topology(defaults.get("topology", "none") if topology is None else topology, workers)
+    if isinstance(node, dict) and "phases" in node and steps_per_epoch is None:
+        raise ConfigError("topology", label, "changes at a given epoch", "pass steps_per_epoch=len(loader)")
     graph = graph_for(algorithm, node, workers, steps_per_epoch or 1, label, name, _warn)
 
     compression = defaults.get("compression", "none") if compression is None else compression
@@ -112,8 +112,8 @@ def make_method(
     if isinstance(compression, Compression):
         kind, built = type(compression).__name__, compression
     else:
-        kind, node = _option("compression", compression)
-        built = build(node, "compression") if node else None
+        kind, options = _option("compression", compression)
+        built = build(options, "compression") if options else None
     if built is not None:
         check_compression(built, algorithm, present or workers, kind, name)
 
@@ -123,6 +123,38 @@ def make_method(
         problem = "leaves by_speed nothing to skip, because all workers take the first and the last step of a round"
         require(period > 2, "period", period, problem, "use 3 or more, such as 20")
     return made
+
+
+def _topology(given: AnyGraph, workers: int) -> tuple[str, Node | Topology]:
+    """Return a topology's label, which workers and checkpoints compare, and its settings or the topology itself.
+
+    The label of a user's graph depends only on its content.
+    """
+    if isinstance(given, Topology):
+        return given.name, given
+    if callable(given):
+        graph = as_topology(given(workers), getattr(given, "__name__", "function"))
+    elif isinstance(given, str | os.PathLike) or (isinstance(given, Mapping) and not _lists_neighbours(given)):
+        label, node = _option("topology", _as_option(given))
+        if all(target.startswith("distsgd.algorithms.") for target in targets(node)):
+            return label, node
+        graph = make_topology(node, workers)
+    else:
+        graph = as_topology(given, type(given).__name__)
+    return f"graph-{fingerprint([graph])}", graph
+
+
+def _lists_neighbours(given: Mapping[Any, Any]) -> bool:
+    return bool(given) and all(isinstance(key, int) for key in given)
+
+
+def _as_option(given: Any) -> Option:
+    """Spell a path, or a dict whose name is a path, as the option `file`."""
+    settings = dict(given) if isinstance(given, Mapping) else {"name": given}
+    name = settings.get("name")
+    if isinstance(name, os.PathLike) or (isinstance(name, str) and is_path(name)):
+        return settings | {"name": "file", "path": os.fspath(name)}
+    return settings
 
 
 def _warn(note: str) -> None:

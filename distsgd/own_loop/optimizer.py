@@ -13,7 +13,6 @@ from torch import Tensor, nn
 from torch.optim import Optimizer
 
 from distsgd.algorithms.compression.encoding import Compression
-from distsgd.algorithms.topology import Topology
 from distsgd.algorithms.worker import Algorithm
 from distsgd.core import torch_names
 from distsgd.errors import LoopError
@@ -22,7 +21,7 @@ from distsgd.own_loop.averaging import Copy
 from distsgd.own_loop.elastic.handover import Stateful
 from distsgd.own_loop.flat_model import NEW_OPTIMIZER
 from distsgd.own_loop.layout import Processes
-from distsgd.own_loop.method import Option
+from distsgd.own_loop.method import AnyGraph, Option
 from distsgd.own_loop.participant.building import Arguments, build
 from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.sampler import SharedSampler
@@ -43,6 +42,7 @@ class DistributedOptimizer(Optimizer):
         method: a name from conf/algorithm, or an instance of your own class. "auto" measures the links and the first
             steps, and then chooses. It needs `total_steps`, the number of steps that each worker will take.
         topology: who talks to whom: "ring", or {"name": "ring", "directed": True}. None is the method's default.
+            It may also be a matrix, a NetworkX graph, a list of them, or the path of a graph's file.
         compression: "int8", or {"name": "top_k", "kept": 0.01}. None is the method's default.
         worker: the processes that act as one worker: "node", a process group or a device mesh. None is this process.
         steps_per_epoch: only for methods and topologies that change at a given epoch.
@@ -71,7 +71,7 @@ class DistributedOptimizer(Optimizer):
         model: nn.Module,
         method: str | Algorithm = "allreduce",
         *,
-        topology: Option | Topology | None = None,
+        topology: AnyGraph = None,
         compression: Option | Compression | None = None,
         worker: Processes = None,
         steps_per_epoch: int | None = None,

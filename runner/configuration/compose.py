@@ -118,7 +118,7 @@ def _compose_as_hydra(arguments: list[str]) -> list[ComposedCell]:
     with _hydra_set_up(arguments), tempfile.TemporaryDirectory() as scratch:
         os.environ["RUN_EXPERIMENT_SCRATCH"] = scratch  # for Hydra's record of a sweep, which nobody reads
         os.environ["HYDRA_FULL_ERROR"] = "1"  # raise errors instead of printing them
-        argv, sys.argv = sys.argv, [sys.argv[0], *in_hydras_order(words)]
+        argv, sys.argv = sys.argv, [sys.argv[0], *in_hydras_order(sweeps.with_graph_files(words))]
         try:
             collect()
         finally:

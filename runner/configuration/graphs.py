@@ -1,12 +1,19 @@
-"""Build a run's topology, and check that it suits the method."""
+"""Build a run's topology, and check that it suits the method. A user's graph is part of the run's identity."""
 
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from distsgd.algorithms.topology import Graph
-from distsgd.core.conf.graphs import Tell, graph_for
+from distsgd.core.conf import names
+from distsgd.core.conf.build import targets
+from distsgd.core.conf.graphs import graph_for, topologies_in
 from distsgd.core.conf.graphs import make_schedule as make_schedule
 from distsgd.core.conf.graphs import make_topology as make_topology
-from distsgd.runner.identity import chosen
+from distsgd.core.graphs.naming import file_name, is_file
+from distsgd.core.graphs.weights import Tell, fingerprint
+from distsgd.runner.data.files import note
+from distsgd.runner.errors import ConfigError, RunFailedError
+from distsgd.runner.identity import UNKNOWN, chosen
 from distsgd.runner.schema import Config
 
 if TYPE_CHECKING:
@@ -18,5 +25,38 @@ def make_graph(
 ) -> Graph | None:
     """Return the graph of a run, or None if the method uses none. `tell` gets the notes about it."""
     config = Config.of(config)
-    names = str(chosen(config, "topology")), chosen(config, "algorithm")
-    return graph_for(algorithm, config.topology, size, iterations_per_epoch, *names, tell)
+    labels = str(chosen(config, "topology")), chosen(config, "algorithm")
+    return graph_for(algorithm, config.topology, size, iterations_per_epoch, *labels, tell)
+
+
+def resolve_graph(config: Config, algorithm: "Algorithm", iterations_per_epoch: int) -> None:
+    """Check the graph, and fill in `graph_fingerprint` unless it is built in."""
+    make_graph(config, algorithm, config.workers, iterations_per_epoch, note)
+    if is_file(node := config.topology):  # the run may be continued from another folder
+        node.update(name=file_name(node), path=str(Path(node["path"]).expanduser().absolute()))
+    if all(names.short(target).startswith("algorithms.topologies.") for target in targets(node)):
+        return
+    found = _fingerprint(config)
+    if is_file(node) or found == _fingerprint(config):
+        config["graph_fingerprint"] = found
+    else:
+        problem = "gives another graph at each call, so its processes may disagree; give it a fixed seed"
+        note(f"warning: topology={chosen(config, 'topology')}: {problem}")
+
+
+def check_graph(config: Config) -> None:
+    """Fail if the graph has changed since the run was configured, for example while it waited in a queue."""
+    if config.graph_fingerprint in (None, UNKNOWN):
+        return
+    try:
+        if _fingerprint(config) == config.graph_fingerprint:
+            return
+        reason = ""
+    except ConfigError as error:
+        reason = f" ({error.problem})"
+    problem = f"your graph {chosen(config, 'topology')} has changed since this run was configured{reason}"
+    raise RunFailedError(f"{problem}; restore it to resume, or type the run-experiment command again for a new run")
+
+
+def _fingerprint(config: Config) -> str:
+    return fingerprint(topologies_in(make_schedule(config.topology, config.workers, None)))

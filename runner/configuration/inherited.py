@@ -8,6 +8,7 @@ from collections.abc import Mapping
 
 from distsgd.core.conf import names
 from distsgd.core.conf.build import locate
+from distsgd.core.graphs.naming import is_file
 from distsgd.runner.data import LOADERS
 from distsgd.runner.identity import CAME_BESIDE, added_later, chosen, has_own_dataset, inheritable, ledger_entry
 from distsgd.runner.schema import Config, Node
@@ -16,7 +17,7 @@ from distsgd.runner.schema import Config, Node
 def drop_unused_settings(config: Config) -> None:
     """Drop inherited settings that a dataset or model does not require, or that another class does not accept."""
     for group in ("dataset", "model", "topology", "sampling", "schedule", "compression"):
-        if chosen(config, group) == config.choices.get(group):
+        if chosen(config, group) == config.choices.get(group) or is_file(config[group]):
             continue
         node = config[group]
         required = {name for name, each in _parameters(node, group).items() if each.default is each.empty}

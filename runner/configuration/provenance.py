@@ -1,7 +1,8 @@
 """Record which code and data made a run, and explain how it differs from earlier runs with the same settings.
 
-The fingerprints `code` and `data_fingerprint` are part of a run's identity. Built-in and installed code and built-in
-data have none. `code_fingerprint` computes the first, and this module the second. `data` names the data in reports.
+The fingerprints `code`, `graph_fingerprint` and `data_fingerprint` are part of a run's identity. Installed code and
+what is built in have none. `code_fingerprint` computes the first, `graphs` the second, and this module the third.
+`data` names the data in reports.
 """
 
 from __future__ import annotations
@@ -18,13 +19,15 @@ from distsgd.core.conf import names
 from distsgd.core.conf.build import locate, targets
 from distsgd.runner import corrections
 from distsgd.runner.config import select
+from distsgd.runner.configuration import code_fingerprint
 from distsgd.runner.configuration.code_fingerprint import OURS as OURS
-from distsgd.runner.configuration.code_fingerprint import check as check
 from distsgd.runner.configuration.code_fingerprint import is_own, of_code, own_targets
+from distsgd.runner.configuration.graphs import check_graph
 from distsgd.runner.configuration.loaders import default_loaders
 from distsgd.runner.data import load as load_dataset
+from distsgd.runner.data.files import note
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.identity import GROUPS, PROVENANCE, UNKNOWN, content, flat, following_from_steps
+from distsgd.runner.identity import GROUPS, PROVENANCE, UNKNOWN, chosen, content, flat, following_from_steps
 from distsgd.runner.runs import checkpoints, configured
 from distsgd.runner.runs.folder import RunFolder, group_folders, run_folder
 from distsgd.runner.runs.permissions import exists
@@ -43,10 +46,25 @@ def record(config: Config, dataset: Dataset | None) -> None:
         config["data"], config["data_fingerprint"] = found
     if new := _new_corrections(config, dataset):
         config["corrections"] = [*config.corrections, *new]
-    unknown = {key: UNKNOWN for key in ("code", "data_fingerprint") if config.get(key)}
-    is_new = unknown and not config.rerun and not exists(run_folder(config))
-    if is_new and is_reusable(run_folder(config | unknown), config):
-        config.update(unknown)
+    if not config.rerun:
+        _adopt_earlier_run(config)
+
+
+def _adopt_earlier_run(config: Config) -> None:
+    """Find the run of a version that did not record the graph, or that recorded no fingerprints at all."""
+    for keys in (["graph_fingerprint"], ["graph_fingerprint", "code", "data_fingerprint"]):
+        unknown = {key: UNKNOWN for key in keys if config.get(key)}
+        if unknown and not exists(run_folder(config)) and is_reusable(run_folder(config | unknown), config):
+            config.update(unknown)
+    if config.graph_fingerprint == UNKNOWN:
+        problem = "an earlier version made this run and did not record its graph; rerun=true runs it again"
+        note(f"topology={chosen(config, 'topology')}: {problem}")
+
+
+def check(config: Config) -> None:
+    """Fail if the user's code or graph has changed since the run was configured."""
+    code_fingerprint.check(config)
+    check_graph(Config.of(config))
 
 
 def record_model(config: Config, trial: Trial, dataset: Dataset) -> None:
@@ -110,13 +128,20 @@ def succeeds(folder: Path, config: Config) -> str:
     for path in sorted(similar, key=lambda path: path.stat().st_mtime, reverse=True):
         with contextlib.suppress(ValueError):
             earlier = configured.whole(RunFolder(path).config_file)
+            if chosen(earlier, "topology") != chosen(config, "topology"):  # another file
+                continue
             unrelated = corrections.OF_DATA if earlier.data not in (None, config.data) else ()
             if new := [name for name in config.corrections if name not in (*earlier.corrections, *unrelated)]:
                 return f"made again, because {corrections.wrong(new)}; the earlier run is kept in {path}"
             if earlier.data == config.data:
-                subject = "data have" if earlier.code == config.code else "code has"
-                return f"your {subject} changed since {path}, which is kept"
+                return f"your {_what_has_changed(earlier, config)} changed since {path}, which is kept"
     return ""
+
+
+def _what_has_changed(earlier: Config, config: Config) -> str:
+    if earlier.code != config.code:
+        return "code has"
+    return "data have" if earlier.graph_fingerprint == config.graph_fingerprint else "graph has"
 
 
 def _differs_in_provenance(other: Path, folder: Path, config: Config) -> bool:

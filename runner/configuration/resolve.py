@@ -32,7 +32,7 @@ from distsgd.runner.configuration import (
     tuning,
 )
 from distsgd.runner.configuration.factories import make_algorithm, make_sampler, make_span
-from distsgd.runner.configuration.graphs import make_graph
+from distsgd.runner.configuration.graphs import resolve_graph
 from distsgd.runner.configuration.method import resolve_method
 from distsgd.runner.data.files import notes
 from distsgd.runner.emulation import limits
@@ -79,7 +79,7 @@ def resolve(composed: Composed) -> Config:
     fine_tuning.choose_rate(config, dataset)
     steps_per_epoch = _resolve_batches(config, dataset)
     run_length.convert_to_epochs(config, steps_per_epoch)
-    make_graph(config, make_algorithm(config), config.workers, steps_per_epoch, notes.setdefault)
+    resolve_graph(config, make_algorithm(config), steps_per_epoch)
     if dataset is not None:
         _check_optimizer(config, steps_per_epoch)
         _check_stopping(config)

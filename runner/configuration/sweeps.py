@@ -7,7 +7,8 @@ import contextlib
 import itertools
 import pickle
 import re
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import cache, lru_cache
 from typing import Any
@@ -19,9 +20,11 @@ from hydra.types import RunMode
 from omegaconf import DictConfig, OmegaConf, errors, open_dict
 
 from distsgd import models
+from distsgd.core.graphs.naming import is_path, short_name
 from distsgd.runner import yaml_numbers
 from distsgd.runner.config import checked, has, plain, select
-from distsgd.runner.configuration import hydra_errors, own_code
+from distsgd.runner.configuration import graph_sweeps, hydra_errors, own_code
+from distsgd.runner.configuration.option_files import OwnFolders
 from distsgd.runner.configuration.typed import refusal
 from distsgd.runner.schema import Composed, ComposedCell
 
@@ -87,8 +90,28 @@ class Composer:
         """Yield every combination of the values. If a key is typed twice, the last one counts."""
         axes = {each.get_key_element(): self._swept(each) for each in map(_parse, overrides)}
         own_groups = {key for key, words in axes.items() if any(map(own_code.OWN_CODE.fullmatch, words))}
-        for words in itertools.product(*axes.values()):
+        for words in self._combinations(axes):
             yield self._cell(self._with_own_code(words, own_groups) if own_groups else words)
+
+    def _combinations(self, axes: dict[str, list[str]]) -> Iterable[tuple[str, ...]]:
+        """Return the words of each cell. Those about the topology may not apply to all."""
+        cells: Iterable[tuple[str, ...]] = itertools.product(*axes.values())
+        swept = {key.partition(".")[0] for key, words in axes.items() if len(words) > 1}
+        if swept.isdisjoint(["algorithm", "topology", "experiment"]) or not any(map(graph_sweeps.is_about_graph, axes)):
+            return cells
+        if "topology.name" not in axes and (names := _of_namesakes(axes.get("topology", []))):
+            cells = ((*words, *(names[word] for word in words if word in names)) for words in cells)
+        own_methods = {"algorithm"} if any(map(own_code.OWN_CODE.fullmatch, axes.get("algorithm", []))) else set()
+
+        @cache
+        def composed(words: tuple[str, ...]) -> Composed:
+            return self._cell(self._with_own_code(words, own_methods))[0]
+
+        def parts(words: tuple[str, ...]) -> Composed:
+            is_part = re.compile(r"\+*(algorithm|topology)\.").match
+            return composed(tuple(word for word in words if is_part(word) or not self._is_plain(_parse(word))))
+
+        return graph_sweeps.fitted([*cells], parts)
 
     def _swept(self, override: Override) -> list[str]:
         """Return one key=value for each value of an override."""
@@ -108,13 +131,14 @@ class Composer:
         return [adapted for word in words if (adapted := own_code.applicable(word, built_in, defaults))]
 
     def _cell(self, words: Sequence[str]) -> ComposedCell:
+        typed = [word for word in words if not _parse(word).is_hydra_override()]
+        words = with_graph_files(words)
         by_group = sorted(words, key=lambda word: _parse(word).key_or_group.partition(".")[0])  # more cache hits
         options = tuple(word for word in by_group if not self._is_plain(_parse(word)))
         if options not in self.alike:
             if len(self.alike) >= MAX_TEMPLATES:
                 self.alike.clear()
             self.alike[options] = self._template([*options])
-        typed = [word for word in words if not _parse(word).is_hydra_override()]
         config = self.alike[options].with_values([_parse(word) for word in words if word not in options], typed)
         return checked(config, typed), typed
 
@@ -164,6 +188,28 @@ class Composer:
             if not by_method or overrides.override_choices["optimizer"] in ESSENTIAL_OPTIMIZERS:
                 return options
         return [*options, f"optimizer={self._model_optimizer}"]
+
+
+def with_graph_files(words: Sequence[str]) -> list[str]:
+    """Spell topology=graph.txt as Hydra needs it: topology=file topology.path=graph.txt."""
+    spelt = []
+    for word in words:
+        spelt += ["topology=file", word.replace("=", ".path=", 1)] if _graph_path(word) else [word]
+    return spelt
+
+
+def _graph_path(word: str) -> str | None:
+    if not word.startswith("topology=") or _parse(word).is_sweep_override():
+        return None
+    value = _parse(word).value()
+    return value if isinstance(value, str) and is_path(value, OwnFolders.folders) else None
+
+
+def _of_namesakes(words: Sequence[str]) -> dict[str, str]:
+    """Return a setting for each file whose short name another has too. It names the graph by its whole path."""
+    names = {word: short_name(path) for word in words if (path := _graph_path(word))}
+    counts = Counter(names.values())
+    return {word: word.replace("=", ".name=", 1) for word, name in names.items() if counts[name] > 1}
 
 
 def to_composed(merged: DictConfig, choices: dict[str, str | None], overrides: list[str]) -> Composed:

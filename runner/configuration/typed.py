@@ -127,11 +127,25 @@ def _setting(key: str, value: str | None, typed: str, places: Sequence[Path]) ->
         value = ",".join(_option_name(each, [place / bare for place in places]) for each in value.split(","))
     if value.startswith("~/"):
         value = str(Path(value).expanduser())
+    if bare == "topology":
+        value = _with_quoted_paths(value)
     if quoted := re.fullmatch(r"""(["'])([A-Za-z][\w/-]*)\1""", value):
         value = value if quoted[2].lower() in ("true", "false", "null", "nan", "inf") else quoted[2]
     if not PLAIN.fullmatch(value) and not STRUCTURED.match(value):
-        value = "'" + value.replace("'", r"\'") + "'"
+        value = _quoted(value)
     return f"{key}={value}"
+
+
+def _quoted(value: str) -> str:
+    return "'" + value.replace("'", r"\'") + "'"
+
+
+def _with_quoted_paths(value: str) -> str:
+    """Quote each path of a sweep that has marks of Hydra's grammar, as `ring,graph (2).txt` does."""
+    parts = [value] if os.path.isfile(value) else value.split(",")  # noqa: PTH113 - Path fails on a long sweep
+    if any(re.match(rf"""[\[{{'"]|({FUNCTIONS})\(|.*\$\{{""", part) for part in parts):
+        return value
+    return ",".join(_quoted(part) if re.search(r"[./]", part) and not PLAIN.fullmatch(part) else part for part in parts)
 
 
 def _option_name(option: str, folders: Sequence[Path]) -> str:

@@ -26,6 +26,7 @@ from distsgd.runner.schema import Config
 SHARING_S = 60.0  # so long may the others take to show that they share node 0's folder
 COMMIT = "the commit of distsgd"
 NAMES = {"code": "the fingerprint of your code", "data_fingerprint": "the fingerprint of the data"}
+NAMES |= {"graph_fingerprint": "the fingerprint of the graph"}
 MOST_DIFFERENCES = 8
 
 

@@ -129,6 +129,8 @@ def _provenance(row: Row, differing: set[str], missing_corrections: set[str]) ->
         parts.append(f"before correction {', '.join(others)}")
     if "code" in differing:
         parts.append(f"code {row.get('code') or 'unknown'}")
+    if "graph_fingerprint" in differing:
+        parts.append(f"graph {row.get('graph_fingerprint') or 'unknown'}")
     if "data_fingerprint" in differing:
         parts.append(f"data {row.get('data') or 'unknown'} {row.get('data_fingerprint') or ''}".rstrip())
     return ", ".join(parts)

@@ -19,7 +19,7 @@ from distsgd.runner.studies.file_format import ON_A_CLUSTER
 from distsgd.runner.studies.missing import NOT_STARTED, MissingRun
 
 MACHINE_KEYS = {"launcher", "device", "backend", "threads_per_worker"}
-FILLED_IN = {"gpus_per_node", "batch_size", "optimizer.lr", "code", "data_fingerprint"}
+FILLED_IN = {"gpus_per_node", "batch_size", "optimizer.lr", "code", "data_fingerprint", "graph_fingerprint"}
 """Keys that `resolve` fills in. A composed configuration may have no value for them."""
 
 

@@ -12,6 +12,7 @@ from distsgd.algorithms import topologies
 from distsgd.algorithms.topology import Topology
 
 CONF = Path(__file__).parents[2] / "conf" / "topology"
+OF_OTHERS = ("file", "davis", "small_world")  # they give no `Topology`, and test_own_graphs.py tests them
 
 
 def targets(node: Any) -> list[dict[str, Any]]:
@@ -23,7 +24,9 @@ def targets(node: Any) -> list[dict[str, Any]]:
     return [node] if node.get("_target_") else targets(list(node.values()))
 
 
-@pytest.mark.parametrize("path", sorted(CONF.glob("*.yaml")), ids=lambda path: path.stem)
+@pytest.mark.parametrize(
+    "path", [path for path in sorted(CONF.glob("*.yaml")) if path.stem not in OF_OTHERS], ids=lambda path: path.stem
+)
 def test_configuration_files_name_functions_that_exist(path: Path) -> None:
     content = OmegaConf.to_container(OmegaConf.load(path))
     assert isinstance(content, dict)

@@ -1,37 +1,72 @@
 """Build a topology, and check that it suits the method."""
 
-from collections.abc import Callable
+import inspect
 from fractions import Fraction
 from functools import partial
 from typing import Any
 
 from distsgd.algorithms.topologies import sequence
-from distsgd.algorithms.topology import Graph, Mixing, Phases, Topology, cut_off, parents
-from distsgd.core.conf.build import Node, build
+from distsgd.algorithms.topology import Graph, Mixing, Phases, Topology, parents
+from distsgd.core.conf.build import Node, build, locate
+from distsgd.core.graphs.naming import file_name, is_file
+from distsgd.core.graphs.objects import as_topology
+from distsgd.core.graphs.weights import Tell, disconnection
 from distsgd.core.survival import methods_in
 from distsgd.errors import ConfigError, require
 
 IN_PAIRS = "bipartite_exponential"
-Tell = Callable[[str], object]
-"""Takes a note for the user."""
 
 
-def make_topology(node: Node, size: int) -> Topology:
-    """Return one topology for `size` workers, or a periodic sequence of several."""
+def make_topology(node: Node, size: int, name: str = "", tell: Tell | None = None) -> Topology:
+    """Return one topology for `size` workers, or a periodic sequence of several.
+
+    A function may return a graph in any form, and of another size. `tell` gets a note on how it was understood.
+    """
     require(isinstance(node, dict), "topology", node, "must name a topology by _target_, as topology=sequence does")
     if "sequence" in node:
         parts = node["sequence"]
         require(isinstance(parts, list), "topology.sequence", parts, "must be a list of topologies")
-        return sequence(size, [make_topology(part, size) for part in parts])
-    topology = build(node, "topology", size)
-    assert isinstance(topology, Topology)
+        return sequence(size, [make_topology(part, size, tell=tell) for part in parts])
+    name = name or (file_name(node) if is_file(node) else str(node.get("_target_")))
+    graph, weights = _called(node, size, name)
+    topology = as_topology(graph, name, weights, tell)
+    if tell is not None and not isinstance(graph, Topology) and not is_file(node):
+        is_steady = as_topology(_called(node, size, name)[0], name, weights) == topology
+        problem = "gives another graph at each call, but every process must get the same one"
+        require(is_steady, "topology", name, problem, "give it a fixed seed, such as topology.seed=0")
     return topology
 
 
-def make_schedule(node: Node, size: int, iterations_per_epoch: int | Fraction) -> Topology | Phases:
-    """Return one topology, a sequence, or phases that begin at the steps nearest to given epochs."""
+def _called(node: Node, size: int, name: str) -> tuple[object, str]:
+    """Return what a topology's function gives, and the setting `weights` if the function does not take it itself.
+
+    Its first argument is the number of workers, unless the settings give that argument, or it has none.
+    """
+    parameters = dict(inspect.signature(locate(node.get("_target_"), "topology")).parameters)
+    for of_networkx in ("create_using", "backend_kwargs"):
+        parameters.pop(of_networkx, None)
+    positional = [key for key, each in parameters.items() if each.kind < each.KEYWORD_ONLY]
+    arguments = [size for first in positional[:1] if first not in node]
+    settings = dict(node)
+    takes_weights = "weights" in parameters or any(each.kind is each.VAR_KEYWORD for each in parameters.values())
+    weights = "auto" if takes_weights else settings.pop("weights", "auto")
+    try:
+        return build(settings, "topology", *arguments), weights
+    except ConfigError:
+        raise
+    except Exception as error:  # a user's function may raise anything
+        raise ConfigError("topology", name, f"fails with {type(error).__name__}: {error}") from error
+
+
+def make_schedule(
+    node: Node, size: int, iterations_per_epoch: int | Fraction | None, name: str = "", tell: Tell | None = None
+) -> Topology | Phases:
+    """Return one topology, a sequence, or phases that begin at the steps nearest to given epochs.
+
+    Without `iterations_per_epoch`, the phases keep their epochs.
+    """
     if "phases" not in node:
-        return make_topology(node, size)
+        return make_topology(node, size, name, tell)
     phases = node["phases"]
     require(isinstance(phases, list), "topology.phases", phases, "must be a list, as in topology=two_then_one_peer")
     for phase in phases:
@@ -39,8 +74,10 @@ def make_schedule(node: Node, size: int, iterations_per_epoch: int | Fraction) -
             raise ConfigError("topology.phases", ..., f"{phase} must hold `epoch` and `topology`, and nothing else")
         is_number = isinstance(phase["epoch"], int | float) and 0 <= phase["epoch"] < float("inf")
         require(is_number, "topology.phases", ..., f"the epoch {phase['epoch']!r} must be a number, 0 or more")
-    starts = [round(phase["epoch"] * iterations_per_epoch) for phase in phases]
-    topologies = [make_topology(phase["topology"], size) for phase in phases]
+    starts = [phase["epoch"] for phase in phases]
+    if iterations_per_epoch is not None:
+        starts = [round(epoch * iterations_per_epoch) for epoch in starts]
+    topologies = [make_topology(phase["topology"], size, tell=tell) for phase in phases]
     return Phases([*zip(starts, topologies, strict=True)])
 
 
@@ -60,7 +97,7 @@ def graph_for(
 ) -> Graph | None:
     """Return the graph on which a method runs. With `tell`, also look for what the user should know about it."""
     per_epoch = iterations_per_epoch * gossip_rate(algorithm)
-    graph = checked_graph(node, algorithm.topology, size, per_epoch, name, method)
+    graph = checked_graph(node, algorithm.topology, size, per_epoch, name, method, tell)
     if graph is None:
         return None
     if algorithm.topology == "tree":
@@ -72,7 +109,13 @@ def graph_for(
 
 
 def checked_graph(
-    node: Node | Topology, needed: str, size: int, iterations_per_epoch: int | Fraction, name: str, method: str
+    node: Node | Topology,
+    needed: str,
+    size: int,
+    iterations_per_epoch: int | Fraction,
+    name: str,
+    method: str,
+    tell: Tell | None = None,
 ) -> Topology | Phases | None:
     """Return the graph if it is of the `needed` kind. Errors use the names of the topology and the method."""
     refusal = partial(ConfigError, "topology", name)
@@ -82,20 +125,24 @@ def checked_graph(
         return None
     if needed == "none":
         raise refusal(f"{method} uses no topology", "leave it out")
-    graph = node if isinstance(node, Topology) else make_schedule(node, size, iterations_per_epoch)
-    if graph.size != size:
-        remedy = f"train with {graph.size} workers, or use a graph of {size}"
-        raise refusal(f"has {graph.size} workers, but {size} are training", remedy)
+    graph = node if isinstance(node, Topology) else make_schedule(node, size, iterations_per_epoch, name, tell)
+    check_size(graph, size, name)
     if needed in ("static", "tree") and not (isinstance(graph, Topology) and graph.period == 1):
         examples = "chain or tree" if needed == "tree" else "ring, complete or torus"
         raise refusal(f"{method} needs neighbours that stay the same", f"use topology={examples}")
     if needed in ("doubly_stochastic", "static") and not graph.doubly_stochastic:
         problem = f"{method} needs a doubly stochastic matrix, but with {size} workers this is only column-stochastic"
-        raise refusal(f"{problem} ({_worst_row(graph)})", "use topology=ring, complete or bipartite_exponential")
+        remedy = "use Metropolis weights, or topology=ring, complete or bipartite_exponential"
+        raise refusal(f"{problem} ({_worst_row(graph)})", remedy)
     if needed == "bipartite" and (problem := _not_in_pairs(graph)):
         remedy = "use nodes=2, 4, ... and " if size % 2 else "use "
         raise refusal(f"{method} needs pairs of an even and an odd rank, {problem}", f"{remedy}topology={IN_PAIRS}")
     return graph
+
+
+def check_size(graph: Graph, workers: int, name: str) -> None:
+    remedy = f"use {graph.size} workers, or a graph of {workers}"
+    require(graph.size == workers, "topology", name, f"has {graph.size} workers, but {workers} are training", remedy)
 
 
 def topologies_in(graph: Topology | Phases) -> list[Topology]:
@@ -142,14 +189,6 @@ def _spanning_tree(graph: Topology, name: str, method: str, tell: Tell | None) -
         kept = f"the shortest paths to worker 0: {graph.size - 1} of the {links} links"
         tell(f"topology={name}: {method} needs a tree, so it uses only {kept}")
     return Topology(graph.name, [Mixing.metropolis([above[i]] if i else [] for i in range(graph.size))])
-
-
-def disconnection(topology: Topology) -> str:
-    """Say how a graph is disconnected. Return "" if it is not."""
-    if not (lost := cut_off(topology)):
-        return ""
-    listed = ", ".join(map(str, lost[:5])) + f" and {len(lost) - 5} more" * (len(lost) > 5)
-    return f"is disconnected: no path leads from worker 0 to worker{'s' * (len(lost) > 1)} {listed} and back"
 
 
 def _warn(graph: Topology | Phases, algorithm: object, name: str, tell: Tell) -> None:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import sys
+from pathlib import Path
+
 import pytest
 from typer.testing import CliRunner
 
-from distsgd.runner.config import conf_dir
+from distsgd.core.conf.options import options_of
 from distsgd.runner.experiments import app
 
 
@@ -14,7 +17,7 @@ def ask(*arguments: str) -> tuple[int, str]:
     return result.exit_code, result.output
 
 
-@pytest.mark.parametrize("name", sorted(p.stem for p in (conf_dir() / "topology").glob("*.yaml") if p.stem != "none"))
+@pytest.mark.parametrize("name", sorted({*options_of("topology")} - {"none", "file", "davis"}))
 def test_every_topology_is_described(name: str) -> None:
     status, text = ask(name, "--workers", "8")
     assert status == 0, text
@@ -41,3 +44,18 @@ def test_mistakes_are_explained(arguments: list[str], words: list[str]) -> None:
     assert "Traceback" not in text
     for word in words:
         assert word in text
+
+
+def test_a_users_graph_brings_its_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    Path("graph.txt").write_text("0 1\n1 2\n")
+    Path("described.py").write_text("def three(n):\n    return [(0, 1), (1, 2)]\n")
+    Path("topology").mkdir()
+    Path("topology/own.yaml").write_text("defaults: [file]\npath: graph.txt\n")
+    for typed in ("graph.txt", "described:three", "networkx:path_graph -n 3", "own --config-dir ."):
+        status, text = ask(*typed.split())
+        assert (status, "3 workers" in text, "spectral gap     0.3333" in text) == (0, True, True), text
+    assert "32 workers" in ask("davis")[1]
+    status, text = ask("graph.txt", "--workers", "4")
+    assert (status, "has 3 workers" in text) == (2, True)

@@ -1,0 +1,117 @@
+"""The links of one graph, as a matrix or a list of edges gives them.
+
+In a mixing matrix, W[i, j] is the weight that worker i gives to the model of worker j. So x <- W x, and columns belong
+to senders. An adjacency matrix follows NetworkX instead: A[i, j] = 1 is an edge from i to j.
+"""
+
+import math
+import re
+from collections.abc import Hashable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+import numpy as np
+
+from distsgd.algorithms.topology import TOLERANCE
+
+Edge = tuple[Hashable, Hashable, float]
+"""A sender, a receiver and a weight. The weight of an unweighted edge is 1."""
+WHOLE = re.compile(r"[-+]?\d+(\.0*)?|\d\.\d+[eE]\+?\d+")  # numpy saves the node 12 as 1.200e+01
+
+
+class GraphError(ValueError):
+    """A fault in a user's graph. Its text continues a sentence that begins with the graph's name."""
+
+
+@dataclass(frozen=True)
+class Links:
+    """Who sends to whom, before the weights are chosen or checked.
+
+    Args:
+        sent: sent[i][j] is the weight of the link from i to j. It may hold i's own weight.
+        kind: what they came from, such as "an edge list".
+        remarks: the choices that were made in reading them.
+        rounding: the error that each weight may have, because it was printed with few digits.
+    """
+
+    sent: Sequence[dict[int, float]]
+    kind: str
+    remarks: Sequence[str] = ()
+    rounding: float = 0.0
+
+    @property
+    def peers(self) -> list[list[int]]:
+        return [[j for j in weights if j != i] for i, weights in enumerate(self.sent)]
+
+    @property
+    def is_directed(self) -> bool:
+        return any(i not in self.sent[j] for i, weights in enumerate(self.sent) for j in weights)
+
+    @property
+    def has_shares(self) -> bool:
+        """Whether the weights are meant for mixing. Weights of 1 or more, such as counts, only mark the links."""
+        weights = ((i == j, weight) for i, sent in enumerate(self.sent) for j, weight in sent.items())
+        return any(weight not in (0, 1) if is_own else weight < 1 for is_own, weight in weights)
+
+    def remarking(self, *remarks: str) -> "Links":
+        return replace(self, remarks=(*remarks, *self.remarks))
+
+
+def of_matrix(W: Any) -> Links:
+    """Return the links of a square array: an adjacency matrix or a mixing matrix."""
+    for i, j in np.argwhere(~np.isfinite(W))[:1]:
+        raise GraphError(f"has the weight {W[i, j]} in row {i} and column {j}; weights must be finite numbers")
+    W = np.where(abs(W) < TOLERANCE, 0.0, W)
+    by_columns = Links(_rows(W.T), "a mixing matrix")
+    links = by_columns if by_columns.has_shares else Links(_rows(W), "an adjacency matrix")
+    if np.allclose(W, W.T):
+        return links
+    meaning = "is the weight that worker i gives to j" if links is by_columns else "is a link from worker i to j"
+    return links.remarking(f"it is not symmetric, and the entry in row i and column j {meaning}")
+
+
+def _rows(W: Any) -> list[dict[int, float]]:
+    places = map(np.flatnonzero, W)
+    return [{i: 0.0} | dict(zip(at.tolist(), W[i, at].tolist(), strict=True)) for i, at in enumerate(places)]
+
+
+def of_edges(edges: Iterable[Edge], is_directed: bool, kind: str, nodes: Iterable[Hashable] = ()) -> Links:
+    """Return the links of edges between nodes of any names. `nodes` may list some that have no edge."""
+    edges = list(edges)
+    ranks, remarks = _ranks([*nodes, *(node for edge in edges for node in edge[:2])])
+    sent: list[dict[int, float]] = [{} for _ in range(len({*ranks.values()}))]
+    for source, target, weight in edges:
+        i = ranks[source]
+        j = ranks[target]
+        if not math.isfinite(weight):
+            raise GraphError(f"has the weight {weight} between {source} and {target}; weights must be finite numbers")
+        if sent[i].get(j, weight) != weight:
+            remedy = "list each edge once" + ", or add topology.directed=true" * (not is_directed)
+            raise GraphError(f"has the weights {sent[i][j]:g} and {weight:g} between {source} and {target}; {remedy}")
+        if weight or i == j:
+            sent[i][j] = weight
+        if weight and not is_directed:
+            sent[j][i] = weight
+    return Links(sent, kind, remarks)
+
+
+def whole_number(node: object) -> int | None:
+    """Return the number of a node that is called 3, "3" or 3.0, or None for any other name."""
+    text = str(node)
+    return int(float(text)) if WHOLE.fullmatch(text) and float(text).is_integer() else None
+
+
+def _ranks(nodes: Iterable[Hashable]) -> tuple[dict[Hashable, int], list[str]]:
+    """Number the nodes: whole numbers in ascending order, and other names in the order in which they first appear."""
+    numbers = {node: whole_number(node) for node in dict.fromkeys(nodes)}
+    if not numbers:
+        raise GraphError("has no nodes")
+    if None in numbers.values():
+        remark = f"workers are numbered as the nodes first appear, from {next(iter(numbers))}"
+        return {node: rank for rank, node in enumerate(numbers)}, [remark]
+    known = {node: number for node, number in numbers.items() if number is not None}
+    ascending = sorted({*known.values()})
+    places = {number: rank for rank, number in enumerate(ascending)}
+    remark = f"its nodes {ascending[0]} to {ascending[-1]} become the workers 0 to {len(places) - 1}"
+    is_renamed = ascending != [*range(len(places))]
+    return {node: places[number] for node, number in known.items()}, [remark] * is_renamed

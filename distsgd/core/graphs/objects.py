@@ -1,0 +1,163 @@
+"""Read a graph from Python's objects: arrays, tensors, nested lists, NetworkX graphs, and the dicts of JSON files."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+import numpy as np
+
+from distsgd.algorithms.topology import Mixing, Topology
+from distsgd.core.graphs.links import Edge, GraphError, Links, of_edges, of_matrix, whole_number
+from distsgd.core.graphs.tables import Reading, of_table
+from distsgd.core.graphs.weights import Tell, weighted
+from distsgd.errors import ConfigError
+
+FORMS = "a square matrix, a NetworkX graph, a list of edges, a Topology, or a list of several graphs"
+EDGES = ("edges", "links", "edge_list", "edge_index")  # the names that a dict may give them
+
+
+def as_topology(graph: object, name: str, weights: str = "auto", tell: Tell | None = None) -> Topology:
+    """Return any graph as a checked topology. `name` is for messages, and `tell` gets a note on how it was read."""
+    if isinstance(graph, Topology) and weights == "auto":
+        return graph
+    try:
+        return weighted(links_in(graph), name, weights, tell)
+    except GraphError as error:
+        raise ConfigError("topology", name, str(error)) from None
+
+
+def links_in(graph: Any, reading: Reading | None = None) -> list[Links]:
+    """Return the links of a graph, or of each graph in a list."""
+    reading = reading or Reading()
+    if isinstance(graph, Links):
+        return [graph]
+    if isinstance(graph, Topology):
+        return links_in(graph.slots)
+    if isinstance(graph, Mixing):
+        return [Links([{i: graph.own[i], **sent} for i, sent in enumerate(graph.outgoing)], "a mixing matrix")]
+    if hasattr(graph, "is_directed"):
+        edges = [(i, j, _weight(data)) for i, j, data in graph.edges(data=True)]
+        return [of_edges(edges, graph.is_directed(), "a graph", graph.nodes)]
+    if isinstance(graph, Mapping):
+        return _of_dict(graph, reading)
+    if hasattr(graph, "shape"):
+        return _of_array(_as_array(graph), reading)
+    if isinstance(graph, str | bytes) or not isinstance(graph, Sequence | Iterator) or not (parts := [*graph]):
+        raise GraphError(f"holds {graph!r:.40}, which is no graph; give {FORMS}")
+    if all(map(_is_row, parts)):
+        return _of_rows(parts, reading)
+    return [links for part in parts for links in links_in(part, reading)]
+
+
+def _is_row(part: Any) -> bool:
+    """Return whether a part of a list is a row of a matrix or an edge, rather than a whole graph."""
+    if isinstance(part, list | tuple):
+        return all(not isinstance(each, list | tuple) and getattr(each, "ndim", 0) == 0 for each in part)
+    return getattr(part, "ndim", None) == 1
+
+
+def _as_array(array: Any) -> Any:
+    if hasattr(array, "to_dense") and hasattr(array, "detach"):  # torch, whose bfloat16 numpy lacks
+        return array.detach().cpu().to_dense().double().numpy()
+    return np.asarray(array.toarray() if hasattr(array, "toarray") else array)
+
+
+def _of_array(array: Any, reading: Reading) -> list[Links]:
+    if array.ndim == 3 or array.dtype.kind not in "biuf":
+        return links_in([*array] if array.ndim == 3 else array.tolist(), reading)
+    if array.ndim != 2 or not array.size:
+        raise GraphError(f"holds an array of shape {array.shape}; give {FORMS}")
+    rows, columns = array.shape
+    if rows == columns and reading.form in ("auto", "matrix") and (rows > 3 or array.max() <= 1):
+        return [of_matrix(array.astype(float))]
+    is_edge_index = rows == 2 < columns and (array % 1 == 0).all()  # as in PyTorch Geometric
+    if not is_edge_index and columns > 3 and rows % columns and reading.form == "auto":
+        raise GraphError(f"holds a matrix of {rows} rows and {columns} columns, which is not square; give {FORMS}")
+    return _of_rows((array.T if is_edge_index else array).tolist(), reading, is_array=True)
+
+
+def _of_rows(rows: list[Any], reading: Reading, is_array: bool = False) -> list[Links]:
+    rows = [[_cell(each) for each in row] for row in rows]
+    is_square = all(len(row) == len(rows) for row in rows)
+    if is_square and not is_array and not any(isinstance(each, str) for row in rows for each in row):
+        return _of_array(np.array(rows, dtype=float), reading)
+    return of_table([(number, [*map(str, row)]) for number, row in enumerate(rows, 1)], reading, is_bare=True)
+
+
+def _cell(value: Any) -> float | str:
+    if isinstance(value, Mapping):
+        return _weight(value)
+    value = value.item() if hasattr(value, "item") else value
+    return value if isinstance(value, int | float) else str(value)
+
+
+def _weight(data: Any) -> float:
+    weight = data.get("weight", 1) if isinstance(data, Mapping) else data
+    try:
+        return float(weight)
+    except (TypeError, ValueError):
+        raise GraphError(f"has the weight {weight!r:.40}, which is no number") from None
+
+
+def _of_dict(graph: Mapping[Any, Any], reading: Reading) -> list[Links]:
+    """Read NetworkX's forms for JSON, a dict of each node's neighbours, or a dict that holds graphs by any names."""
+    is_directed = bool(graph.get("directed")) if reading.directed is None else reading.directed
+    listed = graph.get("nodes")
+    nodes = [_name(node) for node in listed] if isinstance(listed, list) else []
+    if nodes and isinstance(rows := graph.get("adjacency"), list) and all(map(_lists_dicts, rows)):
+        edges = [(node, _name(each), _weight(each)) for node, row in zip(nodes, rows, strict=False) for each in row]
+        return [_between(nodes, edges, is_directed)]
+    if (key := next((key for key in EDGES if key in graph), None)) is not None:
+        if _lists_dicts(graph[key]) or (nodes and isinstance(graph[key], list)):
+            return [_between(nodes, [*map(_edge, graph[key])], is_directed)]
+        return links_in(graph[key], Reading("edges", is_directed or reading.directed))
+    if edges := _of_neighbours(graph):
+        return [of_edges(edges, is_directed, "a list of neighbours", map(_name, graph))]
+    parts = {key: part for key, part in graph.items() if _holds_graph(part)}
+    if not parts:
+        raise GraphError(f"holds a dict with the keys {[*graph]!r:.60}, which is no graph; give {FORMS}")
+    remark = f"it is read from {', '.join(map(str, parts))}"
+    return [links.remarking(remark) for part in parts.values() for links in links_in(part, reading)]
+
+
+def _lists_dicts(part: Any) -> bool:
+    return isinstance(part, list) and all(isinstance(each, Mapping) for each in part)
+
+
+def _between(nodes: list[str], edges: list[Edge], is_directed: bool) -> Links:
+    if nodes and (unknown := {end for edge in edges for end in edge[:2]} - {*nodes}):
+        raise GraphError(f"has an edge to {min(map(str, unknown))}, which is not among its nodes; correct it")
+    return of_edges(edges, is_directed, "a graph", nodes)
+
+
+def _of_neighbours(graph: Mapping[Any, Any]) -> list[Edge]:
+    """Return the edges of {node: [neighbours]} or {node: {neighbour: weight}}, or [] for any other dict."""
+    if not all(isinstance(each, Mapping | set) or _is_row(each) for each in graph.values()):
+        return []
+    rows = {node: _by_neighbour(each) for node, each in graph.items()}
+    if {*map(_name, rows)}.isdisjoint(_name(other) for row in rows.values() for other in row):
+        return []
+    return [(_name(node), _name(other), _weight(data)) for node, row in rows.items() for other, data in row.items()]
+
+
+def _by_neighbour(neighbours: Any) -> Mapping[Any, Any]:
+    return neighbours if isinstance(neighbours, Mapping) else dict.fromkeys(map(_name, neighbours), 1)
+
+
+def _holds_graph(part: Any) -> bool:
+    if isinstance(part, list | tuple):
+        return not _is_row(part)
+    return isinstance(part, Mapping) or getattr(part, "ndim", 0) > 1 or hasattr(part, "is_directed")
+
+
+def _name(node: Any) -> str:
+    """Return a node's name as text, because the keys of JSON are text."""
+    name = node.get("id", node.get("name")) if isinstance(node, Mapping) else node
+    return str(name if (number := whole_number(name)) is None else number)
+
+
+def _edge(edge: Any) -> Edge:
+    if isinstance(edge, Mapping) and {"source", "target"} <= edge.keys():
+        return _name(edge["source"]), _name(edge["target"]), _weight(edge)
+    if isinstance(edge, list | tuple) and len(edge) in (2, 3):
+        return _name(edge[0]), _name(edge[1]), _weight(edge[2]) if edge[2:] else 1.0
+    raise GraphError(f"has the edge {edge!r:.60}; write each as [0, 1], or with the keys source and target")
