@@ -47,6 +47,8 @@ UNKNOWN = "unknown"  # stands for a fingerprint that an earlier version did not 
 ALWAYS = {"nodes", "gpus_per_node", "epochs", "batch_size", "seed", "device", "backend"}
 CAME_BESIDE = {"period": "in_turns", "rounds": "biased"}
 """Later keys of dpsgd and sgp, each with an older one. A method that lacks the older one has inherited neither."""
+NEW_NAMES = {"algorithm": ("d2", "relaysgd"), "topology": ("chain", "tree", "file", "davis", "small_world")}
+"""Options that came after users could have their own of these names. Those keep their identities."""
 LEDGER = Path(__file__).with_name("ledger.yaml")
 DEFAULTS_SINCE: dict[str, dict[str, Any]] = {
     "diloco": {"outer_momentum": 0.9},
@@ -63,7 +65,16 @@ def ledger() -> dict[str, dict[str, Any]]:
 
 def ledger_entry(config: Settings, group: str) -> dict[str, Any]:
     """Return the ledger's defaults for the chosen option of a group, or {} if it has no entry."""
-    return ledger().get(f"{group}/{config['choices'].get(group)}", {})
+    return _entry(config, group) or {}
+
+
+def _entry(config: Settings, group: str) -> dict[str, Any] | None:
+    option = config["choices"].get(group)
+    entry = ledger().get(f"{group}/{option}")
+    if entry and option in NEW_NAMES.get(group, ()) and f"{group}._target_" not in (config.get("typed") or ()):
+        target = (config.get(group) or entry).get("_target_")
+        return entry if names.short(str(target)) == entry["_target_"] else None
+    return entry
 
 
 def added_later(group: str) -> dict[str, Any]:
@@ -86,7 +97,7 @@ def chosen(config: Settings, group: str) -> Any:
         return option
     if option == "file" and naming.is_file(node):
         return naming.file_name(node)
-    target, entry = names.short(node["_target_"]), ledger().get(f"{group}/{option}")
+    target, entry = names.short(node["_target_"]), _entry(config, group)
     if entry is None:
         return target if group == "algorithm" and "algorithm._target_" in (config.get("typed") or ()) else option
     return option if entry and entry.get("_target_", target) == target else target
@@ -260,7 +271,7 @@ def _changed_in(config: Settings, group: str) -> dict[str, Any]:
     values = _changed(_group_values(config, group), ledger_entry(config, group))
     if group in (*NAMED, "compression"):
         values.pop("_target_", None)
-    has_entry = f"{group}/{config.choices.get(group)}" in ledger()
+    has_entry = _entry(config, group) is not None
     typed = tuple(f"{key}." for key in config.typed if "." in key)
     named = {f"{group}.{key}": value for key, value in values.items()}
     return {key: value for key, value in named.items() if has_entry or f"{key}.".startswith(typed)}

@@ -290,6 +290,7 @@ def test_an_option_names_a_callable_and_its_settings(path):
     if node.get("_target_") is None:  # topology=none, sequences and phases; problem
         return
     known = set(inspect.signature(locate(node.pop("_target_"), path.parent.name)).parameters)
+    known |= {"weights"} if path.parent.name == "topology" else set()  # `make_topology` applies it to any graph
     assert set(settings_of(node)) - OURS <= known
 
 

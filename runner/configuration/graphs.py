@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 from distsgd.algorithms.topology import Graph
 from distsgd.core.conf import names
 from distsgd.core.conf.build import targets
+from distsgd.core.conf.graphs import checked_graph as checked_graph
 from distsgd.core.conf.graphs import graph_for, topologies_in
 from distsgd.core.conf.graphs import make_schedule as make_schedule
 from distsgd.core.conf.graphs import make_topology as make_topology

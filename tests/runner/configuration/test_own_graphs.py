@@ -17,7 +17,7 @@ from distsgd.runner.configuration import provenance
 from distsgd.runner.configuration.graphs import make_schedule
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import RunFailedError
-from distsgd.runner.identity import UNKNOWN, chosen, identity
+from distsgd.runner.identity import UNKNOWN, chosen, content, identity
 from distsgd.runner.launchers.planned_runs import open_folder
 from distsgd.runner.report.derived import with_provenance
 from distsgd.runner.runs.folder import RunFolder, run_folder
@@ -203,3 +203,15 @@ def test_a_graph_from_python_or_a_file_trains_like_the_built_in_one():
     given = distsgd.run("dpsgd", topology=nx.path_graph(4), launcher="local", **settings)
     assert given.summary["topology"].startswith("graph-")
     torch.testing.assert_close(given.summary["loss_mean_model"], built_in.summary["loss_mean_model"])
+
+
+def test_a_users_options_keep_their_identities_when_built_in_ones_take_their_names():
+    for name in ("algorithm/d2", "algorithm/other", "topology/tree", "topology/other"):
+        Path("conf", name).parent.mkdir(parents=True, exist_ok=True)
+        text = "_target_: own_graphs.wheel" if "topology" in name else "_target_: own_graphs.Gossips\nworker: node"
+        Path("conf", f"{name}.yaml").write_text(text)
+    [taken] = planned("algorithm=d2", "topology=tree", "optimizer=plain_sgd", "--config-dir=conf")
+    [free] = planned("algorithm=other", "topology=other", "optimizer=plain_sgd", "--config-dir=conf")
+    assert (chosen(taken, "algorithm"), chosen(taken, "topology")) == ("d2", "tree")
+    for group in ("algorithm", "topology"):
+        assert content(taken)[group] | {"": "other"} == content(free)[group]
