@@ -15,8 +15,10 @@ from distsgd.runner.report.sizes import parse_size
 from distsgd.runner.runs.metrics import TO_A_TARGET
 
 Picture = StrEnum("Picture", ["png", "pdf", "svg"])
-_X = f"The x axis: {', '.join(figures.X_AXES)}, or any other setting, such as lr, topology or sampling.alpha."
-_Y = f"The y axis: {', '.join(figures.QUANTITIES)}, or any value of a table, such as steps_to_target."
+X = StrEnum("X", figures.X_AXES)  # type: ignore[misc]
+Y = StrEnum("Y", list(figures.QUANTITIES))  # type: ignore[misc]
+_X = f"The x axis: {', '.join(X)}, or any other setting, such as lr, topology or sampling.alpha."
+_Y = f"The y axis: {', '.join(Y)}, or any value of a table, such as steps_to_target."
 _PANELS = "Draw one panel for each value of these settings."
 _TARGET = "Draw the time, bytes or steps to reach this top-1 (0 to 1), or this loss of text or a quadratic."
 _LINE = 'Rename a legend entry, as in "sgp, 8 nodes=SGP". Repeat the option to set the order of the entries.'

@@ -47,7 +47,7 @@ def speedups(runs: Sequence[Run]) -> list[float | None]:
 def speedup(curve: Heights, alone: Heights) -> float | None:
     """Return how many times sooner `curve` reaches the best score that both curves reach, or None if that is unknown.
 
-    >>> speedup([(1, 0.5), (3, 0.9)], alone=[(2, 0.5), (8, 0.7)])
+    >>> speedup([(1, 0.5), (3, 1.0)], alone=[(2, 0.5), (8, 0.75)])
     4.0
     """
     if not curve or not alone:

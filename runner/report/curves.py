@@ -3,7 +3,7 @@
 import itertools
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.report.derived import tell_apart
@@ -42,6 +42,7 @@ class Curve:
     runs: int
     diverged: int
     bytes_estimated: bool = False  # whether a run recorded only its total bytes
+    _: KW_ONLY
     steps_per_epoch: float = 0.0
     tails: Sequence["Curve"] = ()  # the mean ends with the shortest run; these are the rests of the longer ones
 
@@ -120,7 +121,7 @@ def _average(key: Key, runs: list[Row], value: str, since: float = -math.inf) ->
     estimated = any(row.get("bytes_estimated") for rows in group for row in rows)
     time_s, bytes_sent, mean = (each.mean(axis=0) for each in (times, sent, values))
     steps = sum((run.get("iterations") or 0) / (_epochs_done(run, run["rows"]) or 1) for run in runs) / len(runs)
-    return Curve(key, grid, time_s, bytes_sent, mean, low, high, len(group), diverged, estimated, steps)
+    return Curve(key, grid, time_s, bytes_sent, mean, low, high, len(group), diverged, estimated, steps_per_epoch=steps)
 
 
 def _last_step(values: Row) -> int | None:

@@ -7,7 +7,7 @@ import math
 import re
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from typing import Any
 
 from distsgd.runner.errors import require
@@ -37,6 +37,7 @@ class Column:
     redundant: bool = False  # left out of CSV and JSON
     wraps: bool = False  # holds sentences, which get the width that the other columns leave
     spare: int = 0  # a narrow terminal hides the columns with the highest number first
+    _: KW_ONLY
     names_row: bool = False  # holds a setting that tells the rows apart
     parts: tuple[tuple[str, str], ...] = ()  # in a grid: a label that users can type, and its part of the header
 
@@ -53,6 +54,7 @@ class Cell:
     value: float | str | None
     std: float | None = None
     n: int | None = None
+    _: KW_ONLY
     name: str | None = None  # what readers see instead of the value
     is_best: bool = field(default=False, compare=False)
 
@@ -63,6 +65,7 @@ class Table:
     columns: list[Column]
     rows: list[list[Cell]]
     notes: list[str] = field(default_factory=list)
+    _: KW_ONLY
     settings: list[Row] = field(default_factory=list)  # of each row: the other settings that differ, for CSV and JSON
     about_best: str = ""  # the note of a format that marks the best values
 

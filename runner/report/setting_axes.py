@@ -38,10 +38,10 @@ class SettingAxis:
         self.values = sorted({*values}, key=natural_order)
         self.is_numeric = all(map(is_number, self.values))
 
-    def place(self, value: Any, number: int = 0, count: int = 1) -> float:
+    def place(self, value: Any, number: int = 0, count: int = 1) -> Any:
         """Return where line `number` of `count` has this value. At a name, the lines stand side by side."""
         if self.is_numeric:
-            return float(value)
+            return value
         return self.values.index(value) + (number - (count - 1) / 2) * min(0.12, 0.6 / count)
 
     def show(self, axis: "Axes") -> None:

@@ -112,7 +112,8 @@ def comparison(frame: Frame, by: Sequence[str] | None = None, values: Sequence[s
     notes = _notes(frame, keys, values, rows)
     if fewer := [metric_of(key).header for key in values if any(0 < row[f"{key}_n"] < row["runs"] for row in means)]:
         notes.append(f"Some runs lack these values, so their means are over fewer than n runs: {', '.join(fewer)}.")
-    return with_best(Table(frames.setting_sentence(frame, keys), columns, rows, notes, _other_settings(groups, keys)))
+    settings = _other_settings(groups, keys)
+    return with_best(Table(frames.setting_sentence(frame, keys), columns, rows, notes, settings=settings))
 
 
 def pivot(frame: Frame, rows: str, columns: str, values: Sequence[str] | None = None) -> Table:
@@ -153,7 +154,8 @@ def pivot(frame: Frame, rows: str, columns: str, values: Sequence[str] | None = 
     notes = [f"n = {counts[0]}{f' to {counts[-1]}' if len(counts) > 1 else ''} per cell."]
     notes += spread_note(frame, repeated) + frames.cells_note(frame, keys) + _notes(frame, keys, values, body)
     settings = _other_settings(grouped(records(frame), down), keys)
-    return with_best(Table(f"{title}. {frames.setting_sentence(frame, keys)}", heads, body, notes, settings), columns)
+    title += f". {frames.setting_sentence(frame, keys)}"
+    return with_best(Table(title, heads, body, notes, settings=settings), columns)
 
 
 def _grid_column(column: Column, setting: str, top: Any, suffix: str, is_alone: bool) -> Column:

@@ -50,7 +50,7 @@ class Study:
     table: dict[str, Any] = field(default_factory=dict)
     target: float | dict[str, float] | None = None
     figures: list[dict[str, Any]] = field(default_factory=list)
-    names: dict[str, str] = field(default_factory=dict)
+    names: dict[str, str] = field(default_factory=dict, kw_only=True)
 
     folders: Sequence[Path] = field(default=(), kw_only=True)  # the user's folders of options
 

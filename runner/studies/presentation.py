@@ -69,7 +69,7 @@ def check(study: Study) -> None:
     if study.target is None and (need_one := TO_A_TARGET & {*study.table.get("values", [])}):
         raise file_error(study.name, f"table: values: {min(need_one)}: needs a target", "add one, such as target: 0.8")
     allowed = {
-        "x": [*figures.X_AXES, *frames.SETTINGS],
+        "x": [*dict.fromkeys([*figures.X_AXES, *frames.SETTINGS])],
         "y": [*Y_AXES],
         "by": [*frames.SETTINGS],
         "published": ["sgp", "slowmo"],

@@ -158,7 +158,7 @@ WRONG_NAMES = {
     "names: {sgp: 'S$^$'}": ["names", "cannot be typeset"],
     "figures: [{y: 'top1,loss'}]": "y: top1,loss",
     "figures: [{published: slowmo.csv}]": "published: slowmo.csv",
-    "figures: [{x: nods, y: top1}]": ["figures: x: nods", "nodes?"],
+    "figures: [{x: nods, y: top1}]": ["figures: x: nods", "mean nodes"],
     "figures: [{x: nodes, y: time_per_iteratio}]": ["figures: y", "time_per_iteration?"],
     "figures: [{x: nodes, where: [nodes]}]": ["figures: where: nodes", "key=value"],
     "figures: [{x: nodes, where: [clusterr=10gbe]}]": ["figures: where: clusterr", "mean cluster"],
