@@ -205,12 +205,12 @@ def report(command: Command) -> None:
         return
     from distsgd.runner.commands.tuning import show_searches
     from distsgd.runner.studies import missing
+    from distsgd.runner.studies.figure_files import file_suffix
     from distsgd.runner.studies.of_sweep import study_of
     from distsgd.runner.studies.study_runs import show, unfinished
 
     part = catalogue.narrowing([*command.words, *(f"only.{each}" for each in command.flags.where)])
     studies = command.studies or [(study_of(command.words, [each.cells[0] for each in command.searches]), "")]
-    part = part if command.studies else ""
     for (study, scale), configs, cells in zip(studies, command.resolved, command.composed, strict=True):
         if not configs:  # their searches have not ended
             continue
@@ -224,7 +224,7 @@ def report(command: Command) -> None:
             lines.append("When jobs have finished, repeat this command for the table and the figures.")
         print(*filter(None, lines), sep="\n", flush=True)
     first, scale = studies[0]
-    for line in show_searches(command.searches, "-".join(filter(None, [first.stem, scale])) + part):
+    for line in show_searches(command.searches, first.stem + file_suffix(scale, part)):
         print(line)
 
 

@@ -15,7 +15,7 @@ from distsgd.errors import as_typed, require
 from distsgd.runner.commands.options import settled
 from distsgd.runner.configuration.typed import TOP, built_in_options
 from distsgd.runner.runs.differences import differing
-from distsgd.runner.runs.finding import configured_values, find_runs, is_equal
+from distsgd.runner.runs.finding import TRIAL_KEYS, configured_values, find_runs, is_equal, is_trial
 from distsgd.runner.runs.order import natural_order
 from distsgd.runner.runs.run import Run
 
@@ -34,6 +34,7 @@ def runs(
     """Return one row per run, finished or not, with its settings and results. `distsgd.Run(row)` opens a run.
 
     Each setting in which the runs differ has a column, such as `sampling.alpha`.
+    Runs that only chose a learning rate are left out, unless `where` has `tuning.trial`.
     Missing values are NaN. A run that cannot be read is left out with a warning.
 
     Args:
@@ -48,6 +49,8 @@ def runs(
     names = dict.fromkeys([*FIRST, *(key for row in rows.values() for key in row), "folder"])
     added = [key for key in ([columns] if isinstance(columns, str) else columns) if key not in names]
     conditions = _conditions(where or ())
+    if not any(key in TRIAL_KEYS for key, _ in conditions):
+        found = [run for run in found if not is_trial(run)]
     for option, keys in (("columns", added), ("where", [key for key, _ in conditions if key not in names])):
         for key in keys if rows else ():  # this also refuses an unknown key
             found, values = configured_values(found, _in_full(key), [*names, *_similar_settings(key)], option)

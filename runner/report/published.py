@@ -41,6 +41,11 @@ COLUMNS = {
         _OPTIONAL: "train_loss train_loss_slowmo val val_slowmo ms_per_iteration ms_per_iteration_slowmo",
         _ANY: "val_unit",
     },
+    "relaysgd": {
+        _TEXT: "algorithm topology",
+        _COUNT: "workers seeds least_steps most_steps",
+        _NUMBER: "heterogeneity median_steps median_lr",
+    },
     "systems": {_TEXT: "paper system quantity value", _MARK_OR_ASSUMED: "mark"},
     "diloco": {_TEXT: "method metric", _COUNT: "workers", _NUMBER: "value", _ANY: "setting data unit"},
     "bandwidth": {

@@ -20,6 +20,7 @@ from distsgd.runner.runs.run import Run, is_scalar, read
 Notify = Callable[[str], None]
 _RUN_FILES = {"config.yaml", "state.json", "summary.json"}
 _SYSTEM_FILES = {"desktop.ini", "Thumbs.db", "Icon\r", "__MACOSX", "lost+found"}
+TRIAL_KEYS = ("trial", "tuning.trial")  # a condition on one of these asks for tuning runs
 _MAX_DEPTH = 8  # levels of folders to search
 
 
@@ -87,11 +88,16 @@ def read_run(run: Run) -> Run:
     return read(run.folder, run.group, file_names)
 
 
+def is_trial(run: Run) -> bool:
+    """Return whether a run, finished or not, belongs to the search for a learning rate."""
+    return run.readable and "tuning.trial=true" in (run.values.get("settings") or "")
+
+
 def without_trials(runs: list[Run], where: Iterable[str] = ()) -> list[Run]:
     """Leave out the runs that only chose a learning rate, unless a condition is about `tuning.trial`."""
-    if any(condition.partition("=")[0] in ("trial", "tuning.trial") for condition in where):
+    if any(condition.partition("=")[0] in TRIAL_KEYS for condition in where):
         return runs
-    kept = [run for run in runs if not (run.readable and "tuning.trial=true" in (run.values.get("settings") or ""))]
+    kept = [run for run in runs if not is_trial(run)]
     if runs and not kept:
         remedy = "repeat their command for the final runs, or show them with --where tuning.trial=true"
         raise LookupError(f"there are only tuning runs so far; {remedy}")

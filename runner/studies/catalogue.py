@@ -51,7 +51,7 @@ class Study:
     target: float | dict[str, float] | None = None
     figures: list[dict[str, Any]] = field(default_factory=list)
     names: dict[str, str] = field(default_factory=dict, kw_only=True)
-
+    beside: str | None = field(default=None, kw_only=True)
     folders: Sequence[Path] = field(default=(), kw_only=True)  # the user's folders of options
 
     @property

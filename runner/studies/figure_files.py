@@ -48,6 +48,11 @@ def save_table(table: Table, stem: Path, suffixes: Sequence[str] = (".tex", ".cs
     return paths
 
 
+def file_suffix(scale: str, part: str) -> str:
+    """Return how the names of a study's files end. A tuned sweep has no scale."""
+    return f"-{scale}{shortened(part)}" if scale else ""
+
+
 def shortened(part: str) -> str:
     """Replace a long list of typed settings by its hash.
 

@@ -26,6 +26,7 @@ FORMAT = {
         {"x": str, "y": str, "by": [str], "panels": (str, [str]), "where": [str], "ends": bool}
         | {"published": (str, [str]), "name": str}  # `name` ends the names of its files
     ],
+    "beside": str,  # relaysgd: the table and one more figure show our values beside those of that paper
     "names": {str: str},  # for methods, other settings' values and columns, as in {d2: D$^2$, ring: Ring}
 }
 """[x] is a list of x, (x, y) is either of them, and the key `str` stands for any name."""
@@ -45,6 +46,8 @@ def check_format(name: str, content: dict[str, Any]) -> None:
     targets = target if isinstance(target := content.get("target", {}), dict) else {"top1": target}
     if targets.get("top1", 1) > 1 or not all(each > 0 for each in targets.values()):
         raise file_error(name, f"target: {target}: must be a top-1 fraction such as 0.8, or {{loss: 2.4, top1: 0.8}}")
+    if content.get("beside", "relaysgd") != "relaysgd":
+        raise file_error(name, f"beside: {content['beside']}: must be relaysgd", "or leave it out")
     layout = sorted(content.get("table", {}).keys() & {"by", "rows", "columns"})
     if layout not in ([], ["by"], ["columns", "rows"]):
         raise file_error(name, f"table: has {' and '.join(layout)}", "give either `by`, or both `rows` and `columns`")

@@ -69,7 +69,8 @@ def show(
 ) -> str:
     """Save the finished runs' figures and table, with `part` in their names. Return the table and the paths."""
     from distsgd.runner.report import formats
-    from distsgd.runner.studies.figure_files import save_figure, save_table, shortened
+    from distsgd.runner.report.relaysgd import beside_published
+    from distsgd.runner.studies.figure_files import file_suffix, save_figure, save_table
     from distsgd.runner.studies.presentation import figures_of, table_of
 
     runs = [read_run(Run(folder, "", "unknown")) for folder in dict.fromkeys(map(run_folder, cells))]
@@ -78,11 +79,14 @@ def show(
     notes = deviation_notes([*deviations_of(study, cells), *other_data(runs)], runs) if scale in ON_A_CLUSTER else []
     drawn, problems = figures_of(study, scale, runs, notes)
     problems += [f"skipped {run.problem}; rerun=true runs it again" for run in runs if run.problem]
-    suffix = (f"-{scale}" if scale else "") + shortened(part)
+    table = table_of(study, runs)
+    if study.beside:
+        table, figure = beside_published(runs)
+        drawn.append((f"{study.stem}-steps", figure))
+    suffix = file_suffix(scale, part)
     paths = []
     for stem, figure in drawn:
         paths += save_figure(figure, Path(results_dir, "figures", stem + suffix), size)
-    table = table_of(study, runs)
     table.notes.extend(notes)
     paths += save_table(table, Path(results_dir, "tables", study.stem + suffix))
     return "\n".join([formats.terminal(table), *map(str, paths), *problems])

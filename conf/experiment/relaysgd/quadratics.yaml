@@ -4,8 +4,7 @@ notes:
   - The authors have ten seeds. We have three, and one on 96 workers.
   - Two of their rows are left out to save time, those of gradient tracking on 96 workers with heterogeneity 0.01.
   - AllReduce has no graph, so one row stands for their two. Their SGP averages twice in each step.
-target: {loss: 5.0e-7}
-table: {by: [method, topology, problem.heterogeneity, nodes], values: [steps_to_target]}
+beside: relaysgd
 common:
   virtual: optimizer.lr=tune
 virtual:
