@@ -7,7 +7,6 @@ import os
 import signal
 import sys
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -18,7 +17,7 @@ from distsgd.runner.configuration import one_machine, tuning
 from distsgd.runner.configuration.compose import compose_all, naming
 from distsgd.runner.configuration.mistakes import with_others
 from distsgd.runner.configuration.short_names import in_full
-from distsgd.runner.configuration.typed import key_of, settings, without_folders
+from distsgd.runner.configuration.typed import key_of, settings
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.machine import terminal, variables
 from distsgd.runner.runs.folder import run_folder
@@ -160,15 +159,16 @@ def tune_and_run(command: Command, cells: list[Cell]) -> int:
     from rich.console import Console
 
     from distsgd.runner.commands.tuning import run_to_the_end, tune
+    from distsgd.runner.tuning.lines import Lines
     from distsgd.runner.tuning.search import searches_of
 
-    prepare = partial(_derived, command)
+    lines = Lines(command.words, command.baseline)
     command.searches = searches_of(cell for cell in cells if tuning.is_open(cell[0]))
-    status = tune(command.searches, prepare)
+    status = tune(command.searches, lines)
     if status >= 128:
         return status
-    lines = [(config, each.final(words)) for each in command.searches if each.best for config, words in each.cells]
-    finals = {run_folder(config): [cell] for (config, _), cell in zip(lines, prepare(lines), strict=True)}
+    chosen = [(config, each.final(words)) for each in command.searches if each.best for config, words in each.cells]
+    finals = {run_folder(config): [cell] for (config, _), cell in zip(chosen, lines.runs(chosen), strict=True)}
 
     def settled(config: Config, words: list[str]) -> list[Cell]:
         return finals.get(run_folder(config), []) if tuning.is_open(config) else [(config, words)]
@@ -182,21 +182,6 @@ def tune_and_run(command: Command, cells: list[Cell]) -> int:
     if any(config.dry_run for config, _ in ready):
         return max(status, run(ready))
     return max(status, run_to_the_end(ready, Console(highlight=False), is_brief=True))
-
-
-def _derived(command: Command, lines: list[tuple[Config, list[str]]]) -> list[Cell]:
-    """Compose and resolve the lines of a search. Each comes with the run that it stands for."""
-    words, folders = without_folders(command.words)
-    shared = [
-        *(word for word in words if key_of(word).startswith("hydra")),
-        *(f"--config-dir={each}" for each in folders),
-    ]
-    cells = _cells([[*line, *shared] for _, line in lines]) if lines else []
-    for (origin, _), (config, _) in zip(lines, cells, strict=True):
-        config["save_model"] = origin.save_model and not config.tuning.trial
-        if command.baseline and origin.algorithm == one_machine.METHOD:
-            one_machine.without_method(config)
-    return _resolve(cells, name_line=True)
 
 
 def report(command: Command) -> None:

@@ -5,6 +5,7 @@
 
 Each method, and each value of the study's other `by` keys, gets the same grid and budget. The rate with the best top-1
 (for text, the best loss) wins, and the smaller rate wins a tie. The output flags a rate at the edge of the grid.
+With `--search`, the search of `optimizer.lr=tune` replaces the grid, and makes the runs that it needs.
 
 The winner may just be lucky. If scores vary much between seeds, `--finalists SEEDS` writes a study that repeats the
 best three rates with other seeds. Once you have run it, only the mean over those seeds decides:
@@ -24,6 +25,8 @@ from statistics import mean
 
 import yaml
 
+from distsgd.runner import main as command_line
+from distsgd.runner.commands.tuning import tune
 from distsgd.runner.config import conf_dir
 from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.configuration.resolve import resolve
@@ -32,6 +35,8 @@ from distsgd.runner.runs.finding import read_run
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.runs.run import Run
 from distsgd.runner.studies import catalogue
+from distsgd.runner.tuning.lines import Lines
+from distsgd.runner.tuning.search import searches_of
 
 HEAD = "# Learning rates{}, by scale and method. Written by scripts/choose_rates.py; do not edit.\n"
 HEAD_OF_FINALISTS = "# Written by scripts/choose_rates.py --finalists; do not edit.\n"
@@ -72,7 +77,7 @@ def tried(
     found: Scores = {}
     line_of = {}
     for command, cells in zip(commands, lines, strict=True):
-        words = " ".join(word for word in command if word.partition("=")[0] in study.by and not shared(word, every))
+        words = entry_of(study, command, every)
         line_of[words] = command
         for composed, _ in cells:
             config = resolve(composed)
@@ -84,6 +89,22 @@ def tried(
                 )
             found.setdefault(words, {}).setdefault(rate, []).append(score(run))
     return found, line_of
+
+
+def entry_of(study: catalogue.Study, command: list[str], every: list[list[str]]) -> str:
+    """Return the words under which tuned.yaml records the rate of a command line."""
+    return " ".join(word for word in command if word.partition("=")[0] in study.by and not shared(word, every))
+
+
+def searched(study: catalogue.Study, scale: str, results_dir: Path) -> dict[str, float]:
+    """Run the search for each line of a tuning study, and return the rates."""
+    words = [f"experiment={study.name}", f"scale={scale}", f"{key_of(study, scale)}=tune", f"results_dir={results_dir}"]
+    command = command_line.parse([*words, "seed=0"])
+    searches = searches_of(command_line.plan(command))
+    if tune(searches, Lines(command.words)) or not all(search.best for search in searches):
+        raise SystemExit("some searches have found no rate, so none is recorded")
+    every = study.commands(scale)
+    return {entry_of(study, search.words, every): search.best for search in searches if search.best}
 
 
 def ranked(scores: dict[float, list[float]]) -> list[float]:
@@ -126,12 +147,18 @@ def main() -> None:
     parser.add_argument("--finalists", metavar="SEEDS")
     parser.add_argument("--of", metavar="WORD", default="", help="with --finalists: only lines with this word")
     parser.add_argument("--trial", action="store_true", help="choose the rates of the study trial")
+    parser.add_argument("--search", action="store_true", help="search as optimizer.lr=tune does, without the grid")
     parser.add_argument("--results-dir", type=Path, default=Path("results"))
     arguments = parser.parse_args()
     if arguments.trial and arguments.finalists:
         parser.error("a trial has no finalists; leave out --trial or --finalists")
     prefix, score = ("trial_", mean_top1) if arguments.trial else ("", score_of)
     study, scale = catalogue.load(f"{arguments.paper}/{prefix}tuning"), arguments.scale
+    if arguments.search:
+        if arguments.trial or arguments.finalists:
+            parser.error("--search goes with neither --trial nor --finalists")
+        record(study, scale, scale, searched(study, scale, arguments.results_dir))
+        return
     found, line_of = tried(study, scale, arguments.results_dir, study, score)
     if arguments.finalists:
         write_finalists(study, scale, arguments.finalists, arguments.of, found, line_of)
@@ -140,14 +167,19 @@ def main() -> None:
     decisive = dict(found)
     if catalogue.is_study(final):
         decisive |= tried(catalogue.load(final), scale, arguments.results_dir, study)[0]
-    rates, key = {words: ranked(scores)[0] for words, scores in sorted(decisive.items())}, key_of(study, scale)
+    rates = {words: ranked(scores)[0] for words, scores in sorted(decisive.items())}
     for words, best in rates.items():
         grid = sorted(found[words])
         summary = ", ".join(f"{rate:g}: {abs(mean(scores)):.4g}" for rate, scores in sorted(decisive[words].items()))
         print(f"{words}: {best:g}{' (edge of the grid)' if best in (grid[0], grid[-1]) else ''}, of {summary}")
-    path = conf_dir() / "experiment" / arguments.paper / "tuned.yaml"
-    chosen = catalogue.tuned(arguments.paper) | {prefix + scale: rates}
-    if key != catalogue.RATES[0]:
+    record(study, scale, prefix + scale, rates)
+
+
+def record(study: catalogue.Study, scale: str, preset: str, rates: dict[str, float]) -> None:
+    """Write the rates of a preset to the paper's tuned.yaml."""
+    path = conf_dir() / "experiment" / study.paper / "tuned.yaml"
+    chosen = catalogue.tuned(study.paper) | {preset: rates}
+    if (key := key_of(study, scale)) != catalogue.RATES[0]:
         chosen["key"] = key
     path.write_text(HEAD.format("" if "key" in chosen else " per 256 images") + yaml.safe_dump(chosen))
 

@@ -1,6 +1,6 @@
 """Takes the searches of a command from round to round, on this machine or on SLURM."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from rich.console import Console
@@ -17,11 +17,10 @@ from distsgd.runner.report.searches import MOST_SEARCHES, Tried, draw_searches
 from distsgd.runner.runs.finding import read_run
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.runs.run import ACTIVE, Run
-from distsgd.runner.schema import Cell, Config
-from distsgd.runner.tuning.search import Line, Search
+from distsgd.runner.schema import Cell
+from distsgd.runner.tuning.lines import Lines
+from distsgd.runner.tuning.search import Search
 
-Prepare = Callable[[list[tuple[Config, Line]]], list[Cell]]
-"""Composes and resolves command lines. Each comes with the run from which it is derived."""
 LEAVING = "You may stop this command with Ctrl-C. The jobs go on, and the same command continues from them."
 
 
@@ -35,7 +34,7 @@ def names_of(searches: Sequence[Search]) -> list[str]:
     ]
 
 
-def tune(searches: Sequence[Search], prepare: Prepare) -> int:
+def tune(searches: Sequence[Search], composer: Lines) -> int:
     """Run rounds until each search has ended, or cannot go on. Return the exit status."""
     console = Console(highlight=False)
     for search in searches:
@@ -49,7 +48,7 @@ def tune(searches: Sequence[Search], prepare: Prepare) -> int:
     while going:
         number += 1
         lines = [search.trials() for search in going]
-        cells = prepare([(search.config, line) for search, own in zip(going, lines, strict=True) for line in own])
+        cells = composer.runs([(search.config, line) for search, own in zip(going, lines, strict=True) for line in own])
         missing = [cell for cell in cells if cell[0].rerun or _read(cell).summary is None]
         if missing:
             say(console, f"tuning, round {number}: {len(missing)} runs")

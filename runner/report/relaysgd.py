@@ -116,8 +116,8 @@ def _table(points: Sequence[Point]) -> Table:
     compared = [point for point in points if point.theirs]
     agreeing = sum(point.agrees for point in compared)
     notes = [
-        "Steps and rates are medians over seeds. The authors' values are those that their code has stored, for ten seeds.",
-        f"{agreeing} of {len(compared)} rows agree: ours is within {TOLERANCE:.0%} of their median, or within their range.",
+        "Steps and rates are medians over seeds. The authors' values are the stored output of their code.",
+        f"{agreeing} of {len(compared)} rows agree: ours is within a quarter of their median, or within their range.",
     ]
     return Table("Steps to an error of 1e-6 on random quadratics", columns, rows, notes)
 

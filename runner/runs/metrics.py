@@ -141,7 +141,7 @@ def score_written(judged_by: str | None, value: float, places: int = 2) -> str:
     """
     if math.isnan(value):
         return "diverged"
-    if judged_by == "loss" and 0 < value < 0.01:
+    if judged_by == "loss" and (0 < value < 0.01 or value > 1e5):
         return f"loss {value:.2e}"
     return f"loss {value:.{places + 1}f}" if judged_by == "loss" else f"top-1 {100 * value:.{places}f} %"
 

@@ -12,9 +12,8 @@ from distsgd.runner.runs.metrics import duration
 from distsgd.runner.runs.run import Run
 from distsgd.runner.schema import Cell, Config
 from distsgd.runner.tuning.grid import Grid, nearest_on_grid
+from distsgd.runner.tuning.lines import Line
 from distsgd.runner.tuning.outcomes import TO_A_TARGET, Criterion, Outcome, best_of, mean_of
-
-Line = list[str]
 
 
 class Search:

@@ -7,6 +7,7 @@ from refusals import refused
 from distsgd.runner import main
 from distsgd.runner.commands.tuning import tune
 from distsgd.runner.identity import identity, settings
+from distsgd.runner.tuning.lines import Lines
 from distsgd.runner.tuning.search import searches_of
 
 
@@ -80,7 +81,7 @@ def test_wrong_settings_are_refused(searches, line, key):
 
 def test_a_seed_that_is_reported_cannot_tune(searches):
     with refused("tuning.seeds", [1]):
-        tune(searches("lr=tune seed=0,1 tuning.seeds=[1]"), prepare=None)
+        tune(searches("lr=tune seed=0,1 tuning.seeds=[1]"), Lines([]))
 
 
 def test_other_commands_do_not_take_a_default_for_a_tuned_rate():
