@@ -2,8 +2,9 @@
 
     python scripts/benchmark_quadratics.py [--authors relaysgd/paper-figures] [--workers 24 96] [--pairs 3]
 
-`--authors` names that folder in a clone of github.com/epfml/relaysgd. Both run in turn, on one thread, and the times
-cover only their steps. The authors' code computes no times, and most of its methods step all workers in one operation.
+`--authors` names that folder in a clone of github.com/epfml/relaysgd, whose code needs seaborn. Both run in turn, on
+one thread, and the times cover only their steps. The authors' code models no network, and most of its methods step all
+workers in one operation.
 """
 
 import argparse
