@@ -90,7 +90,7 @@ def page_of(paper: str, scale: str, results_dir: Path, files: Path | Export | No
     real = [ClusterRuns(paper, each, places) for each in {"paper": ON_A_CLUSTER, "timing": [scale]}.get(scale, ())]
     steps = len(studies) + 1  # each takes seconds
     for number, study in enumerate(studies, 1):
-        say(f"[{number}/{steps}] drawing {study.name}")
+        say(f"[{number}/{steps}] {study.title}")
         sections += _on_cluster(study, real, export) if real else [section_of(study, scale, places, export)]
     say(*(problem for runs in real for problem in runs.problems))
     say(*dict.fromkeys(problem for section in sections for problem in section.unread))
@@ -98,7 +98,7 @@ def page_of(paper: str, scale: str, results_dir: Path, files: Path | Export | No
         say(section.unfinished)
         if real and section.deviations:
             say(f"{section.anchor.replace('-', '/', 1)} differs from the paper in {', '.join(section.deviations)}.")
-    say(f"[{steps}/{steps}] testing the claims")
+    say(f"[{steps}/{steps}] The claims")
     claims = judge(places, scale, paper)
     simulated = [claim for claim in claims if claim.by_system and not claim.is_real]
     regions = [region for claim in simulated if (region := maps.load(places[1], claim.id))]

@@ -66,6 +66,11 @@ def whole(path: Path) -> Config:
     return Config(copy.deepcopy(_entries(path, r"\w+")))  # runs share the cached entries
 
 
+def read_only(path: Path) -> Config:
+    """Like `whole`, but faster. Other runs share its parts, so it must not be changed."""
+    return Config(_entries(path, r"\w+"))
+
+
 def part(path: Path, key: str) -> dict[str, Any]:
     """Return the part of the configuration that holds a dotted key, or raise ValueError if it cannot be read."""
     return _entries(path, re.escape(key.partition(".")[0]))

@@ -16,7 +16,7 @@ _NAMED_ELSEWHERE = ("_target_", *PROVENANCE)  # a summary has these in a shorter
 def settings_in_file(path: Path) -> Row:
     """Return all that determines a run's results, by dotted key. A damaged config.yaml gives nothing."""
     try:
-        sections = scoped(configured.whole(path))
+        sections = scoped(configured.read_only(path))
     except (ValueError, LookupError, TypeError, AttributeError):
         return {}
     settings = {}

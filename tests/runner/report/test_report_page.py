@@ -259,6 +259,8 @@ def test_runs_of_a_cluster_are_reported_where_they_could_not_run(tmp_path: Path)
     done = CliRunner().invoke(app, ["report", "sgp", *arguments])
     assert done.exit_code == 0, done.output
     assert "sgp/slow_nodes" not in done.stderr  # all of its runs are there
+    steps = re.findall(r"^\[(\d+)/(\d+)\] ", done.stderr, re.MULTILINE)  # progress, also without a terminal
+    assert steps == [(str(number), str(len(steps))) for number in range(1, len(steps) + 1)] != []
 
 
 def test_runs_of_a_cluster_are_found_also_where_they_could_run(tmp_path: Path) -> None:
