@@ -3,6 +3,7 @@
 All builders take two initialisation options (Goyal et al., arXiv:1706.02677, section 5.1). As in the SGP paper, they
 are on by default for ImageNet. ``zero_init_last_gamma`` sets the gamma of each block's last BatchNorm to 0, so that
 the block starts as the identity. ``fc_std`` draws the last layer's weights from N(0, fc_std^2) and sets its bias to 0.
+The builders for small images also take ``norm`` and ``groups``, which replace BatchNorm by GroupNorm or EvoNorm.
 """
 
 from collections.abc import Sequence
@@ -13,10 +14,17 @@ from torchvision.models.resnet import BasicBlock, Bottleneck, ResNet
 
 from distsgd.errors import require
 from distsgd.models.layers import check_shape, conv_bn_relu, he_init_
+from distsgd.models.norms import replace_batch_norm_
 
 
 def resnet20(
-    shape: Sequence[int], classes: int, *, zero_init_last_gamma: bool = False, fc_std: float | None = None
+    shape: Sequence[int],
+    classes: int,
+    *,
+    zero_init_last_gamma: bool = False,
+    fc_std: float | None = None,
+    norm: str = "batch",
+    groups: int | None = None,
 ) -> nn.Sequential:
     """Build ResNet-20 for CIFAR (section 4.2: n = 3, parameter-free shortcuts "A").
 
@@ -32,11 +40,18 @@ def resnet20(
     net = nn.Sequential(*conv_bn_relu(c, 16, 3), *blocks, nn.AdaptiveAvgPool2d(1), nn.Flatten(), fc)
     he_init_(net)
     _init_options_(net, fc, zero_init_last_gamma, fc_std)
+    replace_batch_norm_(net, norm, groups)
     return net
 
 
 def resnet18_cifar(
-    shape: Sequence[int], classes: int, *, zero_init_last_gamma: bool = False, fc_std: float | None = None
+    shape: Sequence[int],
+    classes: int,
+    *,
+    zero_init_last_gamma: bool = False,
+    fc_std: float | None = None,
+    norm: str = "batch",
+    groups: int | None = None,
 ) -> ResNet:
     """Build ResNet-18 (table 1) with a stem for 32x32: one 3x3 convolution of stride 1, no max-pooling.
 
@@ -49,6 +64,7 @@ def resnet18_cifar(
     he_init_(net.conv1)
     net.maxpool = nn.Identity()
     _init_options_(net, net.fc, zero_init_last_gamma, fc_std)
+    replace_batch_norm_(net, norm, groups)
     return net
 
 

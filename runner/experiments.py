@@ -15,6 +15,7 @@ from distsgd.runner.commands.plotting import plot
 from distsgd.runner.commands.recommend import recommend
 from distsgd.runner.commands.report import report
 from distsgd.runner.commands.serve import serve
+from distsgd.runner.commands.split import split
 from distsgd.runner.commands.topology import topology
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.machine import terminal, variables
@@ -175,6 +176,7 @@ def archive(
 
 
 app.command()(topology)
+app.command(context_settings={"ignore_unknown_options": True})(split)
 app.command()(claims)
 app.command(context_settings={"ignore_unknown_options": True})(calibrate)
 app.command(context_settings={"ignore_unknown_options": True})(plan)

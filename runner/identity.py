@@ -47,7 +47,12 @@ UNKNOWN = "unknown"  # stands for a fingerprint that an earlier version did not 
 ALWAYS = {"nodes", "gpus_per_node", "epochs", "batch_size", "seed", "device", "backend"}
 CAME_BESIDE = {"period": "in_turns", "rounds": "biased"}
 """Later keys of dpsgd and sgp, each with an older one. A method that lacks the older one has inherited neither."""
-NEW_NAMES = {"algorithm": ("d2", "relaysgd"), "topology": ("chain", "tree", "file", "davis", "small_world")}
+NEW_NAMES = {
+    "algorithm": ("d2", "relaysgd"),
+    "topology": ("chain", "tree", "file", "davis", "small_world"),
+    "sampling": ("dirichlet",),
+    "optimizer": ("gradient_descent",),
+}
 """Options that came after users could have their own of these names. Those keep their identities."""
 LEDGER = Path(__file__).with_name("ledger.yaml")
 DEFAULTS_SINCE: dict[str, dict[str, Any]] = {

@@ -175,10 +175,14 @@ model/resnet18_cifar:
   _target_: models.resnet18_cifar
   zero_init_last_gamma: false
   fc_std: null
+  norm: batch
+  groups: null
 model/resnet20:
   _target_: models.resnet20
   zero_init_last_gamma: false
   fc_std: null
+  norm: batch
+  groups: null
 model/resnet50:
   _target_: models.resnet50
   zero_init_last_gamma: true
@@ -1902,3 +1906,12 @@ topology/small_world:
   p: 0.1
   seed: 0
   weights: metropolis
+sampling/dirichlet:
+  _target_: runner.data.splits.dirichlet
+  alpha: 0.5
+  seed: null
+  least: 10
+  capped: false
+model/*:
+  norm: batch
+  groups: null

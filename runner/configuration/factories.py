@@ -37,14 +37,14 @@ def make_model(config: Config, dataset: Dataset) -> nn.Module:
 
 def make_sampler(config: Config, dataset: Dataset) -> Sampler:
     """Return the sampler, which decides which worker sees which samples when."""
-    config = Config(config)  # it may not be resolved yet
-    given = {"seed": config.seed, "ranks": config.ranks, "batch_size": config.batch_size}
-    if not (share := config.evaluation.validation):
-        return cast("Sampler", build(config.sampling, "sampling", dataset.train_labels, **given))
+    from distsgd.runner.configuration.samplers import sampler_of
     from distsgd.runner.data.scored import Renumbered, trained_samples
 
+    config = Config(config)  # it may not be resolved yet
+    if not (share := config.evaluation.validation):
+        return sampler_of(config, dataset.train_labels)
     kept = trained_samples(dataset, share)
-    return Renumbered(build(config.sampling, "sampling", dataset.train_labels[kept], **given), kept)
+    return Renumbered(sampler_of(config, dataset.train_labels[kept]), kept)
 
 
 def make_task(config: Config, device: torch.device, rank: int = 0) -> tuple[Dataset, Problem]:

@@ -389,7 +389,11 @@ def _resolve_batches(config: Config, dataset: "Dataset | None") -> int:
         require(not is_ragged, "problem.batched", True, "needs samples of one length, unlike chats", "leave it out")
         if (bytes_per_token := getattr(dataset, "bytes_per_token", None)) is not None:
             config["bytes_per_token"] = bytes_per_token
-    return make_sampler(config, dataset).iterations_per_epoch
+    from distsgd.runner.configuration.samplers import remarks
+
+    sampler = make_sampler(config, dataset)
+    notes.update(dict.fromkeys(remarks(config, sampler)))
+    return sampler.iterations_per_epoch
 
 
 def _text_of_earlier_run(config: Config) -> "Dataset | None":

@@ -112,7 +112,10 @@ class OwnShards(Sampler):
 
     def indices(self, rank: int, draw: int) -> Tensor:
         epoch, step = divmod(draw, self.iterations_per_epoch)
-        return self._permutation(rank, epoch)[step * self.batch_size : (step + 1) * self.batch_size]
+        order = self._permutation(rank, epoch)
+        if len(order) <= (self.iterations_per_epoch - 1) * self.batch_size:  # a short shard would run out
+            return order[torch.arange(step * self.batch_size, (step + 1) * self.batch_size) % len(order)]
+        return order[step * self.batch_size : (step + 1) * self.batch_size]
 
 
 class ByLabel(OwnShards):

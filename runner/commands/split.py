@@ -1,0 +1,89 @@
+"""`experiments split`."""
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from distsgd.runner.commands import options
+from distsgd.runner.configuration.compose import compose
+from distsgd.runner.configuration.short_names import in_full
+from distsgd.runner.configuration.typed import key_of, settings
+from distsgd.runner.data.files import notes
+from distsgd.runner.errors import require
+from distsgd.runner.identity import chosen
+from distsgd.runner.report.figures import save
+from distsgd.runner.report.formats import csv_lines
+from distsgd.runner.report.looks import MOST_PANELS
+from distsgd.runner.report.splits import draw_splits
+from distsgd.runner.schema import Config
+
+if TYPE_CHECKING:
+    from numpy.typing import NDArray
+
+DEFAULT = Path("results/figures/split.png")
+MOST_CELLS = 10_000_000  # workers times classes
+
+
+@options.user_errors()
+def split(
+    words: Annotated[list[str], typer.Argument(help="The settings of the runs.", metavar="KEY=VALUE...")],
+    output: Annotated[Path, options.output_option(str(DEFAULT))] = DEFAULT,
+) -> None:
+    """Draw which worker has which classes.
+
+    It takes the settings of run-experiment, and trains nothing. A sweep gets one panel for each split, and an
+    output that ends in .csv gets the numbers. Example: experiments split sampling=dirichlet alpha=0.1,1 nodes=16
+    """
+    from distsgd.runner.configuration.resolve import resolve
+    from distsgd.runner.configuration.tuning import make_provisional
+
+    require(
+        output.suffix in (".png", ".pdf", ".svg", ".csv"), "--output", output, "must end in .png, .pdf, .svg or .csv"
+    )
+    words = in_full(settings(words), lambda line: [line])
+    has_launcher = {"launcher", "experiment"} & {*map(key_of, words)}
+    simulated = [] if has_launcher else ["launcher=simulated", "gpus_per_node=1"]
+    cells = compose(["-m", *simulated, *words, "dry_run=true"])
+    shared = set.intersection(*({*typed} for _, typed in cells))
+    counts: dict[str, NDArray[Any]] = {}
+    for composed, typed in cells:
+        make_provisional(composed)
+        config = resolve(composed)
+        table = _counts(config)
+        if not any(table.shape == other.shape and (table == other).all() for other in counts.values()):
+            own = [word for word in typed if word not in shared and not word.startswith("topology")]
+            counts[" ".join(own) or f"sampling={chosen(config, 'sampling')}"] = table
+        require(len(counts) <= MOST_PANELS, "split", ..., f"can draw {MOST_PANELS} splits", "sweep over fewer values")
+    options.say(*(line for line in notes if "experiments split" not in line))
+    if output.suffix == ".csv":
+        rows = [
+            [title, worker, label, count]
+            for title, table in counts.items()
+            for worker, own in enumerate(table.tolist())
+            for label, count in enumerate(own)
+        ]
+        options.put(csv_lines([["split", "worker", "class", "samples"], *rows]), output)
+    else:
+        save(draw_splits(counts), output)
+        typer.echo(output)
+
+
+def _counts(config: Config) -> "NDArray[Any]":
+    """Count the samples of each worker and class."""
+    import torch
+
+    from distsgd.runner import data
+    from distsgd.runner.configuration.samplers import sampler_of
+
+    require(not (config.timing_only or config.is_analytic), "problem", config.choices["problem"], "has no samples")
+    labels = data.prepare(config.dataset).train_labels
+    shards = getattr(sampler_of(config, labels), "shards", None)
+    problem = "gives no worker samples of its own"
+    require(shards is not None, "sampling", chosen(config, "sampling"), problem, "try sampling=dirichlet")
+    assert shards is not None
+    classes = int(labels.max()) + 1
+    is_small = classes * len(shards) <= MOST_CELLS
+    require(is_small, "dataset", chosen(config, "dataset"), f"has {classes:,} classes or documents, too many to draw")
+    counts = torch.stack([labels[shard].bincount(minlength=classes) for shard in shards])
+    return counts.view(config.workers, -1, classes).sum(1).numpy()

@@ -1,0 +1,126 @@
+"""A split gives each worker its own part of the training set. It is a function of the labels and the workers' number.
+
+`WorkerShards` turns any split into a sampler, so a user's sampling can be one function.
+"""
+
+import math
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from distsgd.runner.data.files import note
+from distsgd.runner.data.sampling import Sampler
+from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.randomness import generator
+
+MOST_DRAWS = 100
+MOST_SHARES = 1 << 24  # classes times workers
+
+
+def dirichlet(
+    labels: np.ndarray, workers: int, *, alpha: float = 0.5, least: int = 10, capped: bool = False, seed: int = 0
+) -> list[np.ndarray]:
+    """Divide each class among the workers, in Dirichlet(alpha) shares (Yurochkin et al. 2019, arXiv:1905.12022).
+
+    conf/sampling/dirichlet.yaml explains the arguments. Every sample goes to exactly one worker.
+    """
+    require(0 < alpha < math.inf, "sampling.alpha", alpha, "must be a positive number; 0.1 skews strongly, 100 barely")
+    most = len(labels) // workers
+    problem = f"must be from 1 to {most}, since {workers} workers share {len(labels)} samples"
+    require(1 <= least <= most, "sampling.least", least, problem)
+    _, sizes = np.unique(labels, return_counts=True)
+    problem = f"cannot draw shares of {len(sizes):,} classes or documents for {workers} workers"
+    require(len(sizes) * workers <= MOST_SHARES, "sampling", "dirichlet", problem, "use sampling=by_label")
+    random = np.random.default_rng(seed)
+    for _ in range(MOST_DRAWS):
+        counts = _counts(random, sizes, workers, alpha, capped)
+        if counts.sum(0).min() >= least:
+            break
+    else:
+        _fill_up(counts, least)
+        problem = f"no draw of {MOST_DRAWS} gave each worker {least} samples (sampling.least)"
+        note(f"sampling.alpha={alpha:g}: {problem}, so the largest shards hand them over")
+    mixed = random.permutation(len(labels))
+    by_class = mixed[np.argsort(labels[mixed], kind="stable")]
+    owners = np.repeat(np.tile(np.arange(workers), len(sizes)), counts.ravel())
+    return np.split(by_class[np.argsort(owners, kind="stable")], counts.sum(0).cumsum()[:-1])
+
+
+def _counts(random: np.random.Generator, sizes: np.ndarray, workers: int, alpha: float, capped: bool) -> np.ndarray:
+    """Draw how many samples of each class each worker gets: (classes, workers)."""
+    counts = np.zeros((len(sizes), workers), dtype=np.int64)
+    held = np.zeros(workers, dtype=np.int64)
+    mean = sizes.sum() / workers
+    for row, size in zip(counts, sizes, strict=True):
+        takers = np.flatnonzero(held < mean) if capped else np.arange(workers)
+        ends = np.rint(random.dirichlet(np.full(len(takers), alpha)).cumsum() * size)
+        row[takers] = np.diff(ends, prepend=0)
+        held += row
+    return counts
+
+
+def _fill_up(counts: np.ndarray, least: int) -> None:
+    """Move samples from the largest shard's largest class to each shard that has too few."""
+    held = counts.sum(0)
+    for worker in np.flatnonzero(held < least):
+        while held[worker] < least:
+            giver = held.argmax()
+            label = counts[:, giver].argmax()
+            moved = min(least - held[worker], held[giver] - least, counts[label, giver])
+            counts[label, [giver, worker]] += [-moved, moved]
+            held[[giver, worker]] += [-moved, moved]
+
+
+class WorkerShards(Sampler):
+    """A sampler in which each worker goes through its shard again and again, in a new order each time.
+
+    All workers take the same number of steps, so one with a small shard repeats it more often. The processes of a
+    worker divide its batch, so they see the same samples as one process with their batches together.
+    """
+
+    def __init__(self, train_labels: Tensor, seed: int, ranks: int, batch_size: int, *, shards: list[Tensor]) -> None:
+        super().__init__(train_labels, seed, ranks, batch_size)
+        self.shards = shards
+        self.per_worker = ranks // len(shards)
+        self._order = lru_cache(maxsize=2 * len(shards))(self._shuffled)
+
+    def _shuffled(self, worker: int, turn: int) -> Tensor:
+        shard = self.shards[worker]
+        return shard[torch.randperm(len(shard), generator=generator(self.seed, "pass over a shard", worker, turn))]
+
+    def indices(self, rank: int, draw: int) -> Tensor:
+        worker, lane = divmod(rank % self.ranks, self.per_worker)  # the ranks of servers come after the workers'
+        size = len(self.shards[worker])
+        turn, start = divmod((draw * self.per_worker + lane) * self.batch_size, size)
+        stop = start + self.batch_size
+        if stop <= size:
+            return self._order(worker, turn)[start:stop]
+        passes = [self._order(worker, turn + later) for later in range(math.ceil(stop / size))]
+        return torch.cat(passes)[start:stop]
+
+
+def checked_shards(returned: Any, workers: int, size: int, name: str) -> list[Tensor]:
+    """Return the shards of a split as tensors. It may return a list of them, or a dict by worker."""
+
+    def refuse(problem: str) -> ConfigError:
+        return ConfigError("sampling", name, problem, f"return {workers} lists of numbers from 0 to {size - 1}")
+
+    try:
+        listed = [returned[key] for key in sorted(returned)] if isinstance(returned, Mapping) else returned
+        shards = [np.array(sorted(each) if isinstance(each, set) else each) for each in listed]
+    except (TypeError, ValueError):
+        raise refuse(f"returns a {type(returned).__name__}, which holds no lists of samples") from None
+    if len(shards) != workers:
+        raise refuse(f"returns {len(shards)} shards for {workers} workers")
+    for worker, shard in enumerate(shards):
+        if not shard.size:
+            raise refuse(f"gives worker {worker} no samples")
+        if shard.ndim != 1 or shard.dtype.kind not in "iu":
+            raise refuse(f"gives worker {worker} an array of {shard.dtype} with the shape {shard.shape}")
+        if not 0 <= shard.min() <= shard.max() < size:
+            raise refuse(f"gives worker {worker} samples from {shard.min()} to {shard.max()}")
+    return [torch.from_numpy(shard.astype(np.int64)) for shard in shards]

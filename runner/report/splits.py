@@ -1,0 +1,36 @@
+"""The figure of a split: how many samples of each class each worker has."""
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from distsgd.runner.report.looks import STYLE
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+    from numpy.typing import NDArray
+
+PER_ROW = 3
+
+
+def draw_splits(counts: "Mapping[str, NDArray[Any]]") -> "Figure":
+    """Draw a panel for each title, from its counts (workers, classes). All panels share one scale of colours."""
+    import matplotlib as mpl
+    from matplotlib.figure import Figure
+    from matplotlib.ticker import MaxNLocator
+
+    columns = min(len(counts), PER_ROW)
+    rows = -(-len(counts) // columns)
+    most = max(each.max() for each in counts.values())
+    with mpl.rc_context(STYLE | {"axes.grid": False, "text.parse_math": False}):
+        figure = Figure(figsize=(3.4 * columns + 1, 2.8 * rows), layout="constrained")
+        axes = [*figure.subplots(rows, columns, squeeze=False).flat]
+        for axis, (title, table) in zip(axes, counts.items(), strict=False):
+            image = axis.imshow(table.T, cmap="Blues", vmin=0, vmax=most, origin="lower", aspect="auto")
+            axis.set_title(title, fontsize=9)
+            axis.set(xlabel="worker", ylabel="class")
+            axis.xaxis.set_major_locator(MaxNLocator(8, integer=True))
+            axis.yaxis.set_major_locator(MaxNLocator(10, integer=True))
+        for axis in axes[len(counts) :]:
+            axis.remove()
+        figure.colorbar(image, ax=axes[: len(counts)], label="training samples")
+    return figure
