@@ -45,8 +45,8 @@ TIME_TO_COMPRESS = ("compress_on", "compress_bandwidth", "gpu_memory_bandwidth")
 PROVENANCE = ("corrections", "code", "data_fingerprint", "graph_fingerprint")  # most runs have none of these keys
 UNKNOWN = "unknown"  # stands for a fingerprint that an earlier version did not record, and is not hashed
 ALWAYS = {"nodes", "gpus_per_node", "epochs", "batch_size", "seed", "device", "backend"}
-CAME_BESIDE = {"period": "in_turns", "rounds": "biased"}
-"""Later keys of dpsgd and sgp, each with an older one. A method that lacks the older one has inherited neither."""
+CAME_BESIDE = {"algorithm": {"period": "in_turns", "rounds": "biased"}, "model": {"norm": "fc_std", "groups": "fc_std"}}
+"""Later keys with common names, each with an older one. An option that lacks the older one has inherited neither."""
 NEW_NAMES = {
     "algorithm": ("d2", "relaysgd"),
     "topology": ("chain", "tree", "file", "davis", "small_world"),
@@ -89,7 +89,7 @@ def added_later(group: str) -> dict[str, Any]:
 
 def inheritable(config: Settings, group: str) -> dict[str, Any]:
     """Return the keys of `added_later` that the chosen option may have inherited. Its own `period` is none of them."""
-    foreign = {key for key, older in CAME_BESIDE.items() if group == "algorithm" and older not in config[group]}
+    foreign = {key for key, older in CAME_BESIDE.get(group, {}).items() if older not in config[group]}
     return {key: value for key, value in added_later(group).items() if key not in foreign}
 
 
@@ -127,7 +127,7 @@ def as_before(key: str, choices: Mapping[str, Any]) -> dict[str, Any]:
     group, _, name = key.partition(".")
     if group not in choices:
         return {key: ledger()[""][key]} if key in ledger()[""] else {}
-    inherited = {key: value for key, value in added_later(group).items() if key not in CAME_BESIDE}
+    inherited = {key: value for key, value in added_later(group).items() if key not in CAME_BESIDE.get(group, {})}
     defaults = ledger().get(f"{group}/{choices[group]}") or inherited
     return {key: defaults[name]} if name in defaults else {}
 

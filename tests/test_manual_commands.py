@@ -21,7 +21,7 @@ from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.studies import catalogue
 
 CODE = "".join(code for page in PAGES for code in blocks(r"\w*", page.read_text())).replace("\\\n", " ")
-NEEDS_MORE = re.compile(r"experiment=|dataset=(?!digits)|launcher\.|dry_run|=\w+:")
+NEEDS_MORE = re.compile(r"experiment=|dataset=(?!digits)|launcher\.|dry_run|=\w+:|=tune")
 
 
 def typed(command):

@@ -27,6 +27,8 @@ def drop_unused_settings(config: Config) -> None:
                 del node[key]
     if has_own_dataset(config):
         _drop_newer_dataset_settings(config)
+    if not str(config.model.get("_target_")).startswith("distsgd.models."):
+        _drop_newer_settings(config, "model")
 
 
 def drop_unused_method_settings(config: Config) -> None:
@@ -40,16 +42,16 @@ def drop_unused_method_settings(config: Config) -> None:
             is_typed = f"algorithm.{key}" in config.typed
             if is_replaced and not is_typed and not _accepts(inner, f"algorithm.{part}", name):
                 del inner[name]
-    _drop_newer_method_settings(config)
+    _drop_newer_settings(config, "algorithm")
 
 
-def _drop_newer_method_settings(config: Config) -> None:
-    """Keep a user's class that is based on `dpsgd` or `sgp` from inheriting settings that these got later."""
-    node = config.algorithm
-    later = inheritable(config, "algorithm")
-    for key in CAME_BESIDE.keys() & later.keys() & node.keys():
-        is_inherited = node[key] == later[key] and f"algorithm.{key}" not in config.typed
-        if is_inherited and ("algorithm._target_" in config.typed or not _accepts(node, "algorithm", key)):
+def _drop_newer_settings(config: Config, group: str) -> None:
+    """Keep a user's class that is based on an option such as `dpsgd` from inheriting settings that it got later."""
+    node = config[group]
+    later = inheritable(config, group)
+    for key in CAME_BESIDE[group].keys() & later.keys() & node.keys():
+        is_inherited = node[key] == later[key] and f"{group}.{key}" not in config.typed
+        if is_inherited and (f"{group}._target_" in config.typed or not _accepts(node, group, key)):
             del node[key]
 
 

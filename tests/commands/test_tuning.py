@@ -20,6 +20,8 @@ def summaries(folder):
     return [each for each in found if each.get("trial")], [each for each in found if not each.get("trial")]
 
 
+@pytest.mark.slow
+@pytest.mark.gate
 def test_from_the_command_to_the_table_and_the_figures(tmp_path):
     line = f"-m algorithm=dpsgd,allreduce topology=ring,complete {SMALL} launcher=simulated lr=tune tuning.factor=4"
     typed(tmp_path, f"{line} seed=0,1")

@@ -2,11 +2,13 @@
 
 import pytest
 import torch
+from harness import configure
 from refusals import refused
 from torch import nn
 
 from distsgd import models
 from distsgd.models.norms import EvoNorm
+from distsgd.runner.identity import content
 
 
 @pytest.mark.parametrize("norm", ["group", "evo"])
@@ -45,3 +47,20 @@ def test_the_last_gamma_of_each_block_can_still_be_zero():
 def test_wrong_settings_are_refused(wrong):
     with refused(f"model.{[*wrong][-1]}"):
         models.resnet20((3, 8, 8), 10, **wrong)
+
+
+def like_resnet20(classes, zero_init_last_gamma, fc_std):
+    return nn.Sequential(nn.Flatten(), nn.Linear(64, classes))
+
+
+def with_own_norm(classes, norm):
+    return like_resnet20(classes, False, None)
+
+
+def test_the_options_of_users_neither_gain_nor_lose_a_setting(tmp_path):
+    (tmp_path / "model").mkdir()
+    (tmp_path / "model/based.yaml").write_text(f"defaults: [resnet20]\n_target_: {__name__}.like_resnet20\n")
+    (tmp_path / "model/own.yaml").write_text(f"_target_: {__name__}.with_own_norm\nnorm: batch\n")
+    based, own = (content(configure(f"model={name}", f"--config-dir={tmp_path}"))["model"] for name in ("based", "own"))
+    assert based.keys() == {"", "_target_", "zero_init_last_gamma", "fc_std"}
+    assert own["norm"] == "batch"
