@@ -53,6 +53,7 @@ def continued(name, stored, folder, **variables):
         pair = start(machines, name, stored, **variables)
         assert machines.ends(*pair) == [0, 0], machines.outputs
         assert "this continues" in pair[0].output, machines.outputs
+        assert re.search("from step [1-9]", pair[0].output), machines.outputs
         assert not any("starts again" in each.output for each in pair), machines.outputs
         first, second = (each.result["weights"] for each in pair)
         torch.testing.assert_close(first, second, rtol=0, atol=0)

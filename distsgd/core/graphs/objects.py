@@ -104,7 +104,8 @@ def _of_dict(graph: Mapping[Any, Any], reading: Reading) -> list[Links]:
     listed = graph.get("nodes")
     nodes = [_name(node) for node in listed] if isinstance(listed, list) else []
     if nodes and isinstance(rows := graph.get("adjacency"), list) and all(map(_lists_dicts, rows)):
-        edges = [(node, _name(each), _weight(each)) for node, row in zip(nodes, rows, strict=False) for each in row]
+        pairs = zip(nodes, rows, strict=False)
+        edges: list[Edge] = [(node, _name(each), _weight(each)) for node, row in pairs for each in row]
         return [_between(nodes, edges, is_directed)]
     if (key := next((key for key in EDGES if key in graph), None)) is not None:
         if _lists_dicts(graph[key]) or (nodes and isinstance(graph[key], list)):
