@@ -41,12 +41,16 @@ class Grid:
             places += new
 
     def _wider(self, places: list[float], outcomes: Mapping[float, Outcome]) -> list[float]:
-        """Go beyond an edge that has the best rate. If no rate was of any use, the best one says nothing."""
-        low, high = places[0], places[-1]
+        """Go beyond an edge that has the best rate. If no rate was of any use, the best one says nothing.
+
+        A run that breaks off was unstable, so its rate cannot have been too small.
+        """
+        lowest, highest = self.rate(places[0]), self.rate(places[-1])
         best = best_of(outcomes)
-        if not outcomes[best].is_useful:
-            return [low - 1] if outcomes[self.rate(high)].broke_off else [low - 1, high + 1]
-        return [beyond for edge, beyond in ((low, low - 1), (high, high + 1)) if self.rate(edge) == best]
+        is_lost = not outcomes[best].is_useful
+        goes_down = is_lost or best == lowest or outcomes[lowest].broke_off
+        goes_up = not outcomes[highest].broke_off and (is_lost or best == highest)
+        return [places[0] - 1] * goes_down + [places[-1] + 1] * goes_up
 
 
 def nearest_on_grid(rate: float, factor: float) -> float:

@@ -49,6 +49,15 @@ def test_it_leaves_a_plateau_of_models_that_only_guess():
     assert best_of(searched(Grid(0.4, 2, 0, 20), outcome_of)) == 0.003125
 
 
+def test_an_unstable_rate_below_the_best_does_not_end_the_search():
+    steps = {1.6: 10820, 0.8: 5540, 0.4: 2910, 0.05: 890, 0.025: 850, 0.0125: 1620}  # gradient tracking on a tree
+
+    def outcome_of(rate):
+        return Outcome(steps[rate], 5e-7) if rate in steps else Outcome(math.inf, 1e-3, broke_off=True)
+
+    assert best_of(searched(Grid(0.8, 2, 0, 12), outcome_of)) == 0.025
+
+
 def test_it_goes_no_higher_than_a_rate_that_diverged():
     assert max(searched(Grid(0.1, 2, 1, 8), lambda _: DIVERGED)) == 0.2
 
