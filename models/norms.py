@@ -25,7 +25,7 @@ class EvoNorm(nn.Module):
 
     def forward(self, x: Tensor) -> Tensor:
         """(B, C, H, W) -> (B, C, H, W)."""
-        grouped = x.unflatten(1, (self.groups, -1))
+        grouped = torch.unflatten(x, 1, (self.groups, -1))
         variance = grouped.var((2, 3, 4), correction=0, keepdim=True)
         normalized = (grouped * torch.rsqrt(variance + self.eps)).flatten(1, 2)
         gate = torch.sigmoid(self.v[:, None, None] * x)

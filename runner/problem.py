@@ -3,7 +3,7 @@
 import contextlib
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import Any, cast
 
@@ -33,7 +33,7 @@ class Score:
     correct: int
     loss: float
     samples: int
-    in_top5: float = 0  # NaN if the task has no top-5
+    in_top5: float = field(default=0, kw_only=True)  # NaN if the task has no top-5
 
 
 class _Hooks:
@@ -327,7 +327,7 @@ class Problem:
             correct += (logits.argmax(-1) == labels).sum()
             samples += counted(labels)
             top5 += in_top5(logits, labels)
-        return Score(int(correct), float(loss), int(samples), float(top5))
+        return Score(int(correct), float(loss), int(samples), in_top5=float(top5))
 
     @torch.no_grad()
     def recalibrate(self, x: Tensor, batches: Iterable[tuple[Tensor, Tensor]]) -> None:

@@ -29,10 +29,10 @@ class EvaluationSchema:
     model: str = "auto"
     own: str = "always"
     stop_diverged: bool = False
-    stop_at: float | None = None
-    patience: int | None = None
-    validation: float | None = None
-    train_samples: int | None = None
+    stop_at: float | None = field(default=None, kw_only=True)
+    patience: int | None = field(default=None, kw_only=True)
+    validation: float | None = field(default=None, kw_only=True)
+    train_samples: int | None = field(default=None, kw_only=True)
 
 
 @dataclass

@@ -77,6 +77,7 @@ LOAD_TORCH = {
     "quadratics",
     "randomness",
     "weights_file",
+    "configuration.samplers",
     "machine.devices",
     "machine.halting",
 }

@@ -171,3 +171,28 @@ def test_the_example_model_trains(tmp_path: Path) -> None:
     result = summary(f"{typed} launcher=simulated gpus_per_node=1", tmp_path)
     assert result["model"] == "net.classifier"
     assert result["top1_mean_model"] > 0.5
+
+
+@pytest.mark.multiproc
+@pytest.mark.slow
+def test_the_example_study_gives_its_table_and_figures(tmp_path):
+    [study] = [block for block in blocks("yaml", (ROOT / "docs/guide.md").read_text()) if "title:" in block]
+    (tmp_path / "conf/experiment/mine").mkdir(parents=True)
+    (tmp_path / "conf/experiment/mine/main.yaml").write_text(study)
+    done = type_in("experiment=mine/main", "--config-dir", "conf", cwd=tmp_path)
+    assert done.status == 0, done.stdout + done.stderr
+    assert "D$^2$" in (tmp_path / "results/tables/mine-main-virtual.tex").read_text()
+    assert len([*tmp_path.glob("results/figures/*.pdf")]) == 3
+
+
+@pytest.mark.multiproc
+def test_the_example_split_gives_each_worker_few_classes(tmp_path):
+    [code] = [block for block in blocks("python", EXTENDING) if "def two_each" in block]
+    (tmp_path / "mysplit.py").write_text(code)
+    done = type_in(
+        "split", "sampling=mysplit:two_each", "nodes=5", "-o", "split.csv", cwd=tmp_path, command="experiments"
+    )
+    assert done.status == 0, done.stderr
+    counts = [int(line.rpartition(",")[2]) for line in (tmp_path / "split.csv").read_text().splitlines()[1:]]
+    assert sum(counts) == 1437
+    assert sum(count > 0 for count in counts) <= 5 * 4

@@ -70,6 +70,7 @@ def _draw(axis: "Axes", search: Tried, colour: str) -> None:
     ticks = rates[:: -(-len(rates) // 4)] if len({*(round(math.log2(rate)) for rate in rates)}) == len(rates) else []
     if ticks:
         axis.set_xticks(ticks)
+        axis.set_xticks([], minor=True)
     else:
         axis.xaxis.set_major_locator(LogLocator(subs=(1, 2, 5) if rates[-1] < 20 * rates[0] else (1,)))
     axis.xaxis.set_major_formatter("{x:.3g}")

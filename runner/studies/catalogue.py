@@ -179,7 +179,7 @@ def asked(arguments: list[str]) -> list[tuple[Study, str]]:
     """Return the studies that a command line asks for, each with its scale. Most command lines ask for none."""
     typed, scales = _values("experiment", arguments) or [""], _values("scale", arguments)
     require(len(typed) == 1, "experiment", typed[-1], "is typed twice", "for several, write experiment=ONE,OTHER")
-    folders = [folder for folder in own_folders(arguments, check=False) if folder.resolve() != conf_dir()]
+    folders = own_folders(arguments, check=False)
     wanted, scale = _chosen("experiment", typed[0], lambda: names(folders)), scales[-1] if scales else "virtual"
     own = [name for name in wanted if path_of(name, folders) != path_of(name) and not is_study(name, folders)]
     others = [name for name in wanted if name not in own]
@@ -212,7 +212,7 @@ def _refuse_misspelt_study(name: str, folders: Sequence[Path]) -> None:
         raise ConfigError("experiment", name, "does not name the paper", f"write {' or '.join(meant)}")
     papers = {each.partition("/")[0] for each in known}
     if name.partition("/")[0] in papers or get_close_matches(name.lower(), known, cutoff=0.8):
-        where = " in distsgd or in --config-dir" if folders else ""
+        where = ", here or in the folders of --config-dir" if folders else ""
         raise ConfigError("experiment", name, f"there is no such study{where}", nearest(name, known))
 
 
@@ -273,7 +273,8 @@ def is_study(name: str, folders: Sequence[Path] = ()) -> bool:
 
 def path_of(name: str, folders: Sequence[Path] = ()) -> Path:
     """Return the path of a study or preset, which need not exist. The user's `folders` come first."""
-    if own := next(filter(Path.is_file, (find_yaml(folder / "experiment", name) for folder in folders)), None):
+    theirs = (folder for folder in folders if folder.resolve() != conf_dir())
+    if own := next(filter(Path.is_file, (find_yaml(folder / "experiment", name) for folder in theirs)), None):
         return own
     path = conf_dir() / "experiment" / f"{name}.yaml"
     others = () if path.is_file() else path.parent.glob(IN_A_FOLDER)

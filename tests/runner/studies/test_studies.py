@@ -335,7 +335,7 @@ def test_a_study_of_ones_own_needs_a_preset_but_none_of_the_paper(conf: Path) ->
 
 def test_each_method_gets_the_rate_that_was_found_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
     rates = {"algorithm=sgp": 0.05, "algorithm=allreduce": 0.2, "algorithm=allreduce nodes=4": 0.4}
-    monkeypatch.setattr(catalogue, "tuned", lambda paper: {"laptop": rates})
+    monkeypatch.setattr(catalogue, "tuned", lambda paper, folders: {"laptop": rates})
 
     def lines(line: str) -> list[list[str]]:
         return [words[2:] for words in catalogue.Study("sgp/x", "", "", {"laptop": [line]}).commands("laptop")]
