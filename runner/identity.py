@@ -34,7 +34,7 @@ OUTSIDE = {
     "launcher", "results_dir", "rerun", "dry_run", "checkpoint_every", "data", "offload", "save_model",
     "record_every", "warmup_iterations", "tensorboard", "recording", "checkpoint_every_s",
     "cluster.compute.trace",  # its content is hashed as trace_sha256
-    "tuning.wait",
+    "tuning.wait", "tuning.start", "tuning.factor", "tuning.most_rates", "tuning.refine",  # the rate is their result
     "cost.frozen_bytes",  # only plans use it
     "dataset.root", "dataset.download", "dataset.loader_processes", "dataset.tokenizer",
     "dataset.evaluated_samples",  # part of data_fingerprint if it leaves samples out

@@ -9,6 +9,8 @@ from distsgd.runner.runs.divergence import ends_runs, has_diverged
 from distsgd.runner.runs.metrics import score_key
 from distsgd.runner.schema import Config
 
+BLOWN_UP = 1e6  # a tuning run ends when its loss has grown by this factor, long before it overflows
+
 
 @dataclass
 class Progress:
@@ -16,11 +18,14 @@ class Progress:
 
     best: float = -math.inf
     evaluations_since: int = 0
+    first_loss: float | None = None
 
     def must_stop(self, config: Config, scores: Mapping[str, Any]) -> bool:
         """Count an evaluation, and return whether the run ends with it."""
         rules = config.evaluation
         if ends_runs(config) and has_diverged(scores):
+            return True
+        if config.tuning.trial and self._has_blown_up(scores.get(score_key("loss", config.evaluated_model))):
             return True
         if rules.stop_at is None and rules.patience is None:
             return False
@@ -31,3 +36,7 @@ class Progress:
         self.best = max(self.best, score)
         is_reached = rules.stop_at is not None and score >= sign * rules.stop_at
         return is_reached or self.evaluations_since == rules.patience
+
+    def _has_blown_up(self, loss: float | None) -> bool:
+        self.first_loss = self.first_loss or loss
+        return bool(loss and self.first_loss and loss > BLOWN_UP * self.first_loss)

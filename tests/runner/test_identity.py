@@ -32,7 +32,8 @@ NO_MATTER = {
     *("results_dir", "rerun", "dry_run", "checkpoint_every", "record_every", "warmup_iterations", "tensorboard"),
     *("dataset.root", "dataset.download", "dataset.loader_processes"),
     *("launcher.timeout_s", "launcher.rendezvous", "launcher.node_rank", "launcher.threads", "launcher.at_once"),
-    *("recording.tracker", "offload", "save_model", "checkpoint_every_s", "tuning.wait"),
+    *("recording.tracker", "offload", "save_model", "checkpoint_every_s"),
+    *("tuning.wait", "tuning.start", "tuning.factor", "tuning.most_rates", "tuning.refine"),
     "cluster.compute.trace",  # its content is hashed instead
     *("typed", "servers", "asynchronous", "evaluated_model"),  # the typed keys, and derived values
     *("choices.launcher", "choices.experiment"),
