@@ -61,6 +61,7 @@ AT_LEAST = {
     "problem.accumulate": 1,
     "cluster.gpus_per_node": 1,
 }
+STEPS_PER_EPOCH = 10  # of problem=quadratic and problem=consensus
 SHARES = ("evaluation.validation", "problem.label_smoothing")
 
 

@@ -14,11 +14,11 @@ from typing import Any, Self
 import torch
 from torch import Tensor, nn
 
+from distsgd.runner.config import STEPS_PER_EPOCH
 from distsgd.runner.problem import Problem, Score
 from distsgd.runner.randomness import generator
 from distsgd.runner.schema import Config
 
-STEPS_PER_EPOCH = 10
 Batch = tuple[Tensor, Tensor]
 
 

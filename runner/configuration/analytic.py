@@ -2,12 +2,14 @@
 
 import math
 
+from distsgd.runner.config import STEPS_PER_EPOCH
 from distsgd.runner.configuration.factories import make_algorithm
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.identity import chosen
 from distsgd.runner.schema import Config
 
 UNUSED = ("dataset", "model", "sampling", "batch_size", "tokens")
+EVALUATIONS = 200  # of a run that sets no interval
 MOST_VALUES = 2**27  # in all matrices together, which is 1 GB
 
 
@@ -25,6 +27,9 @@ def resolve_settings(config: Config) -> None:
     _check_numbers(config)
     config.update(save_model=False, batch_size=1, gpus_per_node=config["gpus_per_node"] or 1)
     config["evaluation"]["train_samples"] = 0  # the loss is the training loss
+    if config.evaluation.every == 1 and "evaluation.every" not in config.typed:
+        steps = config.steps or round(STEPS_PER_EPOCH * config.epochs)
+        config["evaluation"]["every_steps"] = config.evaluation.every_steps or max(1, steps // EVALUATIONS)
     if config.launcher.simulated:
         config["record_every"] = config.record_every or 1000
     if problem.kind == "consensus" and config.evaluation.model == "auto":  # the mean model is at the optimum anyway

@@ -38,13 +38,11 @@ def make_model(config: Config, dataset: Dataset) -> nn.Module:
 def make_sampler(config: Config, dataset: Dataset) -> Sampler:
     """Return the sampler, which decides which worker sees which samples when."""
     from distsgd.runner.configuration.samplers import sampler_of
-    from distsgd.runner.data.scored import Renumbered, trained_samples
+    from distsgd.runner.data.scored import trained_samples
 
     config = Config(config)  # it may not be resolved yet
-    if not (share := config.evaluation.validation):
-        return sampler_of(config, dataset.train_labels)
-    kept = trained_samples(dataset, share)
-    return Renumbered(sampler_of(config, dataset.train_labels[kept]), kept)
+    share = config.evaluation.validation
+    return sampler_of(config, dataset.train_labels, trained_samples(dataset, share) if share else None)
 
 
 def make_task(config: Config, device: torch.device, rank: int = 0) -> tuple[Dataset, Problem]:

@@ -4,10 +4,12 @@ import inspect
 from collections.abc import Iterator
 from typing import cast
 
+import torch
 from torch import Tensor
 
 from distsgd.core.conf.build import build, locate
 from distsgd.runner.data.sampling import OwnShards, Sampler
+from distsgd.runner.data.scored import Renumbered
 from distsgd.runner.data.splits import WorkerShards, checked_shards
 from distsgd.runner.errors import require
 from distsgd.runner.identity import chosen
@@ -15,12 +17,17 @@ from distsgd.runner.randomness import kept_generators, seed_generators
 from distsgd.runner.schema import Config
 
 
-def sampler_of(config: Config, labels: Tensor) -> Sampler:
-    """Return the sampler for a training set with these labels."""
+def sampler_of(config: Config, labels: Tensor, kept: Tensor | None = None) -> Sampler:
+    """Return the sampler for a training set with these labels, or for only its samples with the numbers `kept`."""
     given = {"seed": config.seed, "ranks": config.ranks, "batch_size": config.batch_size}
     parameters = inspect.signature(locate(config.sampling.get("_target_"), "sampling")).parameters
-    if "ranks" in parameters or "workers" not in parameters:
-        return cast("Sampler", build(config.sampling, "sampling", labels, **given))
+    takes_any = any(each.kind is each.VAR_KEYWORD for each in parameters.values())
+    if "ranks" in parameters or (takes_any and "workers" not in parameters):
+        sampler = cast("Sampler", build(config.sampling, "sampling", labels if kept is None else labels[kept], **given))
+        return sampler if kept is None else Renumbered(sampler, kept)
+    name = chosen(config, "sampling")
+    problem = f"takes ({', '.join(parameters)}), but a split takes the labels and `workers`"
+    require("workers" in parameters, "sampling", name, problem, "call your function from one with (labels, workers)")
     node = {**config.sampling}
     own = node.pop("seed", None)
     require(own is None or (type(own) is int and own >= 0), "sampling.seed", own, "must be 0 or more, or null")
@@ -29,8 +36,14 @@ def sampler_of(config: Config, labels: Tensor) -> Sampler:
     with kept_generators():
         seed_generators(seed, "split")  # every process must get the same split, whatever it draws from
         returned = build(node, "sampling", labels.cpu().numpy().copy(), **arguments)
-    shards = checked_shards(returned, config.workers, len(labels), chosen(config, "sampling"))
-    return WorkerShards(labels, **given, shards=shards)
+    shards = checked_shards(returned, config.workers, len(labels), name)
+    if kept is None:
+        return WorkerShards(labels, **given, shards=shards)
+    is_kept = torch.zeros(len(labels), dtype=torch.bool).index_fill_(0, kept, True)
+    shards = [shard[is_kept[shard]] for shard in shards]  # the split saw all labels, because it may come from a file
+    problem = "gives a worker only samples that the validation takes"
+    require(all(map(len, shards)), "sampling", name, problem, "give each worker more, or lower tuning.validation")
+    return WorkerShards(labels[kept], **given, shards=shards)
 
 
 def remarks(config: Config, sampler: Sampler) -> Iterator[str]:

@@ -60,6 +60,9 @@ def check_resolved(config: Config) -> None:
     if settings.key is None or settings.trial:
         return
     _check_seeds(config)
+    problem = "would score the final runs on the samples that chose their rate"
+    held = config.evaluation.validation
+    require(not held, "evaluation.validation", held, problem, f"write tuning.validation={held} instead")
     factor, start, share = settings.factor, settings.start, settings.validation
     require(1.05 <= factor <= 100, "tuning.factor", factor, "must be from 1.05 to 100, such as 2")
     require(start is None or 0 < start < 1e3, "tuning.start", start, "must be a positive rate below 1000, or null")
@@ -72,6 +75,8 @@ def check_resolved(config: Config) -> None:
     if settings.by not in ("steps", "time"):
         remedy = "add tuning.by=steps or tuning.by=time"
         require(settings.target is None, "tuning.target", settings.target, f"tuning.by={settings.by} has none", remedy)
+        if config.evaluation.stop_at is not None:
+            notes["evaluation.stop_at ends only the final runs; tuning.by=steps chooses the rate by it"] = None
         return
     if (target := settings.target or config.evaluation.stop_at) is None:
         raise ConfigError("tuning.by", settings.by, "needs a top-1 or a loss to reach", "add tuning.target=0.8")

@@ -42,6 +42,15 @@ def key_of(word: str) -> str:
     return word.lstrip("+").partition("=")[0]
 
 
+def shortened(word: str) -> str:
+    """Return an override in the form that people type.
+
+    >>> shortened("++topology._target_=mine.grid"), shortened("nodes=4")
+    ('topology=mine.grid', 'nodes=4')
+    """
+    return word.lstrip("+").replace("._target_=", "=", 1)
+
+
 def refusal(word: str, problem: str, remedy: str = "") -> ConfigError:
     """Return an error about one word of the command line."""
     key, equals, value = word.partition("=")

@@ -56,6 +56,7 @@ _PHRASES = {
     "experiment": "experiment {}",
     "dataset": "{}",
     "model": "{}",
+    "sampling": "sampling {}",
     "nodes": "{} node(s)",
     "gpus_per_node": "{} process(es) per node",
     "batch_size": "batch {} per process",
@@ -259,7 +260,8 @@ def setting_sentence(frame: Frame, besides: Iterable[str] = ()) -> str:
         values = sorted(frame[key].dropna().unique(), key=natural_order)
         given_in_steps = key == "epochs" and (any(value % 1 for value in values) or all_have_optimum(frame))
         in_columns = key in ("nodes", "global_batch_size", "settings") and len(values) > 1
-        if values not in ([], [""], ["none"], ["float32"]) and not given_in_steps and not in_columns:
+        is_usual = values in ([], [""], ["none"], ["float32"], ["global_batches"])
+        if not is_usual and not given_in_steps and not in_columns:
             text = phrase.format(shorten([f"{value:g}" if isinstance(value, float) else value for value in values]))
             parts.append(re.sub(r"\((e?s)\)", "" if values == [1] else r"\1", text))
     return re.sub(r"optimizer\.\w*lr=tune\b", "tuned learning rates", ", ".join(parts))
@@ -352,10 +354,18 @@ def seeds_note(frame: Frame, by: Sequence[str]) -> list[str]:
     others = [key for key in _IF_NEEDED if key not in candidates and key != "evaluated_model"]
     mixed = [key for key in candidates if differs(frame, key, within=by)]
     if mixed := mixed or [key for key in others if differs(frame, key, within=by)]:
-        return [f"Caution: some means are over runs that differ in {shorten(mixed)}, not only in the seed."]
+        named = [name for key in mixed for name in (_mixed_settings(frame, by) if key == "settings" else [key])]
+        return [f"Caution: some means are over runs that differ in {shorten(named)}, not only in the seed."]
     if len(grouped(records(frame), [*by, "seed"])) < len(frame):
         return ["Caution: some means include a seed twice, so another setting differs. Select runs with --where."]
     return []
+
+
+def _mixed_settings(frame: Frame, by: Sequence[str]) -> list[str]:
+    """Name the keys of the configuration in which runs differ although they agree in `by`."""
+    groups = [[*map(_changed_settings, runs)] for runs in grouped(records(frame), by).values()]
+    keys = {key for runs in groups for run in runs for key in run if any(each.get(key) != run[key] for each in runs)}
+    return sorted(keys) or ["settings"]
 
 
 def cells_note(frame: Frame, by: Sequence[str]) -> list[str]:
@@ -371,8 +381,11 @@ def stopped_note(frame: Frame) -> list[str]:
 
 
 def rates_of(runs: Iterable[Row]) -> float | str | None:
-    """Return the tuned rate of some runs, their range if they have several, or None if none was tuned."""
+    """Return the tuned rate of some runs, or their range if they have several. A given rate is marked as fixed."""
+    runs = list(runs)
     rates = sorted({run["tuned_lr"] for run in runs if run.get("tuned_lr") is not None})
+    if not rates and len(given := {run["run"].values.get("lr") for run in runs if "run" in run} - {None}) == 1:
+        return f"{given.pop():g} (fixed)"
     return f"{rates[0]:g} to {rates[-1]:g}" if len(rates) > 1 else next(iter(rates), None)
 
 

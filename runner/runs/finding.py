@@ -132,7 +132,8 @@ def is_equal(value: Any, typed: str) -> bool:
     if value is None or isinstance(value, bool):
         return typed.lower() in (("null", "none", "") if value is None else (str(value).lower(),))
     if isinstance(value, str):
-        return as_meant(value) == as_meant(typed) or (value[:1] in ("{", "[") and value == typed.replace(" ", ""))
+        is_same = as_meant(value) in (as_meant(typed), typed.replace(":", "."))  # `module:name` is stored with a dot
+        return is_same or (value[:1] in ("{", "[") and value == typed.replace(" ", ""))
     try:
         return bool(as_meant(float(typed)) == as_meant(value))
     except ValueError:

@@ -99,8 +99,7 @@ class Study:
             needs_rate = not ("problem=none" in line or rate_key in typed_keys or {*RATES} & own_keys)
             if typed_keys & {*RATES}:
                 line = [word for word in line if word not in (f"{key}={TUNE}" for key in RATES)]
-            for method in _values("algorithm", line)[0].split(","):
-                words = [f"algorithm={method}", *(word for word in line if _key(word) != "algorithm")]
+            for words in _apart(line, rates if needs_rate else {}):
                 changed = [*(word for word in words if _key(word) not in typed_keys), *typed]
                 if needs_rate and (rate := _rate(changed, rates) or _rate(words, rates)):
                     changed = [*(word for word in changed if _key(word) != rate_key), f"{rate_key}={rate:g}"]
@@ -158,7 +157,7 @@ def _as_typed(study: Study) -> Study:
 
     def typed(line: str) -> str:
         folders = [f"--config-dir={folder}" for folder in study.folders]
-        words = shlex.split(line)
+        words = [f"optimizer.{word}" if f"optimizer.{_key(word)}" in RATES else word for word in shlex.split(line)]
         return shlex.join(word if OWN_CODE.fullmatch(word) else settings([word, *folders])[0] for word in words)
 
     lines = {scale: [*map(typed, own)] for scale, own in study.lines.items()}
@@ -292,6 +291,16 @@ def read(name: str, folders: Sequence[Path] = ()) -> dict[str, Any]:
 def _combinations(entries: Sequence[str | dict[str, list[str]]]) -> Iterator[str]:
     for entry in entries:
         yield from [entry] if isinstance(entry, str) else map(" ".join, itertools.product(*entry.values()))
+
+
+def _apart(line: list[str], rates: dict[str, float]) -> list[list[str]]:
+    """Divide a line into one for each method, and for each value of a sweep on which a recorded rate depends."""
+    recorded = {word for words in rates for word in words.split()}
+    choices = []
+    for word in sorted(line, key=lambda word: _key(word) != "algorithm"):
+        each = [f"{_key(word)}={value}" for value in word.partition("=")[2].split(",")]
+        choices.append(each if _key(word) == "algorithm" or recorded & {*each} else [word])
+    return [*map(list, itertools.product(*choices))]
 
 
 def _rate(line: list[str], rates: dict[str, float]) -> float | None:

@@ -54,5 +54,7 @@ def _panels(cells: Sequence[Cell]) -> list[str]:
 
 def _digest(words: Sequence[str]) -> str:
     """Hash the settings of a command, so that another sweep does not overwrite its files. More seeds do."""
-    kept = sorted(word for word in words if "=" in word and key_of(word) != "seed" and not is_outside(key_of(word)))
+    keys = {key_of(word) for word in words if "=" in word} - {"seed"}
+    keys = {key for key in keys if key == "launcher" or not is_outside(key)}
+    kept = sorted(word for word in words if key_of(word) in keys)
     return hashlib.sha256(" ".join(kept).encode()).hexdigest()[:4]

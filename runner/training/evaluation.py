@@ -71,6 +71,7 @@ class Evaluator:
         self.scored = Scored(dataset, settings)
         self.own_always = settings["own"] == "always"
         self.shows_centre = settings.get("model", "auto") in ("auto", "centre")
+        self.shows_workers = settings.get("model") == "workers"
 
     def evaluate(
         self,
@@ -110,8 +111,10 @@ class Evaluator:
                 buffer.copy_(own_buffers[name])
             table = peers.table(packed(_joined(distances), bytes_sent, own, averaged, central, trained))
             if [*table] == processes:
-                folded = fold(torch.stack([*table.values()]), mesh.per_worker, peers.counted)
-                return folded | to_optimum(self.problem, shown)
+                rows = torch.stack([*table.values()])
+                folded = fold(rows, mesh.per_worker, peers.counted)
+                spread = spread_of(rows, mesh.per_worker, peers.counted) if self.shows_workers else 0.0
+                return folded | to_optimum(self.problem, shown, spread)
 
     def _score(self, x: Tensor | None, part: int, parts: int) -> Score:
         if x is None:
@@ -163,11 +166,17 @@ def _sums(score: Score) -> tuple[float, float, float]:
     return score.correct, score.loss, score.samples
 
 
-def to_optimum(problem: Problem, x: Tensor) -> Row:
-    """Return the distance of the evaluated model from the optimum, if that is known."""
+def spread_of(table: Tensor, per_worker: int, there: Sequence[int] | None = None) -> float:
+    """Return the root mean square of the workers' distances from their mean. The arguments are those of `fold`."""
+    distances = table[::per_worker, 0][list(there) if there else slice(None)]
+    return float(distances.square().mean().sqrt())
+
+
+def to_optimum(problem: Problem, x: Tensor, spread: float) -> Row:
+    """Return the root mean square distance from a known optimum, of models with the mean `x` and this `spread`."""
     if problem.optimum is None:
         return {}
-    return {"distance_to_optimum": finite(float(_distance(x, problem.optimum)))}
+    return {"distance_to_optimum": finite(math.hypot(_distance(x, problem.optimum), spread))}
 
 
 def _distance(x: Tensor, mean: Tensor) -> Tensor:

@@ -21,6 +21,7 @@ from distsgd.runner.training.evaluation import (
     mean_in_order,
     packed,
     partial_scores,
+    spread_of,
     to_optimum,
 )
 from distsgd.runner.training.recording import Recorder
@@ -54,6 +55,7 @@ class Evaluator:
         self.settings, self.batched = simulation.config.evaluation, simulation.config.problem.batched
         self.scored = Scored(simulation.dataset, self.settings)
         self.shows_centre = simulation.config.evaluated_model == "centre"
+        self.shows_workers = simulation.config.evaluated_model == "workers"
         self.calibration = simulation.make_batches() if replicas.buffers else []
 
     def evaluate(self, workers: Snapshots, server_shards: list[Tensor], last: bool) -> Row:
@@ -83,8 +85,9 @@ class Evaluator:
         rows = self.replicas.map(score_on, range(len(gpus)))
         if last and self.keep is not None:
             self.keep(Weights(shown, buffers))
-        folded = fold(torch.tensor(rows, dtype=torch.float64), self.gpus_per_worker)
-        return folded | to_optimum(self.replicas.problem, shown)
+        table = torch.tensor(rows, dtype=torch.float64)
+        spread = spread_of(table, self.gpus_per_worker) if self.shows_workers else 0.0
+        return fold(table, self.gpus_per_worker) | to_optimum(self.replicas.problem, shown, spread)
 
     def _training_scores(self, x: Tensor, buffers: Buffers, parts: int) -> dict[int, Score]:
         """Score each part of the training samples at x."""

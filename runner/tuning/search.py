@@ -62,6 +62,8 @@ class Search:
             words.append("evaluation.own=end")
         if self.criterion.by in TO_A_TARGET:
             words.append(f"evaluation.stop_at={self.criterion.target}")
+        elif config.evaluation.stop_at is not None:  # or all good rates would end with the same score
+            words.append("evaluation.stop_at=null")
         kept = [word for word in self.words if not key_of(word).startswith("tuning.")]
         pairs = ((rate, seed) for rate in self.rates for seed in self.seeds)
         return [_with(kept, [*words, f"{self.key}={rate}", f"seed={seed}"]) for rate, seed in pairs]

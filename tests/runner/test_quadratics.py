@@ -76,6 +76,12 @@ def test_consensus_is_exact_after_log_n_steps_of_the_exponential_graph(tmp_path)
     assert summary["loss_workers_mean"] < 1e-30
 
 
+def test_the_distance_of_consensus_is_that_of_the_workers(tmp_path):
+    summary = summary_of(tmp_path, "problem=consensus", "algorithm=dpsgd", "nodes=8", "steps=3")
+    assert summary["distance_to_optimum"] == pytest.approx((2 * summary["loss_workers_mean"]) ** 0.5)
+    assert len((tmp_path / "evaluations.jsonl").read_text().splitlines()) == 3
+
+
 @pytest.mark.multiproc
 @pytest.mark.parametrize(
     "line", ["problem=quadratic problem.noise=1 algorithm=allreduce", "problem=consensus algorithm=sgp"]

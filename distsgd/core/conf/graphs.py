@@ -1,8 +1,10 @@
 """Build a topology, and check that it suits the method."""
 
 import inspect
+import traceback
 from fractions import Fraction
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from distsgd.algorithms.topologies import sequence
@@ -33,7 +35,7 @@ def make_topology(node: Node, size: int, name: str = "", tell: Tell | None = Non
     if tell is not None and not isinstance(graph, Topology) and not is_file(node):
         is_steady = as_topology(_called(node, size, name)[0], name, weights) == topology
         problem = "gives another graph at each call, but every process must get the same one"
-        require(is_steady, "topology", name, problem, "give it a fixed seed, such as topology.seed=0")
+        require(is_steady, "topology", name, problem, "seed it inside, or set its argument, as in topology.seed=0")
     return topology
 
 
@@ -55,7 +57,9 @@ def _called(node: Node, size: int, name: str) -> tuple[object, str]:
     except ConfigError:
         raise
     except Exception as error:  # a user's function may raise anything
-        raise ConfigError("topology", name, f"fails with {type(error).__name__}: {error}") from error
+        last = traceback.extract_tb(error.__traceback__)[-1]
+        problem = f"fails with {type(error).__name__}: {error} ({Path(last.filename).name}, line {last.lineno})"
+        raise ConfigError("topology", name, problem) from error
 
 
 def make_schedule(

@@ -24,6 +24,10 @@ def at_random(labels, workers):
     return dict(enumerate(np.array_split(np.random.permutation(len(labels)), workers)))
 
 
+def misnamed(labels, clients):
+    return np.array_split(np.arange(len(labels)), clients)
+
+
 def sampler(*overrides):
     config = configure("launcher=simulated", "algorithm=dpsgd", *overrides)
     return make_sampler(config, data.load(config.dataset))
@@ -89,6 +93,17 @@ def test_a_worker_that_mixes_shards_gets_a_warning(gpus, warns):
     notes.clear()
     sampler("sampling=label_skew", f"gpus_per_node={gpus}")
     assert any("less skew" in line for line in notes) == warns
+
+
+def test_a_function_without_workers_is_refused():
+    with refused("sampling", mentions="(labels, clients)"):
+        sampler(f"sampling={__name__}:misnamed")
+
+
+def test_a_validation_leaves_each_sample_with_its_worker():
+    line = "sampling=dirichlet", "nodes=4"
+    wholes, parts = sampler(*line).shards, sampler(*line, "evaluation.validation=0.1").shards
+    assert all({*part.tolist()} < {*whole.tolist()} for part, whole in zip(parts, wholes, strict=True))
 
 
 def test_a_subclass_with_a_short_shard_gets_whole_batches():

@@ -172,3 +172,13 @@ def test_older_runs_are_said_to_lack_new_values(tmp_path):
     write(tmp_path)
     text = typed(tmp_path, "table", "--values", "train_loss,top5")
     assert all(words in text for words in ("0.100", "91.67", "1 of 2 runs have no train_loss", "rerun=true"))
+
+
+def test_a_grid_names_the_setting_that_its_means_mix(graphs):
+    write(graphs, "d2", typed={"sampling.alpha": 0.1}, lr=0.1, **TUNED)
+    assert "differ in sampling.alpha" in " ".join(typed(graphs, "table", *GRID).split())
+
+
+def test_a_given_rate_stands_beside_the_tuned_ones(graphs):
+    write(graphs, "dpsgd", lr=0.03)
+    assert "0.03 (fixed)" in typed(graphs, "table", *GRID, "--format", "markdown")

@@ -56,6 +56,14 @@ def test_a_recorded_rate_replaces_the_search_unless_that_is_typed(folder):
     assert all(map(is_open, configs("experiment=mine/main --config-dir conf lr=tune")))
 
 
+def test_each_value_of_a_sweep_gets_its_recorded_rate(folder):
+    lines = "title: Graphs\nsource: not in the paper\nvirtual:\n  - algorithm=dpsgd topology=ring,chain lr=tune\n"
+    rates = "virtual:\n  algorithm=dpsgd topology=ring: 0.07\n  algorithm=dpsgd topology=chain: 0.03\n"
+    (folder / "conf/experiment/mine/main.yaml").write_text(lines)
+    (folder / "conf/experiment/mine/tuned.yaml").write_text(rates)
+    assert [each.optimizer["lr"] for each in configs("experiment=mine/main --config-dir conf")] == [0.07, 0.03]
+
+
 def test_a_study_in_a_folder_that_is_not_named_gets_a_hint(folder):
     with refused("experiment", "mine/main", mentions="--config-dir conf"):
         configs("experiment=mine/main")

@@ -9,6 +9,7 @@ from refusals import refused
 
 from distsgd.runner.configuration.compose import compose_all
 from distsgd.runner.configuration.resolve import Resolver, resolve
+from distsgd.runner.configuration.tuning import make_provisional
 from distsgd.runner.errors import ConfigError
 from distsgd.runner.identity import identity
 from distsgd.runner.report.frames import SETTINGS
@@ -41,6 +42,8 @@ def test_every_line_composes(name: str, scale: str) -> None:
         assert config["choices"]["experiment"] == study.preset(scale)
         assert (config["launcher"]["kind"] == "simulated") == (scale == "virtual" or (name, scale) in SIMULATED_TOO)
     if scale == "virtual":  # others need data, or processes, that may not be here
+        for config in cells:
+            make_provisional(config)
         assert len({identity(config) for config in map(Resolver(), cells)}) == len(cells)
 
 

@@ -33,7 +33,7 @@ def trained(config, folder):
     train(config, Path(folder), CPU)
 
 
-@pytest.mark.parametrize("sampling", ["global_batches", "by_label", "shard_with_replacement"])
+@pytest.mark.parametrize("sampling", ["global_batches", "by_label", "shard_with_replacement", "dirichlet"])
 def test_no_worker_trains_on_a_validation_sample(sampling):
     config = configure(*TWO, f"sampling={sampling}", "evaluation.validation=0.25", "seed=3")
     dataset = data.load(config.dataset)

@@ -7,6 +7,8 @@ from refusals import refused
 from distsgd.runner import main
 from distsgd.runner.commands.tuning import tune
 from distsgd.runner.identity import identity, settings
+from distsgd.runner.runs.stopping import Progress
+from distsgd.runner.studies.of_sweep import study_of
 from distsgd.runner.tuning.lines import Lines
 from distsgd.runner.tuning.search import searches_of
 
@@ -55,6 +57,32 @@ def test_the_settings_of_a_final_run_leave_out_its_rate():
     assert len({identity(one), identity(other), identity(configure("optimizer.lr=0.1"))}) == 3
 
 
+def test_a_wider_search_that_finds_the_same_rate_has_the_same_final_run():
+    final = "optimizer.lr=0.1", "tuning.key=optimizer.lr"
+    assert identity(configure(*final)) == identity(configure(*final, "tuning.most_rates=20", "tuning.start=0.3"))
+
+
+def test_trials_that_are_judged_by_their_score_run_to_the_end(searches):
+    [search] = searches("lr=tune evaluation.stop_at=0.8")
+    assert [configure(*line).evaluation.stop_at for line in search.trials()] == [None] * 3
+
+
+def test_only_a_trial_ends_when_its_loss_blows_up():
+    def ends(*words):
+        config, progress = configure("problem=quadratic", "tuning.key=optimizer.lr", *words), Progress()
+        return [progress.must_stop(config, {"loss_mean_model": loss}) for loss in (2.0, 50.0, 1e30)]
+
+    assert ends("tuning.trial=true") == [False, False, True]
+    assert ends() == [False] * 3
+
+
+def test_each_launcher_has_its_own_tables(searches):
+    cells = searches("lr=tune")[0].cells
+    lines = "launcher=local seed=0", "launcher=local seed=0,1 tuning.refine=1", "launcher=simulated seed=0"
+    local, with_more_seeds, simulated = (study_of(line.split(), cells).name for line in lines)
+    assert local == with_more_seeds != simulated
+
+
 def test_settings_of_a_search_change_no_other_run():
     assert identity(configure("tuning.refine=2")) == identity(configure())
 
@@ -70,6 +98,7 @@ def test_settings_of_a_search_change_no_other_run():
         ("lr=tune tuning.refine=12", "tuning.refine"),
         ("lr=tune tuning.validation=0", "tuning.validation"),
         ("lr=tune tuning.by=train_loss evaluation.train_samples=0", "tuning.by"),
+        ("lr=tune evaluation.validation=0.2", "evaluation.validation"),
         ("lr=0.1 reference_lr=tune", "optimizer.reference_lr"),
         ("lr=tune problem=consensus algorithm=sgp", "optimizer.lr"),
     ],
