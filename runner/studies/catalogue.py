@@ -80,7 +80,8 @@ class Study:
         """Return the key of the learning rate, and the values that are recorded for it."""
         known = tuned(self.paper, self.folders)
         rates = known.get(self.of.format(scale=scale)) or known.get(scale) or {}  # a preset may have its own
-        return known.get("key", RATES[0]), rates
+        searched = (key for line in self.whole_lines(scale) for key in RATES if f"{key}={TUNE}" in line)
+        return known.get("key") or next(searched, RATES[0]), rates
 
     def notes_at(self, scale: str) -> list[str]:
         return [note for each in self.notes if (note := each if isinstance(each, str) else each.get(scale))]
