@@ -52,7 +52,7 @@ def tune(searches: Sequence[Search], composer: Lines) -> int:
         cells = composer.runs([(search.config, line) for search, own in zip(going, lines, strict=True) for line in own])
         missing = [cell for cell in cells if cell[0].rerun or _read(cell).summary is None]
         if missing:
-            say(console, f"tuning, round {number}: {len(missing)} runs")
+            say(console, f"tuning, round {number}: {_runs(len(missing))}")
             if cells[0][0].dry_run:
                 return dry_run(missing, console)
             status = max(status, run_to_the_end(missing, console, is_brief=True))
@@ -81,7 +81,7 @@ def run_to_the_end(cells: list[Cell], console: Console, is_brief: bool) -> int:
     active = [run for run in map(_read, cells) if run.status in ACTIVE]
     if status >= 128 or not active or not all(config.tuning.wait for config, _ in cells):
         return status
-    say(console, f"waiting for {len(active)} runs. {LEAVING}")
+    say(console, f"waiting for {_runs(len(active))}. {LEAVING}")
     return max(status, waiting.wait(*settled(active), timeout_s=None))
 
 
@@ -101,6 +101,10 @@ def show_searches(searches: Sequence[Search], stem: str) -> Iterator[str]:
         yield str(path)
     if len(tried) > MOST_SEARCHES:
         yield f"The figure shows the first {MOST_SEARCHES} of {len(tried)} searches."
+
+
+def _runs(count: int) -> str:
+    return "1 run" if count == 1 else f"{count} runs"
 
 
 def _read(cell: Cell) -> Run:
