@@ -70,11 +70,11 @@ class Quadratics:
         other.optimum = self.optimum.to(device)
         return other
 
-    def batches(self, sampler: object, rank: int, seed: int) -> "_Objective":
+    def batches(self, sampler: object, rank: int, seed: int) -> "Objective":
         worker = rank // self.gpus_per_worker % len(self.A)  # the ranks of servers come after the workers'
         A = self.A[worker]
         shift = self.noise / math.sqrt(self.shape[0]) * torch.linalg.inv(A.T) if self.noise else None
-        return _Objective(A, self.b[worker], shift, seed, rank)
+        return Objective(A, self.b[worker], shift, seed, rank)
 
     def test_batches(self, batch_size: int, part: int = 0, parts: int = 1) -> Iterator[Batch]:
         if part == 0:
@@ -103,7 +103,7 @@ def _residuals(stream: torch.Generator, A: Tensor, hessian: Tensor, heterogeneit
 
 
 @dataclass(eq=False)
-class _Objective:
+class Objective:
     """The `Batches` of one process. Moving b by `shift` times normal noise adds white noise to the gradient."""
 
     A: Tensor

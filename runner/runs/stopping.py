@@ -9,7 +9,7 @@ from distsgd.runner.runs.divergence import ends_runs, has_diverged
 from distsgd.runner.runs.metrics import score_key
 from distsgd.runner.schema import Config
 
-BLOWN_UP = 1e6  # a tuning run ends when its loss has grown by this factor, long before it overflows
+BLOWN_UP = 1e6  # times the first evaluation's loss; an overflow may come much later
 
 
 @dataclass
@@ -25,8 +25,6 @@ class Progress:
         rules = config.evaluation
         if ends_runs(config) and has_diverged(scores):
             return True
-        if config.tuning.trial and self._has_blown_up(scores.get(score_key("loss", config.evaluated_model))):
-            return True
         if rules.stop_at is None and rules.patience is None:
             return False
         sign = -1 if config.judged_by == "loss" else 1
@@ -37,6 +35,8 @@ class Progress:
         is_reached = rules.stop_at is not None and score >= sign * rules.stop_at
         return is_reached or self.evaluations_since == rules.patience
 
-    def _has_blown_up(self, loss: float | None) -> bool:
+    def has_blown_up(self, config: Config, scores: Mapping[str, Any]) -> bool:
+        """Return whether a tuning run's loss has grown so much that it counts as diverged."""
+        loss = scores.get(score_key("loss", config.evaluated_model)) if config.tuning.trial else None
         self.first_loss = self.first_loss or loss
         return bool(loss and self.first_loss and loss > BLOWN_UP * self.first_loss)

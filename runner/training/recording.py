@@ -209,6 +209,9 @@ class Recorder:
         """Return whether the run ends early, with this evaluation."""
         if self.progress.must_stop(self.config, scores):
             self.stopped_at = step
+        if self.progress.has_blown_up(self.config, scores):
+            self._track_divergence("growth", step, lost=True)
+            self.stopped_at = step
         return self.stopped_at is not None
 
     def _track_divergence(self, what: str, step: int, *, lost: bool) -> None:

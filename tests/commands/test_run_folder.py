@@ -11,7 +11,9 @@ pytestmark = pytest.mark.multiproc
 
 EPOCHS = 3  # of the sweep in conftest.py
 D = 64 * 16 + 16 + 16 * 10 + 10  # parameters of its network
+TRAINED_KEYS = {"train_loss", "top5_mean_model", "top5_workers_mean"}  # a run for the time only has none of these
 SUMMARY_KEYS = {
+    *TRAINED_KEYS,
     *("cluster", "cost", "failures", "time_as_for"),  # null on real processes
     *("identity", "experiment", "algorithm", "topology", "dataset", "model", "problem"),
     *("optimizer", "schedule", "sampling"),
@@ -41,6 +43,7 @@ EVALUATION_KEYS = {
     *("epoch", "step", "samples", "time_s", "clock", "top1_mean_model", "top1_workers_mean", "top1_workers_std"),
     *("top1_centre", "loss_mean_model", "loss_workers_mean", "consensus_distance", "consensus_distance_max"),
     "bytes_sent",
+    *TRAINED_KEYS,
 }
 PARTS = ("compute_s", "wait_s", "data_s")
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from commandline import SMALL, Done, content, rows, runs, the_run, type_in
-from test_run_folder import EVALUATION_KEYS, PARTS, ROW_KEYS, SUMMARY_KEYS
+from test_run_folder import EVALUATION_KEYS, PARTS, ROW_KEYS, SUMMARY_KEYS, TRAINED_KEYS
 
 VIRTUAL = ("launcher=simulated", *SMALL, "nodes=4", "gpus_per_node=2")
 TIMING = ("launcher=simulated", "problem=none", "cost=resnet50_v100", "batch_size=1", "gpus_per_node=1", "epochs=2")
@@ -111,7 +111,7 @@ def test_a_run_for_the_time_only(tmp_path: Path, here: Here) -> None:
     assert here(*TIMING, "nodes=8", "problem.train_samples=800", "cost.overlap_backward=false").status == 0
     run = the_run(tmp_path)
     summary = content(run / "summary.json")
-    assert set(summary) | {"batch_norm"} == SUMMARY_KEYS - {"images_per_s", "images_per_s_per_gpu"}
+    assert set(summary) | {"batch_norm"} == SUMMARY_KEYS - {"images_per_s", "images_per_s_per_gpu", *TRAINED_KEYS}
     assert summary["time_as_for"] == "ResNet-50 on V100"
     assert summary["dataset"] is summary["model"] is None
     scores = [key for key in summary if key.startswith(("top1", "loss", "consensus"))]

@@ -217,9 +217,12 @@ def test_each_dataset_file_states_the_defaults_of_its_function(file):
 def test_each_sampling_file_states_the_defaults_of_its_class(file):
     node = OmegaConf.to_container(OmegaConf.load(file))
     build = locate(node.pop("_target_"), "sampling")
-    assert issubclass(build, Sampler)
     parameters = inspect.signature(build).parameters
-    assert node == {name: p.default for name, p in parameters.items() if name not in TOOLS}
+    if "workers" in parameters:  # a split, whose seed is the run's unless it is set
+        assert node.pop("seed") is None
+    else:
+        assert issubclass(build, Sampler)
+    assert node == {name: p.default for name, p in parameters.items() if name not in {*TOOLS, "labels", "workers"}}
 
 
 def test_prepare_and_load_take_the_configuration():

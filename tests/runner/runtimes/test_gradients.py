@@ -189,7 +189,8 @@ def test_a_batched_run_is_evaluated_as_a_plain_one(algorithm, tmp_path):
     plain, batched = found
     assert batched["top1_centre"] is not None or algorithm == "sgp"
     for key, value in plain.items():
-        assert batched[key] == (pytest.approx(value, rel=1e-9) if key.startswith(("loss", "consensus")) else value)
+        is_sum = key.startswith(("loss", "train_loss", "consensus"))
+        assert batched[key] == (pytest.approx(value, rel=1e-9) if is_sum else value)
 
 
 # Timing only --------------------------------------------------------------------------------------------------------

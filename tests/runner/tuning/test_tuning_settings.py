@@ -70,7 +70,7 @@ def test_trials_that_are_judged_by_their_score_run_to_the_end(searches):
 def test_only_a_trial_ends_when_its_loss_blows_up():
     def ends(*words):
         config, progress = configure("problem=quadratic", "tuning.key=optimizer.lr", *words), Progress()
-        return [progress.must_stop(config, {"loss_mean_model": loss}) for loss in (2.0, 50.0, 1e30)]
+        return [progress.has_blown_up(config, {"loss_mean_model": loss}) for loss in (2.0, 50.0, 1e30)]
 
     assert ends("tuning.trial=true") == [False, False, True]
     assert ends() == [False] * 3
