@@ -4,7 +4,7 @@ import math
 from collections.abc import Sequence
 from dataclasses import replace
 
-from distsgd.runner.report.derived import RATES
+from distsgd.runner.config import RATES
 from distsgd.runner.report.formats import Table
 from distsgd.runner.runs.files import Row
 from distsgd.runner.runs.metrics import direction_of, header_of, written

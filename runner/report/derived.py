@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, TypeAlias
 
 from distsgd.errors import as_typed
+from distsgd.runner.config import RATES
 from distsgd.runner.corrections import OF_DATA
 from distsgd.runner.identity import DEFAULTS_SINCE, PROVENANCE, ledger, method, settings_in
 from distsgd.runner.runs.differences import differing
@@ -24,7 +25,6 @@ _ALL_BUT_RATE_AND_SEED = (
     *(*_SETUP, "experiment", "provenance", "launcher", "device", "gpu", "backend", "precision", "epochs"),
     *("nodes", "workers", "gpus_per_node", "batch_size", "batch_norm", "evaluated_model"),
 )
-RATES = ("optimizer.lr", "optimizer.reference_lr")
 TUNED = "tuned"  # the `lr` of a run whose rate a search has chosen
 
 

@@ -5,7 +5,7 @@ import textwrap
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from distsgd.runner.report.looks import STYLE, Labels
+from distsgd.runner.report.looks import LOG_RATIO, STYLE, Labels
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -13,7 +13,6 @@ if TYPE_CHECKING:
 
 PER_ROW = 4
 MOST_SEARCHES = 200
-_LOG_RATIO = 6  # values that differ by more than this factor get a logarithmic axis
 
 
 class Tried(NamedTuple):
@@ -75,7 +74,7 @@ def _draw(axis: "Axes", search: Tried, colour: str) -> None:
         axis.xaxis.set_major_locator(LogLocator(subs=(1, 2, 5) if rates[-1] < 20 * rates[0] else (1,)))
     axis.xaxis.set_major_formatter("{x:.3g}")
     axis.xaxis.set_minor_formatter("")
-    if finite and not is_top1 and max(finite) > _LOG_RATIO * min(finite) > 0:
+    if finite and not is_top1 and max(finite) > LOG_RATIO * min(finite) > 0:
         axis.set_yscale("log")
     axis.margins(0.1)
     axis.set_title(textwrap.fill(search.name, 40), fontsize=8)

@@ -17,7 +17,7 @@ def study_of(words: Sequence[str], cells: Sequence[Cell]) -> Study:
     """Describe the results of a command line. `cells` has one run for each combination of its settings."""
     config = cells[0][0]
     score = config.judged_by or "top1"
-    criterion = {"steps": ["steps_to_target"], "time": ["time_to_target_s"], "train_loss": []}
+    criterion = {"steps": ["steps_to_target"], "time": ["time_to_target_s"]}
     values = [
         score,
         "distance_to_optimum" if config.is_analytic else "train_loss",
