@@ -4,6 +4,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+import pytest
 import torch
 from rank_pool import run_processes
 from torch import Tensor
@@ -25,6 +26,14 @@ def configure(*overrides: str, results_dir: str | Path | None = None) -> Config:
     with tempfile.TemporaryDirectory() as folder:
         [(config, _)] = compose([*overrides, f"results_dir={results_dir or folder}"])
         return resolve(config)
+
+
+def pretend_a100s(monkeypatch: pytest.MonkeyPatch, count: int) -> None:
+    """Let the configuration's checks count GPUs, while torch itself still finds none."""
+    monkeypatch.setattr(torch.cuda, "device_count", lambda: count)
+    monkeypatch.setattr(torch.cuda, "get_device_capability", lambda _: (8, 0))
+    # Importing Lightning sets this variable, and `torch.cuda.is_available` would then ask `device_count`.
+    monkeypatch.delenv("PYTORCH_NVML_BASED_CUDA_CHECK", raising=False)
 
 
 def trajectory(config: Config, steps: int | None = None) -> dict[str, Any]:

@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 import torch
-from harness import SMALL, configure, relative, simulated_run
+from harness import SMALL, configure, pretend_a100s, relative, simulated_run
 from PIL import Image
 from refusals import refused
 from torch import nn
@@ -30,8 +30,7 @@ ALL = ["bfloat16", "tf32", "channels_last", "in_place"]
 
 @pytest.fixture(autouse=True)
 def an_a100(monkeypatch):
-    monkeypatch.setattr(torch.cuda, "device_count", lambda: 1)
-    monkeypatch.setattr(torch.cuda, "get_device_capability", lambda _: (8, 0))
+    pretend_a100s(monkeypatch, 1)
     notes.clear()
     yield
     notes.clear()

@@ -4,7 +4,7 @@ import json
 
 import pytest
 import torch
-from harness import configure
+from harness import configure, pretend_a100s
 
 from distsgd.runner.commands import status
 from distsgd.runner.config import freeze
@@ -21,8 +21,7 @@ TEXT = ("dataset=shakespeare", "dataset.length=16", "model=gpt", "model.layers=1
 
 @pytest.fixture
 def on_gpus(monkeypatch):
-    monkeypatch.setattr(torch.cuda, "device_count", lambda: 2)
-    monkeypatch.setattr(torch.cuda, "get_device_capability", lambda _: (8, 0))
+    pretend_a100s(monkeypatch, 2)
     monkeypatch.setattr(torch.cuda, "get_device_name", lambda: A100)
 
 
