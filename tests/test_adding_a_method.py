@@ -11,7 +11,7 @@ from harness import configure
 
 from distsgd.runner.config import conf_dir
 from distsgd.runner.identity import method_name
-from distsgd.runner.report.looks import Labels
+from distsgd.runner.report.labels import Labels
 from distsgd.runner.runs.folder import run_folder
 
 METHOD = """

@@ -8,7 +8,7 @@ import typer
 from distsgd.runner.commands import options
 from distsgd.runner.configuration.compose import compose
 from distsgd.runner.configuration.short_names import in_full
-from distsgd.runner.configuration.typed import key_of, settings, shortened
+from distsgd.runner.configuration.typed import in_brief, key_of, settings
 from distsgd.runner.data.files import notes
 from distsgd.runner.errors import require
 from distsgd.runner.identity import chosen
@@ -52,7 +52,7 @@ def split(
         config = resolve(composed)
         table = _counts(config)
         if not any(table.shape == other.shape and (table == other).all() for other in counts.values()):
-            own = [shortened(word) for word in typed if word not in shared and not word.startswith("topology")]
+            own = [in_brief(word) for word in typed if word not in shared and not word.startswith("topology")]
             counts[" ".join(own) or f"sampling={chosen(config, 'sampling')}"] = table
         require(len(counts) <= MOST_PANELS, "split", ..., f"can draw {MOST_PANELS} splits", "sweep over fewer values")
     options.say(*(line for line in notes if "experiments split" not in line))

@@ -7,7 +7,7 @@ from rich.console import Console
 
 from distsgd.runner.commands import waiting
 from distsgd.runner.commands.options import settled
-from distsgd.runner.configuration.typed import shortened
+from distsgd.runner.configuration.typed import in_brief
 from distsgd.runner.errors import require
 from distsgd.runner.identity import method_name
 from distsgd.runner.launchers.launch import dry_run, run_all
@@ -27,7 +27,7 @@ LEAVING = "You may stop this command with Ctrl-C. The jobs go on, and the same c
 
 def names_of(searches: Sequence[Search]) -> list[str]:
     """Name each search by its method, its size, and the settings that set it apart."""
-    named = titles([(search.config, [*map(shortened, search.words)]) for search in searches])
+    named = titles([(search.config, [*map(in_brief, search.words)]) for search in searches])
     pairs = zip(named, searches, strict=True)
     return [
         name if each.seeds == [each.config.seed] else name.replace(f" seed {each.config.seed}", "")

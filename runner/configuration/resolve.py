@@ -12,47 +12,43 @@ from typing import TYPE_CHECKING, cast
 
 from distsgd.core.conf import names
 from distsgd.core.conf.build import renamed
-from distsgd.core.resources import cores, memory
 from distsgd.runner import data
 from distsgd.runner.cluster import make
-from distsgd.runner.config import check_target, conf_dir, iterations, scaled_lr, select
+from distsgd.runner.config import check_target, iterations, scaled_lr
 from distsgd.runner.configuration import (
     analytic,
     fine_tuning,
     inherited,
-    node_size,
     outputs,
     protection,
     provenance,
     run_length,
     run_variables,
-    slurm_settings,
     speedups,
     tokenizing,
     tuning,
 )
 from distsgd.runner.configuration.factories import make_algorithm, make_sampler, make_span
 from distsgd.runner.configuration.graphs import resolve_graph
+from distsgd.runner.configuration.launcher_rules import Rules, choice_of, fill, rules_of
+from distsgd.runner.configuration.launcher_rules import local_ranks as local_ranks
 from distsgd.runner.configuration.method import resolve_method
 from distsgd.runner.data.files import notes
-from distsgd.runner.emulation import limits
 from distsgd.runner.errors import ConfigError, require
-from distsgd.runner.identity import PROVENANCE, UNKNOWN, VIRTUAL_GROUPS, chosen
+from distsgd.runner.identity import PROVENANCE, UNKNOWN, chosen
 from distsgd.runner.runs.folder import check_writable, run_folder
-from distsgd.runner.runs.meeting import store_of
 from distsgd.runner.runs.permissions import exists
 from distsgd.runner.schema import Composed, Config, Settings
 
 if TYPE_CHECKING:
     from distsgd.runner.data.dataset import Dataset
-    from distsgd.runner.network import Trial
 
 
 def resolve(composed: Composed) -> Config:
     """Fill in the open values (gpus_per_node, device, backend, batch_size, lr) in place, or raise a `ConfigError`."""
     colon_targets = composed.pop("colon_targets", [])
     config = _promoted(composed)
-    launcher = _RULES.get(config.launcher.kind, _Local)()
+    launcher = rules_of(config)
     protection.refuse_stored_secret(config)
     run_variables.resolve(config)
     tuning.resolve_settings(config)
@@ -70,7 +66,7 @@ def resolve(composed: Composed) -> Config:
     launcher.resolve_device(config)
     speedups.check(config)
     if not config.launcher.simulated:  # a row makes the host wait for the GPU
-        _fill(config, record_every=10 if config.device == "cuda" else 1)
+        fill(config, record_every=10 if config.device == "cuda" else 1)
     if config.fine_tunes:
         fine_tuning.prepare(config)
     elif not config.timing_only:
@@ -159,151 +155,6 @@ def _promoted(composed: Composed) -> Config:
     return cast("Config", composed)
 
 
-class _Rules:
-    """A launcher's defaults and checks. This base class has those that all real processes share."""
-
-    def resolve_settings(self, config: Config) -> None:
-        _fill(config, gpus_per_node=1, warmup_iterations=10)
-        require(not config.timing_only, "problem", "none", "only simulates time", "add launcher=simulated")
-        remedy = "add launcher=simulated, or leave it out"
-        require(not config.problem.batched, "problem.batched", True, "is for virtual workers", remedy)
-
-    def resolve_device(self, config: Config) -> None:
-        processes = local_ranks(config) - config.servers  # servers run on the CPU
-        gpus = _use_this_machine(config, processes)
-        _choose_backend(config)
-        if config.backend == "nccl" and (config.device != "cuda" or gpus < processes):
-            problem = f"needs device=cuda and one GPU per process ({processes}), this machine has {gpus}"
-            raise ConfigError("backend", "nccl", problem, "use backend=gloo to share GPUs, or device=cpu")
-
-    def check_model(self, config: Config, trial: "Trial") -> None:
-        """Check that the launcher can train the model."""
-
-    def check_resolved(self, config: Config) -> None:
-        """Run the checks that need the complete configuration."""
-
-
-class _Local(_Rules):
-    def resolve_settings(self, config: Config) -> None:
-        _refuse_cluster(config)
-        super().resolve_settings(config)
-        if config.choices["launcher"] == "auto" and config.ranks > 8 * cores():
-            per_node = f"gpus_per_node={config.gpus_per_node}"
-            problem = f"{config.ranks} processes are too many for {cores()} cores ({per_node})"
-            remedy = "use launcher=simulated, launcher=slurm on a cluster, or launcher=local to start them anyway"
-            raise ConfigError("nodes", config.nodes, problem, remedy)
-        kind, rendezvous, rank = config.launcher.kind, config.launcher.rendezvous, config.launcher.node_rank or 0
-        remedy = "use launcher=auto, local, slurm, emulated or simulated"
-        require(kind == "local", "launcher.kind", kind, "is unknown", remedy)
-        if rendezvous is None:
-            require(rank == 0, "launcher.node_rank", rank, "needs launcher.rendezvous=host:port, the address of node 0")
-            return
-        if not isinstance(rank, int) or not 0 <= rank < config.nodes:
-            raise ConfigError("launcher.node_rank", rank, f"must be between 0 and nodes - 1 = {config.nodes - 1}")
-        store_of(config).close()
-
-
-class _Slurm(_Rules):
-    def resolve_settings(self, config: Config) -> None:
-        slurm_settings.resolve(config)
-        _refuse_cluster(config)
-        super().resolve_settings(config)
-
-    def resolve_device(self, config: Config) -> None:
-        if config.device == "auto":  # the job's nodes have GPUs, even if this machine has none
-            config["device"] = "cuda"
-        _choose_backend(config)
-        if config.backend == "nccl" and config.device != "cuda":
-            raise ConfigError("backend", "nccl", "needs device=cuda", "leave one of them out")
-
-    def check_resolved(self, config: Config) -> None:
-        slurm_settings.check_gpus(config)
-
-
-class _Emulated(_Rules):
-    def resolve_settings(self, config: Config) -> None:
-        _require_cluster(config)
-        super().resolve_settings(config)
-
-    def resolve_device(self, config: Config) -> None:
-        require(config.backend != "nccl", "backend", "nccl", "bypasses the emulated links", "leave it out to use gloo")
-        config["backend"] = "gloo"
-        super().resolve_device(config)
-
-    def check_model(self, config: Config, trial: "Trial") -> None:
-        limits.settle_pace(config, trial.trained_bytes, "=".join(_choice(config, "model")))
-
-    def check_resolved(self, config: Config) -> None:
-        make.check(config)
-        limits.check(config)
-
-
-class _Simulated(_Rules):
-    def resolve_settings(self, config: Config) -> None:
-        _fill(config, gpus_per_node=config.cluster.get("gpus_per_node", 1), warmup_iterations=0)  # no caches to warm
-        _require_cluster(config)
-        is_built_in = (conf_dir() / "cluster" / f"{config.choices['cluster']}.yaml").is_file()
-        if not is_built_in or "cluster.gpus_per_node" in config.typed:
-            node_size.note_overridden(config, "cluster")
-        if config.timing_only and config.evaluation.every != 1:
-            raise ConfigError("evaluation.every", ..., "problem=none has nothing to evaluate", "leave it out")
-        enabled = {**config.problem, "accumulate": config.problem.accumulate > 1}
-        for key in ("autocast", "channels_last", "compile", "accumulate"):
-            if config.problem.batched and enabled[key]:
-                raise ConfigError("problem.batched", True, f"cannot be combined with problem.{key}", "leave one out")
-        problem = "virtual runs have no checkpoints, and running one again gives the same result"
-        require(config.checkpoint_every is None, "checkpoint_every", config.checkpoint_every, problem, "leave it out")
-        if "checkpoint_every_s" in config.typed and config.checkpoint_every_s is not None:
-            raise ConfigError("checkpoint_every_s", config.checkpoint_every_s, problem, "leave it out")
-
-    def resolve_device(self, config: Config) -> None:
-        _use_this_machine(config, processes=1)
-        require(config.backend == "auto", "backend", config.backend, "virtual workers need none", "leave it out")
-        config["backend"] = None
-
-    def check_model(self, config: Config, trial: "Trial") -> None:
-        if attribute := trial.changed_attribute:
-            problem = f"changes its attribute {attribute} while it trains, and virtual workers would share it"
-            remedy = "make it a buffer (self.register_buffer), or use launcher=local"
-            raise ConfigError(*_choice(config, "model"), problem, remedy)
-        if config.device == "cpu" and (needed := config.workers * trial.trained_bytes) > memory():
-            problem = (
-                f"the parameters of {config.workers} virtual workers alone take {needed / 1e9:.3g} GB "
-                f"(gpus_per_node={config.gpus_per_node}), and there are {memory() / 1e9:.3g} GB here"
-            )
-            raise ConfigError("nodes", config.nodes, problem, "use fewer nodes, a smaller model, or problem=none")
-
-    def check_resolved(self, config: Config) -> None:
-        make.check(config)
-
-
-_RULES: dict[str, type[_Rules]] = {"local": _Local, "slurm": _Slurm, "emulated": _Emulated, "simulated": _Simulated}
-
-
-def _fill(config: Config, **defaults: int) -> None:
-    config.update({key: value for key, value in defaults.items() if config[key] is None})
-
-
-def _require_cluster(config: Config) -> None:
-    problem = f"launcher={config.launcher.kind} needs a cluster that describes its links"
-    remedy = "use e.g. cluster=10gbe, or begin your own file with `defaults: [10gbe]`"
-    require("inter" in config.cluster, "cluster", config.choices.get("cluster") or "none", problem, remedy)
-
-
-def _refuse_cluster(config: Config) -> None:
-    problem, remedy = "is for a virtual cluster", "add launcher=simulated or launcher=emulated, or leave it out"
-    if (experiment := str(config.choices.get("experiment"))).endswith("/virtual"):
-        remedy = f"{experiment} sets it. Leave launcher out, or use scale=laptop or scale=paper for real processes"
-    for group in VIRTUAL_GROUPS:
-        require(config.choices.get(group) in (None, "none"), group, config.choices.get(group), problem, remedy)
-    for key in ("cost.message_bytes", "cost.seconds_per_gradient", "cost.compress_on", "failures.plan"):
-        require(not select(config, key), key, ..., problem, remedy)
-    collective = select(config, "failures.collective")
-    require(collective in (None, "fail", "continue"), "failures.collective", collective, "must be fail or continue")
-    if config.is_elastic:
-        config["elastic"] = True  # `failures` is not part of such a run's identity, but surviving changes its results
-
-
 def _check_elastic(config: Config) -> None:
     make.failures(config)
     detection = f"a worker that is silent for {config.detection_s:g} s (failures.detection_s) is left out"
@@ -317,35 +168,6 @@ def _check_torch(config: Config) -> None:
     torch_names.check("any training", "run-experiment")
     if not config.launcher.simulated:
         torch_names.check("a process group")
-
-
-def _use_this_machine(config: Config, processes: int) -> int:
-    """Choose the device, check the number of threads, and return the number of GPUs."""
-    import torch
-
-    gpus, threads = torch.cuda.device_count(), config.threads_per_worker
-    if config.device == "auto":
-        config["device"] = "cuda" if gpus >= processes else "cpu"
-    if config.device == "cuda" and gpus == 0:
-        raise ConfigError("device", "cuda", "torch sees no GPU here", "use device=cpu, or install a CUDA driver")
-    if threads > 1 and threads > cores():
-        raise ConfigError("threads_per_worker", threads, f"this machine has {cores()} cores", "use fewer")
-    return gpus
-
-
-def _choose_backend(config: Config) -> None:
-    if config.backend == "auto":
-        config["backend"] = "nccl" if config.device == "cuda" and not config.asynchronous else "gloo"
-
-
-def local_ranks(config: Config) -> int:
-    """Return the number of processes that this machine starts."""
-    config = Config.of(config)
-    if not (address := config.launcher.rendezvous):
-        return config.processes
-    problem = f"{chosen(config, 'algorithm')} has a parameter server, so launcher=local runs it on one machine only"
-    require(not config.servers, "launcher.rendezvous", address, problem, "leave it out, or use launcher=simulated")
-    return config.gpus_per_node
 
 
 def steps_of(config: Config) -> int:
@@ -374,7 +196,7 @@ def _prepared_dataset(settings: str, dry_run: bool, state_of_files: str = "") ->
 def _resolve_batches(config: Config, dataset: "Dataset | None") -> int:
     """Fill in the values that depend on the data, and return the number of steps per epoch."""
     samples = config.problem.train_samples if dataset is None else dataset.train_size
-    _fill(config, batch_size=max(1, min(32, samples // (8 * config.ranks))))
+    fill(config, batch_size=max(1, min(32, samples // (8 * config.ranks))))
     config.optimizer["lr"] = scaled_lr(config)
     if dataset is None:
         return make.iterations_per_epoch(config)
@@ -414,12 +236,6 @@ def _text_of_earlier_run(config: Config) -> "Dataset | None":
     return dataset
 
 
-def _choice(config: Config, group: str) -> tuple[str, str]:
-    """Return the key and value that chose a part: ("model", "mlp") or ("model._target_", "mynet.MyNet")."""
-    name = chosen(config, group)
-    return group if name == config.choices[group] else f"{group}._target_", str(name)
-
-
 def _check_optimizer(config: Config, steps_per_epoch: int) -> None:
     import torch
 
@@ -427,7 +243,7 @@ def _check_optimizer(config: Config, steps_per_epoch: int) -> None:
 
     optimizer = LocalOptimizer(config.optimizer, config.schedule, torch.zeros(1), make_span(config, steps_per_epoch))
     if config.servers > 1 and optimizer.by_layer is not None:
-        problem = f"{'='.join(_choice(config, 'optimizer'))} needs whole layers, but the shards split them"
+        problem = f"{'='.join(choice_of(config, 'optimizer'))} needs whole layers, but the shards split them"
         raise ConfigError("server.shards", config.servers, problem, "use one server, or another optimizer")
     try:
         optimizer.descend(torch.zeros(1), torch.zeros(1))
@@ -450,16 +266,16 @@ def _check_stopping(config: Config) -> None:
     require(not (rules.patience and config.is_elastic), "evaluation.patience", rules.patience, problem, "leave it out")
 
 
-def _check_model(config: Config, dataset: "Dataset", launcher: _Rules, steps_per_epoch: int) -> None:
+def _check_model(config: Config, dataset: "Dataset", launcher: Rules, steps_per_epoch: int) -> None:
     from distsgd.runner.network import needs_two_samples, try_network
 
-    model, name = config.model, "=".join(_choice(config, "model"))
+    model, name = config.model, "=".join(choice_of(config, "model"))
     if config.fine_tunes:
         model = fine_tuning.fetch(config, dataset)
     if config.dry_run and model.get("weights") and model["_target_"].startswith("torchvision."):
         notes[f"model.weights={model['weights']}: without dry_run, it is downloaded unless it is there"] = None
         model = model | {"weights": None}
-    trial = try_network(model, dataset.shape, dataset.classes, (name, "=".join(_choice(config, "dataset"))))
+    trial = try_network(model, dataset.shape, dataset.classes, (name, "=".join(choice_of(config, "dataset"))))
     if trial.keeps_state and config.problem.batched:
         problem = f"{name} has BatchNorm or dropout, which need a separate state for each worker"
         raise ConfigError("problem.batched", True, problem, "leave it out, or choose mlp or lenet")

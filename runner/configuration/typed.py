@@ -42,10 +42,10 @@ def key_of(word: str) -> str:
     return word.lstrip("+").partition("=")[0]
 
 
-def shortened(word: str) -> str:
+def in_brief(word: str) -> str:
     """Return an override in the form that people type.
 
-    >>> shortened("++topology._target_=mine.grid"), shortened("nodes=4")
+    >>> in_brief("++topology._target_=mine.grid"), in_brief("nodes=4")
     ('topology=mine.grid', 'nodes=4')
     """
     return word.lstrip("+").replace("._target_=", "=", 1)

@@ -350,7 +350,8 @@ def figure(ways: Sequence[Way], title: str) -> Figure:
     from matplotlib.figure import Figure
     from matplotlib.ticker import FuncFormatter
 
-    from distsgd.runner.report.looks import STYLE, Labels, add_legend, let_all_show
+    from distsgd.runner.report.labels import Labels
+    from distsgd.runner.report.looks import STYLE, add_legend, let_all_show
 
     baseline = [way for way in ways[1:] if BASELINE in way.names and not way.variant]
     others = sorted((way for way in ways[1:] if way not in baseline), key=lambda way: way.asked.needed(TARGET))

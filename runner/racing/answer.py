@@ -17,7 +17,8 @@ from distsgd.runner.racing.candidates import ALONE, SHARES, Candidate
 from distsgd.runner.racing.ladder import Point
 from distsgd.runner.racing.race import TOO_BIG, TOO_LARGE, TOO_SLOW, Final, Race
 from distsgd.runner.report.formats import Cell, Column, Table
-from distsgd.runner.report.looks import STYLE, Labels, add_legend, show_spent
+from distsgd.runner.report.labels import Labels
+from distsgd.runner.report.looks import STYLE, add_legend, show_spent
 from distsgd.runner.runs.metrics import bytes_written
 
 CLEAR = 1.1  # a smaller lead is within the error of a race

@@ -5,7 +5,8 @@ from typing import TYPE_CHECKING, Any
 
 from distsgd.runner.report import captions, frames, staleness
 from distsgd.runner.report.derived import records
-from distsgd.runner.report.looks import HEADROOM, Labels, completed, panels_of, whole_ticks, write_in_corner
+from distsgd.runner.report.labels import Labels
+from distsgd.runner.report.looks import HEADROOM, completed, panels_of, whole_ticks, write_in_corner
 from distsgd.runner.report.quantities import Quantity
 from distsgd.runner.report.sheets import Sheet
 from distsgd.runner.runs.order import grouped

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Any
 from distsgd.runner.report import captions, frames
 from distsgd.runner.report.curves import Curve, as_trained, mean_curves
 from distsgd.runner.report.derived import records
+from distsgd.runner.report.labels import Labels
 from distsgd.runner.report.looks import (
     HEADROOM,
     LOG_RATIO,
-    Labels,
     completed,
     panels_of,
     show_spent,

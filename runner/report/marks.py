@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from distsgd.runner.report.looks import Labels
+from distsgd.runner.report.labels import Labels
 from distsgd.runner.report.short_names import PUBLISHED
 from distsgd.runner.runs.order import Key
 

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any
 from distsgd.runner.report import published
 from distsgd.runner.report.curves import costs_of_target
 from distsgd.runner.report.formats import Cell, Column, Table
-from distsgd.runner.report.looks import STYLE, Labels, completed, panels_of
+from distsgd.runner.report.labels import Labels
+from distsgd.runner.report.looks import STYLE, completed, panels_of
 from distsgd.runner.runs.run import Run
 
 if TYPE_CHECKING:

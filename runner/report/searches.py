@@ -5,7 +5,8 @@ import textwrap
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from distsgd.runner.report.looks import LOG_RATIO, STYLE, Labels
+from distsgd.runner.report.labels import Labels
+from distsgd.runner.report.looks import LOG_RATIO, STYLE
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -29,7 +30,6 @@ class Tried(NamedTuple):
 def draw_searches(searches: Sequence[Tried]) -> "Figure":
     """Draw the first `MOST_SEARCHES` searches."""
     import matplotlib as mpl
-    from matplotlib.figure import Figure
 
     shown = searches[:MOST_SEARCHES]
     columns = min(len(shown), PER_ROW if len(shown) <= 6 * PER_ROW else 2 * PER_ROW)
@@ -38,7 +38,7 @@ def draw_searches(searches: Sequence[Tried]) -> "Figure":
     methods = [(method,) for method in dict.fromkeys(each.method for each in shown)]
     labels = Labels(["method"], methods[:1], among=methods)
     with mpl.rc_context(STYLE | {"text.parse_math": False}):
-        figure = Figure(figsize=(max(4.0, 2.9 * columns), 2.3 * rows + 0.4), layout="constrained")
+        figure = _empty(rows, columns, title_lines=1 + max(_title(each).count("\n") for each in shown))
         axes = [*figure.subplots(rows, columns, squeeze=False).flat]
         for axis, search in zip(axes, shown, strict=False):
             _draw(axis, search, labels.look((search.method,))["color"])
@@ -47,8 +47,37 @@ def draw_searches(searches: Sequence[Tried]) -> "Figure":
         entries = {
             text: line for axis in figure.axes for line, text in zip(*axis.get_legend_handles_labels(), strict=True)
         }
-        figure.legend(entries.values(), entries.keys(), loc="outside lower center", ncols=2)
+        figure.legend(entries.values(), entries.keys(), loc="lower center", ncols=3)
     return figure
+
+
+def _empty(rows: int, columns: int, title_lines: int) -> "Figure":
+    """Make a figure with fixed margins in inches. An automatic layout takes minutes for a hundred panels."""
+    from matplotlib.figure import Figure
+
+    left = 0.85
+    right = 0.15
+    below = 0.5
+    above = 0.15 + 0.14 * title_lines
+    legend = 0.35
+    panel_width = 2.1 if columns > 1 else 3.0
+    panel_height = 1.55
+    width = columns * (left + panel_width + right)
+    height = rows * (below + panel_height + above) + legend
+    figure = Figure(figsize=(width, height))
+    figure.subplots_adjust(
+        left=left / width,
+        right=1 - right / width,
+        bottom=(below + legend) / height,
+        top=1 - above / height,
+        wspace=(left + right) / panel_width,
+        hspace=(below + above) / panel_height,
+    )
+    return figure
+
+
+def _title(search: Tried) -> str:
+    return textwrap.fill(search.name, 36)
 
 
 def _draw(axis: "Axes", search: Tried, colour: str) -> None:
@@ -77,6 +106,6 @@ def _draw(axis: "Axes", search: Tried, colour: str) -> None:
     if finite and not is_top1 and max(finite) > LOG_RATIO * min(finite) > 0:
         axis.set_yscale("log")
     axis.margins(0.1)
-    axis.set_title(textwrap.fill(search.name, 40), fontsize=8)
+    axis.set_title(_title(search), fontsize=8, y=1)  # without y, matplotlib measures all ticks to place it
     axis.set_xlabel(search.key)
     axis.set_ylabel(textwrap.fill(search.label, 28))

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from distsgd.errors import as_typed
-from distsgd.runner.report.looks import Theme
+from distsgd.runner.report.labels import Theme
 from distsgd.runner.runs.order import is_number, natural_order
 
 if TYPE_CHECKING:

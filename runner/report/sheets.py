@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from distsgd.runner.config import RATES
 from distsgd.runner.report import captions, frames
 from distsgd.runner.report.derived import Frame, records, said_once
-from distsgd.runner.report.looks import Labels, Theme
+from distsgd.runner.report.labels import Labels, Theme
 from distsgd.runner.report.spreading import once_each, spread, spread_note
 from distsgd.runner.runs.metrics import header_of
 from distsgd.runner.runs.order import Key, grouped, in_order, shorten

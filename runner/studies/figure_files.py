@@ -50,13 +50,13 @@ def save_table(table: Table, stem: Path, suffixes: Sequence[str] = (".tex", ".cs
 
 def file_suffix(scale: str, part: str) -> str:
     """Return how the names of a study's files end. A tuned sweep has no scale."""
-    return f"-{scale}{shortened(part)}" if scale else ""
+    return f"-{scale}{short_suffix(part)}" if scale else ""
 
 
-def shortened(part: str) -> str:
+def short_suffix(part: str) -> str:
     """Replace a long list of typed settings by its hash.
 
-    >>> shortened("-nodes=4"), len(shortened("-nodes=4" * 9))
+    >>> short_suffix("-nodes=4"), len(short_suffix("-nodes=4" * 9))
     ('-nodes=4', 7)
     """
     return part if len(part) <= _LONGEST_PART else f"-{hashlib.sha256(part.encode()).hexdigest()[:6]}"

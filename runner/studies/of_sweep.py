@@ -10,7 +10,7 @@ from distsgd.runner.schema import Cell
 from distsgd.runner.studies.catalogue import Study
 
 NO_PANELS = ("algorithm", "compression", "seed", "tuning", "optimizer", "cluster", "cost")  # they tell lines apart
-MOST_PANELS = 12
+MOST_COMBINATIONS = 12  # each gets a panel
 
 
 def study_of(words: Sequence[str], cells: Sequence[Cell]) -> Study:
@@ -46,7 +46,7 @@ def _panels(cells: Sequence[Cell]) -> list[str]:
     chosen = []
     count = 1
     for key in sorted(swept, key=lambda key: key != "topology"):
-        if len(swept[key]) > 1 and count * len(swept[key]) <= MOST_PANELS:
+        if len(swept[key]) > 1 and count * len(swept[key]) <= MOST_COMBINATIONS:
             chosen.append(key)
             count *= len(swept[key])
     return chosen

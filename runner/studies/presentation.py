@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from distsgd.core.conf.build import nearest
 from distsgd.runner.report import figures, frames, tables
 from distsgd.runner.report.formats import Table
-from distsgd.runner.report.looks import Theme
+from distsgd.runner.report.labels import Theme
 from distsgd.runner.report.naming import check_math
 from distsgd.runner.report.published import by_nodes
 from distsgd.runner.report.quantities import Y_AXES

@@ -79,10 +79,11 @@ def show(
     notes = deviation_notes([*deviations_of(study, cells), *other_data(runs)], runs) if scale in ON_A_CLUSTER else []
     drawn, problems = figures_of(study, scale, runs, notes)
     problems += [f"skipped {run.problem}; rerun=true runs it again" for run in runs if run.problem]
-    table = table_of(study, runs)
     if study.beside:
         table, figure = beside_published(runs)
         drawn.append((f"{study.stem}-steps", figure))
+    else:
+        table = table_of(study, runs)
     suffix = file_suffix(scale, part)
     paths = []
     for stem, figure in drawn:

@@ -8,7 +8,7 @@ from statistics import fmean
 from distsgd.runner.runs.metrics import score_key
 from distsgd.runner.runs.run import Run, read_evaluations
 
-TO_A_TARGET = {"steps": "step", "time": "time_s"}  # the key of each in an evaluation
+COST_KEYS = {"steps": "step", "time": "time_s"}  # the criteria that need a target, and their keys in an evaluation
 LEARNS_BELOW = 0.97  # of the loss of a uniform guess
 
 
@@ -65,7 +65,7 @@ class Criterion:
         values = run.values
         if values["diverged_at"] is not None:
             return DIVERGED
-        cost = self._spent(run) if self.by in TO_A_TARGET else values[self.by]
+        cost = self._spent(run) if self.by in COST_KEYS else values[self.by]
         if self.by == "top1":
             cost = -cost
         is_guessing = self.classes is not None and values["loss"] > LEARNS_BELOW * math.log(self.classes)
@@ -83,4 +83,4 @@ class Criterion:
         key = score_key(judged_by, run.values["evaluated_model"])
         sign = -1 if judged_by == "loss" else 1
         rows = (row for row in read_evaluations(run)[0] if row.get(key) is not None)
-        return next((row[TO_A_TARGET[self.by]] for row in rows if sign * row[key] >= sign * self.target), math.inf)
+        return next((row[COST_KEYS[self.by]] for row in rows if sign * row[key] >= sign * self.target), math.inf)

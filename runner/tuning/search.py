@@ -13,7 +13,7 @@ from distsgd.runner.runs.run import Run
 from distsgd.runner.schema import Cell, Config
 from distsgd.runner.tuning.grid import Grid, nearest_on_grid
 from distsgd.runner.tuning.lines import Line
-from distsgd.runner.tuning.outcomes import TO_A_TARGET, Criterion, Outcome, best_of, mean_of
+from distsgd.runner.tuning.outcomes import COST_KEYS, Criterion, Outcome, best_of, mean_of
 
 
 class Search:
@@ -60,7 +60,7 @@ class Search:
             words.append(f"evaluation.validation={config.tuning.validation}")
         if config.evaluated_model != "workers":  # nobody reads the scores of the workers' own models
             words.append("evaluation.own=end")
-        if self.criterion.by in TO_A_TARGET:
+        if self.criterion.by in COST_KEYS:
             words.append(f"evaluation.stop_at={self.criterion.target}")
         elif config.evaluation.stop_at is not None:  # or all good rates would end with the same score
             words.append("evaluation.stop_at=null")
@@ -109,7 +109,7 @@ class Search:
 
     def _written(self, outcome: Outcome) -> str:
         value = self.criterion.value(outcome)
-        if self.criterion.by in TO_A_TARGET:
+        if self.criterion.by in COST_KEYS:
             return duration(value) if self.criterion.by == "time" else f"{value:g} steps"
         return f"{self.label.removesuffix(' (%)')} {value:.4g}{' %' if self.criterion.by == 'top1' else ''}"
 

@@ -142,7 +142,9 @@ def test_left_to_its_default_or_spelt_out_is_one_run(more):
     ids=" ".join,
 )
 def test_typed_another_setting_is_another_run(base, more, monkeypatch):
-    monkeypatch.setattr("distsgd.runner.configuration.resolve.cores", lambda: 8)  # threads_per_worker=2 needs two cores
+    monkeypatch.setattr(
+        "distsgd.runner.configuration.launcher_rules.cores", lambda: 8
+    )  # threads_per_worker=2 needs two cores
     assert identity(configure(*SGP, *more)) != identity(base)
 
 

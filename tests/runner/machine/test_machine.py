@@ -7,7 +7,7 @@ import pytest
 from harness import configure
 from refusals import refused
 
-from distsgd.runner.configuration import resolve
+from distsgd.runner.configuration import launcher_rules
 from distsgd.runner.machine import resources
 
 
@@ -74,7 +74,7 @@ def test_memory(tmp_path: Path) -> None:
 
 
 def test_virtual_workers_have_to_fit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resolve, "memory", lambda: 1 << 20)
+    monkeypatch.setattr(launcher_rules, "memory", lambda: 1 << 20)
     configure("launcher=simulated", "device=cpu", "nodes=8", "model.hidden=[16]")
     with refused("nodes", 1000, mentions=["1000 virtual workers", "GB"]):
         configure(

@@ -14,7 +14,7 @@ from refusals import refused
 
 from distsgd.runner.report import figures, frames
 from distsgd.runner.report.curves import csv_of, folded_curves, top1_curve
-from distsgd.runner.report.looks import DISTINCT, Labels
+from distsgd.runner.report.labels import DISTINCT, Labels
 from distsgd.runner.runs.finding import find_runs
 
 

@@ -10,7 +10,7 @@ from fake_runs import finished
 from distsgd.runner.report import published
 from distsgd.runner.report.figures import rendered
 from distsgd.runner.report.finishing import Finish, finish, for_a_paper, whole_caption
-from distsgd.runner.report.looks import Labels
+from distsgd.runner.report.labels import Labels
 from distsgd.runner.report.short_names import shortened
 from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.figure_files import save_figure
