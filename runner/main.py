@@ -18,7 +18,9 @@ from distsgd.runner.configuration.compose import compose_all, naming
 from distsgd.runner.configuration.mistakes import with_others
 from distsgd.runner.configuration.short_names import in_full
 from distsgd.runner.configuration.typed import key_of, settings
+from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, require
+from distsgd.runner.identity import chosen
 from distsgd.runner.machine import terminal, variables
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.schema import Cell, Composed, ComposedCell, Config, Settings
@@ -132,6 +134,7 @@ def plan(command: Command) -> list[Cell]:
     for config, overrides in (cell for cells in resolved for cell in cells):
         if (folder := run_folder(config)) in runs:  # studies may share runs
             _check_same_tracker(runs[folder][0], config)
+            _note_same_graph(runs[folder][0], config)
         runs[folder] = config, overrides
 
     for (study, scale), configs in zip(command.studies, command.resolved, strict=False):
@@ -167,8 +170,8 @@ def tune_and_run(command: Command, cells: list[Cell]) -> int:
     status = tune(command.searches, lines)
     if status >= 128:
         return status
-    chosen = [(config, each.final(words)) for each in command.searches if each.best for config, words in each.cells]
-    finals = {run_folder(config): [cell] for (config, _), cell in zip(chosen, lines.runs(chosen), strict=True)}
+    tuned = [(config, each.final(words)) for each in command.searches if each.best for config, words in each.cells]
+    finals = {run_folder(config): [cell] for (config, _), cell in zip(tuned, lines.runs(tuned), strict=True)}
 
     def settled(config: Config, words: list[str]) -> list[Cell]:
         return finals.get(run_folder(config), []) if tuning.is_open(config) else [(config, words)]
@@ -218,6 +221,12 @@ def _check_same_tracker(one: Config, other: Config) -> None:
     problem = "cannot be swept, because both values give the same run"
     remedy = "choose one; to copy the finished run to another tracker, repeat the command with that one"
     require(first == last, "recording.tracker", f"{first},{last}", problem, remedy)
+
+
+def _note_same_graph(one: Config, other: Config) -> None:
+    first, last = (chosen(config, "topology") for config in (one, other))
+    if first != last:
+        note(f"topology={first},{last}: these are the same graph, so they share their runs and one name in tables")
 
 
 def _runs_here(config: Settings) -> bool:

@@ -319,6 +319,7 @@ class Config(Settings):
     data: str | None = None
     data_fingerprint: str | None = None
     graph_fingerprint: str | None = None
+    split_fingerprint: str | None = None
 
     @property
     def ranks(self) -> int:

@@ -1,13 +1,14 @@
 """Record which code and data made a run, and explain how it differs from earlier runs with the same settings.
 
-The fingerprints `code`, `graph_fingerprint` and `data_fingerprint` are part of a run's identity. Installed code and
-what is built in have none. `code_fingerprint` computes the first, `graphs` the second, and this module the third.
+The fingerprints of the code, the graph, the split and the data are part of a run's identity. Installed code and what is
+built in have none. `code_fingerprint`, `graphs` and `samplers` compute the first three, and this module the last.
 `data` names the data in reports.
 """
 
 from __future__ import annotations
 
 import contextlib
+import inspect
 import os
 import sys
 from collections.abc import Iterator
@@ -44,10 +45,41 @@ def record(config: Config, dataset: Dataset | None) -> None:
         config["code"] = code
     if dataset is not None and (found := _of_data(config, dataset)):
         config["data"], config["data_fingerprint"] = found
+    if dataset is not None and not config.is_analytic:
+        _record_split(config, dataset)
+    _note_default_files(config)
     if new := _new_corrections(config, dataset):
         config["corrections"] = [*config.corrections, *new]
     if not config.rerun:
         _adopt_earlier_run(config)
+
+
+def _record_split(config: Config, dataset: Dataset) -> None:
+    if (found := _of_split(config, dataset)) is None:
+        return
+    if found == _of_split(config, dataset):
+        config["split_fingerprint"] = found
+    else:
+        problem = "gives another split at each call, so its processes may disagree; use its argument `seed`"
+        note(f"warning: sampling={chosen(config, 'sampling')}: {problem}")
+
+
+def _of_split(config: Config, dataset: Dataset) -> str | None:
+    from distsgd.runner.configuration.samplers import split_fingerprint
+
+    return split_fingerprint(config, dataset.train_labels)
+
+
+def _note_default_files(config: Config) -> None:
+    """Name the files in the default arguments of a user's method or model. They may be outputs, so none is hashed."""
+    for group in ("algorithm", "model"):
+        if (target := config[group].get("_target_")) not in own_targets(config):
+            continue
+        for name, parameter in inspect.signature(locate(target, group)).parameters.items():
+            path = parameter.default
+            if name not in config[group] and isinstance(path, str | Path) and os.path.isfile(path):  # noqa: PTH113
+                problem = f"an edit of its default file {path} gives no new run"
+                note(f"{group}.{name}: {problem}; if that is an input, type {group}.{name}={path}")
 
 
 def _adopt_earlier_run(config: Config) -> None:
@@ -141,6 +173,8 @@ def succeeds(folder: Path, config: Config) -> str:
 def _what_has_changed(earlier: Config, config: Config) -> str:
     if earlier.code != config.code:
         return "code has"
+    if earlier.split_fingerprint != config.split_fingerprint and earlier.data_fingerprint == config.data_fingerprint:
+        return "split has"
     return "data have" if earlier.graph_fingerprint == config.graph_fingerprint else "graph has"
 
 
@@ -178,6 +212,7 @@ def check_data(config: Config, dataset: Dataset) -> None:
             f"this run cannot continue: it is from a version of distsgd that read {name} differently "
             f"({corrections.wrong(new)}); type the run-experiment command again for a corrected run"
         )
+    _check_split(config, dataset)
     if config.data_fingerprint in (None, UNKNOWN):
         return
     found = _of_data(config, dataset)
@@ -187,6 +222,14 @@ def check_data(config: Config, dataset: Dataset) -> None:
         raise RunFailedError(
             f"{problem}; restore them to resume, or type the run-experiment command again for a new run"
         )
+
+
+def _check_split(config: Config, dataset: Dataset) -> None:
+    if config.split_fingerprint is None or (found := _of_split(config, dataset)) == config.split_fingerprint:
+        return
+    if found == _of_split(config, load_dataset(config.dataset)):  # unseeded data differ at every load
+        problem = f"your split {chosen(config, 'sampling')} has changed since this run was configured"
+        raise RunFailedError(f"{problem}; restore it to resume, or type the run-experiment command again for a new run")
 
 
 def load_checked(config: Config, rank: int = 0) -> Dataset:

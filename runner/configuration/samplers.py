@@ -1,13 +1,15 @@
 """Builds the sampler that `sampling` names: a class of sampler, or a function that splits the data among workers."""
 
 import inspect
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import cast
 
 import torch
 from torch import Tensor
 
+from distsgd.core.conf import names
 from distsgd.core.conf.build import build, locate
+from distsgd.runner.data.fingerprint import of_tensors
 from distsgd.runner.data.sampling import OwnShards, Sampler
 from distsgd.runner.data.scored import Renumbered
 from distsgd.runner.data.splits import WorkerShards, checked_shards
@@ -20,12 +22,40 @@ from distsgd.runner.schema import Config
 def sampler_of(config: Config, labels: Tensor, kept: Tensor | None = None) -> Sampler:
     """Return the sampler for a training set with these labels, or for only its samples with the numbers `kept`."""
     given = {"seed": config.seed, "ranks": config.ranks, "batch_size": config.batch_size}
-    parameters = inspect.signature(locate(config.sampling.get("_target_"), "sampling")).parameters
-    takes_any = any(each.kind is each.VAR_KEYWORD for each in parameters.values())
-    if "ranks" in parameters or (takes_any and "workers" not in parameters):
+    if not _is_split(config):
         sampler = cast("Sampler", build(config.sampling, "sampling", labels if kept is None else labels[kept], **given))
         return sampler if kept is None else Renumbered(sampler, kept)
+    shards = _shards(config, labels)
+    if kept is None:
+        return WorkerShards(labels, **given, shards=shards)
+    is_kept = torch.zeros(len(labels), dtype=torch.bool).index_fill_(0, kept, True)
+    shards = [shard[is_kept[shard]] for shard in shards]  # the split saw all labels, because it may come from a file
+    problem = "gives a worker only samples that the validation takes"
+    remedy = "give each worker more, or lower tuning.validation"
+    require(all(map(len, shards)), "sampling", chosen(config, "sampling"), problem, remedy)
+    return WorkerShards(labels[kept], **given, shards=shards)
+
+
+def split_fingerprint(config: Config, labels: Tensor) -> str | None:
+    """Return 6 hexadecimal digits for the shards of a user's split, or None for any other sampling."""
+    if names.short(config.sampling["_target_"]).startswith("runner.") or not _is_split(config):
+        return None
+    return of_tensors(*_shards(config, labels))[:6]
+
+
+def _parameters(config: Config) -> Mapping[str, inspect.Parameter]:
+    return inspect.signature(locate(config.sampling.get("_target_"), "sampling")).parameters
+
+
+def _is_split(config: Config) -> bool:
+    parameters = _parameters(config)
+    takes_any = any(each.kind is each.VAR_KEYWORD for each in parameters.values())
+    return "ranks" not in parameters and (not takes_any or "workers" in parameters)
+
+
+def _shards(config: Config, labels: Tensor) -> list[Tensor]:
     name = chosen(config, "sampling")
+    parameters = _parameters(config)
     problem = f"takes ({', '.join(parameters)}), but a split takes the labels and `workers`"
     require("workers" in parameters, "sampling", name, problem, "call your function from one with (labels, workers)")
     node = {**config.sampling}
@@ -36,14 +66,7 @@ def sampler_of(config: Config, labels: Tensor, kept: Tensor | None = None) -> Sa
     with kept_generators():
         seed_generators(seed, "split")  # every process must get the same split, whatever it draws from
         returned = build(node, "sampling", labels.cpu().numpy().copy(), **arguments)
-    shards = checked_shards(returned, config.workers, len(labels), name)
-    if kept is None:
-        return WorkerShards(labels, **given, shards=shards)
-    is_kept = torch.zeros(len(labels), dtype=torch.bool).index_fill_(0, kept, True)
-    shards = [shard[is_kept[shard]] for shard in shards]  # the split saw all labels, because it may come from a file
-    problem = "gives a worker only samples that the validation takes"
-    require(all(map(len, shards)), "sampling", name, problem, "give each worker more, or lower tuning.validation")
-    return WorkerShards(labels[kept], **given, shards=shards)
+    return checked_shards(returned, config.workers, len(labels), name)
 
 
 def remarks(config: Config, sampler: Sampler) -> Iterator[str]:

@@ -10,8 +10,8 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
-from functools import cache, lru_cache
-from typing import Any
+from functools import cache, cached_property, lru_cache
+from typing import Any, cast
 
 from hydra._internal import config_repository, defaults_list
 from hydra.core.override_parser.overrides_parser import OverridesParser
@@ -23,10 +23,10 @@ from distsgd import models
 from distsgd.core.graphs.naming import is_path, short_name
 from distsgd.runner import yaml_numbers
 from distsgd.runner.config import checked, has, plain, select
-from distsgd.runner.configuration import graph_sweeps, hydra_errors, own_code
+from distsgd.runner.configuration import fitting, hydra_errors, own_code
 from distsgd.runner.configuration.option_files import OwnFolders
 from distsgd.runner.configuration.typed import refusal
-from distsgd.runner.schema import Composed, ComposedCell
+from distsgd.runner.schema import Composed, ComposedCell, Node
 
 ESSENTIAL_OPTIMIZERS = ("plain_sgd", "signed_sgd", "inner_muon")
 """A method that chooses one of these depends on it, so a model's default optimizer does not replace it."""
@@ -53,6 +53,11 @@ class Alike:
     def __init__(self, whole: DictConfig, choices: dict[str, str | None]) -> None:
         self.merged, self.choices = pickle.dumps(whole), choices  # unpickling is faster than deepcopy
         self.examples: dict[tuple[str, ...], tuple[DictConfig, bytes]] = {}
+
+    @cached_property
+    def options(self) -> Node:
+        """The merged files as plain dicts. Nothing in them is resolved or checked."""
+        return cast("Node", OmegaConf.to_container(pickle.loads(self.merged)))
 
     def with_values(self, values: list[Override], typed: list[str]) -> Composed:
         parents = tuple(f"{each.key_or_group}." for each in values)  # a typed mapping may overwrite a number in it
@@ -89,29 +94,35 @@ class Composer:
     def line(self, overrides: list[str]) -> Iterator[ComposedCell]:
         """Yield every combination of the values. If a key is typed twice, the last one counts."""
         axes = {each.get_key_element(): self._swept(each) for each in map(_parse, overrides)}
-        own_groups = {key for key, words in axes.items() if any(map(own_code.OWN_CODE.fullmatch, words))}
+        has_own_code = any(own_code.OWN_CODE.fullmatch(word) for words in axes.values() for word in words)
         for words in self._combinations(axes):
-            yield self._cell(self._with_own_code(words, own_groups) if own_groups else words)
+            yield self._cell(own_code.with_targets(words) if has_own_code else words)
 
-    def _combinations(self, axes: dict[str, list[str]]) -> Iterable[tuple[str, ...]]:
-        """Return the words of each cell. Those about the topology may not apply to all."""
-        cells: Iterable[tuple[str, ...]] = itertools.product(*axes.values())
-        swept = {key.partition(".")[0] for key, words in axes.items() if len(words) > 1}
-        if swept.isdisjoint(["algorithm", "topology", "experiment"]) or not any(map(graph_sweeps.is_about_graph, axes)):
-            return cells
+    def _combinations(self, axes: dict[str, list[str]]) -> Iterable[fitting.Words]:
+        """Return the words of each cell. In a sweep over options, some may not apply to all."""
+        cells: Iterable[fitting.Words] = itertools.product(*axes.values())
+        swept = {key for key, words in axes.items() if len(words) > 1}
         if "topology.name" not in axes and (names := _of_namesakes(axes.get("topology", []))):
             cells = ((*words, *(names[word] for word in words if word in names)) for words in cells)
-        own_methods = {"algorithm"} if any(map(own_code.OWN_CODE.fullmatch, axes.get("algorithm", []))) else set()
+        if any(key.endswith("._target_") or not self._is_plain(_parse(axes[key][0])) for key in swept):
+            cells = fitting.fitted([*cells], self._foreign_settings)
+        has_methods = any(key.lstrip("+").partition(".")[0] in ("algorithm", "experiment") for key in swept)
+        if not (has_methods and any(map(fitting.is_about_graph, axes))):
+            return cells
 
         @cache
-        def composed(words: tuple[str, ...]) -> Composed:
-            return self._cell(self._with_own_code(words, own_methods))[0]
+        def composed(words: fitting.Words) -> Composed:
+            return self._cell(own_code.with_targets(words))[0]
 
-        def parts(words: tuple[str, ...]) -> Composed:
-            is_part = re.compile(r"\+*(algorithm|topology)\.").match
+        def method_of(words: fitting.Words) -> Composed:
+            is_part = re.compile(r"\+*algorithm\.").match
             return composed(tuple(word for word in words if is_part(word) or not self._is_plain(_parse(word))))
 
-        return graph_sweeps.fitted([*cells], parts)
+        return fitting.fitted([*cells], lambda words: fitting.needless_graph(words, method_of))
+
+    def _foreign_settings(self, words: fitting.Words) -> dict[str, fitting.Misfit]:
+        alike, _ = self._alike_of(own_code.with_targets(words))
+        return fitting.foreign_settings(words, alike.options, alike.choices)
 
     def _swept(self, override: Override) -> list[str]:
         """Return one key=value for each value of an override."""
@@ -124,14 +135,13 @@ class Composer:
         refuse_empty([override])
         return [f"{override.get_key_element()}={value}" for value in override.sweep_string_iterator()]
 
-    def _with_own_code(self, words: Sequence[str], own_groups: set[str]) -> list[str]:
-        words = own_code.with_targets(words)
-        built_in = own_groups & {word.partition("=")[0] for word in words}
-        defaults, _ = self._cell([word for word in words if not self._is_plain(_parse(word))])
-        return [adapted for word in words if (adapted := own_code.applicable(word, built_in, defaults))]
-
     def _cell(self, words: Sequence[str]) -> ComposedCell:
         typed = [word for word in words if not _parse(word).is_hydra_override()]
+        alike, values = self._alike_of(words)
+        return checked(alike.with_values(values, typed), typed), typed
+
+    def _alike_of(self, words: Sequence[str]) -> tuple[Alike, list[Override]]:
+        """Return the template of the options that the words choose, and the values that they set."""
         words = with_graph_files(words)
         by_group = sorted(words, key=lambda word: _parse(word).key_or_group.partition(".")[0])  # more cache hits
         options = tuple(word for word in by_group if not self._is_plain(_parse(word)))
@@ -139,8 +149,7 @@ class Composer:
             if len(self.alike) >= MAX_TEMPLATES:
                 self.alike.clear()
             self.alike[options] = self._template([*options])
-        config = self.alike[options].with_values([_parse(word) for word in words if word not in options], typed)
-        return checked(config, typed), typed
+        return self.alike[options], [_parse(word) for word in words if word not in options]
 
     def _is_plain(self, override: Override) -> bool:
         """Return whether an override only sets a value, and so can be applied after the files are merged."""

@@ -26,7 +26,7 @@ from distsgd.runner.schema import Config
 SHARING_S = 60.0  # so long may the others take to show that they share node 0's folder
 COMMIT = "the commit of distsgd"
 NAMES = {"code": "the fingerprint of your code", "data_fingerprint": "the fingerprint of the data"}
-NAMES |= {"graph_fingerprint": "the fingerprint of the graph"}
+NAMES |= {"graph_fingerprint": "the fingerprint of the graph", "split_fingerprint": "the fingerprint of the split"}
 MOST_DIFFERENCES = 8
 
 

@@ -26,6 +26,7 @@ _ALL_BUT_RATE_AND_SEED = (
     *("nodes", "workers", "gpus_per_node", "batch_size", "batch_norm", "evaluated_model"),
 )
 TUNED = "tuned"  # the `lr` of a run whose rate a search has chosen
+TUNED_TO = "tuned to"  # in the `provenance` of runs that only their searches tell apart
 
 
 def frame_of(rows: Sequence[Row], more_keys: Iterable[str] = ()) -> Frame:
@@ -68,7 +69,7 @@ def with_tuned_rates(rows: list[Row]) -> list[Row]:
         has_twins = len({(row.get("seed"), row.get("lr")) for row in alike}) > len({row.get("seed") for row in alike})
         for row in alike:
             if has_twins:
-                row["provenance"] = ", ".join(filter(None, [row.get("provenance"), f"tuned to {row['lr']:g}"]))
+                row["provenance"] = ", ".join(filter(None, [row.get("provenance"), f"{TUNED_TO} {row['lr']:g}"]))
             row["tuned_lr"] = row.get("lr")
             row["lr"] = TUNED
     has_provenance = any(row.get("provenance") for row in rows)
@@ -110,6 +111,9 @@ def with_provenance(rows: Iterable[Row]) -> list[Row]:
     several_datasets = len({row.get("data") for row in rows} - {None}) > 1
     for group in grouped(rows, _SETUP).values():
         differing = {key for key in PROVENANCE if len({row.get(key) for row in group}) > 1}
+        drawn_alike = grouped(group, ["seed", "workers", "data_fingerprint"]).values()
+        if all(len({row.get("split_fingerprint") for row in alike}) == 1 for alike in drawn_alike):
+            differing.discard("split_fingerprint")
         if several_datasets and group[0].get("data"):
             differing.add("data_fingerprint")
         for same_data in grouped(group, ["data"]).values():
@@ -131,6 +135,8 @@ def _provenance(row: Row, differing: set[str], missing_corrections: set[str]) ->
         parts.append(f"code {row.get('code') or 'unknown'}")
     if "graph_fingerprint" in differing:
         parts.append(f"graph {row.get('graph_fingerprint') or 'unknown'}")
+    if "split_fingerprint" in differing:
+        parts.append(f"split {row.get('split_fingerprint') or 'unknown'}")
     if "data_fingerprint" in differing:
         parts.append(f"data {row.get('data') or 'unknown'} {row.get('data_fingerprint') or ''}".rstrip())
     return ", ".join(parts)

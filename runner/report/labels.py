@@ -27,7 +27,7 @@ _OF_METHODS = {method: colour for colour, methods in _PALETTE.items() for method
 _FOR_NEW_METHODS = ["#332288", "#882255", "#999933", "#9933CC", "#774411", "#EE3377"]  # chosen by name
 _COLOURS = [*_PALETTE, *_FOR_NEW_METHODS]
 _MARKERS = "osD^vPX*"
-_MORE_MARKERS = "<>pdh1234"  # for a colour that has used up the others
+_MORE_MARKERS = "<>pdh1234"  # for new methods, and for a colour that has used up the others
 _PAPER_STYLES = {8: "--", 16: "-"}  # the SGP paper's line styles, by nodes
 _STYLES: list[Any] = ["-", "--", ":", "-.", (0, (6, 1, 1, 1, 1, 1)), (0, (1, 4))]
 DISTINCT = len(_PALETTE) * len(_STYLES)  # the most lines that a reader can tell apart
@@ -144,8 +144,9 @@ class Labels:
         series, value = self._series(line), self._style_value(line)
         colour, style = self.colours[series], _STYLES[self.variants[series]]
         repeats = [*self.colours.values()][: [*self.colours].index(series)].count(colour)
-        first = _COLOURS.index(colour) % len(_MARKERS)
-        markers = _MARKERS[first:] + _MARKERS[:first] + _MORE_MARKERS
+        own, spare = (_MARKERS, _MORE_MARKERS) if colour in _PALETTE else (_MORE_MARKERS, _MARKERS)
+        first = _COLOURS.index(colour) % len(_PALETTE)
+        markers = own[first:] + own[:first] + spare
         values = self.style_values if value in self.style_values else [value]
         marker = markers[(repeats * len(values) + values.index(value)) % len(markers)]
         if len(self.styled) > 1 and value is not None:

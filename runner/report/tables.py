@@ -9,6 +9,7 @@ from typing import Any
 from distsgd.runner.errors import require
 from distsgd.runner.report import baseline, frames
 from distsgd.runner.report.best import METHOD_KEYS, with_best
+from distsgd.runner.report.cautions import cautions
 from distsgd.runner.report.derived import Frame, records, said_once, share_settings, with_provenance
 from distsgd.runner.report.formats import Cell, Column, Table
 from distsgd.runner.report.spreading import once_each, spread, spread_note
@@ -210,6 +211,7 @@ def _notes(frame: Frame, keys: Sequence[str], values: Sequence[str], cells: list
     notes = frames.seeds_note(frame, keys) + _missed_note(frame, keys, values)
     frame = once_each(frame)
     runs = records(frame)
+    notes += cautions(runs)
     notes += frames.diverged_note(frame)
     notes += frames.stopped_note(frame)
     for value in values:

@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
 
+from distsgd.core.graphs.naming import OF_READING
 from distsgd.errors import as_typed
 from distsgd.runner.identity import PROVENANCE, added_later, ledger, scoped
 from distsgd.runner.runs import configured
@@ -23,6 +24,8 @@ def settings_in_file(path: Path) -> Row:
     for section, values in sections.items():
         group, _, option = section.partition("/")
         defaults = ledger().get(section) or added_later(group)  # the run may be older than a key
+        if section == "topology/file":  # the graph's fingerprint covers how it was read
+            defaults = {key: value for key, value in defaults.items() if key not in OF_READING}
         if group:
             settings[group] = option
         for key, value in (defaults | values).items():

@@ -72,7 +72,8 @@ METRICS = {
 }
 TO_A_TARGET = {"time_to_target_s", "bytes_to_target", "steps_to_target"}  # these need --target
 NOT_IN_ALL_RUNS = {
-    "train_loss": "runs of earlier versions have no training loss; repeat their command with rerun=true",
+    "train_loss": "evaluation.train_samples=0 measures no training loss, and earlier versions did not record it; "
+    "repeat their command without that setting, or with rerun=true",
     "top5": "top-5 needs images of more than 5 classes, and earlier versions did not record it; "
     "repeat older runs with rerun=true",
     "distance_to_optimum": "only problem=quadratic and problem=consensus have a known optimum; use loss for the others",

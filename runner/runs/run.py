@@ -132,6 +132,7 @@ def own_scores(values: Row, settings: Row | None = None) -> Row:
         found["top5"] = values[top5]
     if has_optimum(settings):
         found["top1"] = None
+        found["train_loss"] = values.get("train_loss", found["loss"])  # such a problem holds nothing out
     elif settings.get("judged_by") == "loss" and isinstance(loss := found["loss"], int | float):
         found["perplexity"] = math.exp(min(loss, 700.0))
         if settings.get("bytes_per_token"):

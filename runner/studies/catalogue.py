@@ -22,8 +22,11 @@ from distsgd.core.conf.yaml_files import IN_A_FOLDER, find_yaml, read_yaml
 from distsgd.core.text import read_text
 from distsgd.runner.config import RATES as RATES
 from distsgd.runner.config import TUNE, conf_dir
+from distsgd.runner.configuration.compose import compose
+from distsgd.runner.configuration.fitting import is_about_graph, uses_graph
 from distsgd.runner.configuration.own_code import OWN_CODE
 from distsgd.runner.configuration.typed import own_folders, settings
+from distsgd.runner.data.files import note
 from distsgd.runner.errors import ConfigError, require
 from distsgd.runner.identity import is_outside
 from distsgd.runner.studies.file_format import SCALES as SCALES
@@ -84,7 +87,7 @@ class Study:
         return known.get("key") or next(searched, RATES[0]), rates
 
     def notes_at(self, scale: str) -> list[str]:
-        return [note for each in self.notes if (note := each if isinstance(each, str) else each.get(scale))]
+        return [text for each in self.notes if (text := each if isinstance(each, str) else each.get(scale))]
 
     def whole_lines(self, scale: str) -> list[list[str]]:
         """Return its command lines as lists of arguments, including those that `common` adds."""
@@ -109,17 +112,33 @@ class Study:
                     commands[same] = ["-m", *opening, *changed]
         return [*commands.values()]
 
-    def joined_by(self, method: str, scale: str) -> "Study":
-        """Return the study with only this method, in the runs of its first one. It is tuned if the others are."""
-        lines = self.whole_lines(scale)
-        first = _values("algorithm", lines[0])[0].split(",")[0]
-        rate_key, rates = self.recorded_rates(scale)
+    def joined_by(self, method: str, scale: str, on_graphs: bool = True) -> "Study":
+        """Return the study with only this method, in the runs of the first method that has the most graphs.
+
+        It keeps their graphs if it is to run `on_graphs`. It is tuned if the others have rates of their own.
+        """
+        by_method: dict[str, list[list[str]]] = {}
+        for line in self.whole_lines(scale):
+            for name in _values("algorithm", line)[0].split(","):
+                by_method.setdefault(name, []).append(line)
+        own_rates = self._own_rates(scale, [*by_method.values()])
+        rate_key, recorded = self.recorded_rates(scale)
+        tuning = [f"{_key(word)}={TUNE}" for word in own_rates[:1]] or [f"{rate_key}={TUNE}"] * bool(recorded)
         joined = []
-        for line in (line for line in lines if first in _values("algorithm", line)[0].split(",")):
-            kept = [word for word in line if not _is_of_method(word) or (_key(word) == "topology" and "," in word)]
-            is_tuned = rates and "problem=none" not in line and {*RATES}.isdisjoint(map(_key, line))
-            joined.append(shlex.join([f"algorithm={method}", *kept, *([f"{rate_key}={TUNE}"] if is_tuned else [])]))
+        for line in max(by_method.values(), key=lambda lines: len(_graphs_in(lines))):
+            graph = [*filter(is_about_graph, line)] if on_graphs and _graphs_in([line]) else []
+            kept = [word for word in line if not _is_of_method(word) and word not in own_rates]
+            needs_rate = "problem=none" not in line and {*RATES}.isdisjoint(map(_key, kept))
+            joined.append(shlex.join([f"algorithm={method}", *graph, *kept, *(tuning if needs_rate else [])]))
         return replace(self, lines={scale: [*dict.fromkeys(joined)]}, common={})
+
+    def _own_rates(self, scale: str, by_method: list[list[list[str]]]) -> list[str]:
+        """Return the rates that belong to single methods. One that is swept, or that all share, is the study's."""
+        rates = [[word for line in lines for word in line if _key(word) in RATES] for lines in by_method]
+        shared = {*shlex.split(self.common.get(scale, ""))}
+        if len(rates) > 1:
+            shared |= set.intersection(*map(set, rates))
+        return [word for own in rates for word in own if word not in shared and "," not in word]
 
 
 def names(folders: Sequence[Path] = ()) -> list[str]:
@@ -233,7 +252,7 @@ def expand(study: Study, scale: str, arguments: list[str]) -> list[list[str]]:
     chosen = [_chosen("algorithm", value, known.copy) for value in selections]
     new = [name for name in chosen[0] if name not in known and _is_method(name, study.folders)] if chosen else []
     commands = study.commands(scale, [word for word in overrides if not (new and _is_of_method(word))])
-    commands += [line for name in new for line in study.joined_by(name, scale).commands(scale, overrides)]
+    commands += [line for name in new for line in _of_newcomer(study, scale, name, overrides)]
     for value, methods in zip(selections, chosen, strict=True):
         left = sorted({_values("algorithm", command)[0] for command in commands})
         for name in methods:
@@ -241,6 +260,26 @@ def expand(study: Study, scale: str, arguments: list[str]) -> list[list[str]]:
             require(name in left, "algorithm", value, problem, nearest(name, left))
         commands = [command for command in commands if _values("algorithm", command)[0] in methods]
     return [[*command, *flags] for command in commands]
+
+
+def _of_newcomer(study: Study, scale: str, method: str, typed: list[str]) -> list[list[str]]:
+    """Return the lines of a method that joins a study, and say on which graphs it runs."""
+    settings = [word for word in typed if _key(word).lstrip("+").startswith("algorithm.")]
+    folders = [f"--config-dir={folder}" for folder in study.folders]
+    config, _ = compose(["-m", f"algorithm={method}", *settings, *folders])[0]
+    on_graphs = not _graphs_in([typed]) and bool(_graphs_in(study.whole_lines(scale))) and uses_graph(config)
+    lines = study.joined_by(method, scale, on_graphs).commands(scale, typed)
+    default = config.choices["topology"]
+    graphs = dict.fromkeys(graph for line in lines for graph in _graphs_in([line]) or [str(default)])
+    where = "without a topology" if [*graphs] == ["none"] else f"on topology={','.join(graphs)}"
+    note(f"algorithm={method}: joins {study.name} {where}")
+    return lines
+
+
+def _graphs_in(lines: list[list[str]]) -> list[str]:
+    """Return the topologies that the lines choose, each once."""
+    values = (value for line in lines for key in ("topology", "topology._target_") for value in _values(key, line))
+    return [*dict.fromkeys(graph for value in values for graph in value.split(","))]
 
 
 def _is_method(name: str, folders: Sequence[Path]) -> bool:

@@ -19,7 +19,7 @@ from distsgd.runner.studies.file_format import ON_A_CLUSTER
 from distsgd.runner.studies.missing import NOT_STARTED, MissingRun
 
 MACHINE_KEYS = {"launcher", "device", "backend", "threads_per_worker"}
-FILLED_IN = {"gpus_per_node", "batch_size", "optimizer.lr", "code", "data_fingerprint", "graph_fingerprint"}
+FILLED_IN = {"gpus_per_node", "batch_size", "optimizer.lr", *identity.PROVENANCE} - {"corrections"}
 """Keys that `resolve` fills in. A composed configuration may have no value for them."""
 
 
@@ -69,6 +69,7 @@ def show(
 ) -> str:
     """Save the finished runs' figures and table, with `part` in their names. Return the table and the paths."""
     from distsgd.runner.report import formats
+    from distsgd.runner.report.cautions import relapses
     from distsgd.runner.report.relaysgd import beside_published
     from distsgd.runner.studies.figure_files import file_suffix, save_figure, save_table
     from distsgd.runner.studies.presentation import figures_of, table_of
@@ -79,6 +80,8 @@ def show(
     notes = deviation_notes([*deviations_of(study, cells), *other_data(runs)], runs) if scale in ON_A_CLUSTER else []
     drawn, problems = figures_of(study, scale, runs, notes)
     problems += [f"skipped {run.problem}; rerun=true runs it again" for run in runs if run.problem]
+    if relapsed := relapses(runs):
+        problems.append(f"warning: {relapsed}")
     if study.beside:
         table, figure = beside_published(runs)
         drawn.append((f"{study.stem}-steps", figure))

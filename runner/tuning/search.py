@@ -7,6 +7,7 @@ from pathlib import Path
 from distsgd.runner.config import select
 from distsgd.runner.configuration.resolve import classes_of
 from distsgd.runner.configuration.typed import key_of
+from distsgd.runner.identity import UNKNOWN
 from distsgd.runner.runs.folder import run_folder
 from distsgd.runner.runs.metrics import duration
 from distsgd.runner.runs.run import Run
@@ -123,7 +124,8 @@ def searches_of(cells: Iterable[Cell]) -> list[Search]:
 
 
 def _combination(config: Config) -> Path:
-    return run_folder(config if config.tuning.seeds == "same" else config | {"seed": 0})
+    any_seed = {"seed": 0, "split_fingerprint": UNKNOWN}  # a split may depend on the seed
+    return run_folder(config if config.tuning.seeds == "same" else config | any_seed)
 
 
 def _with(words: Line, changes: Line) -> Line:

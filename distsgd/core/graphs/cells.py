@@ -23,6 +23,11 @@ def number(cell: str) -> float | None:
         return TRUTH.get(cell.lower())
 
 
+def is_missing(cell: str) -> bool:
+    """Return whether a cell is NaN or infinite."""
+    return cell.lower().lstrip("+-") in ("nan", "inf", "infinity")
+
+
 def rows_of(text: str) -> list[Row]:
     r"""Return the rows without comments, empty lines and empty columns.
 

@@ -19,7 +19,7 @@ from distsgd.core.graphs.cells import rows_of
 from distsgd.core.graphs.links import GraphError, Links, of_edges
 from distsgd.core.graphs.naming import short_name
 from distsgd.core.graphs.objects import links_in
-from distsgd.core.graphs.tables import Form, Reading, of_table
+from distsgd.core.graphs.tables import EDGE_LIST, Form, Reading, of_table
 from distsgd.errors import ConfigError, require
 
 FORMATS = "save it as text, CSV, JSON, GraphML or GML, or with numpy.save or torch.save"
@@ -28,8 +28,10 @@ OF_NETWORKX = {  # a reader, and how its format begins
     "read_graphml": re.compile(r"\s*<"),
     "parse_gml": re.compile(r"(\s*(Creator|Version|#).*\n)*\s*graph\s*\["),
     "parse_pajek": re.compile(r"\s*\*(network|vertices)", re.IGNORECASE),
+    "parse_multiline_adjlist": re.compile(r"(#.*\n)*(\S+ 0\n)*\S+ \d+\n\S+ \{"),
 }
 BRACKETS = re.compile(r"\s*(\w+\s*=\s*)?([\w.]+\()?[\[{]")  # JSON, or what Python and MATLAB print
+PANDAS_HEADER = re.compile(r"0,1(,2)?\n(?!(?s:.*)^(0,1|1,0)\b)", re.MULTILINE)  # if no other line has that edge
 
 
 def from_file(
@@ -74,7 +76,10 @@ def _read(content: bytes, reading: Reading, suffix: str) -> list[Links]:
         reading = Reading("neighbours", reading.directed)
     if reading.directed is None and re.search(r"(?m)^[^#<\n]*->", text):
         reading = Reading(reading.form, True)
-    return of_table(rows_of(text), reading)
+    graphs = of_table(rows_of(text), reading)
+    if PANDAS_HEADER.match(text) and graphs[0].kind == EDGE_LIST:
+        return [graphs[0].remarking("line 1 is taken for an edge; if it is the header that pandas writes, delete it")]
+    return graphs
 
 
 def _parsed(parse: Any, *arguments: Any) -> Any:
@@ -150,6 +155,9 @@ def _with_networkx(reader: str, text: str, directed: bool | None) -> Links:
         labels = networkx.get_node_attributes(graph, "label")
         if len({*labels.values()}) == len(graph):
             graph = networkx.relabel_nodes(graph, labels)
+    elif reader == "parse_multiline_adjlist":
+        kind = networkx.DiGraph if directed else networkx.Graph
+        graph = networkx.parse_multiline_adjlist(iter(text.splitlines()), create_using=kind)
     else:
         graph = getattr(networkx, reader)(io.StringIO(text.strip()) if reader.startswith("read") else text)
     edges = [(i, j, float(weight)) for i, j, weight in graph.edges(data="weight", default=1)]

@@ -8,15 +8,18 @@ import math
 import re
 from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Any
 
 import numpy as np
 
 from distsgd.algorithms.topology import TOLERANCE
+from distsgd.core.graphs.cells import is_missing
 
 Edge = tuple[Hashable, Hashable, float]
 """A sender, a receiver and a weight. The weight of an unweighted edge is 1."""
 WHOLE = re.compile(r"[-+]?\d+(\.0*)?|\d\.\d+[eE]\+?\d+")  # numpy saves the node 12 as 1.200e+01
+FLOAT32 = 2**-23  # its relative precision
 
 
 class GraphError(ValueError):
@@ -31,13 +34,21 @@ class Links:
         sent: sent[i][j] is the weight of the link from i to j. It may hold i's own weight.
         kind: what they came from, such as "an edge list".
         remarks: the choices that were made in reading them.
-        rounding: the error that each weight may have, because it was printed with few digits.
+        precision: the error that each weight may have, because its array's type has few bits.
     """
 
     sent: Sequence[dict[int, float]]
     kind: str
     remarks: Sequence[str] = ()
-    rounding: float = 0.0
+    precision: float = 0.0
+
+    @cached_property
+    def rounding(self) -> float:
+        """The error that each weight may have: half a unit of its last digit. Fewer than three digits are exact."""
+        weights = {weight for sent in self.sent for weight in sent.values()}
+        fitting = (d for d in range(9) if all(math.isclose(round(w, d), w, rel_tol=FLOAT32) for w in weights))
+        digits = next(fitting, 0)
+        return self.precision + (0.5 / 10**digits if digits >= 3 else 0.0)
 
     @property
     def peers(self) -> list[list[int]]:
@@ -92,6 +103,10 @@ def of_edges(edges: Iterable[Edge], is_directed: bool, kind: str, nodes: Iterabl
             sent[i][j] = weight
         if weight and not is_directed:
             sent[j][i] = weight
+    if lost := [(source, target) for source, target, weight in edges if not weight and ranks[source] != ranks[target]]:
+        remarks.append(
+            f"edges with the weight 0 are left out: {len(lost)}, the first from {lost[0][0]} to {lost[0][1]}"
+        )
     return Links(sent, kind, remarks)
 
 
@@ -106,12 +121,15 @@ def _ranks(nodes: Iterable[Hashable]) -> tuple[dict[Hashable, int], list[str]]:
     numbers = {node: whole_number(node) for node in dict.fromkeys(nodes)}
     if not numbers:
         raise GraphError("has no nodes")
+    for node in numbers:
+        if is_missing(str(node)):
+            raise GraphError(f"has the node {node}, which stands for a missing value; give it a number or a name")
     if None in numbers.values():
         remark = f"workers are numbered as the nodes first appear, from {next(iter(numbers))}"
         return {node: rank for rank, node in enumerate(numbers)}, [remark]
-    known = {node: number for node, number in numbers.items() if number is not None}
+    known = {node: whole for node, whole in numbers.items() if whole is not None}
     ascending = sorted({*known.values()})
-    places = {number: rank for rank, number in enumerate(ascending)}
+    places = {whole: rank for rank, whole in enumerate(ascending)}
     remark = f"its nodes {ascending[0]} to {ascending[-1]} become the workers 0 to {len(places) - 1}"
     is_renamed = ascending != [*range(len(places))]
-    return {node: places[number] for node, number in known.items()}, [remark] * is_renamed
+    return {node: places[whole] for node, whole in known.items()}, [remark] * is_renamed

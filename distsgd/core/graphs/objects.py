@@ -1,6 +1,7 @@
 """Read a graph from Python's objects: arrays, tensors, nested lists, NetworkX graphs, and the dicts of JSON files."""
 
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -13,6 +14,7 @@ from distsgd.errors import ConfigError
 
 FORMS = "a square matrix, a NetworkX graph, a list of edges, a Topology, or a list of several graphs"
 EDGES = ("edges", "links", "edge_list", "edge_index")  # the names that a dict may give them
+PRECISIONS = {"float16": 2**-11, "bfloat16": 2**-8}  # how far these types may round a weight
 
 
 def as_topology(graph: object, name: str, weights: str = "auto", tell: Tell | None = None) -> Topology:
@@ -40,7 +42,8 @@ def links_in(graph: Any, reading: Reading | None = None) -> list[Links]:
     if isinstance(graph, Mapping):
         return _of_dict(graph, reading)
     if hasattr(graph, "shape"):
-        return _of_array(_as_array(graph), reading)
+        precision = PRECISIONS.get(str(getattr(graph, "dtype", "")).removeprefix("torch."), 0.0)
+        return [replace(links, precision=precision) for links in _of_array(_as_array(graph), reading)]
     if isinstance(graph, str | bytes) or not isinstance(graph, Sequence | Iterator) or not (parts := [*graph]):
         raise GraphError(f"holds {graph!r:.40}, which is no graph; give {FORMS}")
     if all(map(_is_row, parts)):
@@ -117,6 +120,8 @@ def _of_dict(graph: Mapping[Any, Any], reading: Reading) -> list[Links]:
     if not parts:
         raise GraphError(f"holds a dict with the keys {[*graph]!r:.60}, which is no graph; give {FORMS}")
     remark = f"it is read from {', '.join(map(str, parts))}"
+    if len(parts) > 1:
+        remark += ", which take turns in this order; for one fixed graph, save only one of them"
     return [links.remarking(remark) for part in parts.values() for links in links_in(part, reading)]
 
 

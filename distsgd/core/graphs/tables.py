@@ -1,19 +1,22 @@
 """Decide whether rows of cells are matrices, edges or lists of neighbours, and read them as that."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Literal
 
 import numpy as np
 
-from distsgd.core.graphs.cells import Row, number
+from distsgd.core.graphs.cells import Row, is_missing, number
 from distsgd.core.graphs.links import Edge, GraphError, Links, of_edges, of_matrix, whole_number
 
 Form = Literal["auto", "matrix", "edges", "neighbours"]
 SOURCE = re.compile(r"source|src|from|sender|start|(node|vertex|id)[ _]?[1au]", re.IGNORECASE)
 TARGET = re.compile(r"target|dst|dest(ination)?|to|receiver|end|(node|vertex|id)[ _]?[2bv]", re.IGNORECASE)
 WEIGHT = re.compile(r"w|weights?|value", re.IGNORECASE)
+TURN = re.compile(r"round|step|t|time([ _]?step)?|iter(ation)?|slot", re.IGNORECASE)
+EDGE_LIST = "an edge list"
+FOR_TURNS = "for graphs that take turns, write the columns source,target,round with that header"
 
 
 @dataclass(frozen=True)
@@ -25,7 +28,7 @@ class Reading:
 
 
 def of_table(rows: list[Row], reading: Reading, is_bare: bool = False) -> list[Links]:
-    """Return the graphs in a table. One that `is_bare` comes from an array, so it has no counts and no rounding."""
+    """Return the graphs in a table. One that `is_bare` comes from an array, so it has no counts."""
     titles, body = _without_titles([(place, cells) for place, cells in rows if any(cells)])
     if not body:
         raise GraphError("is empty; write one edge per line, such as `0 1`, or a matrix")
@@ -39,12 +42,10 @@ def of_table(rows: list[Row], reading: Reading, is_bare: bool = False) -> list[L
     if matrices and (reading.form == "matrix" or _are_plausible(matrices) or not _name_nodes(body)):
         if count not in (None, len(matrices[0])):
             raise GraphError(f"begins with the count {count}, but its matrix has {len(matrices[0])} columns")
-        graphs = [of_matrix(W).remarking(*skipped) for W in matrices]
-    elif reading.form == "matrix" or (reading.form == "auto" and (_is_labelled(titles, body) or not _name_nodes(body))):
+        return [of_matrix(W).remarking(*skipped) for W in matrices]
+    if reading.form == "matrix" or (reading.form == "auto" and (_is_labelled(titles, body) or not _name_nodes(body))):
         raise _not_square([(place, cells[1:]) for place, cells in body] if _is_labelled(titles, body) else body)
-    else:
-        graphs = [_of_lines(titles, body, reading, count).remarking(*skipped)]
-    return graphs if is_bare else [replace(links, rounding=_rounding(links)) for links in graphs]
+    return [links.remarking(*skipped) for links in _of_lines(titles, body, reading, count)]
 
 
 def _without_titles(rows: list[Row]) -> tuple[list[Row], list[Row]]:
@@ -139,7 +140,7 @@ def _are_plausible(matrices: Sequence[Any]) -> bool:
 
 def _name_nodes(rows: list[Row]) -> bool:
     """Return whether the rows begin with nodes, which are names or whole numbers, rather than with weights."""
-    cells = {cell for _, cells in rows for cell in cells[:2]}
+    cells = {cell for _, cells in rows for cell in cells[:2] if not is_missing(cell)}
     is_wide = len(rows[-1][1]) > 3 and len({cells[0] for _, cells in rows}) < len(rows)
     if is_wide and all(number(cell) in (0, 1) for cell in rows[-1][1]):
         return False
@@ -157,37 +158,42 @@ def _not_square(rows: list[Row]) -> GraphError:
     return GraphError(f"has {len(rows)} rows of {width} values, which is no square matrix and no list of edges")
 
 
-def _rounding(links: Links) -> float:
-    """Return half a unit of the weights' last digit. Weights with fewer than three digits count as exact."""
-    weights = {weight for sent in links.sent for weight in sent.values()}
-    digits = next((d for d in range(9) if all(round(weight, d) == weight for weight in weights)), 0)
-    return 0.5 / 10**digits if digits >= 3 else 0.0
-
-
-def _of_lines(titles: list[Row], rows: list[Row], reading: Reading, count: int | None) -> Links:
-    """Read a table whose lines are edges, or nodes with their neighbours."""
+def _of_lines(titles: list[Row], rows: list[Row], reading: Reading, count: int | None) -> list[Links]:
+    """Read a table whose lines are edges, or nodes with their neighbours. A column may give each edge its round."""
     header = titles[-1][1] if titles else []
     remarks = []
     if reading.form != "neighbours" and not header and _is_header(rows):
         remarks.append(f"line {rows[0][0]} is taken for a header")
         header = rows[0][1]
         rows = rows[1:]
-    rows = [(place, [cell for cell in cells if cell]) for place, cells in _in_order(header, rows) if any(cells)]
+    if _names_ends(header):
+        turns, choices = _by_columns(header, rows)
+        remarks += choices
+    else:
+        has_index = header[:1] == [""]
+        turns = [[(place, cells[has_index:]) for place, cells in rows]]
+    turns = [[(place, [*filter(None, cells)]) for place, cells in turn if any(cells)] for turn in turns]
+    rows = [row for turn in turns for row in turn]
+    if len(turns) == 1 and rows and rows[-1][0] - rows[0][0] >= len(rows):
+        remarks.append(f"its blocks of lines are merged into one fixed graph; {FOR_TURNS}")
     if reading.form == "neighbours" or (reading.form == "auto" and _list_neighbours(rows)):
         kind = "a list of neighbours"
-        edges: list[Edge] = [(cells[0], other, 1.0) for _, cells in rows for other in cells[1:]]
-        nodes = [cells[0] for _, cells in rows]
+        graphs: list[list[Edge]] = [[(cells[0], other, 1.0) for _, cells in rows for other in cells[1:]]]
+        nodes: list[Hashable] = [cells[0] for _, cells in rows]
     else:
-        kind = "an edge list"
-        edges = [_edge(*row) for row in rows]
-        if any(edge[2] < 1 for edge in edges) and (bare := [place for place, cells in rows if len(cells) == 2]):
-            raise GraphError(f"has no weight in line {bare[0]}, although other edges have one; add it")
+        kind = EDGE_LIST
+        graphs = [[_edge(*row) for row in turn] for turn in turns]
         nodes = []
+    edges = [edge for graph in graphs for edge in graph]
+    if any(edge[2] < 1 for edge in edges) and (bare := [place for place, cells in rows if len(cells) == 2]):
+        raise GraphError(f"has no weight in line {bare[0]}, although other edges have one; add it")
+    if not header and any(edge[2] == 0 for edge in edges):
+        remarks.append(f"its third column is taken for weights; {FOR_TURNS}")
     pairs = {edge[:2] for edge in edges if edge[0] != edge[1]}
     if reading.directed is None and any((j, i) not in pairs for i, j in pairs):
         remarks.append("links go both ways, unless you add topology.directed=true")
-    nodes += _counted(count, edges)
-    return of_edges(edges, bool(reading.directed), kind, nodes).remarking(*remarks)
+    nodes = [*dict.fromkeys([*nodes, *_counted(count, edges), *(node for edge in edges for node in edge[:2])])]
+    return [of_edges(graph, bool(reading.directed), kind, nodes).remarking(*remarks) for graph in graphs]
 
 
 def _is_header(rows: list[Row]) -> bool:
@@ -199,17 +205,35 @@ def _is_header(rows: list[Row]) -> bool:
     return are_words and {*first}.isdisjoint(cell for _, cells in rest for cell in cells)
 
 
-def _in_order(header: list[str], rows: list[Row]) -> list[Row]:
-    """Return only the source, the target and the weight of each row, if the header says where they are."""
-    found = [[at for at, name in enumerate(header) if each.fullmatch(name)] for each in (SOURCE, TARGET, WEIGHT)]
-    if not (found[0] and found[1]):
-        has_index = header[:1] == [""]
-        return [(place, cells[has_index:]) for place, cells in rows]
-    columns = [places[0] for places in found if places]
-    for place, cells in rows:
-        if max(columns[:2]) >= len(cells) or not all(cells[at] for at in columns[:2]):
+def _by_columns(header: list[str], rows: list[Row]) -> tuple[list[list[Row]], list[str]]:
+    """Return the source, the target and the weight of each row, by round. Also say what the other columns became."""
+    columns = {name: ["".join(cells[at : at + 1]) for _, cells in rows] for at, name in enumerate(header) if name}
+    ends = [columns.pop(next(filter(each.fullmatch, columns))) for each in (SOURCE, TARGET)]
+    for (place, cells), *nodes in zip(rows, *ends, strict=True):
+        if not all(nodes):
             raise GraphError(f"lacks a node in line {place}, `{' '.join(cells)}`; an edge needs two")
-    return [(place, [cells[at] for at in columns if at < len(cells)]) for place, cells in rows]
+    remarks = []
+    rounds: list[int | None] = [0] * len(rows)
+    counting = (name for name in filter(TURN.fullmatch, columns) if None not in map(whole_number, columns[name]))
+    if name := next(counting, None):
+        rounds = [*map(whole_number, columns.pop(name))]
+        remarks.append(f"each value of its column {name} gives one graph")
+    weights = [""] * len(rows)
+    if name := _weight_column(columns):
+        weights = columns.pop(name)
+        remarks.append(f"its column {name} is taken for the weights")
+    remarks += [f"its column {name} is ignored" for name in columns]
+    turns: dict[int, list[Row]] = {}
+    for (place, _), turn, *cells in zip(rows, rounds, *ends, weights, strict=True):
+        turns.setdefault(turn or 0, []).append((place, cells))
+    return [turns[turn] for turn in sorted(turns)], remarks
+
+
+def _weight_column(columns: dict[str, list[str]]) -> str | None:
+    """Return the column that is called the weight, or else the only one that holds shares."""
+    values = {name: {*map(number, cells)} for name, cells in columns.items() if not TURN.fullmatch(name)}
+    shares = [name for name, own in values.items() if own - {0, 1} and all(x is not None and 0 <= x <= 1 for x in own)]
+    return next(filter(WEIGHT.fullmatch, columns), shares[0] if len(shares) == 1 else None)
 
 
 def _list_neighbours(rows: list[Row]) -> bool:

@@ -68,6 +68,8 @@ TEXTS = {
     "literal": lambda g: str([*g.edges]),
     "json edges": lambda g: json.dumps({"name": "mine", "edges": [*g.edges]}),
     "json matrix": lambda g: json.dumps(metropolis(g).tolist()),
+    "json, 4 digits": lambda g: json.dumps(metropolis(g).round(4).tolist()),
+    "own name for weights": lambda g: nx.to_pandas_edgelist(weighted(g)).to_csv(header=["src", "dst", "edge_weight"]),
     "json with a key": lambda g: json.dumps({"n": len(g), "W": metropolis(g).tolist()}),
     "node_link": lambda g: json.dumps(nx.node_link_data(weighted(g))),
     "adjacency_data": lambda g: json.dumps(nx.adjacency_data(g)),
@@ -104,6 +106,9 @@ WRITERS = {
     "edgelist, weights": lambda g, file: nx.write_edgelist(weighted(g), file),
     "weighted_edgelist": lambda g, file: nx.write_weighted_edgelist(weighted(g), file),
     "adjlist": nx.write_adjlist,
+    "multiline adjlist": lambda g, file: nx.write_multiline_adjlist(weighted(g), file),
+    "npy, 4 digits": lambda g, file: np.save(file, metropolis(g).round(4).astype(np.float32)),
+    "float16, 3 digits": lambda g, file: np.save(file, metropolis(g).astype(np.float16)),
     "graphml": lambda g, file: nx.write_graphml(weighted(g), file),
     "gml": nx.write_gml,
     "gexf": nx.write_gexf,
@@ -153,6 +158,23 @@ def test_several_matrices_take_turns(save, tmp_path):
     assert read(tmp_path / "graph").slots == expected.slots
 
 
+def test_a_column_of_rounds_gives_graphs_that_take_turns(tmp_path):
+    (tmp_path / "graph").write_text("round,source,target\n10,b,c\n9,a,b\n")
+    assert [[*map(list, slot.outgoing)] for slot in read(tmp_path / "graph").slots] == [[[1], [0], []], [[], [2], [1]]]
+
+
+def test_a_note_names_the_arrays_that_take_turns(tmp_path):
+    np.savez(tmp_path / "graph.npz", W=metropolis(GRAPHS[1]), A=adjacency(GRAPHS[1]))
+    notes = []
+    read(tmp_path / "graph.npz", notes.append)
+    assert "W, A, which take turns in this order; for one fixed graph, save only one" in notes[0]
+
+
+def test_bfloat16_may_round_the_weights(tmp_path):
+    torch.save(torch.tensor(metropolis(nx.cycle_graph(4))).bfloat16(), tmp_path / "graph")
+    assert read(tmp_path / "graph").doubly_stochastic
+
+
 CHAIN, RING, ONE_WAY = topologies.chain(3), topologies.ring(3), topologies.ring(3, directed=True)
 
 
@@ -174,6 +196,10 @@ CHAIN, RING, ONE_WAY = topologies.chain(3), topologies.ring(3), topologies.ring(
         ("0 1\n1 2", {"weights": "uniform"}, topologies.chain(3, "uniform"), "uniform weights"),
         ("3 3\n0 1\n1 2\n2 0", {}, RING, "3 nodes and 3 links"),
         ("0.333 0.333 0.333\n" * 3, {}, None, "rounded weights"),
+        ("src,dst,a,b\n0,1,0.1,0.2\n1,2,0.3,0.4", {}, CHAIN, "column a is ignored; its column b is ignored"),
+        ("# round 0\n0 1\n# round 1\n1 2", {}, CHAIN, "merged into one fixed graph"),
+        ("0 2 0\n0 1 1\n1 2 1\n1 0 1", {}, CHAIN, "weight 0 are left out: 1, the first from 0 to 2"),
+        ("0,1\n1,2", {}, CHAIN, "header that pandas writes"),
     ],
 )
 def test_a_note_says_how_a_file_was_understood(text, options, expected, said, tmp_path):
@@ -209,6 +235,8 @@ def test_a_note_says_how_a_file_was_understood(text, options, expected, said, tm
         ("0 1\n1\n1 2", "line 2"),
         ("0 1 0.2\n1 2", ["no weight", "line 2"]),
         ("from,to\n", "empty"),
+        ("from,to\n0,1\n1,NaN", "node NaN"),
+        ("a b\nb inf", "node inf"),
         (",a,b\na,0,1\nb,#REF!,0", ["line 3", "#REF!"]),
         (",a,b,c\na,0,1,0\nb,1,0,1\nc,0,1,0\nd,0,1,1", "4 rows of 3"),
         ('{"nodes": [0, 1], "edges": [[0, 1], [1, null]]}', "not among its nodes"),

@@ -6,7 +6,7 @@ import pytest
 from refusals import refused
 
 from distsgd.algorithms.allreduce import AllReduce
-from distsgd.runner.configuration import own_code
+from distsgd.runner.configuration import fitting, own_code
 from distsgd.runner.configuration.resolve import resolve
 from distsgd.runner.main import parse
 from distsgd.runner.runs.folder import run_folder
@@ -43,13 +43,35 @@ def test_a_colon_works_in_a_file_and_in_a_nested_target(tmp_path):
 
 
 def test_a_sweep_with_built_in_methods_has_the_runs_of_separate_commands(monkeypatch):
-    monkeypatch.setattr(own_code, "notes", notes := {})
+    notes = []
+    monkeypatch.setattr(fitting, "note", notes.append)
     swept = cells("-m algorithm=allreduce,MINE:Mine,local_sgd algorithm.H=4")
     lines = ("algorithm=allreduce", "algorithm._target_=MINE.Mine algorithm.H=4", "algorithm=local_sgd period=4")
     assert swept == [cell for line in lines for cell in cells(line)]
     folders = [run_folder(resolve(config)).parent.name for config, _ in swept]
     assert folders == ["allreduce", f"{__name__}.Mine", "local_sgd"]
     assert ["algorithm.H" in note and "algorithm=allreduce" in note for note in notes] == [True]
+
+
+@pytest.mark.parametrize(
+    ("lacks", "has", "setting"),
+    [
+        ("algorithm=allreduce", "dpsgd", "algorithm.period=1,4"),
+        ("algorithm=MINE:Mine", "dpsgd", "algorithm.period=1,4"),
+        ("sampling=global_batches", "dirichlet", "sampling.alpha=0.1,1"),
+    ],
+)
+def test_an_option_without_a_setting_runs_once_beside_the_others(lacks, has, setting, monkeypatch):
+    notes = []
+    monkeypatch.setattr(fitting, "note", notes.append)
+    group = lacks.partition("=")[0]
+    assert cells(f"-m {lacks},{has} {setting}") == [*cells(lacks), *cells(f"-m {group}={has} {setting}")]
+    assert notes[0].startswith(f"{setting.partition('=')[0]}: does not apply to {group}=")
+
+
+def test_a_setting_that_no_option_has_is_refused():
+    with refused("algorithm.perod"):
+        cells("-m algorithm=allreduce,dpsgd algorithm.perod=1,4")
 
 
 @pytest.mark.parametrize(("key", "value"), [("algorithm.H", 0), ("algorithm.typo", ...)])

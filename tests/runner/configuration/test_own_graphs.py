@@ -103,6 +103,7 @@ def test_files_of_one_name_get_different_names(tmp_path_factory):
 def test_the_identity_holds_the_graph_and_not_its_path_or_spelling():
     Path("other.csv").write_text("source,target\n3,4\n2,3\n2,1\n")
     assert len(planned("algorithm=dpsgd", "topology=graph.txt,other.csv")) == 1
+    assert any(note.startswith("topology=graph.txt,other.csv: these are the same graph") for note in notes)
 
 
 @pytest.mark.parametrize("topology", ["graph.txt", "own_graphs:from_file"])

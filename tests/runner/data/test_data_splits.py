@@ -1,6 +1,9 @@
 """Splits give each worker one shard, however many processes it has."""
 
 import csv
+import json
+from dataclasses import dataclass
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -11,11 +14,17 @@ from hypothesis import strategies as st
 from refusals import refused
 from typer.testing import CliRunner
 
-from distsgd.runner import data, experiments
+from distsgd.algorithms.dpsgd import DPSGD
+from distsgd.runner import data, experiments, main
+from distsgd.runner.configuration import provenance
 from distsgd.runner.configuration.factories import make_sampler
 from distsgd.runner.data.files import notes
 from distsgd.runner.data.sampling import OwnShards
 from distsgd.runner.data.splits import WorkerShards, checked_shards, dirichlet
+from distsgd.runner.errors import RunFailedError
+from distsgd.runner.identity import identity
+from distsgd.runner.report.derived import with_provenance
+from distsgd.runner.tuning.search import searches_of
 
 LABELS = np.arange(2000) % 10
 
@@ -123,3 +132,54 @@ def test_the_command_counts_the_shards_that_a_run_trains_on(tmp_path):
     sizes = [sum(int(row["samples"]) for row in own if row["worker"] == str(worker)) for worker in range(4)]
     assert sizes == [*map(len, sampler("sampling=dirichlet", "sampling.alpha=0.1").shards)]
     assert len(rows) == 2 * 4 * 10
+
+
+def saved(labels, workers, path="split.json"):
+    return json.loads(Path(path).read_text())
+
+
+@dataclass
+class Reads(DPSGD):
+    path: str = "table.json"
+
+
+def planned(line):
+    return main.plan(main.parse(f"-m launcher=simulated nodes=2 dry_run=true {line}".split()))
+
+
+def test_an_edited_split_gives_a_new_run_and_fails_the_one_that_waits(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    configs = []
+    for shards in ([[0, 1], [2]], [[0], [1, 2]]):
+        Path("split.json").write_text(json.dumps(shards))
+        configs += [config for config, _ in planned(f"sampling={__name__}:saved")]
+    before, after = configs
+    assert identity(before) != identity(after)
+    assert (
+        len({row["provenance"] for row in with_provenance({"split_fingerprint": x.split_fingerprint} for x in configs)})
+        == 2
+    )
+    provenance.load_checked(after)
+    with pytest.raises(RunFailedError, match=r"your split .* has changed"):
+        provenance.load_checked(before)
+
+
+def test_the_seeds_of_a_random_split_share_a_search_and_a_row():
+    cells = planned(f"sampling={__name__}:at_random seed=0,1 lr=tune")
+    rows = [{key: config[key] for key in ("seed", "split_fingerprint")} for config, _ in cells]
+    assert rows[0]["split_fingerprint"] != rows[1]["split_fingerprint"]
+    assert len(searches_of(cells)) == 1
+    assert [row["provenance"] for row in with_provenance(rows)] == ["", ""]
+
+
+def test_a_note_names_the_default_file_of_a_method(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    Path("table.json").write_text("[]")
+    planned(f"algorithm={__name__}:Reads topology=ring")
+    assert "type algorithm.path=table.json" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("setting", ["", "algorithm.worker=node"])
+def test_a_sweep_warns_of_different_numbers_of_shards(setting, capsys):
+    planned(f"algorithm=dpsgd,local_sgd sampling=dirichlet gpus_per_node=4 {setting}")
+    assert ("2 for dpsgd and 8 for local_sgd; add algorithm.worker=node" in capsys.readouterr().out) == (not setting)

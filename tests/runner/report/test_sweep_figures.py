@@ -12,6 +12,7 @@ from sweep_runs import write
 
 from distsgd.runner.report import figures
 from distsgd.runner.report.finishing import whole_caption
+from distsgd.runner.report.labels import Labels
 from distsgd.runner.runs.finding import find_runs
 from distsgd.runner.studies import catalogue
 from distsgd.runner.studies.presentation import check, figures_of
@@ -203,3 +204,10 @@ def test_a_study_draws_each_figure_once_and_overwrites_none(graphs):
         "mine-one-top1-time",
         "mine-one-top1-time-2",
     ]
+
+
+def test_a_users_method_has_no_marker_of_a_built_in_one():
+    built_in = [(name,) for name in ("dpsgd", "sgp", "allreduce", "d2", "slowmo", "osgp", "choco", "bmuf")]
+    for own in [(f"mine.Method{number}",) for number in range(20)]:
+        labels = Labels(["method"], [*built_in, own])
+        assert labels.look(own)["marker"] not in {labels.look(line)["marker"] for line in built_in}

@@ -2,6 +2,7 @@
 
 import csv
 import io
+import json
 import re
 import shutil
 import subprocess
@@ -182,3 +183,42 @@ def test_a_grid_names_the_setting_that_its_means_mix(graphs):
 def test_a_given_rate_stands_beside_the_tuned_ones(graphs):
     write(graphs, "dpsgd", lr=0.03)
     assert "0.03 (fixed)" in typed(graphs, "table", *GRID, "--format", "markdown")
+
+
+def test_a_paper_is_told_of_different_numbers_of_shards(tmp_path):
+    for algorithm, workers in {"dpsgd": 2, "local_sgd": 8}.items():
+        write(tmp_path, algorithm, sampling="dirichlet", nodes=2, gpus_per_node=4, workers=workers)
+    text = typed(tmp_path, "table", *GRID, "--format", "latex")
+    assert "Caution: sampling=dirichlet splits the data among different numbers of workers, 2 for dpsgd and 8" in text
+    assert "algorithm.worker" not in text
+
+
+@pytest.mark.parametrize(
+    ("losses", "is_told"), [((9, 0.5, 9, 1e21), True), ((9, 0.5, 1, 1.2), False), ((9, 8, 7, 6), False)]
+)
+def test_a_run_that_blows_up_after_its_target_gets_a_caution(tmp_path, losses, is_told):
+    write(tmp_path, losses=losses, **QUADRATIC, **TUNED)
+    [path] = tmp_path.rglob("config.yaml")
+    path.write_text(json.dumps(json.loads(path.read_text()) | {"tuning": {"target": 1.0}}))
+    assert ("reached tuning.target, but ended far worse" in typed(tmp_path, "table", "--format", "latex")) == is_told
+
+
+def test_the_final_runs_of_two_searches_are_explained(tmp_path):
+    for lr in (0.02, 0.64):
+        write(tmp_path, lr=lr, **TUNED)
+    assert re.search("different searches.*--where lr=0", typed(tmp_path, "table", "--format", "markdown"))
+    assert "different searches" not in typed(tmp_path, "table", "--format", "markdown", "--where", "lr=0.64")
+
+
+def test_the_training_loss_of_a_quadratic_is_its_loss(tmp_path):
+    write(tmp_path, **QUADRATIC)
+    for path in [*tmp_path.rglob("summary.json"), *tmp_path.rglob("*.jsonl")]:
+        path.write_text(re.sub(r'"train_loss": [\d.]+, ', "", path.read_text()))
+    assert latex(tmp_path, "--values", "train_loss")[1][-1] == "0.200"
+    assert [row["train_loss"] for row in exported(tmp_path, "curves")] == ["1.0", "0.5", "0.25", "0.2"]
+
+
+def test_how_a_graph_is_read_is_no_column(tmp_path):
+    for topology in ("ring", "file"):
+        write(tmp_path, topology=topology)
+    assert "topology.directed" not in exported(tmp_path, "curves")[0]

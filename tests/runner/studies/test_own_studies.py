@@ -5,6 +5,7 @@ from refusals import refused
 
 from distsgd.runner import main
 from distsgd.runner.configuration.tuning import is_open
+from distsgd.runner.data.files import notes
 from distsgd.runner.identity import chosen
 from distsgd.runner.studies import catalogue
 
@@ -79,6 +80,34 @@ def test_a_method_joins_a_study_at_each_size_and_is_tuned(folder, methods):
         assert each.choices["topology"] == "ring"
     theirs = configs("experiment=sgp/accuracy scale=laptop algorithm=sgp") if "sgp" in methods else []
     assert [each for each in found if each not in mine] == theirs
+
+
+@pytest.mark.parametrize(
+    ("common", "lines", "graphs", "is_tuned"),
+    [
+        ("topology=chain", ["dpsgd lr=0.1", "sgp lr=0.2"], "chain", True),
+        ("seed=0", ["dpsgd topology=chain lr=0.1", "dpsgd topology=star lr=0.2"], "chain,star", True),
+        ("lr=tune", ["allreduce", "dpsgd topology=chain,star"], "chain,star", True),
+        ("lr=0.1", ["dpsgd topology=tree topology.children=3"], "tree", False),
+    ],
+)
+def test_a_newcomer_gets_the_studys_graphs_and_no_other_methods_rate(folder, common, lines, graphs, is_tuned):
+    listed = [f"algorithm={line}" for line in lines]
+    text = f"title: Graphs\nsource: not in the paper\ncommon: {{virtual: {common}}}\nvirtual: {listed}\n"
+    (folder / "conf/experiment/mine/main.yaml").write_text(text)
+    notes.clear()
+    for method, expected in {"d2": graphs, "joiner:Mine": graphs, "local_sgd": "none"}.items():
+        found = configs(f"experiment=mine/main --config-dir conf algorithm={method}")
+        assert [(chosen(each, "topology"), is_open(each)) for each in found] == [
+            (graph, is_tuned) for graph in expected.split(",")
+        ]
+    assert f"algorithm=d2: joins mine/main on topology={graphs}" in notes
+
+
+def test_a_typed_graph_replaces_those_of_the_study():
+    line = "experiment=relaysgd/quadratics algorithm=dpsgd nodes=6 seed=0 problem.heterogeneity=1"
+    assert {each.choices["topology"] for each in configs(line)} == {"tree", "ring"}
+    assert {each.choices["topology"] for each in configs(f"{line} topology=star")} == {"star"}
 
 
 def test_a_built_in_method_joins_a_study_of_times_without_tuning():

@@ -1,0 +1,118 @@
+"""Fit the typed words to each cell of a sweep over options.
+
+A word is left out of the cells to which it does not apply, if it applies to another. So in
+`-m algorithm=allreduce,dpsgd algorithm.period=1,4 topology=ring,tree topology.children=3`, AllReduce runs once, and
+only the tree has children. A word that applies to no cell stays, and is refused as in a single run.
+"""
+
+import copy
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+
+from distsgd.core.conf import letters, names
+from distsgd.core.conf.build import locate
+from distsgd.core.conf.options import RUNNER_KEYS
+from distsgd.runner.config import has, select
+from distsgd.runner.configuration.own_code import with_targets
+from distsgd.runner.configuration.typed import key_of
+from distsgd.runner.data.files import note
+from distsgd.runner.errors import ConfigError
+from distsgd.runner.identity import chosen
+from distsgd.runner.schema import Composed, Config, Node
+
+Words = tuple[str, ...]
+OF_THE_RUNNER = {
+    *(f"algorithm.{key}" for key in RUNNER_KEYS),
+    *("topology.weights", "sampling.seed", "optimizer.clip_norm", "optimizer.reference_lr"),
+}
+"""The runner reads these settings itself, so a user's class has them without such an argument."""
+WITHOUT_BASE = ("topology", "model")  # a user's class has none of the settings of the option that it replaces
+
+
+@dataclass(frozen=True)
+class Misfit:
+    """Why a word does not apply to a cell. `instead` has the word that means the same there, if there is one."""
+
+    reason: str
+    instead: Words = ()
+
+
+def fitted(cells: Sequence[Words], misfits_of: Callable[[Words], Mapping[str, Misfit]]) -> list[Words]:
+    """Return the words of each different cell."""
+    pairs = [(words, misfits_of(words)) for words in cells]
+    used = {key_of(word) for words, misfits in pairs for word in words if word not in misfits}
+
+    def fit(word: str, misfit: Misfit | None) -> Words:
+        if misfit is None or key_of(word) not in used:
+            return (word,)
+        if not misfit.instead:
+            note(misfit.reason)
+        return misfit.instead
+
+    kept = (tuple(each for word in words for each in fit(word, misfits.get(word))) for words, misfits in pairs)
+    return [*dict.fromkeys(kept)]
+
+
+def foreign_settings(words: Words, options: Node, choices: Mapping[str, str | None]) -> dict[str, Misfit]:
+    """Return the settings that a cell's options lack. `options` are their merged files, without the typed values."""
+    typed = {key_of(word): word.partition("=")[2] for word in with_targets(words)}
+    misfits = {}
+    for word in words:
+        key = key_of(word)
+        group, _, name = key.partition(".")
+        if group not in choices or not name or name.endswith("_target_"):
+            continue
+        target = typed.get(f"{group}._target_")
+        if not (_takes(target, key, options) if target else has(options, key) or word.startswith("+")):
+            option = target or typed.get(group) or choices[group]
+            reason = f"{key}: does not apply to {group}={option}, which runs without it"
+            misfits[word] = Misfit(reason, () if target else _in_its_terms(word, options))
+    return misfits
+
+
+def _in_its_terms(word: str, options: Node) -> Words:
+    """Translate a letter of the method's paper: algorithm.H=4 is algorithm.period=4 for local_sgd."""
+    key, _, value = word.partition("=")
+    path, _, letter = key.rpartition(".")
+    full = letters.key_for(letter, node, path) if isinstance(node := select(options, path), dict) else None
+    return (f"{full}={value}",) if full else ()
+
+
+def _takes(target: str, key: str, options: Node) -> bool:
+    """Return whether a user's class or function has a setting."""
+    group, name, *_ = key.split(".")
+    if key in OF_THE_RUNNER or (group not in WITHOUT_BASE and has(options, key)):
+        return True
+    try:
+        parameters = inspect.signature(locate(names.standard(target), group)).parameters.values()
+    except ConfigError:  # planning reports it
+        return True
+    has_any = any(each.kind is each.VAR_KEYWORD and each.name != "backend_kwargs" for each in parameters)  # NetworkX's
+    return has_any or name in (each.name for each in parameters)
+
+
+def is_about_graph(word: str) -> bool:
+    return key_of(word).partition(".")[0] == "topology"
+
+
+def needless_graph(words: Words, compose: Callable[[Words], Composed]) -> dict[str, Misfit]:
+    """Return the words about the topology if a cell's method uses none."""
+    config = compose(tuple(word for word in words if not is_about_graph(word)))
+    misfit = Misfit(f"{chosen(config, 'algorithm')}: uses no topology, so it runs without one")
+    return {} if uses_graph(config) else dict.fromkeys(filter(is_about_graph, words), misfit)
+
+
+def uses_graph(config: Composed) -> bool:
+    """A method that brings no topology has to be built, because a user's class or an inner method may need one."""
+    from distsgd.runner.configuration.factories import make_algorithm
+    from distsgd.runner.configuration.inherited import drop_unused_method_settings
+
+    if config.choices["topology"] != "none":
+        return True
+    own = Config(copy.deepcopy(config))
+    try:
+        drop_unused_method_settings(own)
+        return make_algorithm(own).topology != "none"
+    except ConfigError:  # planning reports it
+        return True

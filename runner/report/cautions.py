@@ -1,0 +1,61 @@
+"""Warn of runs that look comparable or well tuned, but are not."""
+
+import math
+from collections.abc import Iterable
+
+from distsgd.runner.report.curves import costs_of_target
+from distsgd.runner.report.derived import TUNED_TO
+from distsgd.runner.runs.files import Row
+from distsgd.runner.runs.metrics import score_written
+from distsgd.runner.runs.order import grouped, shorten
+from distsgd.runner.runs.run import Run
+
+FAR_WORSE = 1.5  # the ratio of a final loss to its target, or of a target to the final top-1
+BY_PROCESS = (None, "global_batches", "shard_with_replacement", "by_label", "label_skew")
+"""These samplings give a process the same data, however many of them form a worker."""
+
+
+def cautions(rows: list[Row]) -> list[str]:
+    """Return the notes for a table of these runs."""
+    notes = [f"Caution: {problem}." for problem in unequal_splits(rows)]
+    if relapsed := relapses(row["run"] for row in rows):
+        notes.append(f"Caution: {relapsed}.")
+    if twin := next((row for row in rows if TUNED_TO in (row.get("provenance") or "")), None):
+        remedy = f"select one by its rate, as in --where lr={twin['tuned_lr']:g}"
+        notes.append(f'The runs marked "{TUNED_TO}" come from different searches with the same settings; {remedy}.')
+    return notes
+
+
+def unequal_splits(rows: Iterable[Row]) -> list[str]:
+    """Name the methods that split the data differently, although they run on the same processes."""
+    split = (row for row in rows if row.get("sampling") not in BY_PROCESS)
+    problems = []
+    for (sampling, *_), alike in grouped(split, ["sampling", "nodes", "gpus_per_node"]).items():
+        if len(by_workers := grouped(alike, ["workers"])) > 1:
+            methods = {count: sorted({row["algorithm"] for row in own}) for (count,), own in by_workers.items()}
+            counts = " and ".join(f"{count} for {shorten(names)}" for count, names in methods.items())
+            problem = f"sampling={sampling} splits the data among different numbers of workers, {counts}"
+            problems.append(f"{problem}; add algorithm.worker=node for equal splits")
+    return [*dict.fromkeys(problems)]
+
+
+def relapses(runs: Iterable[Run]) -> str:
+    """Name the runs that reached the target of their search, and then ended far worse. Return "" if none did."""
+    names = []
+    for run in filter(_has_relapsed, runs):
+        values = run.values
+        judged_by = values.get("judged_by") or "top1"
+        score = score_written(judged_by, values[judged_by])
+        names.append(f"{values['method']} seed {values['seed']} at lr {values['lr']:g}: {score}")
+    remedy = "set tuning.by=score to choose the rate by the end, or end them at the target with evaluation.stop_at"
+    return f"some runs reached tuning.target, but ended far worse ({shorten(names, 4)}); {remedy}" if names else ""
+
+
+def _has_relapsed(run: Run) -> bool:
+    values = run.values
+    target = run.settings.get("tuning.target") if values.get("tuned") else None
+    score = values.get(values.get("judged_by") or "top1")
+    if target is None or score is None:
+        return False
+    is_near = score <= FAR_WORSE * target if values.get("judged_by") == "loss" else FAR_WORSE * score >= target
+    return not is_near and costs_of_target(run, target)[0]["steps_to_target"] not in (None, math.inf)
