@@ -47,7 +47,8 @@ def test_run_experiment_knows_every_key_and_option(line, tmp_path, monkeypatch):
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("line", [line for line in typed("run-experiment") if not NEEDS_MORE.search(line)])
 def test_a_training_runs(line):
-    words = [word for word in shlex.split(line) if not word.startswith(("launcher=", "steps=", "seed=", "--baseline"))]
+    replaced = "launcher=", "steps=", "epochs=", "seed=", "--baseline"
+    words = [word for word in shlex.split(line) if not word.startswith(replaced)]
     shorter = ["launcher=simulated", "steps=9", "device=cpu", *["gpus_per_node=1"] * ("gpus_per_node" not in line)]
     [configs] = main.parse([*words, *shorter]).composed
     assert all(math.isfinite(summary_of(resolve(config))["loss_mean_model"]) for config, _ in configs)

@@ -249,7 +249,7 @@ def test_each_epoch_is_evaluated_as_that_of_a_synchronous_method_is(
         synchronous, _, _ = runs[CASES[-1]]
         assert [row["epoch"] for row in evaluations] == [1.0, 2.0, 3.0]
         assert [row["step"] for row in evaluations] == [STEPS, 2 * STEPS, 3 * STEPS]
-        of_centre = ["loss_centre"] if case[0] in CENTRED else []
+        of_centre = ["top5_centre", "loss_centre"] if case[0] in CENTRED else []
         assert [list(row) for row in evaluations] == [[*row, *of_centre] for row in synchronous]
         times = [row["time_s"] for row in evaluations]
         assert times == sorted(times)
