@@ -52,7 +52,7 @@ ROOMS = {  # the packages of runner/ and those that each may import; all may imp
     "runtimes.virtual": "cluster runtimes",
     "training": "machine data runs cluster emulation configuration runtimes runtimes.real runtimes.virtual",
     "launchers": "machine runs emulation configuration training",
-    "studies": "runs configuration report",
+    "studies": "data runs configuration report",
     "tuning": "runs configuration",
     "claims": "runs configuration report studies",
     "planning": "data runs cluster configuration report runtimes training",
