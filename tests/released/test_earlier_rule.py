@@ -11,9 +11,8 @@ import pytest
 import sparse_loop
 import torch
 import torch.distributed as dist
-from continued import numbers
 from rank_pool import run_processes
-from releases import FOURTH, unpack
+from releases import FOURTH, numbers, unpack
 from sparse_loop import RUN, SAVED_STEPS, Loop
 from typed import said
 

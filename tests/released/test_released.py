@@ -11,8 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from continued import numbers
-from releases import FIRST, unpack
+from releases import FIRST, numbers, unpack
 from typed import REPORTS, RUNS, said
 
 from distsgd.runner import experiments

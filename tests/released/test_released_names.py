@@ -162,9 +162,9 @@ def test_no_released_name_or_argument_is_lost(commit):
 def test_no_name_or_argument_of_an_integration_is_lost(commit, framework):
     pytest.importorskip(framework)
     module = f"distsgd.integrations.{framework}"
-    definitions = [definition for name, *definition in definitions_of(commit) if name == module]
+    definitions = [each for each in definitions_of(commit) if f"{each[0]}.".startswith(f"{module}.")]
     assert definitions
-    assert [each for definition in definitions for each in losses(imported(module), *definition)] == []
+    assert [each for name, *definition in definitions for each in losses(imported(name), *definition)] == []
 
 
 def find(name):

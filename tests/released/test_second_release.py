@@ -6,8 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from continued import numbers
-from releases import SECOND, unpack
+from releases import SECOND, numbers, unpack
 from typed import said
 
 from distsgd.runner import experiments

@@ -10,9 +10,8 @@ from unittest import mock
 import pytest
 import stored
 import torch
-from continued import numbers
 from rank_pool import run_processes
-from releases import THIRD, unpack
+from releases import THIRD, numbers, unpack
 from stored import COMPRESSED, ELASTIC, RUNS, STEPS, loop
 from typed import said
 
