@@ -1,8 +1,11 @@
+import os
+
 import pytest
 from joined_machines import Machines
 
 
 @pytest.fixture
-def machines(tmp_path):
-    with Machines(tmp_path) as machines:
+def machines(tmp_path, request):
+    is_real = os.environ.get("TEST_REAL_PYTHON") or any(map(request.node.get_closest_marker, ("real_python", "gate")))
+    with Machines(tmp_path, forks=not is_real) as machines:
         yield machines

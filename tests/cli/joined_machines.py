@@ -11,7 +11,7 @@ from pathlib import Path
 
 import psutil
 import torch
-from environments import LIGHTNING, TRAINER, python_with
+from environments import LIGHTNING, TRAINER, forked, python_with
 from networks.reserved_port import reserved_port
 
 SCRIPTS = Path(__file__).parent / "unchanged"
@@ -49,12 +49,14 @@ def script(name, *arguments, launcher=(), is_ordinary=False):
 class Machine:
     """The scripts note each batch in `batches`, and take their steps slowly while the file `../slow` exists."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, forks=False):
         self.folder, self.process = folder, None
+        self.forks = forks
         folder.mkdir()
         (folder / "output").touch()
 
     def start(self, *words, **variables):
+        words = forked(words, os.environ | VARIABLES) if self.forks else words
         with (self.folder / "output").open("a") as output:
             options = {"cwd": self.folder, "env": os.environ | VARIABLES | variables, "stdin": subprocess.DEVNULL}
             self.process = subprocess.Popen(words, stdout=output, stderr=output, **options)
@@ -98,13 +100,14 @@ class Machine:
 
 
 class Machines(contextlib.ExitStack):
-    def __init__(self, folder):
+    def __init__(self, folder, forks=False):
         super().__init__()
         self.folder, self.all = folder, []
+        self.forks = forks
         self.place = f"tcp://127.0.0.1:{reserved_port()}/run-1"
 
     def add(self):
-        self.all.append(machine := Machine(self.folder / f"machine-{len(self.all)}"))
+        self.all.append(machine := Machine(self.folder / f"machine-{len(self.all)}", self.forks))
         self.callback(machine.power_off)
         return machine
 

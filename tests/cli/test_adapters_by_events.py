@@ -190,6 +190,7 @@ def cells():
     for event in (nothing, kill, return_and_stop, late_arrival, own_resume, early_end, two_processes):
         for adapter in ADAPTERS:
             marks = [pytest.mark.gate] * (event is kill and adapter is ADAPTERS[0])
+            marks += [pytest.mark.real_python] * (event is nothing)
             yield pytest.param(adapter, event, id=f"{adapter.name}-{event.__name__}", marks=marks)
 
 

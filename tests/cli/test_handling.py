@@ -13,7 +13,7 @@ import psutil
 import pytest
 from joined_machines import DISTSGD, SCRIPTS, TORCHRUN, VARIABLES, python_for, script
 
-pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
+pytestmark = [pytest.mark.multiproc, pytest.mark.slow, pytest.mark.real_python]
 ALONE = "--machines", "1"
 WITH_SCRIPTS = f"{SCRIPTS}:{SCRIPTS.parents[2]}"
 

@@ -29,6 +29,7 @@ def test_a_returned_machine_counts_and_saves_like_the_other_and_keeps_its_earlie
     torch.testing.assert_close(result["weights"], load_file(b.folder / "checkpoint-230/model.safetensors"))
 
 
+@pytest.mark.real_python
 def test_a_failure_ends_no_training_and_a_script_that_accumulates_by_hand_returns_in_phase(machines):
     with machines.slowly():
         a, b = machines.pair(command("by_hand"), *LOCAL)

@@ -42,9 +42,9 @@ REFUSED = {
 }
 
 
-def written(machines, code, python=None):
+def written(machines, code):
     (file := machines.folder / "train.py").write_text(SETUP + textwrap.dedent(code))
-    return [python or python_with("accelerate"), str(file)]
+    return [python_with("accelerate"), str(file)]
 
 
 @pytest.mark.gate
@@ -113,6 +113,7 @@ def test_a_repeated_step_does_not_move_the_end_that_a_script_finds_by_its_loader
     assert "its result may differ" in machines.outputs  # we cannot see how a script groups its batches
 
 
+@pytest.mark.real_python
 def test_a_growing_batch_keeps_an_unseeded_split_alike_and_schedules_whole(machines):
     code = """
         import numpy, random
@@ -315,7 +316,7 @@ def test_quotas_that_cannot_hold_are_named_although_the_script_logs_to_a_file(ma
 
 @pytest.mark.parametrize("reason", REFUSED)
 def test_a_wrong_guess_is_refused_with_the_lines_to_add(machines, reason):
-    only = machines.join(written(machines, REFUSED[reason], sys.executable), *SPLIT)
+    only = machines.join(written(machines, REFUSED[reason]), *SPLIT)
     assert machines.ends(only) == [2], only.output
     assert reason in only.output
     assert "optimizer = distsgd.DistributedOptimizer(" in only.output

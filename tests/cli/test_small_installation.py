@@ -7,7 +7,7 @@ from environments import FOR_JOIN, with_dependencies
 from joined_machines import SCRIPTS, script
 from packaging.utils import canonicalize_name
 
-pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
+pytestmark = [pytest.mark.multiproc, pytest.mark.slow, pytest.mark.real_python]
 ROOT = SCRIPTS.parents[2]
 
 

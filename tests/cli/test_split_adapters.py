@@ -27,7 +27,6 @@ ADAPTERS = {
     "pytorch": ("pytorch", {}),
 }
 FRAMEWORKS = "trainer", "accelerate", "lightning"
-WITH_ALL_PACKAGES = "trl", "by_hand"
 
 
 def command(adapter, processes=1, is_ordinary=False, **options):
@@ -36,7 +35,7 @@ def command(adapter, processes=1, is_ordinary=False, **options):
     if (processes > 1 and adapter != "lightning") or options.get("needs_ddp"):
         launcher = *TORCHRUN[:-1], "--standalone", f"--nproc-per-node={processes}"
     argument = json.dumps(own | options | {"devices": processes})
-    is_ordinary = is_ordinary or adapter in WITH_ALL_PACKAGES
+    is_ordinary = is_ordinary or adapter == "trl"
     return script(f"sentences_{name}", argument, launcher=launcher, is_ordinary=is_ordinary)
 
 
@@ -63,7 +62,7 @@ def assert_own_result(machines, expected, *joined, tolerance=2e-5):
 @pytest.mark.parametrize("adapter", ADAPTERS)
 def test_a_machine_is_added_and_the_first_is_killed(machines, adapter):
     """Quotas of 7 to 5 cut one batch of each step."""
-    words = command(adapter, epochs=10, has_unused=True)
+    words = command(adapter, is_ordinary=adapter == "by_hand", epochs=10, has_unused=True)
     expected = alone(machines, words)
     flags = *EXACT, "--set", "quotas=[7,5]"
     with machines.slowly():
