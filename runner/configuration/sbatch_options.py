@@ -23,6 +23,12 @@ def asks_for_gpus(options: Mapping[str, Any]) -> bool:
     return "gpu" in resources or "gpus_per_task" in options or "gpus_per_socket" in options
 
 
+def binds_gpus(options: Mapping[str, Any]) -> bool:
+    """Return whether these options bind each task to its own GPUs, although the user has not asked for that."""
+    is_per_task = "gpus_per_task" in options or "gpu" in str(options.get("tres_per_task"))
+    return is_per_task and options.keys().isdisjoint({"gpu_bind", "tres_bind"})
+
+
 def check(launcher: Mapping[str, Any]) -> None:
     """Refuse options that SLURM does not take together."""
     more = additional(launcher)

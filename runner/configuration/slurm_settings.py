@@ -224,6 +224,8 @@ def parameters(config: Config) -> dict[str, Any]:
     exports = [f"export {name}={shlex.quote(value)}" for name, value in (launcher.get("variables") or {}).items()]
     # srun inherits SBATCH_EXPORT=NONE, but not --cpus-per-task (since SLURM 22.05). --wait=0 lets idle tasks end early.
     srun_args = [f"--cpus-per-task={cpus}"] if cores else []
+    if config.device != "cpu" and sbatch_options.binds_gpus(more):  # NCCL needs to see the node's other GPUs
+        srun_args.append("--gpu-bind=none")
     srun_args += ["--export=ALL", f"--kill-on-bad-exit={int(not config.is_elastic)}"]
     survives_nodes = config.is_elastic and not launcher.independent
     srun_args += ["--wait=0", *["--no-kill"] * survives_nodes, *launcher["srun_args"]]
