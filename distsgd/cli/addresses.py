@@ -2,6 +2,7 @@
 
 import contextlib
 import ipaddress
+import platform
 import random
 import socket
 from pathlib import Path
@@ -15,6 +16,11 @@ PORTS = range(29501, 30000)  # above torchrun's, and below those that the system
 ROUTES = Path("/proc/net/route")
 INNER_NETWORKS = "docker", "br-", "veth", "virbr", "cni", "podman", "lxc", "lxd", "vmnet", "vboxnet"
 LOOPBACK = "127.0.0.1"
+WSL = "WSL 2"
+CONTAINER = "a container"
+CONTAINER_MARKS = Path("/.dockerenv"), Path("/run/.containerenv")  # of Docker and Podman
+INTERFACES = Path("/sys/class/net")
+NAT_OF_WSL = ipaddress.ip_network("172.16.0.0/12")
 
 
 def own_hosts() -> list[str]:
@@ -30,6 +36,22 @@ def own_hosts() -> list[str]:
             if not (host.is_loopback or host.is_link_local):
                 order[str(host)] = host.version, name != default, not host.is_global
     return sorted(order, key=lambda host: order[host]) or [LOOPBACK]
+
+
+def enclosure(host: str) -> str | None:
+    """Return what hides one of this machine's addresses even from the computers next to it."""
+    address = ipaddress.ip_address(host)
+    if address.is_global:
+        return None
+    if any(each.exists() for each in CONTAINER_MARKS) and _is_virtual(_default_interface()):
+        return CONTAINER
+    return WSL if "wsl2" in platform.release().lower() and address in NAT_OF_WSL else None
+
+
+def _is_virtual(interface: str | None) -> bool:
+    """With the host's own network, a container's interface belongs to a device, or joins several."""
+    folder = INTERFACES / (interface or "none")
+    return folder.exists() and not ((folder / "device").exists() or any(folder.glob("lower_*")))
 
 
 def _default_interface() -> str | None:

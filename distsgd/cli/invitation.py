@@ -16,6 +16,16 @@ from distsgd.core.network import tls
 from distsgd.core.network.sockets import Address
 
 SHOWN_HOSTS = 3
+ENCLOSED = {
+    addresses.WSL: (
+        "WSL 2 hides {host} from OTHER COMPUTERS, also in this network. Set networkingMode=mirrored in .wslconfig; "
+        "or forward the port with netsh interface portproxy, and replace {host} with the address of Windows"
+    ),
+    addresses.CONTAINER: (
+        "This is a container, so {host} may be hidden from OTHER COMPUTERS, also in this network. Then start it with "
+        "--network host; or forward the port with -p {port}:{port}, and replace {host} with the address of its host"
+    ),
+}
 
 
 def show(run: StartedRun, flags: Sequence[str], file: Path) -> None:
@@ -35,7 +45,9 @@ def how_to_reach(address: Address) -> str:
     if address.is_loopback:
         return "this machine has NO NETWORK, so no other can join. Once it has one, stop and repeat this command"
     text = f"port {address.port} must be open to the other machines"
-    if not ipaddress.ip_address(address.host).is_global:
+    if enclosure := addresses.enclosure(address.host):
+        text += f". {ENCLOSED[enclosure].format(host=address.host, port=address.port)}"
+    elif not ipaddress.ip_address(address.host).is_global:
         text += f". Outside this network, replace {address.host} with a public address, a VPN's or a tunnel's"
     others = [host for host in addresses.own_hosts() if host != address.host][:SHOWN_HOSTS]
     return text + f". This machine is also {', '.join(others)}" * bool(others)
