@@ -221,7 +221,7 @@ class Launcher:
             records.close(is_for_good=end.state in ("retired", "failed", Outcome.REFUSED))
         record = records.record
         if record["totals"] and record.get("step"):
-            say(*screen.summary(record, records.others | {self.seat.rank: record}))
+            say(*screen.summary(record, records.others | {self.seat.rank: record}, records.batch))
         elif record.get("idle"):
             say(f"this machine got no work, because {record['idle']}")
         self._say_where(record)

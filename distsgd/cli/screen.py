@@ -4,9 +4,10 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from distsgd.cli.terminal import duration, mapping, number, table
 from distsgd.core.files import Row
-from distsgd.core.joined import SPLIT, Outcome
+from distsgd.core.joined import GROW, SPLIT, Outcome
 
 TOTALS = "steps", "training_s", "wait_s"
+HAS_GROWN = "its batches could not be split, so each machine has added a whole one to each step"
 
 
 def added_up(before: Row, report: Row) -> Row:
@@ -24,7 +25,7 @@ def added_up(before: Row, report: Row) -> Row:
 def about_batch(batch: str, machines: int, has_own_data: bool) -> Iterator[str]:
     """Yield the lines that say what the machines do to the script's steps."""
     if batch == SPLIT:
-        yield "--batch split: the script keeps its steps, batch and schedule. The machines divide each step's samples"
+        yield "--batch split: the script keeps its steps and schedule. The machines divide each batch of its loader"
         return
     yield "--batch grow: each machine adds the script's whole batch to every step, so steps get larger and not faster"
     if not has_own_data:
@@ -61,6 +62,15 @@ def is_exact(splits: Iterable[Row]) -> bool:
     return all(each.get("is_exact") is not False for each in splits)
 
 
+def reasons_of(splits: Iterable[Row]) -> list[str]:
+    """Return why the training is not exact, as far as any machine knows."""
+    return [*dict.fromkeys(reason for each in splits for reason in _texts(each.get("reasons")))]
+
+
+def _texts(value: object) -> list[str]:
+    return [*map(str, value)] if isinstance(value, list) else []
+
+
 def about_split(split: Row) -> Iterator[str]:
     """Yield what a split batch has gained and cost. The values may come from another machine."""
     if (saved_s := number(split.get("saved_s"))) is not None:
@@ -70,7 +80,11 @@ def about_split(split: Row) -> Iterator[str]:
             amount = f"about {duration(saved_s)}" if round(saved_s) else "none"
             yield f"time saved over the fastest machine alone: {amount}"
     if split.get("is_exact") is False:
-        yield "the training is not exact: its result may differ from that of the script alone"
+        text = "the training is not exact: its result may differ from that of the script alone"
+        because = ", and because ".join(reasons_of([split]))
+        yield f"{text}, because {because}" if because else text
+    if partial := _texts(split.get("partial")):
+        yield f"these values of the script have covered only this machine's samples: {', '.join(partial)}"
     if left_out := number(split.get("left_out")):
         yield f"SAMPLES WERE LEFT OUT of the training: {left_out:,.0f}"
 
@@ -91,11 +105,13 @@ def differences(own: Row, rank: int, other: Row) -> str:
     return found and f"MACHINE {rank} DIFFERS from this one: {found}. They train together, so check that this is meant"
 
 
-def summary(own: Row, records: Mapping[int, Row]) -> Iterator[str]:
+def summary(own: Row, records: Mapping[int, Row], batch: str = GROW) -> Iterator[str]:
     """Yield the lines that close a run. `own` is this machine's record."""
     totals = own["totals"]
-    length = f" of {own['total']:,}" if own.get("total") else ""
-    verb = "has finished" if own["state"] == "finished" else "is"
+    has_finished = own["state"] == "finished"
+    has_total = own.get("total") and (own.get("step") == own["total"] or not has_finished)  # it may be a guess
+    length = f" of {own['total']:,}" if has_total else ""
+    verb = "has finished" if has_finished else "is"
     yield f"the training {verb} at step {own.get('step') or 0:,}{length}, after {duration(totals['training_s'])} here"
     worked = {rank: mapping(each.get("totals")) for rank, each in records.items()}
     worked = {rank: each for rank, each in worked.items() if each.get("training") == totals["training"]}
@@ -119,8 +135,11 @@ def summary(own: Row, records: Mapping[int, Row]) -> Iterator[str]:
     members = [records[rank] for rank in worked if str(rank) in own.get("members", ())]
     working = [each for each in members if not each.get("idle")]
     saved_s = time_saved(mapping(each.get("split")) for each in furthest(working) or [own])
-    was_exact = is_exact(mapping(each.get("split")) for each in [own, *(records[rank] for rank in worked)])
-    yield from about_split(mapping(own.get("split")) | {"saved_s": saved_s, "is_exact": was_exact})
+    splits = [mapping(each.get("split")) for each in [own, *(records[rank] for rank in worked)]]
+    if batch == SPLIT and unit == "steps" and len(worked) > 1:
+        splits.append({"is_exact": False, "reasons": [HAS_GROWN]})
+    of_all = {"saved_s": saved_s, "is_exact": is_exact(splits), "reasons": reasons_of(splits)}
+    yield from about_split(splits[0] | of_all)
     if unit == "steps" and totals["has_lacked"]:
         yield f"A MACHINE WAS MISSING for a part of the training{_missing_data(totals['data_share'])}"
 

@@ -104,6 +104,7 @@ def _split(launcher: Row, row: Row) -> Row:
     found: Row = {key: number(split.get(key)) for key in ("quota", "saved_s", "left_out")}
     found["samples"] = number(mapping(launcher.get("totals")).get("samples", split.get("samples")))
     found["is_exact"] = split["is_exact"] if isinstance(split.get("is_exact"), bool) else None
+    found["reasons"] = screen.reasons_of([split])
     found["idle"] = str(launcher["idle"]) if launcher.get("idle") else None
     if found["idle"]:
         return found | {"quota": 0.0, "state": str(launcher.get("state", ""))}
@@ -117,7 +118,8 @@ def _furthest(rows: list[Row]) -> Row:
     training = [row for row in working if row["state"] == "training"]
     newest = max(training or working, key=lambda row: row["step"] or 0, default={})
     together = training or screen.furthest(working)
-    return newest | {"saved_s": screen.time_saved(together), "is_exact": screen.is_exact(together)}
+    exactness = {"is_exact": screen.is_exact(together), "reasons": screen.reasons_of(together)}
+    return newest | exactness | {"saved_s": screen.time_saved(together)}
 
 
 def _times(launcher: Row, row: Row) -> Row:

@@ -20,7 +20,8 @@ saved_step, is_saved, saved_by        its checkpoint; whether it has saved in or
 problem, is_held, is_stuck            why a save has failed; whether that keeps it from exiting, and from training too
 members, totals, program, final       for `cli/screen.py`
 split                                 with a split batch: this machine's `quota` of a step and its `samples` so far, and
-                                      the training's `saved_s`, its `left_out` samples and whether it `is_exact`
+                                      the training's `saved_s`, its `left_out` samples, whether it `is_exact`, the
+                                      `reasons` if not, and the script's values that are `partial`
 idle                                  why this machine gets no work, or null
 pid, parent, first_training, script   the process
 """

@@ -40,6 +40,8 @@ class Step(NamedTuple):
     turns: int = 1  # with local steps, quotas need only hold on average over so many steps
     together: int = 0  # if set, so many whole steps in a row must go to one machine
     is_even: bool = False  # a machine's processes need passes of one size, because scripts gather values by sample
+    needs_multiples: bool = False  # a batch stays whole unless it is a multiple of the grain
+    is_one_pass: bool = False  # a process computes all its samples at once, so they should fit into its batch size
 
     @property
     def dealt_turns(self) -> int:
@@ -66,18 +68,22 @@ class Part(NamedTuple):
     samples: Batch
 
 
-def apportion(units: int, costs: Sequence[float]) -> list[int]:
+def apportion(units: int, costs: Sequence[float], limits: Sequence[int] = ()) -> list[int]:
     """Give each unit to the party that would finish it first. So with more units, nobody gets fewer.
 
-    >>> apportion(4, [1.0, 3.0])
-    [3, 1]
+    The `limits` hold if they leave room for all units.
+
+    >>> apportion(4, [1.0, 3.0]), apportion(4, [1.0, 3.0], limits=[2, 2])
+    ([3, 1], [2, 2])
     """
     if len(costs) == 1:
         return [units]
+    limits = limits if limits and sum(limits) >= units else [units] * len(costs)
     speed = sum(1 / cost for cost in costs)
-    counts = [max(0, math.floor(units / speed / cost) - 1) for cost in costs]
+    counts = [min(most, max(0, math.floor(units / speed / cost) - 1)) for cost, most in zip(costs, limits, strict=True)]
     for _ in range(units - sum(counts)):
-        counts[min(range(len(costs)), key=lambda party: (counts[party] + 1) * costs[party])] += 1
+        with_room = (party for party, most in enumerate(limits) if counts[party] < most)
+        counts[min(with_room, key=lambda party: (counts[party] + 1) * costs[party])] += 1
     return counts
 
 
@@ -113,14 +119,14 @@ class Deal(NamedTuple):
     def seconds(self, machines: Sequence[Machine] = ()) -> float:
         """Return a step's computing time, if the machines have these speeds by now."""
         units = self.step.dealt_units
-        counts = apportion(units, self._costs(self.machines))
+        counts = apportion(units, self._costs(self.machines), self._limits)
         times = zip(counts, self._costs(machines or self.machines), strict=True)
         return max(count * cost for count, cost in times if count) * self.step.samples / units
 
     def quotas(self) -> dict[int, float]:
         """Return each machine's part of the samples, by rank."""
         units = self.step.dealt_units
-        counts = iter(apportion(units, self._costs(self.machines)))
+        counts = iter(apportion(units, self._costs(self.machines), self._limits))
         return {each.rank: sum(itertools.islice(counts, self._parties(each))) / units for each in self.machines}
 
     def parts(self, batches: Sequence[Batch], number: int) -> dict[int, list[list[Part]]]:
@@ -132,6 +138,19 @@ class Deal(NamedTuple):
             each.rank: [_joined(itertools.islice(rest, next(counts)), self._room(each)) for _ in range(each.processes)]
             for each in self.machines
         }
+
+    @property
+    def spare_samples(self) -> int:
+        """The number that the processes could take beyond a usual step, with one pass of their batch size each."""
+        return sum(each.processes * each.batch_size for each in self.machines) - self.step.samples
+
+    @property
+    def _limits(self) -> list[int]:
+        step = self.step
+        if not step.is_one_pass or step.dealt_turns > 1 or step.together:
+            return []
+        unit = step.grain or step.batch_size
+        return [each.batch_size // unit for each in self.machines for _ in range(each.processes)]
 
     def _room(self, machine: Machine) -> int:
         return 0 if self.step.is_even and machine.processes > 1 else machine.batch_size
@@ -153,10 +172,13 @@ class Deal(NamedTuple):
     def _in_turn(self, units: int, number: int) -> list[int]:
         costs = self._costs(self.machines)
         earlier = number % self.step.dealt_turns * units
-        return [b - a for a, b in zip(apportion(earlier, costs), apportion(earlier + units, costs), strict=True)]
+        before, after = (apportion(each, costs, self._limits) for each in (earlier, earlier + units))
+        return [b - a for a, b in zip(before, after, strict=True)]
 
     def _cut(self, batch: Batch) -> list[Batch]:
         grain = self.step.grain or len(batch)
+        if self.step.needs_multiples and len(batch) % grain:
+            return [batch]
         borders = [*range(0, max(1, len(batch) - grain + 1), grain), len(batch)]
         return [batch[start:end] for start, end in itertools.pairwise(borders)]
 
@@ -195,11 +217,13 @@ def alone_s(machines: Sequence[Machine], step: Step) -> float:
 
 def useless(machines: Sequence[Machine], step: Step) -> dict[int, str]:
     """Return why each machine that cannot help gets no work, by rank. The slowest go first."""
-    small = [each for each in machines if each.batch_size < step.batch_size and not step.grain]
+    least = step.grain or step.batch_size
+    small = [each for each in machines if each.batch_size < least]
     rest = sorted((each for each in machines if each not in small), key=lambda each: -each.speed)
     if not rest:
         return {}
-    reasons = {each.rank: f"its batch size is below {step.batch_size}, and batches cannot be cut" for each in small}
+    why = f"its batch size is below {least}, and batches cannot be cut{' further' * bool(step.grain)}"
+    reasons = dict.fromkeys((each.rank for each in small), why)
     while len(rest) > 1:
         if Deal.best(rest, step).seconds() < (1 - LEAST_HELP / len(rest)) * Deal.best(rest[:-1], step).seconds():
             break

@@ -46,7 +46,11 @@ NEEDED = {  # by feature and by owner. An owner is a path, a class to call, or a
         "torch.distributed.algorithms.join._JoinConfig": "construct_disabled_join_config",
         "wrapper": "_join_config",
     },
-    "a plain script": {"torch.nn.Module": "_call_impl", "torch.amp.GradScaler": "_found_inf_per_device"},
+    "a plain script": {
+        "torch.nn.Module": "_call_impl",
+        "torch.amp.GradScaler": "_found_inf_per_device",
+        "torch.utils.data.DataLoader": "_get_iterator",
+    },
     "replicate()": {"state": "_param_list _init_args"},
 }
 

@@ -57,6 +57,8 @@ def _torch(module: Any) -> None:
 
 def _loader(module: Any) -> None:
     surround_in_class(module.DataLoader, "__iter__", for_script(SCRIPT.iterate))
+    surround_in_class(module.DataLoader, "__init__", for_script(SCRIPT.make_loader))
+    surround_in_class(module.DataLoader, "_get_iterator", for_script(SCRIPT.watch))  # a subclass may call only this
 
 
 def _dataset(module: Any) -> None:

@@ -1,5 +1,6 @@
 """Reads and sets the global random generators of Python, numpy and torch."""
 
+import copy
 import random
 from collections.abc import Mapping
 from typing import Any
@@ -27,6 +28,11 @@ def read(device: torch.device) -> dict[str, Any]:
 def comparable(device: torch.device) -> dict[str, Any]:
     """Return their states in a form that `==` accepts."""
     return {name: checksum(each) if torch.is_tensor(each) else each for name, each in read(device).items()}
+
+
+def copied(states: Mapping[str, Any]) -> dict[str, Any]:
+    """Return states that no longer lie in a message's buffer."""
+    return copy.deepcopy({name: each.clone() if torch.is_tensor(each) else each for name, each in states.items()})
 
 
 def restore(states: dict[str, Any], device: torch.device) -> None:

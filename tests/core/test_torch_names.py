@@ -37,6 +37,7 @@ OPTIONAL = {  # the code has a fallback for these, or only recognizes them. An o
     "torch._C._functions.NllLossBackward0": """
         _saved_reduction _saved_ignore_index _saved_target _saved_weight _saved_total_weight""",
     "torch.nn.parallel.distributed": "_DDPSink",
+    "torch.utils.data.dataloader": "_next_data _num_yielded _reset _shutdown_workers",
     "torch._compile": "__dynamo_disable",
     "torch._dynamo.eval_frame.OptimizedModule": "_orig_mod",
     "torch.Tensor": "_lazy_clone _is_view _version",
@@ -62,7 +63,7 @@ NOT_TORCHS = """
     _asdict _replace _fields _exit _getframe _forkserver _resource_tracker _reconstruct _target_ _hooks _optimizer_step_
     _from_model_config _processes _commit_hash _Written _keys_to_ignore_on_save _drop_last _current_frames
     _make _metrics _total_train_tokens _buffered_inputs _on_before_batch_transfer _DataLoaderIterDataFetcher _Batches
-    _FabricModule _save_distributed_checkpoint
+    _FabricModule _save_distributed_checkpoint _n_gpu _raw_saved_
 """
 NOT_TORCHS += " ".join(f"{each.needed} {each.needed_for_elastic}".replace(".", " ") for each in SUPPORTED.values())
 ENTRIES = [

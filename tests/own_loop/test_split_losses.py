@@ -1,12 +1,17 @@
 """A batch is only cut if its loss follows from those of its parts."""
 
+import weakref
+from contextlib import nullcontext
+
 import pytest
 import torch
 from torch import nn
 from torch.nn.functional import cosine_similarity, cross_entropy, logsigmoid, mse_loss, normalize
 
+from distsgd.own_loop.split.activations import release
+from distsgd.own_loop.split.gradient_check import Measured, best_way
 from distsgd.own_loop.split.loss_graph import by_its_graph
-from distsgd.own_loop.split.losses import by_trying, tokens_of
+from distsgd.own_loop.split.losses import by_trying, tokens_of, weights_by_way
 from distsgd.own_loop.split.terms import Cutting, Loss
 
 
@@ -25,7 +30,7 @@ LOSSES = {
     "in-batch negatives": (Cutting(Loss.JOINT), lambda y, _: diagonal(normalize(y[:, 0]) @ normalize(y[:, 1]).T)),
     "by broadcasting": (Cutting(Loss.JOINT), lambda y, _: diagonal(cosine_similarity(y[:, :1], y[None, :, 1], -1))),
     "by einsum": (Cutting(Loss.JOINT), lambda y, _: torch.einsum("id,jd->ij", y[:, 0], y[:, 1]).logsumexp(1).mean()),
-    "class weights": (
+    "class weights on some of the labels": (
         Cutting(Loss.JOINT),
         lambda y, labels: cross_entropy(y[:, 0], labels[:, 0], 9 ** torch.arange(9.0)),
     ),
@@ -64,3 +69,54 @@ def test_a_scripts_own_padding_is_found(task):
     batch = words.masked_fill(is_padding, 0), words
     cutting = by_its_graph(cross_entropy(model(words).flatten(0, 1), batch[0].flatten(), ignore_index=0), batch, 6)
     assert tokens_of(batch, cutting, 6) == [2, 3, 4, 5, 6, 7]
+
+
+COUPLED = {
+    "centred outputs": lambda y, _: (y - y.mean(0)).square().mean(),
+    "a softmax over the samples": lambda y, _: y.log_softmax(0)[:, 0].mean(),
+    "Dice": lambda y, labels: 1 - (y[:, 0] * labels).sum() / (y[:, 0].sum() + labels.sum()),
+}
+
+
+@pytest.mark.parametrize("loss", COUPLED.values(), ids=COUPLED)
+def test_a_summand_that_reaches_several_samples_keeps_the_batch_whole(loss):
+    torch.manual_seed(0)
+    labels = torch.arange(6) % 3
+    assert by_its_graph(loss(nn.Linear(4, 3)(torch.randn(6, 4)), labels), [labels], 6) == Cutting(Loss.JOINT)
+
+
+@pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
+@pytest.mark.parametrize("is_known", [True, False])
+def test_gradients_show_class_weights_where_all_samples_have_one_loss(dtype, is_known):
+    """If the weights are not known, no way fits."""
+    torch.manual_seed(0)
+    class_weights = torch.tensor([1.0, 4.0])
+    weight = torch.zeros(16, 2, dtype=dtype, requires_grad=True)
+    whole = {"labels": torch.tensor([0, 0, 0, 1, 1, 1, 1, 1]), "x": torch.randn(8, 16, dtype=dtype)}
+    parts = [{key: each[rows] for key, each in whole.items()} for rows in (slice(3), slice(3, 8))]
+
+    def measured(batch):
+        loss = cross_entropy((batch["x"] @ weight).float(), batch["labels"], class_weights)
+        return Measured(loss.item(), [torch.autograd.grad(loss, weight)[0].flatten().float()])
+
+    ways = weights_by_way(whole, parts, [3, 5], class_weights if is_known else None)
+    found = best_way(ways, measured(whole), [*map(measured, parts)], is_coarse=dtype == torch.bfloat16)
+    assert found == (Cutting(Loss.TOKEN_MEAN, has_class_weights=1) if is_known else Cutting(Loss.JOINT))
+
+
+@pytest.mark.parametrize("has_hooks", [False, True])
+def test_a_pass_without_samples_frees_its_activations_and_computes_no_gradient(has_hooks):
+    model = nn.Sequential(nn.Linear(4, 4), nn.Tanh(), nn.Linear(4, 4), nn.LayerNorm(4, bias=False), nn.Linear(4, 1))
+    kept = []
+    for layer in model[2:]:
+        layer.register_forward_pre_hook(lambda _, inputs: kept.append(weakref.ref(inputs[0].untyped_storage())))
+    with (
+        torch.autograd.graph.saved_tensors_hooks(torch.Tensor.detach, torch.Tensor.detach)
+        if has_hooks
+        else nullcontext()
+    ):
+        loss = model(torch.ones(2, 4)).mean()
+    assert all(each() is not None for each in kept)
+    release(loss)
+    assert all(each() is None for each in kept)
+    assert all(each.grad is None for each in model.parameters())

@@ -24,6 +24,7 @@ class Activity:
     waits: bool = False  # for another worker
     uploads: bool = False  # a model or a checkpoint, which may take any time
     begun: int = 0  # the last step for which it has sent something
+    last_sum: list[int] = field(default_factory=list, kw_only=True)  # that it has begun: its step, and its number
     meeting: list[int] = field(default_factory=list)  # its last `save()` or `averaged()`. Later ones compare as larger
     origin: int | None = None  # of its state, once it has one. All states that descend from one start share it
     stage: int = Stage.WAITING

@@ -91,6 +91,7 @@ class Sums:
         with self.membership.changed:
             before = next((each for each in reversed(self._open) if each.group == group), self.last.get(group))
             place = (before.place[0], before.place[1] + 1) if before and before.place[0] >= step else (step, 0)
+            activity.last_sum = [*place]
             self._open.append(started := OpenSum(x, ranks, group, place, kind))
             if started in self._under_way():
                 self._attempt(started, self.membership.current())

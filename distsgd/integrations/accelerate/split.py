@@ -21,6 +21,7 @@ from distsgd.integrations.schedule_lengths import stated_length
 from distsgd.integrations.script_loop.feeds import SplitBatches
 from distsgd.integrations.script_loop.loop import ScriptLoop
 from distsgd.integrations.split.passes import Passes
+from distsgd.own_loop.split.exactness import Inexact
 
 BY_BATCH = "moves after each batch, and this machine gets fewer", "step it only if accelerator.sync_gradients"
 SEVERAL_BLOCKS = (
@@ -65,6 +66,7 @@ class SplitAccelerator:
         passes = self.passes
         if passes.terms.is_free and passes.current:
             self._check_block()
+        passes.find_partial_values()
         passes.look_at(loss)
         with patched(self, {"is_in_backward": True}):
             passes.backward(backward, loss)
@@ -104,7 +106,7 @@ class SplitAccelerator:
             passes.participant.say(CLEARS_EARLY)
             self._has_warned = True
         if self._has_cleared and passes.split.has_work and not passes.split.is_plain:
-            passes.split.note_inexact()
+            passes.split.note_inexact(Inexact.CLEARED)
 
     def _step_schedule(self, step: Callable[..., None], *arguments: Any, **options: Any) -> None:
         with as_on_first_machine(self.accelerator, self.passes):

@@ -93,17 +93,17 @@ def with_own_batches(loader: Any, generator: torch.Generator | None) -> tuple[An
     """Return a copy of a loader, and the batch sampler that tells it what to read."""
     inner = getattr(loader, "base_dataloader", loader)
     batches = _Batches(inner.batch_sampler)
-    own = _shallow_copy(inner)
+    own = shallow_copy(inner)
     vars(own).update(batch_sampler=batches, _iterator=None, generator=generator)
     if inner is loader:
         return own, batches
-    outer = _shallow_copy(loader)
+    outer = shallow_copy(loader)
     outer.base_dataloader = own
     return outer, batches
 
 
-def _shallow_copy(loader: Any) -> Any:
-    twin = object.__new__(type(loader))
+def shallow_copy(loader: Any, kind: Any = None) -> Any:
+    twin = object.__new__(kind or type(loader))
     vars(twin).update(vars(loader))
     return twin
 

@@ -20,6 +20,8 @@ from distsgd.integrations.elastic.sources import length_of
 from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.pytorch import finding
 from distsgd.integrations.pytorch.drawing import Drawn, NoBatches
+from distsgd.integrations.pytorch.earlier import was_stream
+from distsgd.integrations.pytorch.loaders import ENDLESS, Measured, has_own_iterator, readable
 from distsgd.integrations.pytorch.loops import SETS_RATE, Loop
 from distsgd.integrations.pytorch.progress import Progress
 from distsgd.integrations.pytorch.reading import FromLoader
@@ -60,6 +62,7 @@ class Parts(NamedTuple):
     showing: Showing
     scalers: list[torch.GradScaler]
     wish_to_save: threading.Event
+    has_stated_length: bool  # the loader has the length that its sampler states
 
 
 def assemble(found: Found) -> Parts:
@@ -71,14 +74,21 @@ def assemble(found: Found) -> Parts:
     keeps_steps = sets_rate and found.loop.takes_epoch and team.machines > 1 and not team.has_own_data
     if keeps_steps or not found.loop.takes_epoch:
         team.machines = 1
-    loader = None if found.loader is None else SharedLoader(found.loader, team, seed=0)
+    source = None if found.loader is None else readable(found.loader, team.splits and not was_stream())
+    loader = None if source is None else SharedLoader(source, team, seed=0)
+    measured = source.batch_sampler if source is not None and isinstance(source.batch_sampler, Measured) else None
+    is_endless = measured is not None and measured.length == ENDLESS
+    counts_batches = found.loader is not None and has_own_iterator(found.loader)  # its class may end the epochs
     if passes := loader.passes if loader else None:
         passes.terms.is_free = False
-        passes.terms.may_repeat = found.loop.takes_epoch and not sets_rate
+        passes.terms.may_repeat = found.loop.takes_epoch and not (sets_rate or is_endless or counts_batches)
         passes.terms.needs_graph = found.loop.needs_graph
-        passes.data.sets_epochs = False
+    if passes and passes.data.order:
+        passes.data.order.sets_epochs = False
+        passes.data.order.window = length_of(found.loader) if is_endless and counts_batches else None
     feed: Feed = feed_of(loader) if loader else NoBatches()
-    total = team.total_steps or finding.length_of_training(feed.length)
+    per_epoch = feed.length if not is_endless else length_of(found.loader) if counts_batches else None
+    total = team.total_steps or finding.length_of_training(per_epoch)
     never_ends = loader is not None and feed.length is None and found.loop.takes_epoch
     require(team.total_steps or not never_ends, "the training data", ..., "has no length, so it would never end", TOTAL)
 
@@ -89,7 +99,7 @@ def assemble(found: Found) -> Parts:
     for text in [*_guesses(found, total), *[KEEPS_STEPS] * keeps_steps]:
         participant.say(text)
 
-    progress = Progress(feed, found.optimizers, found.loop.takes_epoch)
+    progress = Progress(feed, found.optimizers, found.loop.takes_epoch, per_epoch)
     length = Length(total if never_ends else None, is_guess=False)
     accumulation = (loader and finding.number(finding.ACCUMULATION)) or 1
     loop = ScriptLoop(participant, feed, length, accumulation, Replay(progress.resumed_at))
@@ -102,16 +112,16 @@ def assemble(found: Found) -> Parts:
     compared = {"number of steps": total, "accumulation": accumulation}
     plan = Plan(total=total, shared=shared, compared=compared, variables=variables, wish_to_save=wish_to_save)
     reading: FromLoader | Drawn
-    if loader:
+    if loader and found.loader is not None:
         loader.begin(participant, plan)
-        reading = FromLoader(stepping, loader.loader, progress.note)
+        reading = FromLoader(stepping, found.loader, progress.note)
     else:
         participant.begin(plan)
         participant.shares.is_used = False
         reading = Drawn(stepping, found.is_vouched or team.has_own_data, progress.note)
     ending.watch(loop, optimizer)
     schedules = Schedules(loop, schedulers, 1.0 if team.splits else _shortening(found, feed, total), total or 0)
-    return Parts(reading, stepping, schedules, Showing(stepping, total), scalers, wish_to_save)
+    return Parts(reading, stepping, schedules, Showing(stepping, total), scalers, wish_to_save, measured is None)
 
 
 def _shortening(found: Found, feed: Feed, total: int | None) -> float:

@@ -1,7 +1,8 @@
 """Serves a script that draws its batches by itself, as nanoGPT does. Each machine gets other random numbers."""
 
+import zlib
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 from torch.utils._pytree import tree_leaves
@@ -12,12 +13,27 @@ from distsgd.integrations.pytorch.stepping import Stepping
 from distsgd.integrations.script_loop.feeds import Position
 from distsgd.own_loop import random_states
 from distsgd.own_loop.fingerprints import fingerprint
+from distsgd.own_loop.split.loss_graph import targets_of
 
 CHECKED_STEPS = 3
 COMPARED_EVERY = 256  # steps, for machines that are added later
 USE_LOADER = "take the batches from a DataLoader"
-EQUAL = "gives its model the same inputs as on another machine, so both do THE SAME WORK"
+USE_START = "begin a new run with distsgd start, and take no batch of that iterator before the loop"
+EQUAL = {
+    "inputs": "gives its model the same inputs as on another machine, so both do THE SAME WORK",
+    "indices": "fetches the same indices as on another machine, so both train on THE SAME SAMPLES",
+    "targets": "has the same labels in a step as on another machine, so both probably train on THE SAME SAMPLES",
+}
+LEAST_LABELS = 8
 SAME = "has no DataLoader, and does not draw each batch with a global generator. All machines would do THE SAME WORK"
+
+
+class Marks(NamedTuple):
+    """The fingerprints of a step's batches. Augmentation changes the inputs, but not the other two."""
+
+    inputs: list[int]
+    indices: list[int]  # that a loader has fetched
+    targets: list[int]
 
 
 class NoBatches:
@@ -63,7 +79,7 @@ class Drawn:
         self._is_in_doubt = not is_vouched and self.loop.participant.rank > 0  # that its batches are random
         self._is_vouched = is_vouched
         self._checked_steps = 0
-        self._inputs: list[int] = []  # their fingerprints, in a step that the machines compare
+        self._marks = Marks([], [], [])  # of a step that the machines compare
         self._generators: object = None  # after the last forward pass, whose dropout does not count
 
     def batches(self, loader: Any, loop: Loop | None, is_in_train_mode: bool) -> None:
@@ -80,14 +96,22 @@ class Drawn:
 
     def after_forward(self, inputs: object) -> None:
         if self._is_compared(self.loop.participant.completed_steps + 1):
-            self._inputs += [fingerprint(each.detach()) for each in tree_leaves(inputs) if torch.is_tensor(each)]
+            tensors = filter(torch.is_tensor, tree_leaves(inputs))
+            self._marks.inputs.extend(fingerprint(each.detach()) for each in tensors)
         if self._is_in_doubt:
             self._generators = self._read_generators()
 
-    def before_backward(self) -> bool:
+    def note_indices(self, indices: Any) -> None:
+        loop = next(running_loops(), None) if self._is_compared(self.loop.participant.completed_steps + 1) else None
+        if loop and loop.trains and torch.is_grad_enabled():
+            self._marks.indices.append(zlib.crc32(repr([*indices]).encode()))
+
+    def before_backward(self, loss: torch.Tensor) -> bool:
         """Return whether this pass belongs to a step. Its forward pass may have been compiled, or in eval mode."""
         if not self._has_begun and any(each.trains for each in running_loops()):
             self._begin_step()
+        if self._is_compared(self.loop.participant.completed_steps + 1):
+            self._marks.targets.extend(fingerprint(each.detach()) for each in targets_of(loss) if _is_telling(each))
         return self._has_begun
 
     def _begin_step(self) -> None:
@@ -101,7 +125,7 @@ class Drawn:
         self._checked_steps += 1
         if self._is_compared(self.loop.participant.completed_steps):
             self._compare_inputs()
-        self._inputs = []
+        self._marks = Marks([], [], [])
 
     def _is_compared(self, step: int) -> bool:
         return step % COMPARED_EVERY == CHECKED_STEPS and not self.loop.is_idle
@@ -109,15 +133,25 @@ class Drawn:
     def _compare_inputs(self) -> None:
         """A script may choose its samples only after the model has run, so its user's word counts."""
         participant = self.loop.participant
-        inputs = participant.gather(self._inputs)
-        own = inputs.get(participant.rank)
-        if own and own in (each for rank, each in inputs.items() if rank < participant.rank):
-            if not self._is_vouched:
-                raise refusal(EQUAL, USE_LOADER, NO_LOADER)
-            participant.say(f"finds that the script {EQUAL}. To its script, each machine has rank 0")
+        marks = {rank: Marks(*each) for rank, each in participant.gather([*self._marks]).items()}
+        earlier = [each for rank, each in marks.items() if rank < participant.rank]
+        for kind, own in zip(Marks._fields, marks.get(participant.rank, ()), strict=False):
+            if own and own in (getattr(each, kind) for each in earlier):
+                if not (self._is_vouched or kind == "targets"):
+                    raise refusal(EQUAL[kind], USE_LOADER if kind == "inputs" else USE_START, NO_LOADER)
+                participant.say(f"finds that the script {EQUAL[kind]}. To its script, each machine has rank 0")
+                return
 
     def close(self) -> None:
         self._steps.close()
 
     def _read_generators(self) -> object:
         return random_states.comparable(torch.device("cuda" if torch.cuda.is_initialized() else "cpu"))
+
+
+def _is_telling(targets: torch.Tensor) -> bool:
+    """Sorted targets may be the same for any samples, as with in-batch negatives."""
+    values = targets.detach().flatten()
+    rises = values[1:] >= values[:-1]
+    falls = values[1:] <= values[:-1]
+    return len(values) >= LEAST_LABELS and not (bool(rises.all()) or bool(falls.all()))

@@ -15,9 +15,9 @@ from functools import cache
 from types import CodeType, FrameType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
+from distsgd.core.source import LOOPS, blocks_around
 from distsgd.core.variables import LIBRARIES, script_frames, variables
 
-LOOPS = ast.For, ast.While, ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp
 COUNTING = {"range", "trange", "zip", "islice"}
 NOT_FOLLOWED = LIBRARIES | sys.stdlib_module_names | {"numpy", "wandb", "lightning", "lightning_fabric"}
 SETS_RATE = "param_groups[...] ="  # among the names of code that assigns to them
@@ -50,9 +50,10 @@ def running_loops() -> Iterator[Loop]:
     """Yield the innermost first. Those of generators do not count, because they only pass batches on."""
     for frame in script_frames():
         code = frame.f_code
-        if code.co_flags & inspect.CO_GENERATOR and code.co_name != "<genexpr>":
+        is_computing = code.co_name == "<genexpr>" and "__iter__" not in code.co_qualname
+        if code.co_flags & inspect.CO_GENERATOR and not is_computing:
             continue
-        for node in _loops_around(code.co_filename, frame.f_lineno):
+        for node in (each for each in blocks_around(code.co_filename, frame.f_lineno) if isinstance(each, LOOPS)):
             key = code.co_filename, frame.f_lineno, node
             if key not in _KNOWN:
                 _KNOWN[key] = _read(node, frame)
@@ -67,22 +68,6 @@ def takes_one_batch() -> bool:
 
 def call_site() -> tuple[tuple[CodeType, int], ...]:
     return tuple((each.f_code, each.f_lineno) for each in script_frames())
-
-
-@cache
-def _tree(file: str) -> ast.AST:
-    with suppress(SyntaxError, ValueError):
-        return ast.parse("".join(linecache.getlines(file)))
-    return ast.Pass()
-
-
-@cache
-def _loops_around(file: str, line: int) -> list[ast.AST]:
-    loops: list[ast.AST] = []
-    for node in ast.walk(_tree(file)):
-        if isinstance(node, (*LOOPS, ast.FunctionDef)) and node.lineno <= line <= (node.end_lineno or 0):
-            loops = [] if isinstance(node, ast.FunctionDef) else [node, *loops]
-    return loops
 
 
 def _read(node: ast.AST, frame: FrameType) -> Loop:

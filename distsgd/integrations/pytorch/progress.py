@@ -22,9 +22,10 @@ OTHER_START = (
 class Progress:
     """The script's own counters at the first and at the latest step of the training. All machines share them."""
 
-    def __init__(self, feed: Feed, optimizers: Sequence[Optimizer], takes_epochs: bool) -> None:
+    def __init__(self, feed: Feed, optimizers: Sequence[Optimizer], takes_epochs: bool, per_epoch: int | None) -> None:
         self.feed = feed
         self.takes_epochs = takes_epochs
+        self.per_epoch = per_epoch  # batches
         self.own = self._counts() | {"has_state": any(each.state for each in optimizers)}
         self.first = self.latest = self.own
         self.batches = 0  # at that latest step
@@ -51,7 +52,7 @@ class Progress:
             return 0
         if not any(ahead.values()):
             return 0
-        places = [ahead[name] * self.feed.length for name in EPOCH if name in ahead and self.feed.length]
+        places = [ahead[name] * self.per_epoch for name in EPOCH if name in ahead and self.per_epoch]
         if not (places and self.takes_epochs):
             moved = {name: self.latest.get(name, 0) - self.first[name] for name in STEP if ahead.get(name)}
             places = [round(ahead[name] * self.batches / count) for name, count in moved.items() if count > 0]

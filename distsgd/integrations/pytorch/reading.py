@@ -93,10 +93,13 @@ class FromLoader:
     def before_forward(self) -> None:
         self._has_forward = True
 
+    def note_indices(self, indices: object) -> None:
+        pass
+
     def after_forward(self, inputs: object) -> None:
         pass
 
-    def before_backward(self) -> bool:
+    def before_backward(self, loss: torch.Tensor) -> bool:
         """Return whether this pass belongs to a step."""
         place = self.loop.place
         self._has_backward = True

@@ -15,36 +15,21 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from distsgd.core.joined import TAKES_PART, joined, noting_refusals
+from distsgd.core.joined import SPLIT, TAKES_PART, joined, noting_refusals
 from distsgd.core.variables import script_frames
-from distsgd.integrations.pytorch.calls import is_scripts
+from distsgd.integrations.patching import surround_in_class
+from distsgd.integrations.pytorch.calls import for_script, is_scripts
+from distsgd.integrations.pytorch.earlier import may_split
+from distsgd.integrations.pytorch.iterators import LazyBatches, Make, Watch, reads_by_hand
 from distsgd.integrations.pytorch.loops import Loop, running_loops, takes_one_batch
 from distsgd.integrations.pytorch.refusals import NAME_LOADER, NAME_MODEL, NO_LOADER, other_optimizer, refusal
 
 if TYPE_CHECKING:
     from distsgd.integrations.pytorch.training import Training
 
-ENDLESS = 10**9  # samples of a sampler that draws at random for ever
+ENDLESS = 10**9  # samples of a sampler that draws at random for ever. With a growing batch, each machine has its own
 ALONE = "takes optimizer steps that distsgd cannot average, so this machine would train alone"
 OUTSIDE = "It does not read its loader inside its loop, or takes the first batch before that loop"
-
-
-class LazyBatches(Iterator[Any]):
-    """A loader's iterator. Only the line that asks for the first batch shows what that is for."""
-
-    def __init__(self, loader: Any, begin: Callable[[object], Iterator[Any]]) -> None:
-        self._loader = loader
-        self._begin = begin
-        self._batches: Iterator[Any] | None = None
-
-    def __len__(self) -> int:
-        return len(self._loader)
-
-    def __next__(self) -> Any:
-        with noting_refusals():
-            if self._batches is None or getattr(self._batches, "is_outdated", False):
-                self._batches = self._begin(self)
-            return next(self._batches)
 
 
 class Script:
@@ -112,29 +97,73 @@ class Script:
                 raise refusal(f"{ALONE}. {OUTSIDE}", NAME_LOADER, NO_LOADER)
             raise refusal(f"{ALONE}. It has no loop that calls a model, backward() and step()", NAME_MODEL)
 
-    def iterate(self, plain: Callable[[Any], Iterator[Any]], loader: Any) -> Iterator[Any]:
-        if self._optimizers or self.training:
-            return LazyBatches(loader, partial(self._batches, plain, loader))
-        return self._unshared_batches(plain, loader)
+    def make_loader(self, make: Callable[..., None], loader: Any, *arguments: Any, **options: Any) -> None:
+        make(loader, *arguments, **options)
+        kind = type(loader)
+        if reads_by_hand(kind) and not hasattr(kind.__iter__, "__wrapped__") and _splits():
+            surround_in_class(kind, "__iter__", for_script(self._iterate_by_hand))
 
-    def _unshared_batches(self, plain: Callable[[Any], Iterator[Any]], loader: Any) -> Iterator[Any]:
-        batches = plain(loader)
+    def iterate(self, plain: Make, loader: Any) -> Iterator[Any]:
+        """An iterator that is made before the training loop draws its seed at once, as without distsgd."""
+        is_early = _splits() and not any(each.trains for each in running_loops())
+        if self.training or (self._optimizers and not is_early):
+            return LazyBatches(loader, partial(self._batches, plain, loader))
+        if self._is_plain is False:
+            return plain(loader)
+        batches = self.watch(plain, loader, is_unshared=True)
+        if not (self._optimizers and hasattr(batches, "_next_data")):
+            self._unshared.add(batches)
+        return batches
+
+    def _iterate_by_hand(self, plain: Make, loader: Any) -> Iterator[Any]:
+        def begin(lazy: object) -> Iterator[Any]:
+            from distsgd.integrations.split.order import Begun
+
+            shared = self._shared(loader, lazy, lambda: Begun(iter(loader.batch_sampler))) if may_split() else None
+            return iter(plain(loader)) if shared is None else shared
+
+        return plain(loader) if self._is_plain is False else LazyBatches(loader, begin)
+
+    def watch(self, plain: Make, loader: Any, is_unshared: bool = False) -> Iterator[Any]:
+        """Return one of torch's own iterators. If it `is_unshared`, it keeps a script from counting as one without."""
+
+        def share(iterator: Any, begun: Callable[[], Any]) -> Iterator[Any] | None:
+            is_wanted = (self._optimizers or self.training) and (may_split() or is_lazy)
+            shared = self._shared(loader, iterator, begun) if is_wanted else None
+            if shared is not None:
+                self._unshared.discard(iterator)
+            elif is_unshared:
+                self._unshared.add(iterator)
+            return shared
+
+        is_lazy = is_unshared and bool(self._optimizers)
+        return Watch(plain, loader, share, self._note_indices).iterator()
+
+    def _batches(self, plain: Make, loader: Any, lazy: object) -> Iterator[Any]:
+        if (shared := self._shared(loader, lazy, lambda: None)) is not None:
+            return shared
+        is_drawn = self.training is not None and self.training.parts.reading.loader is None
+        batches = Watch(plain, loader, lambda *_: None, self._note_indices).iterator() if is_drawn else plain(loader)
         self._unshared.add(batches)
         return batches
 
-    def _batches(self, plain: Callable[[Any], Iterator[Any]], loader: Any, lazy: object) -> Iterator[Any]:
+    def _note_indices(self, indices: object) -> None:
+        if self.training and indices is not None:
+            self.training.parts.reading.note_indices(indices)
+
+    def _shared(self, loader: Any, iterator: object, begun: Callable[[], Any]) -> Iterator[Any] | None:
+        """Return the training's batches if the script wants this loader's for that. They may begin the training."""
         import torch
 
         loop = next(running_loops(), None) if torch.is_grad_enabled() and not takes_one_batch() else None
         if loop and self._optimizers and self._is_for_training(loader, loop):
             is_endless = getattr(loader.sampler, "replacement", False) and len(loader.sampler) >= ENDLESS
-            is_shared = not is_endless and _setting("loader") != "none"
-            if is_shared and itertools.cycle in map(type, gc.get_referrers(lazy)):
+            is_shared = (may_split() or not is_endless) and _setting("loader") != "none"
+            if is_shared and itertools.cycle in map(type, gc.get_referrers(iterator)):
                 remedy = "yield from the loader inside `while True` instead"
                 raise refusal("keeps its batches in itertools.cycle(), so they cannot be divided again", remedy)
             self._begin(loop, loader if is_shared else None, is_vouched=True)
-        shared = self.training.batches(loader, loop) if self.training else None
-        return self._unshared_batches(plain, loader) if shared is None else shared
+        return self.training.batches(loader, loop, begun()) if self.training else None
 
     def _is_for_training(self, loader: Any, loop: Loop) -> bool:
         """One function may serve the training and the evaluation. Then the model's mode tells them apart."""
@@ -191,6 +220,11 @@ class Script:
         from distsgd.integrations.pytorch.training import Training
 
         self.training = Training(Found(optimizers, models, loader, loop, is_vouched), self.stop_watching_forward)
+
+
+def _splits() -> bool:
+    launcher = joined()
+    return launcher is not None and launcher.batch == SPLIT
 
 
 def _setting(key: str) -> str | None:

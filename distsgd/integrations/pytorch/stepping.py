@@ -65,7 +65,7 @@ class Stepping:
             name = type(next(iter(self._uncalled))).__name__
             raise refusal(f"has several optimizers, and has left out a step of its {name}", TOGETHER)
 
-    def backward(self, backward: Callable[[Tensor], object], loss: Tensor) -> None:
+    def backward(self, backward: Callable[[Tensor], object], loss: Tensor, unscaled: Tensor | None = None) -> None:
         self.backward_passes += 1
         if self.loop.is_idle:
             return
@@ -76,8 +76,9 @@ class Stepping:
                 return
             if loss.numel() != 1:
                 raise refusal("calls backward() on a tensor that is not a loss", "use --batch grow")
+            self.passes.find_partial_values()
             self.passes.look_at(loss)
-            self.passes.backward(backward, loss)
+            self.passes.backward(backward, loss, unscaled)
 
     def settle(self) -> None:
         """Call this before the gradient is used. It is averaged now if the step has fewer passes than expected."""

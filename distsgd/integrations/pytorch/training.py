@@ -23,6 +23,7 @@ from distsgd.integrations.pytorch.refusals import other_optimizer, refusal
 from distsgd.integrations.pytorch.shortcuts import Shortcuts
 from distsgd.integrations.script_loop import ending
 from distsgd.integrations.script_loop.loop import Place
+from distsgd.integrations.split.order import Begun
 from distsgd.own_loop.participant.terms import Phase
 
 
@@ -39,11 +40,13 @@ class Training:
         self._trained = finding.parameters_of(*found.optimizers)
         self._shortcuts = Shortcuts(self._trained, found.loop)
         self._learns_in_train_mode = self._is_in_train_mode  # at its last backward pass
+        self._scaled: tuple[Any, Any] = None, None  # the last loss that a GradScaler has returned, and its original
         self._patches = ExitStack()
         arounds: list[tuple[Any, str, Around]] = [
             (Tensor, "backward", self._backward),
             *((each, "step", partial(self._step, each)) for each in found.optimizers),
             *((kind, "step", parts.schedules.step) for kind in {*map(type, parts.schedules.schedulers)}),
+            (torch.GradScaler, "scale", self._scale),
             (torch.GradScaler, "step", self._scaled_step),
             (torch.GradScaler, "unscale_", self._use_scaler),
             (torch.GradScaler, "update", self._use_scaler),
@@ -72,9 +75,11 @@ class Training:
         self.loop.files.stop_guarding()
         self._patches.close()
 
-    def batches(self, loader: DataLoader[Any], loop: Loop | None) -> Iterator[Any] | None:
+    def batches(self, loader: DataLoader[Any], loop: Loop | None, begun: Begun | None) -> Iterator[Any] | None:
         """Return None if each machine should read all of this loader."""
         shared = self.parts.reading.batches(loader, loop, self._is_in_train_mode)
+        if shared is not None and (passes := self.parts.stepping.passes) and passes.data.order:
+            passes.data.order.begun = begun
         if shared is None and not (loop and loop.trains) and not takes_one_batch():
             self.parts.showing.before_reading()
         return shared
@@ -118,9 +123,11 @@ class Training:
             self.participant.hide_average()
 
     def _backward(self, backward: Callable[..., None], loss: Tensor, *arguments: Any, **options: Any) -> None:
+        unscaled = self._scaled[1] if loss is self._scaled[0] else None
+        self._scaled = None, None
         self._on_backward()
         self.parts.stepping.check_last_step()
-        if not self.parts.reading.before_backward():  # as for a saliency map
+        if not self.parts.reading.before_backward(loss):  # as for a saliency map
             with self.participant.accumulating():
                 backward(loss, *arguments, **options)
             return
@@ -131,7 +138,11 @@ class Training:
         elif loss.numel() == 1:
             scales = [each.scale(torch.ones_like(loss)) for each in self.parts.scalers]
             self.participant.note_loss(loss.detach() / math.prod(scales) if scales else loss)
-        self.parts.stepping.backward(lambda weighted: backward(weighted, *arguments, **options), loss)
+        self.parts.stepping.backward(lambda weighted: backward(weighted, *arguments, **options), loss, unscaled)
+
+    def _scale(self, scale: Callable[..., Any], scaler: Any, outputs: Any) -> Any:
+        self._scaled = scale(scaler, outputs), outputs
+        return self._scaled[0]
 
     def _step(self, optimizer: Optimizer, _: object, closure: object = None, **options: Any) -> None:
         """Fabric passes a closure that is None."""
@@ -183,4 +194,5 @@ class Training:
 
     def _measure(self, measure: Callable[[Any], int], loader: DataLoader[Any]) -> int:
         reading = self.parts.reading
-        return self.loop.apparent_length() if loader is reading.loader and reading.is_shared else measure(loader)
+        is_ours = loader is reading.loader and reading.is_shared and self.parts.has_stated_length
+        return self.loop.apparent_length() if is_ours else measure(loader)

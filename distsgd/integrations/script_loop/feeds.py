@@ -9,6 +9,7 @@ from typing import Any, Protocol
 from distsgd.integrations.elastic.loader import SharedLoader
 from distsgd.integrations.script_loop.best_values import BestValues
 from distsgd.integrations.split.passes import Passes
+from distsgd.own_loop.split.exactness import Inexact
 
 COUNTS_TWICE = "repeats a step, whose batches its script counts twice. That may regroup this epoch's last batches"
 
@@ -131,7 +132,7 @@ class SplitBatches:
             position.batches = max(self._first_of_step, epoch * per_epoch)
             if passes.split.accumulates_by_hand:
                 passes.participant.say(COUNTS_TWICE)
-                passes.split.note_inexact()
+                passes.split.note_inexact(Inexact.REPEATED)
 
     def trial(self) -> Iterator[Any]:
         with closing(self.passes.trial()) as batches:

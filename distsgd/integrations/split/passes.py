@@ -18,9 +18,13 @@ from distsgd.core.quotas import Batch
 from distsgd.errors import LoopError, require
 from distsgd.integrations.elastic.sources import Indexed, length_of
 from distsgd.integrations.split.data import IndexedData, StreamedData
+from distsgd.integrations.split.partial_values import partial_values
 from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.split import losses
-from distsgd.own_loop.split.loss_graph import by_its_graph, is_sum_divided_by
+from distsgd.own_loop.split.activations import release
+from distsgd.own_loop.split.exactness import Inexact
+from distsgd.own_loop.split.looks import Looks
+from distsgd.own_loop.split.loss_graph import class_weights_of, is_sum_divided_by
 from distsgd.own_loop.split.settings import Settings
 from distsgd.own_loop.split.shape import Shape, agreed_shape
 from distsgd.own_loop.split.terms import Cutting, Loss, Terms
@@ -62,7 +66,8 @@ class Passes:
         self.own = Shape(length, self.data.batch_size, accumulation, processes)
         self.shape = agreed_shape(self.own, launcher)
         self.length = self.shape.length_with(accumulation)
-        self.terms = Terms(shape=self.shape, own=self.own, is_free=True, find_cutting=lambda: self._seen)
+        self._looks = Looks()
+        self.terms = Terms(shape=self.shape, own=self.own, is_free=True, find_cutting=lambda: self._looks.cutting)
         self.scale = accumulation / self.shape.accumulation  # the framework divides each loss by its own accumulation
         self.current: Pass | None = None
         self.work = Work([], [], [], 0.0)
@@ -74,12 +79,13 @@ class Passes:
         self._gathers = False  # the script takes all batches of a step first
         self._has_gap = False  # the script has left a pass of this step without computing it
         self._has_skipped = False
-        self._seen = Cutting()
+        self._has_read_script = False
         self._divides_by_setting: bool | None = None  # only a part of a batch shows that
         self._place = 0, 0, 0
         self._forecast: Callable[[], Iterator[Batch]] = lambda: iter(())
         self._read: deque[Any] = deque()
-        self._tokens: list[list[int]] = []
+        self._labels: list[Tensor] = []
+        self._class_weights: Tensor | None = None
         self._weights: list[float] = []
 
     def attach(self, participant: Participant) -> dict[str, object]:
@@ -90,7 +96,8 @@ class Passes:
         fits = self.terms.is_free or self.own.accumulation == accumulation
         require(fits, "accumulation", self.own.accumulation, problem, "use the same batch size on all machines")
         together = math.lcm(data.repeats, accumulation) // accumulation if data.repeats > 1 or data.has_groups else 0
-        self.terms.grain = 0 if self._is_stream else 1
+        self.terms.grain *= not self._is_stream
+        self.terms.may_grow = False
         self.terms.together = together
         self.participant = participant
         self.split = participant.split(self.terms, self._settings)
@@ -112,13 +119,15 @@ class Passes:
             -(-length * shape.accumulation // self.own.accumulation) if length else sys.maxsize,
         )
 
-        def step_at(start: int) -> list[Batch]:
-            return self.data.batches(start, min(start + count, end), shape.processes)
+        def steps_from(start: int) -> Iterator[Any]:
+            places = (range(each, min(each + count, end)) for each in range(start, max(end, first + 1), count))
+            return itertools.takewhile(_is_known, (self.data.batches(each, shape.processes) for each in places))
 
         self._place = epoch, place, length or 0
-        self.data.enter(epoch, self.split, self.participant)
-        self.work = work = self.split.share(step_at(first), was_read=self.terms.reads_ahead and place > 0)
-        self._forecast = lambda: self.split.forecast(map(step_at, range(first + count, end, count)))
+        needed = range(first, min(first + count + self.terms.reads_ahead, end))
+        self.data.enter(epoch, needed, self.split, self.participant)
+        self.work = work = self.split.share(next(steps_from(first)), was_read=self.terms.reads_ahead and place > 0)
+        self._forecast = lambda: self.split.forecast(steps_from(first + count))
         self.data.expect(work.batches, self._forecast, self.split.is_plain)
         self.accumulated = min(count, end - first)
         self.left = len(work.batches)
@@ -126,10 +135,13 @@ class Passes:
         self._has_gap = False
         self._read.clear()
         self._weights = []
-        self._tokens = []
-        if self.split.needs_tokens:
-            pairs = zip(self.read_ahead(self.left), work.batches, strict=True)
-            self._tokens = [losses.tokens_of(each, self.split.dealer.agreed.cutting, len(own)) for each, own in pairs]
+        self._labels = []
+        if self.split.needs_tokens:  # a script may take them out of its batch
+            self._labels = [losses.labels_of(each, self._cutting) for each in self.read_ahead(self.left)]
+
+    @property
+    def _cutting(self) -> Cutting:
+        return self.split.dealer.agreed.cutting
 
     def read_ahead(self, count: int) -> list[Any]:
         """Return the batches of the next passes."""
@@ -179,7 +191,7 @@ class Passes:
 
     def _note_skipping(self) -> None:
         """Alone, the script would have skipped the whole batch, and its step."""
-        self.split.note_inexact()
+        self.split.note_inexact(Inexact.SKIPPED)
         if not self._has_skipped:
             self.participant.say(SKIPS)
         self._has_skipped = True
@@ -187,8 +199,8 @@ class Passes:
     def put_back(self) -> None:
         """Forget a step at whose first batch the script has only looked. Alone, it would now shuffle again."""
         self.abandon()
-        if self.participant.completed_steps == 0:
-            self.data.forget_epoch()
+        if self.participant.completed_steps == 0 and self.data.order:
+            self.data.order.epoch = -1
 
     def abandon(self) -> None:
         self.current = None
@@ -228,15 +240,19 @@ class Passes:
         if (current := self.current) is None or not loss.grad_fn:
             return
         size = self.shape.batch_size
-        if self._seen.loss == Loss.UNKNOWN and current.samples > 1:
-            self._seen = by_its_graph(loss, current.batch, current.samples)
-        is_mean = self.split.dealer.agreed.cutting.loss == Loss.MEAN
-        if is_mean and current.samples != size and self._divides_by_setting is None:
+        self._looks.look_at(loss, current.batch, current.samples, not self.participant.processes.are_sharded)
+        if self._cutting.loss == Loss.MEAN and current.samples != size and self._divides_by_setting is None:
             self._divides_by_setting = is_sum_divided_by(loss, size)
             self._weights = []
 
-    def backward(self, backward: Callable[[Tensor], object], loss: Tensor) -> None:
-        """Run the current pass's `backward` on its weighted loss."""
+    def find_partial_values(self) -> None:
+        """Call this inside the `backward` of a script that has its own loop."""
+        if not self._has_read_script:
+            self.terms.partial, self.terms.of_loss = partial_values()
+        self._has_read_script = True
+
+    def backward(self, backward: Callable[[Tensor], object], loss: Tensor, unscaled: Tensor | None = None) -> None:
+        """Run the current pass's `backward` on its weighted loss. A GradScaler may have scaled the script's own."""
         if self.current is None and self.left:  # its step has begun again
             return
         if self.current is None or self.current.is_trial:
@@ -245,16 +261,19 @@ class Passes:
         if self.current.has_backward and not (self._latest[0].has_backward or self._gathers):
             self._refuse_other_machines()
         self.current.has_backward = True
+        if self._cutting.has_class_weights and loss.grad_fn:
+            self._class_weights = class_weights_of(loss)
         weight = self._weight_of(self.current.number)
         with self.participant.accumulating() if self.left else nullcontext():
             if self.is_idle and self.terms.needs_graph:
                 backward(loss * 0)
             elif self.is_idle:
+                release(loss, may_differentiate=not self.participant.processes.are_sharded)
                 backward(torch.zeros((), device=loss.device, requires_grad=True))
                 self.split.pass_without_samples()
             else:
                 backward(loss if weight == 1 else loss * weight)
-        self.split.note_loss(loss, 0.0 if self.is_idle else weight)
+        self.split.note_loss(loss if unscaled is None else unscaled, 0.0 if self.is_idle else weight)
 
     def _refuse_other_machines(self) -> None:
         """One batch has had no backward pass, and the next has its second. The first machine can train on alone."""
@@ -265,7 +284,10 @@ class Passes:
 
     def _weight_of(self, number: int) -> float:
         """This may wait for the others' counts of tokens, so it comes only once the script really computes."""
-        self._weights = self._weights or self.split.weights(self.work, self._tokens, bool(self._divides_by_setting))
+        if not self._weights:
+            pairs = zip(self._labels, self.work.batches, strict=False)
+            tokens = [losses.counted(labels, self._cutting, len(own), self._class_weights) for labels, own in pairs]
+            self._weights = self.split.weights(self.work, tokens, bool(self._divides_by_setting))
         return self.scale * self._weights[number]
 
     def is_complete(self) -> bool:
@@ -275,3 +297,7 @@ class Passes:
             return True
         self.open(*self._place)
         return False
+
+
+def _is_known(batches: list[Batch] | None) -> bool:
+    return batches is not None

@@ -2,14 +2,17 @@
 
 import dataclasses
 import re
+import sys
 from typing import Any
 
 import transformers
 from transformers import TrainingArguments
 
-from distsgd.errors import require
+from distsgd.core.joined import joined
+from distsgd.errors import ConfigError, require
 from distsgd.integrations.elastic.loader import DATA_PARALLEL
 from distsgd.integrations.supported import SUPPORTED, unsupported
+from distsgd.own_loop.watch import log
 
 COMPARED = (
     *("per_device_train_batch_size", "gradient_accumulation_steps", "seed", "data_seed", "max_grad_norm"),
@@ -17,16 +20,31 @@ COMPARED = (
     *("eval_strategy", "eval_steps", "eval_delay", "save_strategy", "save_steps"),
     *("load_best_model_at_end", "metric_for_best_model", "greater_is_better"),
 )
-OF_THE_MACHINE = re.compile(r"dir|path|proc|cache|vllm|offload|worker|host|port$|^ray_|_token$|^fp8")
+OF_THE_MACHINE = re.compile(r"dir|path|proc|cache|vllm|offload|worker|host|port$|^ray_|_token$|^fp8|^pad_to_multiple")
 
 
 def check_arguments(trainer: Any, splits: bool = False) -> None:
     if splits and tuple(map(int, re.findall(r"\d+", transformers.__version__)[:2])) < SUPPORTED["transformers"].oldest:
         raise unsupported("transformers", "counts a step's tokens in another way than a split batch needs")
+    if splits:
+        _check_unsloth()
     problem = "would change the batch size on one machine only"
     require(not trainer.args.auto_find_batch_size, "auto_find_batch_size", True, problem, "set the batch size")
     if trainer.args.load_best_model_at_end and not hasattr(trainer.state, "best_global_step"):
         raise unsupported("transformers", "does not record the best step, which load_best_model_at_end needs here")
+
+
+def _check_unsloth() -> None:
+    """Its fused loss used to ignore any factor, so n machines got 1/n of the gradient. One machine needs none."""
+    version = str(getattr(sys.modules.get("unsloth_zoo"), "__version__", ""))
+    if not version or tuple(map(int, re.findall(r"\d+", version)[:2])) >= (2026, 5):
+        return
+    problem = "ignores the weight of a machine's loss, so no machine can be added"
+    error = ConfigError("unsloth_zoo", version, problem, "pip install 'unsloth_zoo>=2026.5.1' on all machines")
+    launcher = joined()
+    if launcher and launcher.rank > 0:
+        raise error
+    log.warning("distsgd: %s", error)
 
 
 def compared(trainer: Any, has_own_data: bool, splits: bool = False) -> dict[str, object]:
@@ -42,7 +60,7 @@ def compared(trainer: Any, has_own_data: bool, splits: bool = False) -> dict[str
         del values["per_device_train_batch_size"], values["gradient_accumulation_steps"]
     elif has_own_data:
         del values["per_device_train_batch_size"], values["seed"], values["data_seed"]
-    elif args.n_gpu > 1:
+    if args.n_gpu > 1 and (splits or not has_own_data):
         values[DATA_PARALLEL] = f"{args.n_gpu} GPUs in one process, and so {args.n_gpu} times the batch"
     values = {name: getattr(each, "value", each) for name, each in values.items()}
     return {"trainer": type(trainer).__name__, **values}

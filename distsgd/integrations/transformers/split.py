@@ -12,12 +12,9 @@ import torch
 from torch import Tensor
 
 from distsgd.integrations.patching import patched
-from distsgd.integrations.seeding import seeded
 from distsgd.integrations.split.passes import Passes
-from distsgd.own_loop.split import losses
-from distsgd.own_loop.split.terms import Cutting, Loss
-
-MOST_TRIED = 8  # samples, whose loss is compared with that of their parts
+from distsgd.integrations.transformers.cutting import CuttingCheck
+from distsgd.own_loop.split.terms import Cutting
 
 
 class SplitTrainer:
@@ -30,6 +27,11 @@ class SplitTrainer:
         self._compute = compute
         self._items: Any = None  # by which each loss is divided
         passes.terms.find_cutting = self._try_cutting
+        passes.terms.grain *= max(1, trainer.args.n_gpu)  # Trainer assumes that DataParallel fills all its GPUs
+        passes.terms.needs_multiples = trainer.args.n_gpu > 1
+        passes.terms.partial += ["the metrics that TRL adds to the log"] * ("_metrics" in vars(trainer))
+        if getattr(trainer.args, "include_num_input_tokens_seen", False) not in (False, "no"):
+            passes.terms.partial.append("num_input_tokens_seen")
         passes.scale = 1.0
 
     def time_passes(self) -> None:
@@ -94,11 +96,12 @@ class SplitTrainer:
         self._items = self._items_in(batches)
         if self._items is None or (passes.split.is_plain and passes.work.fraction == 1):
             return batches
-        with patched(args, {"average_tokens_across_devices": False}):
+        with patched(args, {"average_tokens_across_devices": False, "_n_gpu": min(args.n_gpu, 1)}):
             own = self._items_in([each for each, parts in zip(batches, passes.work.parts, strict=True) if parts])
         [total] = passes.split.totals([0.0 if own is None else float(torch.as_tensor(own).sum())], passes.work)
         total *= passes.own.processes / passes.shape.processes
-        total /= 1 if args.average_tokens_across_devices else args.world_size * max(1, args.n_gpu)
+        if not args.average_tokens_across_devices:
+            total = total // args.n_gpu if args.n_gpu > 1 else total / args.world_size  # as Trainer rounds
         self._items = torch.full_like(torch.as_tensor(self._items), max(total, 1e-9), dtype=torch.float32)
         return batches
 
@@ -107,32 +110,6 @@ class SplitTrainer:
         own = vars(self.trainer)
         return {name: copy.deepcopy(own[name]) for name in ("_metrics", "_total_train_tokens") if name in own}
 
-    def _is_coarse(self) -> bool:
-        args = self.trainer.args
-        is_narrow = any(each.itemsize < 4 for each in self.trainer.model.parameters())
-        return bool(args.fp16 or args.bf16 or is_narrow or args.device.type != "cpu")
-
     def _try_cutting(self) -> Cutting:
-        trainer = self.trainer
-        samples = self.passes.data.examples(max(3, min(self.passes.own.batch_size, MOST_TRIED)))
-        border = max(1, (len(samples) - 1) // 2)
-        modes = {each: each.training for each in trainer.model.modules()}
-
-        def loss_of(batch: Any) -> float:
-            with trainer.compute_loss_context_manager():
-                inputs = trainer._prepare_inputs(copy.copy(batch))
-                return float(trainer.compute_loss(trainer.model, inputs, num_items_in_batch=items).mean())
-
-        with seeded(0), torch.no_grad(), patched(trainer, self._spare_metrics()):
-            trainer.model.eval()
-            try:
-                whole, again, *parts = self.passes.examples(samples, samples, samples[:border], samples[border:])
-                if not all(map(torch.equal, losses.tensors_in(whole), losses.tensors_in(again))):  # as with MLM's masks
-                    parts = [{key: whole[key][rows] for key in whole} for rows in (slice(border), slice(border, None))]
-                items = self._items_in([whole])
-                return losses.by_trying(loss_of, whole, parts, [border, len(samples) - border], self._is_coarse())
-            except Exception:  # it may need batches of its own size, or have no loss outside of training
-                return Cutting(Loss.JOINT)
-            finally:
-                for each, mode in modes.items():
-                    each.training = mode
+        with patched(self.trainer, self._spare_metrics()):
+            return CuttingCheck(self.trainer, self.passes, self._items_in).find()

@@ -64,8 +64,10 @@ def end_for_all(membership: Membership, step: int) -> list[int]:
     why = f"the script of worker {membership.rank} {HAS_ENDED} at step {step}"
 
     def trains_on(status: dict[str, Any]) -> bool:
+        """All scripts may end inside a step that they have begun, as after a batch that they only accumulate."""
         other = Activity.of(status)
-        return other.meeting > own.meeting or other.begun > step or status.get("step", 0) > membership.step
+        has_sent_more = other.begun > max(own.begun, step) or other.last_sum > max(own.last_sum, [step + 1])
+        return other.meeting > own.meeting or has_sent_more or status.get("step", 0) > membership.step
 
     def verdict() -> list[int] | None:
         missing = _missing(membership)

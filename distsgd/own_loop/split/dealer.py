@@ -1,10 +1,10 @@
 """Lets the members agree on a deal: before each step, or with local steps after each mean."""
 
 import math
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, InitVar, dataclass, field
+from functools import reduce
+from operator import or_
 from typing import Any, NamedTuple
-
-from torch.nn.modules.batchnorm import _BatchNorm
 
 from distsgd.core import quotas
 from distsgd.core.joined import noting_refusals
@@ -13,7 +13,9 @@ from distsgd.core.survival import methods_in
 from distsgd.errors import require
 from distsgd.own_loop.auto.chooser import Chooser
 from distsgd.own_loop.split import choice, messages
+from distsgd.own_loop.split.batch_norm import LEAST_SAMPLES, BatchNorms
 from distsgd.own_loop.split.debts import Debts
+from distsgd.own_loop.split.exactness import Inexact
 from distsgd.own_loop.split.polling import poll
 from distsgd.own_loop.split.settings import Settings
 from distsgd.own_loop.split.speed import Speed
@@ -24,6 +26,7 @@ from distsgd.own_loop.together import say
 UNTIMED = 3  # a machine that could not time itself begins as if it were so many times slower than the fastest
 USUAL_TURNS = 8  # of the local steps that "auto" would choose
 LONE_STEPS = 32  # between two deals of a machine that is alone
+PLAIN_WHEN_ALONE = choice.LOCAL, "local_sgd"
 DRIFT = 1.5  # "auto" chooses again once a step's computing time has changed so much
 
 
@@ -38,7 +41,8 @@ class Report(NamedTuple):
     is_new: float  # it has joined since the last deal
     spent_s: float  # on computing and waiting, per step since the last deal
     lr: float
-    was_exact: float  # only a machine whose script has skipped a batch knows of that at first
+    inexact: float  # only a machine whose script has skipped a batch knows of that at first
+    has_batch_norm: float
 
 
 @dataclass
@@ -54,12 +58,19 @@ class Agreed:
     balance: Balance = field(default_factory=Balance)
     waiting_s: float = math.inf  # in a step of the present members, on average
     earlier_waiting_s: float = math.inf  # the same before the newest one came
-    was_exact: bool = True  # in all steps so far
+    was_exact: InitVar[bool] = True  # all that f0c11475 has stored
+    _: KW_ONLY
+    inexact: int = 0  # the `Inexact` of all steps so far
+    has_batch_norm: bool = False  # that is not frozen
+    is_forced: bool = False  # batches are cut although their loss speaks against it
+
+    def __post_init__(self, was_exact: bool) -> None:
+        self.inexact = self.inexact or (0 if was_exact else int(Inexact.UNRECORDED))
 
     def state_dict(self) -> dict[str, Any]:
         deal = self.deal and [[*map(list, self.deal.machines)], [*self.deal.step]]
         parts = {"cutting": [*map(int, self.cutting)], "debts": vars(self.debts), "balance": [*self.balance]}
-        return vars(self) | parts | {"deal": deal}
+        return vars(self) | parts | {"deal": deal, "was_exact": not self.inexact}
 
     @classmethod
     def of(cls, state: dict[str, Any]) -> "Agreed":
@@ -86,8 +97,8 @@ class Dealer:
         self.met_at = -1  # the completed steps when the members last changed
         self.changes = 0  # of the deal or the members
         self.blames_link = False  # for the last machine that got no work
+        self.batch_norms = BatchNorms(stepper.flat.model)
         self._life: object = None
-        self._has_batch_norm = any(isinstance(each, _BatchNorm) for each in stepper.flat.model.modules())
         self._announcer = messages.Announcer(lambda text: say(stepper, text), stepper.worker.rank)
 
     @property
@@ -106,11 +117,25 @@ class Dealer:
         """Batches count as cuttable until the loss says otherwise."""
         terms = self.terms
         batches = terms.shape.processes * (terms.shape.accumulation if terms.is_free else 1)
-        may_cut = self.settings.cut is not False and self.agreed.cutting.loss != Loss.JOINT and not terms.together
-        grain = terms.grain * (1 + self._has_batch_norm) * may_cut
-        step = Step(batches, terms.shape.batch_size, grain, self.rounds[0], terms.together, terms.is_free)
+        step = Step(batches, terms.shape.batch_size, self._grain, self.rounds[0], terms.together, terms.is_free)
+        step = step._replace(needs_multiples=terms.needs_multiples, is_one_pass=not (terms.is_free or terms.may_grow))
         turns = max(step.turns, USUAL_TURNS, 2 * terms.together)
         return step._replace(turns=turns) if self.chooser and step.units == 1 else step
+
+    @property
+    def _grain(self) -> int:
+        terms = self.terms
+        if self.settings.cut is False or self.agreed.cutting.loss == Loss.JOINT or terms.together:
+            return 0
+        if self._spares_batch_norm:
+            return 0
+        return terms.grain * (1 if not self.agreed.has_batch_norm else 2 if self.settings.cut else LEAST_SAMPLES)
+
+    @property
+    def _spares_batch_norm(self) -> bool:
+        """Whether batches stay whole because their halves would be too small for BatchNorm."""
+        is_small = 2 * self.terms.grain <= self.terms.shape.batch_size < 2 * LEAST_SAMPLES * self.terms.grain
+        return self.agreed.has_batch_norm and is_small and self.settings.cut is None
 
     @property
     def is_due(self) -> bool:
@@ -123,13 +148,27 @@ class Dealer:
 
     @property
     def is_exact(self) -> bool:
-        """Whether the steps are those of the script alone, up to rounding and random numbers."""
-        deal = self.agreed.deal
-        if deal and self._joins_batches(deal):
-            return False
-        if deal is None or len(deal.machines) == 1:
-            return self.stepper.method.shares_gradients or self.stepper.method.name in (choice.LOCAL, "local_sgd")
-        return self.stepper.method.keeps_workers_equal and not (deal.step.grain and self._has_batch_norm)
+        return not self.inexact
+
+    @property
+    def inexact(self) -> Inexact:
+        """Why the present steps are not those of the script alone, beyond rounding and random numbers."""
+        agreed = self.agreed
+        deal = agreed.deal
+        method = self.stepper.method
+        is_alone = deal is None or len(deal.machines) == 1
+        is_shared = deal is not None and not is_alone and max(deal.quotas().values()) < 1
+        cuts = deal is not None and deal.step.grain > 0 and (is_shared or deal.spare_samples < 0)
+        has_batch_norm = self.batch_norms.are_live
+        holds = {
+            Inexact.LOCAL_STEPS: not (method.shares_gradients or (is_alone and method.name in PLAIN_WHEN_ALONE)),
+            Inexact.COMPRESSION: method.shares_gradients and not (is_alone or method.keeps_workers_equal),
+            Inexact.JOINED_BATCHES: deal is not None and self._joins_batches(deal),
+            Inexact.FORCED_CUT: cuts and agreed.is_forced,
+            Inexact.BATCH_NORM_PARTS: cuts and has_batch_norm,
+            Inexact.BATCH_NORM_STATISTICS: is_shared and has_batch_norm and not cuts,
+        }
+        return Inexact(sum(reason for reason, does_hold in holds.items() if does_hold))
 
     def _joins_batches(self, deal: Deal) -> bool:
         """Return whether a pass has samples of several of the script's batches, and that may change the loss."""
@@ -155,12 +194,15 @@ class Dealer:
         """Return why this machine gets no work. The repeat of a step keeps all machines, and the method."""
         agreed = self.agreed
         reports = self._reports()
-        agreed.was_exact = all(each.was_exact for each in reports.values())
+        agreed.inexact = reduce(or_, (int(each.inexact) for each in reports.values()))
+        agreed.has_batch_norm = any(each.has_batch_norm for each in reports.values())
         are_new = self._note_members(reports)
         self.met_at = self.stepper.worker.step if are_new else self.met_at
         machines = self._with_speeds(reports)
         if agreed.cutting.loss == Loss.UNKNOWN and self._wants_to_cut(machines):
             self._agree_on_cutting()
+        if self._spares_batch_norm and len(machines) > 1 and self._would_cut(machines):
+            self._announcer.keep_whole(messages.SMALL_FOR_BATCH_NORM)
         if self.settings.quotas and len(machines) > 1 and self.step.dealt_units == 1:
             self._announcer.name_broken_quotas()
         reasons = {} if is_repeat or self.settings.quotas else self._useless(machines, reports)
@@ -173,11 +215,12 @@ class Dealer:
         best = Deal.best(machines, step._replace(grain=0) if agreed.cutting.loss == Loss.UNKNOWN else step)
         old = agreed.deal
         is_valid = old and not (are_new or reasons) and (old.step.grain or old.step.turns == step.turns)
-        if not (old and is_valid) or best.seconds() < quotas.CLEAR * old.seconds(machines):
+        is_too_fine = old and old.step.grain and not 0 < step.grain <= old.step.grain  # BatchNorm was frozen before
+        if not (old and is_valid) or is_too_fine or best.seconds() < quotas.CLEAR * old.seconds(machines):
             agreed.deal = best
             self.changes += 1
             if not agreed.is_guess:
-                self._announcer.announce(best, agreed.cutting, self._has_batch_norm, self._joins_batches(best))
+                self._announcer.announce(best, agreed.cutting, agreed.has_batch_norm, self._joins_batches(best))
         return None
 
     def _reports(self) -> dict[int, Report]:
@@ -186,7 +229,8 @@ class Dealer:
         life = stepper.reduction.transport.membership.name
         spent_s = sum(self.spent_s) / max(1, len(self.spent_s))
         is_new = life != self._life
-        own = Report(*self.own[1:], self.speed.is_settled, is_new, spent_s, stepper.inner.lr, self.agreed.was_exact)
+        state = stepper.inner.lr, self.agreed.inexact, self.batch_norms.are_live
+        own = Report(*self.own[1:], self.speed.is_settled, is_new, spent_s, *state)
         self._life = life
         self.spent_s = []
         reports = {rank: Report(*row) for rank, row in poll(stepper, own).items()}
@@ -232,11 +276,17 @@ class Dealer:
         best = Deal.best(machines, step)
         return bool(best.step.grain or self._joins_batches(best) or (step.grain and self.agreed.debts.owed))
 
+    def _would_cut(self, machines: list[Machine]) -> bool:
+        is_cuttable = self.agreed.cutting.loss != Loss.JOINT and not self.terms.together
+        return is_cuttable and Deal.best(machines, self.step._replace(grain=self.terms.grain)).step.grain > 0
+
     def _agree_on_cutting(self) -> None:
+        agreed = self.agreed
         found = max(Cutting(*map(int, row)) for row in poll(self.stepper, self.terms.find_cutting()).values())
-        self.agreed.cutting = Cutting(Loss.MEAN) if found.loss == Loss.JOINT and self.settings.cut else found
-        if self.agreed.cutting.loss == Loss.JOINT:
-            say(self.stepper, messages.KEEPS_WHOLE)
+        agreed.is_forced = found.loss == Loss.JOINT and bool(self.settings.cut)
+        agreed.cutting = Cutting(Loss.MEAN) if agreed.is_forced else found
+        if agreed.cutting.loss == Loss.JOINT:
+            self._announcer.keep_whole(self.terms.why_whole)
 
     def _useless(self, machines: list[Machine], reports: dict[int, Report]) -> dict[int, str]:
         """A machine is judged once its speed is known, or if the steps leave nothing to time it with."""

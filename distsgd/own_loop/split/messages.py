@@ -1,14 +1,16 @@
 """What a machine says about its part of a split batch. It is the subject of each sentence."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from distsgd.core.quotas import Deal
+from distsgd.own_loop.split.batch_norm import LEAST_SAMPLES
 from distsgd.own_loop.split.terms import Cutting, Loss
 
 NOTABLE = 0.15  # a smaller change of the quota only shows in `distsgd status`
-KEEPS_WHOLE = (
-    "keeps each batch whole, because cutting it may change its loss, as with in-batch negatives or class weights. "
-    "--set cut=true cuts it anyway"
+SMALL_FOR_BATCH_NORM = f"BatchNorm would see fewer than {LEAST_SAMPLES} samples in a part"
+NEEDS_MEMORY = (
+    "computes more samples in one pass than its script's batch has, because the first machine had more processes. "
+    "That needs MORE MEMORY"
 )
 IN_TURN = "the steps. Splitting them is impossible or slower, so the machines take WHOLE STEPS, which is not exact"
 JOINS = "finds that one pass must hold samples of several of the script's batches. With its loss, that is NOT EXACT"
@@ -31,6 +33,9 @@ class Announcer:
     def name_broken_quotas(self) -> None:
         self._say_once(NO_QUOTAS)
 
+    def keep_whole(self, why: str) -> None:
+        self._say_once(f"keeps each batch whole, because {why}. --set cut=true cuts it anyway")
+
     def announce(self, deal: Deal, cutting: Cutting, has_batch_norm: bool, joins_batches: bool) -> None:
         quota = deal.quotas()[self.rank]
         if abs(quota - self._quota) > NOTABLE or (quota == 1) != (self._quota == 1):
@@ -38,10 +43,13 @@ class Announcer:
             self.say(f"computes {quota:.0%} of {IN_TURN if deal.step.units == 1 and quota < 1 else 'each step'}")
         if joins_batches:
             self._say_once(JOINS)
+        if deal.step.is_one_pass and deal.spare_samples < 0:
+            self._say_once(NEEDS_MEMORY)
         if deal.step.grain:
+            kind = "a mean with class weights" if cutting.has_class_weights else LOSSES[Loss(cutting.loss)]
+            effect = "BatchNorm then sees only a part of each, which is NOT EXACT. " * has_batch_norm
             self._say_once(
-                f"cuts the batches of {deal.step.batch_size} samples, and takes their loss for "
-                f"{LOSSES[Loss(cutting.loss)]}. {'BatchNorm then sees only a part of each. ' * has_batch_norm}"
+                f"cuts the batches of {deal.step.batch_size} samples, and takes their loss for {kind}. {effect}"
                 "--set cut=false keeps them whole"
             )
 
@@ -49,6 +57,10 @@ class Announcer:
         if text not in self._said:
             self._said.add(text)
             self.say(text)
+
+
+def partial(names: Sequence[str]) -> str:
+    return f"shares its steps, so these values of its script cover only THIS MACHINE'S SAMPLES: {', '.join(names)}"
 
 
 def slow_link(spent_s: float, without_s: float, is_auto: bool) -> str:

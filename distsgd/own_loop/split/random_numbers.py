@@ -38,5 +38,4 @@ class RandomNumbers:
         """The state is that of a first process. The others may have seeds of their own."""
         self.use_scripts()
         if self.process == 0:
-            copies = {name: each.clone() if torch.is_tensor(each) else each for name, each in state.items()}
-            random_states.restore(copies, self.device)
+            random_states.restore(random_states.copied(state), self.device)

@@ -8,6 +8,7 @@ from torch import Tensor
 from distsgd.core import quotas
 from distsgd.core.quotas import Batch, Deal
 from distsgd.own_loop.split.dealer import Dealer
+from distsgd.own_loop.split.exactness import Inexact
 
 
 @dataclass
@@ -37,6 +38,7 @@ class Savings:
         self.dealer = dealer
         self.samples = 0
         self.saved_s = 0.0
+        self.partial: list[str] = []  # the script's values that have lacked the other machines' samples
         self._waited_s: tuple[float, float] | None = None  # for messages and for handovers, until the last step
         self._was_disturbed = False  # since the last step
 
@@ -60,7 +62,8 @@ class Savings:
         is_usual = not self._was_disturbed and worker.step != dealer.met_at + 1  # such waits do not come again
         self._was_disturbed = False
         dealer.spent_s.append((computing_s + messages_s * is_usual) / usual_steps)
-        dealer.agreed.was_exact &= dealer.is_exact
+        dealer.batch_norms.note_pass()
+        dealer.agreed.inexact |= int(dealer.inexact)
         alone_s = computing_s
         if len(dealer.machines) > 1 and not dealer.agreed.is_guess:
             alone_s = usual_steps * quotas.alone_s(dealer.machines, deal.step)
@@ -74,5 +77,7 @@ class Savings:
             "samples": self.samples,
             "saved_s": self.saved_s,
             "left_out": left_out,
-            "is_exact": self.dealer.agreed.was_exact,
+            "is_exact": not self.dealer.agreed.inexact,
+            "reasons": Inexact(self.dealer.agreed.inexact).texts,
+            "partial": [*self.partial],
         }

@@ -14,8 +14,10 @@ from distsgd.core.quotas import Batch, Deal, Part
 from distsgd.own_loop.auto.chooser import Chooser
 from distsgd.own_loop.elastic import handover
 from distsgd.own_loop.elastic.membership import ElasticLoop
+from distsgd.own_loop.split import messages
 from distsgd.own_loop.split.dealer import Agreed, Dealer
 from distsgd.own_loop.split.debts import Debts
+from distsgd.own_loop.split.exactness import Inexact
 from distsgd.own_loop.split.polling import added_up, of_first, poll
 from distsgd.own_loop.split.random_numbers import RandomNumbers
 from distsgd.own_loop.split.savings import Attempt, Savings
@@ -28,7 +30,9 @@ from distsgd.own_loop.steps import plain_arithmetic
 
 PROVEN_STEPS = 8  # a machine that has worked for so long has probably slowed down only for a while
 MADE_UP = 1 / 8  # a step grows by this part while lost samples are made up
-NOT_REPEATED = "cannot make its script repeat this step, which is NOT EXACT. The next steps make up the lost samples"
+NOT_REPEATED = (
+    "cannot make its script repeat this step, which is NOT EXACT. Later steps with room make up the lost samples"
+)
 
 
 class Split:
@@ -131,6 +135,7 @@ class Split:
         begun_s = busy_s(self._worker)
         yield
         self.dealer.speed.note((busy_s(self._worker) - begun_s) / samples, is_cut=False)
+        self.dealer.batch_norms.note_pass()
 
     def begin_step(self, is_repeat: bool = False) -> bool:
         """Agree on the deal if that is due. Return False if this machine has left the others, and must join again."""
@@ -182,10 +187,10 @@ class Split:
 
     def _owe(self, batches: Iterable[Batch]) -> None:
         self.dealer.agreed.debts.owed += batches
-        self.note_inexact()
+        self.note_inexact(Inexact.DELAYED)
 
-    def note_inexact(self) -> None:
-        self.dealer.agreed.was_exact = False
+    def note_inexact(self, reason: Inexact = Inexact.UNRECORDED) -> None:
+        self.dealer.agreed.inexact |= int(reason)
 
     def forecast(self, later: Iterable[Sequence[Batch]]) -> Iterator[Batch]:
         """Yield what the next calls of `share` will need if nothing changes, for a loader that reads ahead."""
@@ -210,9 +215,11 @@ class Split:
         if self.terms.is_free and not usual.together:
             steps_left = max(1, self.total - step)
             return math.ceil(max(MADE_UP * usual.samples, debts.samples / steps_left))
-        return usual.grain and usual.grain * math.ceil(MADE_UP * usual.samples / usual.grain)
+        wanted = usual.grain and usual.grain * math.ceil(MADE_UP * usual.samples / usual.grain)
+        deal = self.dealer.agreed.deal
+        return min(wanted, deal.spare_samples if deal else 0) if usual.is_one_pass else wanted
 
-    def weights(self, work: Work, tokens: Sequence[Sequence[int]] = (), is_sum: bool = False) -> list[float]:
+    def weights(self, work: Work, tokens: Sequence[Sequence[float]] = (), is_sum: bool = False) -> list[float]:
         """Return the factor for each pass's loss. `tokens` counts those of each sample, if `needs_tokens`."""
         machines = len(self.deal.machines) if self._shares_gradients else 1 / (work.fraction or 1)
         factor = machines * self.terms.own.processes / self.terms.shape.processes
@@ -222,7 +229,7 @@ class Split:
         sizes: Sequence[float] = work.sizes
         if tokens:
             sizes = self.totals([sum(each.get(batch, 0) for each in counts) for batch in range(len(sizes))], work)
-        return [factor * sum(count / max(1, sizes[batch]) for batch, count in each.items()) for each in counts]
+        return [factor * sum(count / (sizes[batch] or 1) for batch, count in each.items()) for each in counts]
 
     @property
     def needs_tokens(self) -> bool:
@@ -307,7 +314,9 @@ class Split:
         if attempt is None or not self.is_complete():
             self.void()
             return
-        self._show_whole_loss(attempt)
+        has_whole_loss = self._show_whole_loss(attempt)
+        if attempt.own_samples != attempt.samples:
+            self._name_partial([*self.terms.partial, *(() if has_whole_loss else self.terms.of_loss)])
         self._worker.quota = attempt.own_samples / attempt.samples
         self._random.use_scripts()
         step(not (attempt.own_samples or self._shares_gradients))
@@ -320,11 +329,18 @@ class Split:
         self._savings.count(attempt, self.deal)
         self._report(split=self._savings.figures(self.deal))
 
-    def _show_whole_loss(self, attempt: Attempt) -> None:
+    def _show_whole_loss(self, attempt: Attempt) -> bool:
         """If a mean is the step's only loss, give it the whole batch's value. Scripts decide by it."""
         is_one_mean = len(attempt.losses) == 1 and self.dealer.agreed.cutting.loss != Loss.SUM
-        if is_one_mean and self._shares_gradients and not (self.is_alone or self.terms.is_free):
+        is_known = is_one_mean and self._shares_gradients and not (self.is_alone or self.terms.is_free)
+        if is_known:
             attempt.losses[0][0].fill_(self.loss)
+        return is_known
+
+    def _name_partial(self, names: Sequence[str]) -> None:
+        if new := [name for name in names if name not in self._savings.partial]:
+            self._savings.partial += new
+            self._loop.peer.say(messages.partial(new))
 
     def void(self) -> None:
         """Note that the script believes in a step that was not taken. `must_repeat` undoes what it does next."""
@@ -359,5 +375,5 @@ class Split:
         debts = self.dealer.agreed.debts
         debts.settle(self._loop.lifecycle.membership.current().members, self._worker.step)
         if debts.owed:
-            self._loop.peer.say(f"ENDS WITHOUT {debts.samples:,} samples, which a lost machine had in its last round")
+            self._loop.peer.say(f"ENDS WITHOUT {debts.samples:,} samples, for which no later step had room")
         self._report(split=self._savings.figures(self.deal, debts.samples))

@@ -1,7 +1,7 @@
 """What an adapter and a `Split` tell each other."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -25,6 +25,7 @@ class Cutting(NamedTuple):
     tensor: int = 0  # its place in the batch
     ignored: int = -100
     skipped: int = 0  # at the start of each sample
+    has_class_weights: int = 0  # each label counts with its class's weight
 
 
 @dataclass(kw_only=True)
@@ -40,3 +41,8 @@ class Terms:
     needs_graph: bool = False  # the script reads gradients of its inputs
     grain: int = 1  # see `quotas.Step` for these two
     together: int = 0
+    needs_multiples: bool = False  # of the grain in each part, as DataParallel does
+    may_grow: bool = True  # a pass, beyond this machine's batch size
+    why_whole: str = "cutting it may change its gradient, as with in-batch negatives or a Dice loss"
+    partial: list[str] = field(default_factory=list)  # the script's values that cover only this machine's samples
+    of_loss: list[str] = field(default_factory=list)  # and those that do unless it gets the whole batch's loss

@@ -33,9 +33,9 @@ class Work(NamedTuple):
         fraction = sum(len(part.samples) / sizes[part.batch] for each in by_process for part in each) / len(batches)
         return cls(passes, loaded, sizes, fraction)
 
-    def counts(self, tokens: Sequence[Sequence[int]] = ()) -> list[dict[int, int]]:
+    def counts(self, tokens: Sequence[Sequence[float]] = ()) -> list[dict[int, float]]:
         """Return what each pass has of each batch: its samples, or the sum of their `tokens`."""
-        found: list[dict[int, int]] = []
+        found: list[dict[int, float]] = []
         for number, parts in enumerate(self.parts):
             own = iter(tokens[number]) if tokens else itertools.repeat(1)
             found.append(dict.fromkeys((part.batch for part in parts), 0))

@@ -1,0 +1,93 @@
+"""Makes a plain script's training loader one that distsgd can read: with torch's own iterator, and a true length."""
+
+import copy
+import operator
+from collections.abc import Iterator
+from typing import Any
+
+import numpy as np
+from torch import Tensor
+from torch.utils.data import DataLoader, IterableDataset
+
+from distsgd.integrations.elastic.sources import length_of, parts_of, shallow_copy
+from distsgd.integrations.pytorch.iterators import reads_by_hand
+from distsgd.integrations.seeding import seeded
+from distsgd.integrations.split.order import LONGEST_WHOLE
+
+ENDLESS = 10**12  # batches
+MOST_LAPS = 4  # through the dataset. A sampler without a length that goes on after them counts as endless
+LEAST_TRIED = 4096  # samples
+
+
+class Measured:
+    """A batch sampler, with the length that it has shown."""
+
+    def __init__(self, batch_sampler: Any, length: int, batch_size: int) -> None:
+        self.batch_sampler = batch_sampler
+        self.length = length
+        self.batch_size = batch_size
+
+    def __len__(self) -> int:
+        return self.length
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self.batch_sampler)
+
+
+def has_own_iterator(loader: DataLoader[Any]) -> bool:
+    return type(loader).__iter__ is not DataLoader.__iter__
+
+
+def readable(loader: DataLoader[Any], measures: bool) -> DataLoader[Any]:
+    """Return the loader or a copy. The `__iter__` of a subclass runs around our batches, so the copy must lack it."""
+    kind = type(loader)
+    is_needed = reads_by_hand(kind) or kind._get_iterator is not DataLoader._get_iterator
+    measured = _measured(loader) if measures else None
+    if measured is None and (is_needed or not has_own_iterator(loader)):
+        return loader
+    twin: DataLoader[Any] = shallow_copy(loader, kind if is_needed else DataLoader)
+    vars(twin).update(batch_sampler=loader.batch_sampler if measured is None else measured, _iterator=None)
+    return twin
+
+
+def _measured(loader: DataLoader[Any]) -> Measured | None:
+    """Return None if the sampler's length is right, or if nothing more can be known."""
+    sampler = loader.batch_sampler
+    if sampler is None or isinstance(loader.dataset, IterableDataset):
+        return None
+    parts = [*parts_of(sampler)]
+    stated = length_of(sampler)
+    size = next((each for part in parts if isinstance(each := getattr(part, "batch_size", None), int)), 0)
+    is_torchs = all(type(each).__module__.startswith(("torch.", "builtins")) for each in parts)
+    if stated is not None and (is_torchs or stated * (size or 1) > LONGEST_WHOLE):
+        return None
+    try:
+        sizes, has_ended = _tried(loader, stated or length_of(loader))
+    except Exception:  # such as a generator, which cannot be copied
+        is_one_way = stated is None and size and any(isinstance(each, Iterator) for each in parts)
+        return Measured(sampler, ENDLESS, size) if is_one_way else None
+    if not sizes or (has_ended and stated is not None):
+        return None
+    return Measured(sampler, len(sizes) if has_ended else ENDLESS, size or -(-sum(sizes) // len(sizes)))
+
+
+def _tried(loader: DataLoader[Any], length: int | None) -> tuple[list[int], bool]:
+    """Read a copy of the sampler. Return the sizes of its batches, and whether it has ended."""
+    sampler: Any = loader.batch_sampler
+    values = (each for part in parts_of(sampler) for each in getattr(part, "__dict__", {}).values())
+    uncopied = {id(each): each for each in values if each is loader.dataset or _is_data(each)}
+    most = max(LEAST_TRIED, MOST_LAPS * (length_of(loader.dataset) or 0))
+    sizes: list[int] = []
+    samples = 0
+    with seeded(0):
+        for batch in copy.deepcopy(sampler, uncopied):
+            sizes.append(len([*map(operator.index, batch)]))
+            samples += sizes[-1] or 1
+            if len(sizes) > 2 * length if length else samples > most:
+                return sizes, False
+    return sizes, True
+
+
+def _is_data(value: object) -> bool:
+    """A sampler may shuffle its own lists and arrays, but not a dataset."""
+    return hasattr(value, "__getitem__") and not isinstance(value, list | dict | np.ndarray | Tensor)

@@ -1,0 +1,160 @@
+"""Reads from a script's source which of its sums and logs cover only this machine's part of each batch.
+
+It follows the batch through the statements of the training loop, and of the functions between that and `backward`.
+"""
+
+import ast
+from collections.abc import Iterator, Sequence
+from enum import IntEnum
+from types import FrameType
+
+from distsgd.core.source import blocks_around
+from distsgd.core.variables import script_frames, variables
+from distsgd.own_loop.split.losses import tensors_in
+
+COLLECTS = {"append", "extend", "update", "add", "add_batch"}
+LOGS = {"print", "log", "info", "write", "add_scalar", "add_scalars", "log_metric", "set_description", "set_postfix"}
+COUNTS = {"range", "trange", "count"}
+
+
+class Cover(IntEnum):
+    """The samples that a value covers."""
+
+    ALL = 0
+    LOSS = 1  # all, if the step has given the script the whole batch's loss
+    OWN = 2
+
+
+def partial_values() -> tuple[list[str], list[str]]:
+    """Call this inside `backward`. Return the values that stay partial, and those that only follow from the loss."""
+    flow = _Flow()
+    for frame in script_frames():
+        blocks = blocks_around(frame.f_code.co_filename, frame.f_lineno)
+        if blocks and not flow.follow(blocks[0], frame):
+            break
+    own, of_loss = ([name for name, cover in flow.named.items() if cover is each] for each in (Cover.OWN, Cover.LOSS))
+    return own, of_loss
+
+
+class _Flow:
+    """What is known of a function's variables, at one statement after the other."""
+
+    def __init__(self) -> None:
+        self.named: dict[str, Cover] = {}
+        self._covers: dict[str, Cover] = {}
+        self._loss: str | None = None  # the variable whose backward pass has run
+        self._returned: Cover | None = None  # by the function that the running line calls
+        self._line = 0
+
+    def follow(self, block: ast.AST, frame: FrameType) -> bool:
+        """Return whether the training loop lies further out."""
+        is_function = isinstance(block, ast.FunctionDef)
+        self._line = frame.f_lineno
+        self._loss = None
+        self._covers = {}
+        if isinstance(block, ast.FunctionDef):
+            own = variables([frame])
+            names = (each.arg for each in ast.walk(block.args) if isinstance(each, ast.arg))
+            self._covers = {name: Cover.OWN for name in names if tensors_in(own.get(name))}
+        elif isinstance(block, ast.For):
+            self._assign(block.target, self._of_items(block.iter, block.target))
+        returned = Cover.ALL
+        for statement in _in_order(getattr(block, "body", [])):
+            self._take(statement)
+            if isinstance(statement, ast.Return) and statement.value:
+                returned = max(returned, self._cover(statement.value))
+        self._returned = returned
+        return is_function
+
+    def _of_items(self, source: ast.expr, target: ast.expr) -> Cover:
+        """Only the counter of `enumerate` or `zip(range(...))` is no part of the batch."""
+        called = [_called(each) for each in ast.walk(source) if isinstance(each, ast.Call)]
+        is_counted = "enumerate" in called or not COUNTS.isdisjoint(called)
+        if isinstance(target, ast.Tuple) and (is_counted or isinstance(target.elts[-1], ast.Tuple)):
+            self._covers[ast.unparse(target.elts[0])] = Cover.ALL
+            self._assign(ast.Tuple(target.elts[1:]), Cover.OWN)
+            return Cover.ALL
+        return Cover.ALL if is_counted else Cover.OWN
+
+    def _take(self, statement: ast.stmt) -> None:
+        for call in (each for each in ast.walk(statement) if isinstance(each, ast.Call)):
+            self._take_call(call)
+        if not isinstance(statement, ast.Assign | ast.AugAssign | ast.AnnAssign) or statement.value is None:
+            return
+        cover = self._cover(statement.value)
+        if self._returned is not None and statement.lineno <= self._line <= (statement.end_lineno or 0):
+            cover = self._returned
+        for target in statement.targets if isinstance(statement, ast.Assign) else [statement.target]:
+            name = ast.unparse(target.value if isinstance(target, ast.Subscript) else target)
+            adds = isinstance(statement, ast.AugAssign) or name in map(ast.unparse, ast.walk(statement.value))
+            if name not in self._covers and (adds or isinstance(target, ast.Subscript)):
+                self._name(name, cover)
+            elif isinstance(statement, ast.AugAssign) or isinstance(target, ast.Subscript):
+                self._covers[name] = max(cover, self._covers[name])
+            else:
+                self._covers |= dict.fromkeys(_names_in(target), cover)
+
+    def _take_call(self, call: ast.Call) -> None:
+        called = _called(call)
+        owner = call.func.value if isinstance(call.func, ast.Attribute) else None
+        arguments = [*call.args, *(each.value for each in call.keywords)]
+        if called == "backward":
+            self._note_loss(call.args[0] if call.args else owner)
+        elif called.endswith("step") and self._loss and self._covers.get(self._loss):
+            self._covers[self._loss] = Cover.LOSS
+        elif called in COLLECTS and owner is not None:
+            while isinstance(owner, ast.Subscript):
+                owner = owner.value
+            if not self._covers.get(ast.unparse(owner)):
+                self._name(ast.unparse(owner), max(map(self._cover, arguments), default=Cover.ALL))
+        elif called in LOGS:
+            for name, cover in (pair for each in arguments for pair in self._mentioned(each)):
+                self._name(name, cover)
+
+    def _note_loss(self, loss: ast.expr | None) -> None:
+        """The step can only change the very tensor that `backward` has got, or that a GradScaler has scaled."""
+        if isinstance(loss, ast.Call) and _called(loss) == "scale" and loss.args:
+            loss = loss.args[0]
+        if isinstance(loss, ast.Name | ast.Attribute):
+            self._loss = ast.unparse(loss)
+            self._covers[self._loss] = Cover.OWN
+            self._name(self._loss, Cover.LOSS)
+
+    def _assign(self, target: ast.expr, cover: Cover) -> None:
+        self._covers = dict.fromkeys(_names_in(target), cover) | self._covers
+
+    def _name(self, name: str, cover: Cover) -> None:
+        if cover:
+            self.named[name] = max(cover, self.named.get(name, cover))
+
+    def _cover(self, value: ast.AST) -> Cover:
+        takes_batch = any(isinstance(each, ast.Call) and _called(each) == "next" for each in ast.walk(value))
+        return Cover.OWN if takes_batch else max((cover for _, cover in self._mentioned(value)), default=Cover.ALL)
+
+    def _mentioned(self, value: ast.AST) -> Iterator[tuple[str, Cover]]:
+        if isinstance(value, ast.Call) and _called(value) == "len" and value.args and self._cover(value.args[0]):
+            yield ast.unparse(value), Cover.OWN
+        elif isinstance(value, ast.Name | ast.Attribute) and (name := ast.unparse(value)) in self._covers:
+            yield name, self._covers[name]
+        else:
+            yield from (pair for each in ast.iter_child_nodes(value) for pair in self._mentioned(each))
+
+
+def _in_order(body: Sequence[ast.AST]) -> Iterator[ast.stmt]:
+    """Yield the simple statements, also those inside others."""
+    for node in body:
+        inner = [each for each in ast.iter_child_nodes(node) if isinstance(each, ast.stmt | ast.ExceptHandler)]
+        if isinstance(node, ast.stmt) and not inner:
+            yield node
+        elif not isinstance(node, ast.FunctionDef | ast.ClassDef):
+            yield from _in_order(inner)
+
+
+def _names_in(target: ast.expr) -> list[str]:
+    if isinstance(target, ast.Tuple | ast.List):
+        return [name for each in target.elts for name in _names_in(each)]
+    return [ast.unparse(target.value if isinstance(target, ast.Starred) else target)]
+
+
+def _called(call: ast.Call) -> str:
+    return str(getattr(call.func, "attr", None) or getattr(call.func, "id", ""))

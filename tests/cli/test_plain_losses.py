@@ -1,0 +1,102 @@
+"""A plain script's batches are only cut if that keeps the gradient, and each partial number is named."""
+
+import textwrap
+
+import pytest
+from environments import python_with
+from test_split_adapters import EXACT, alone, assert_own_result
+
+pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
+PAIR = *EXACT, "--machines", "2", "--set", "quotas=[2,1]"
+SCRIPT = """
+import json, torch
+from torch import nn
+from torch.nn.functional import cross_entropy
+from torch.utils.data import DataLoader, TensorDataset
+torch.manual_seed(0)
+points = torch.randn(96, 4)
+data = TensorDataset(points, (points[:, 0] > 0).long() + (points[:, 1] > 0))
+model = nn.Sequential(nn.Linear(4, 8), {layer}, nn.Tanh(), nn.Linear(8, 3))
+optimizer = torch.optim.SGD(model.parameters(), 0.1)
+scaler = torch.amp.GradScaler("cpu")
+losses = []
+hits = 0
+def batches():
+    for x, y in DataLoader(data, {size}, shuffle=True):
+        print(json.dumps(y.tolist()), file=open("batches", "a"))
+        yield x, y
+for epoch in range(3):
+    for x, y in batches():
+        optimizer.zero_grad()
+{step}
+torch.save([model.state_dict(), losses], "result.pt")
+"""
+STEP = "loss = cross_entropy(model(x), y)\nloss.backward()\noptimizer.step()"
+
+
+def written(machines, step=STEP, layer="nn.Identity()", size=12):
+    step = textwrap.indent(textwrap.dedent(step), " " * 8)
+    (file := machines.folder / "train.py").write_text(SCRIPT.format(step=step, layer=layer, size=size))
+    return [python_with(), str(file)]
+
+
+def pair_with_own_result(machines, words):
+    expected = alone(machines, words)
+    pair = [machines.join(words, *PAIR) for _ in range(2)]
+    assert_own_result(machines, expected, *pair)
+    assert "not exact" not in machines.outputs.lower()
+    return pair
+
+
+def test_class_weights_are_cut_exactly(machines):
+    step = STEP.replace(", y)", ", y, torch.tensor([1.0, 0.1, 5.0]))") + "\nlosses.append(loss.item())"
+    first, second = pair_with_own_result(machines, written(machines, step))
+    assert "a mean with class weights" in first.output
+    assert len(second.batches[-1]) == 4
+
+
+def test_class_weights_that_follow_from_the_batch_keep_it_whole(machines):
+    step = STEP.replace(", y)", ", y, 1 / (1 + y.bincount(minlength=3)))")
+    first, _ = pair_with_own_result(machines, written(machines, step))
+    assert "keeps each batch whole" in first.output
+
+
+def test_under_a_scaler_the_script_gets_the_whole_loss(machines):
+    step = """
+        loss = cross_entropy(model(x), y)
+        scaler.scale(loss).backward()
+        scaler.step(optimizer)
+        scaler.update()
+        losses.append(loss.item())
+    """
+    pair_with_own_result(machines, written(machines, step))
+    assert "machine's samples" not in machines.outputs.lower()
+
+
+def test_a_sum_that_stays_partial_is_named_at_the_start_and_in_the_summary(machines):
+    step = f"{STEP}\nhits += len(y)"
+    first, _ = pair_with_own_result(machines, written(machines, step))
+    assert "cover only THIS MACHINE'S SAMPLES: hits\n" in first.output
+    assert "covered only this machine's samples: hits\n" in first.output
+
+
+def test_a_frozen_batch_norm_is_exact(machines):
+    _, second = pair_with_own_result(machines, written(machines, layer="nn.BatchNorm1d(8).eval()"))
+    assert len(second.batches[-1]) == 4
+
+
+def test_small_batches_stay_whole_for_batch_norm(machines):
+    words = written(machines, layer="nn.BatchNorm1d(8)", size=4)
+    expected = alone(machines, words)
+    first, second = (machines.join(words, *PAIR) for _ in range(2))
+    assert_own_result(machines, expected, first)
+    assert {*map(len, first.batches + second.batches)} == {4}
+    assert "BatchNorm would see fewer than 8 samples" in first.output
+
+
+def test_larger_batches_are_cut_for_batch_norm_and_the_summary_says_so(machines):
+    words = written(machines, layer="nn.BatchNorm1d(8)", size=24)
+    first, second = (machines.join(words, *PAIR) for _ in range(2))
+    machines.one_result(first, second)
+    assert [len(each.batches[-1]) for each in (first, second)] == [16, 8]
+    assert "alone, because BatchNorm has normalized each machine's part of a batch by itself" in first.output

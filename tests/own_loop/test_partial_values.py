@@ -1,0 +1,104 @@
+"""The values of a script that cover only this machine's samples are found in its source, and no others."""
+
+import runpy
+import textwrap
+
+import pytest
+
+SETUP = """
+import collections, time, torch
+from distsgd.integrations.split.partial_values import partial_values
+found = []
+class Loss(float):
+    backward = eval("lambda _: found.append(partial_values())")  # it has no source, so it is no part of the script
+    item = float.conjugate
+    def __truediv__(self, _):
+        return self
+class Tool:
+    def __getattr__(self, _):
+        return lambda *given, **_: given[0] if given else None
+model = lambda *_: Loss(1)
+print = lambda *_: None
+optimizer = scaler = meter = timer = writer = Tool()
+loader = [(torch.ones(2), torch.ones(2))]
+total = hits = mean = steps = 0
+history = collections.defaultdict(list)
+"""
+CASES = {  # a loop, its partial values, and those that follow from its loss
+    "sums after the step": (
+        """
+        for x, y in loader:
+            loss = model(x)
+            loss.backward()
+            optimizer.step()
+            total += loss.item()
+            mean += loss.item() * len(x)
+            hits += (x == y).sum()
+            steps += 1
+        """,
+        "mean hits",
+        "loss total",
+    ),
+    "a sum before the step": (
+        """
+        for x, y in loader:
+            loss = model(x)
+            total = total + loss.item()
+            loss.backward()
+            optimizer.step()
+        """,
+        "total",
+        "loss",
+    ),
+    "meters, lists and logs": (
+        """
+        for number, (x, y) in enumerate(loader):
+            timer.update(time.time())
+            x = x.float()
+            loss = model(x)
+            scaler.scale(loss).backward()
+            scaler.step(optimizer)
+            meter.update(loss.item(), y.size(0))
+            history["loss"].append(loss.item())
+            accuracy = (x == y).float().mean()
+            writer.add_scalar("accuracy", accuracy, number)
+            print(number * len(x), loss.item())
+        """,
+        "meter accuracy len(x)",
+        "loss history",
+    ),
+    "a loss that backward does not get": (
+        """
+        batches = iter(loader)
+        for step in range(1):
+            x, y = next(batches)
+            loss = model(x)
+            (loss / 1).backward()
+            optimizer.step()
+            print(step, loss)
+        """,
+        "loss",
+        "",
+    ),
+    "a step in a function": (
+        """
+        def learn(x, epoch):
+            loss = model(x)
+            loss.backward()
+            optimizer.step()
+            print(epoch)
+            return loss.item()
+        for x, y in loader:
+            total += learn(x, 0)
+            hits += len(y)
+        """,
+        "hits",
+        "loss total",
+    ),
+}
+
+
+@pytest.mark.parametrize(("loop", "own", "of_loss"), CASES.values(), ids=CASES)
+def test_the_batch_is_followed_through_the_loop(tmp_path, loop, own, of_loss):
+    (file := tmp_path / "train.py").write_text(SETUP + textwrap.dedent(loop))
+    assert runpy.run_path(str(file))["found"] == [(own.split(), of_loss.split())]
