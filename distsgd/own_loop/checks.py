@@ -30,7 +30,7 @@ ONE_DEVICE = (
 FROZEN = "frozen parameter"  # begins the keys of their checksums
 REMEDIES = {
     FROZEN: "load the same base model everywhere, and call torch.manual_seed with one seed before building the model",
-    "DataParallel": "start the script with torchrun, or one command for each GPU with CUDA_VISIBLE_DEVICES",
+    "DataParallel": "use torchrun, or one command for each GPU, as in CUDA_VISIBLE_DEVICES=0 distsgd join ...",
     "data": "use the same, or tell distsgd join with --own-data on all machines that each has its own",
     "method": "use the same. Under distsgd start or join, give all machines the same --method and --set",
     "order of the data": "give the script the same seed on all machines",

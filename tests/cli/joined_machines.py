@@ -28,6 +28,7 @@ PACKAGES = {  # the other scripts run with everything that is installed
     **dict.fromkeys(["by_hand", "endless", "like_diffusers", "plain_epochs", "sentences_accelerate"], ("accelerate",)),
     **dict.fromkeys(["language_model", "sentences_trainer", "with_accelerate", "with_trainer"], TRAINER),
     **dict.fromkeys(["mixed_cards", "sentences_lightning", "with_lightning", "with_pytorch"], LIGHTNING),
+    "trainer_on_gpus": TRAINER,
     "counts_on": ("accelerate",),
     "lightning_by_steps": LIGHTNING,
 }

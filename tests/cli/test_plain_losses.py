@@ -1,5 +1,6 @@
 """A plain script's batches are only cut if that keeps the gradient, and each partial number is named."""
 
+import re
 import textwrap
 
 import pytest
@@ -100,3 +101,17 @@ def test_larger_batches_are_cut_for_batch_norm_and_the_summary_says_so(machines)
     machines.one_result(first, second)
     assert [len(each.batches[-1]) for each in (first, second)] == [16, 8]
     assert "alone, because BatchNorm has normalized each machine's part of a batch by itself" in first.output
+
+
+def test_an_end_inside_an_accumulation_is_no_failure(machines):
+    """The last three batches get no step, and the second machine exits later."""
+    step = """
+        cross_entropy(model(x), y).backward()
+        if (hits := hits + 1) % 7 == 0:
+            optimizer.step()
+    """
+    words = written(machines, step)
+    with (machines.folder / "train.py").open("a") as file:
+        file.write("import os, time\ntime.sleep(4 * os.getcwd().endswith('machine-2'))")
+    pair_with_own_result(machines, words)
+    assert not re.search("left out|joins again|1 of 2 machines|MISSING", machines.outputs)

@@ -69,3 +69,10 @@ def test_a_pair_resumes_from_its_own_folders_of_shards_under_a_new_name(machines
     torch.testing.assert_close(machines.one_result(*pair), unbroken)
     assert [each.output.count("has finished at step 24 of 24") for each in pair] == [2, 2]
     assert "from step 7" in pair[0].output
+
+
+@pytest.mark.parametrize(("kind", "tolerance"), [("DataParallel", 2e-5), ("class weights", 2e-3)])
+def test_trainer_cuts_its_batches_right_as_on_gpus(machines, kind, tolerance):
+    expected = alone(machines, words := script("trainer_on_gpus", kind))
+    assert_own_result(machines, expected, *(machines.join(words, *FLAGS) for _ in range(2)), tolerance=tolerance)
+    assert "cuts the batches of 12 samples" in machines.all[1].output

@@ -203,3 +203,22 @@ def test_status_checks_what_another_machine_says_of_its_split(split, tmp_path):
     header, row, reason = status.as_table(status.machines(seat.store)).splitlines()
     assert row[header.index("quota") :].startswith("0% ")
     assert reason == r"machine 0 gets no work, because a\nb"
+
+
+@pytest.mark.parametrize(
+    ("release", "has_mark", "has_device", "host", "advice"),
+    [
+        ("5.15.1-microsoft-standard-WSL2", False, True, "172.20.1.2", "networkingMode=mirrored"),
+        ("5.15.1-microsoft-standard-WSL2", False, True, "192.168.1.2", "Outside this network"),
+        ("6.1.0", True, False, "172.17.0.2", "-p 29501:29501"),
+        ("6.1.0", True, True, "192.168.1.2", "Outside this network"),
+    ],
+    ids=["WSL 2", "mirrored WSL 2", "a container", "a container in its host's network"],
+)
+def test_a_hidden_address_is_named_with_its_remedy(tmp_path, monkeypatch, release, has_mark, has_device, host, advice):
+    (tmp_path / "eth0" / ("device" if has_device else "queues")).mkdir(parents=True)
+    monkeypatch.setattr(addresses.platform, "release", lambda: release)
+    monkeypatch.setattr(addresses, "CONTAINER_MARKS", [tmp_path] * has_mark)
+    monkeypatch.setattr(addresses, "INTERFACES", tmp_path)
+    monkeypatch.setattr(addresses, "_default_interface", lambda: "eth0")
+    assert advice in invitation.how_to_reach(Address(host, 29501))

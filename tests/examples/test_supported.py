@@ -64,3 +64,30 @@ def test_a_trainer_is_refused_for_a_best_model_that_it_cannot_find_and_for_data_
     args._n_gpu = 2
     with refused("DataParallel", mentions=["CUDA_VISIBLE_DEVICES=0", "2 GPUs"]):
         check_same("machine 0", {"DataParallel": "one GPU"}, "machine 1", compared(trainer, has_own_data=False))
+
+
+@pytest.mark.slow
+def test_padding_that_depends_on_the_card_is_not_compared(tmp_path):
+    trl = pytest.importorskip("trl")
+    from distsgd.integrations.transformers.settings import compared
+
+    def settings(**own):
+        args = trl.SFTConfig(str(tmp_path), use_cpu=True, bf16=False, report_to="none", **own)
+        return compared(types.SimpleNamespace(args=args), has_own_data=False, splits=True)
+
+    assert settings(pad_to_multiple_of=128) == settings() != settings(max_length=7)
+
+
+@pytest.mark.slow
+def test_an_added_machine_refuses_an_unsloth_that_ignores_the_weight_of_its_loss(tmp_path, monkeypatch):
+    transformers = pytest.importorskip("transformers")
+    from distsgd.integrations.transformers import settings
+
+    args = transformers.TrainingArguments(str(tmp_path), use_cpu=True, report_to="none")
+    trainer = types.SimpleNamespace(args=args, state=object())
+    monkeypatch.setattr(settings, "joined", lambda: types.SimpleNamespace(rank=1))
+    monkeypatch.setitem(sys.modules, "unsloth_zoo", types.SimpleNamespace(__version__="2026.5.1"))
+    settings.check_arguments(trainer, splits=True)
+    sys.modules["unsloth_zoo"].__version__ = "2026.4.9"
+    with refused("unsloth_zoo", mentions=["unsloth_zoo>=2026.5.1"]):
+        settings.check_arguments(trainer, splits=True)

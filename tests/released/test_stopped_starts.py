@@ -1,8 +1,11 @@
 """Today's `distsgd start` finds the trainings that a release has stopped, and ends where that release did."""
 
+import sys
+
 import pytest
 import torch
-from releases import SIXTH, written_by
+from releases import SIXTH, unpack, written_by
+from stopped_joins import Machines
 from stopped_starts import TRAININGS, continued
 
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
@@ -22,3 +25,42 @@ def test_a_stopped_training_goes_on_with_the_releases_batches_and_weights(commit
     if name != "auto":  # its choices depend on the machine's speed
         assert today["batches"] == expected["batches"]  # they include those from before the stop
         torch.testing.assert_close(today["weights"], expected["weights"], rtol=1e-4, atol=1e-5)
+
+
+UNSPLIT = """
+import itertools, os, time, torch
+from torch.utils.data import DataLoader, RandomSampler
+class Endless:
+    def __iter__(self):
+        return itertools.cycle(range(24))
+torch.manual_seed(0)
+data = torch.randn(24, 2)
+model = torch.nn.Linear(2, 1)
+optimizer = torch.optim.SGD(model.parameters(), 0.01)
+batches = iter(DataLoader(data, 4, sampler={}))
+for step in range(200):
+    model(next(batches)).square().mean().backward()
+    optimizer.step()
+    optimizer.zero_grad()
+    print([step], file=open("batches", "a"))
+    time.sleep(0.05 * os.path.exists("../slow"))
+torch.save(model.state_dict(), "result.pt")
+"""
+
+
+@pytest.mark.parametrize("sampler", ["RandomSampler(data, True, 10**10)", "Endless()"])
+def test_a_training_whose_batches_the_release_could_not_cut_goes_on(sampler, tmp_path):
+    release = {"PYTHONPATH": unpack(SIXTH, tmp_path / "release")["PYTHONPATH"]}
+    (tmp_path / "train.py").write_text(UNSPLIT.format(sampler))
+    words = [sys.executable, "../train.py"], "--machines", "1", "--batch", "split", "--method", "allreduce"
+    with Machines(tmp_path) as machines:
+        with machines.slowly():
+            machine = machines.join(*words, **release)
+            machines.until_batches(machine, 10)
+            assert machines.type_in("stop", **release).returncode == 0
+            machines.ends(machine)
+        machines.join(*words, on=machine)
+        assert machines.ends(machine) == [0], machine.output
+    assert "has its checkpoint of step" in machine.output
+    assert "has finished at step 200" in machine.output
+    assert "has changed" not in machine.output

@@ -99,6 +99,7 @@ class Dealer:
         self.blames_link = False  # for the last machine that got no work
         self.batch_norms = BatchNorms(stepper.flat.model)
         self._life: object = None
+        self._announced: Deal | None = None
         self._announcer = messages.Announcer(lambda text: say(stepper, text), stepper.worker.rank)
 
     @property
@@ -219,8 +220,9 @@ class Dealer:
         if not (old and is_valid) or is_too_fine or best.seconds() < quotas.CLEAR * old.seconds(machines):
             agreed.deal = best
             self.changes += 1
-            if not agreed.is_guess:
-                self._announcer.announce(best, agreed.cutting, agreed.has_batch_norm, self._joins_batches(best))
+        if agreed.deal and agreed.deal is not self._announced and not agreed.is_guess:
+            self._announced = deal = agreed.deal
+            self._announcer.announce(deal, agreed.cutting, agreed.has_batch_norm, self._joins_batches(deal))
         return None
 
     def _reports(self) -> dict[int, Report]:

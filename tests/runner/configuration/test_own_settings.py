@@ -148,6 +148,13 @@ def test_our_option_gives_way(own, ours):
     assert ours not in str(parameters(configure(*SLURM, f"{MORE}={{{own}}}"))).replace("-", "_")
 
 
+@pytest.mark.parametrize(
+    ("own", "is_unbound"), [("gpus_per_task:1", True), ("gpus_per_task:1,gpu_bind:closest", False), ("qos:a", False)]
+)
+def test_a_task_sees_all_gpus_of_its_node_unless_the_user_binds_it(own, is_unbound):
+    assert ("--gpu-bind=none" in parameters(configure(*SLURM, f"{MORE}={{{own}}}"))["srun_args"]) == is_unbound
+
+
 @pytest.mark.parametrize("option", ["cpus_per_task", "cpus_per_gpu"])
 def test_srun_gets_the_cores_of_the_job(option):
     asked = parameters(configure(*SLURM, "device=cpu", f"{MORE}={{{option}:3}}"))
