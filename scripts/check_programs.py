@@ -6,12 +6,13 @@
 It needs no network, and exits with 1 if a result is wrong. programs/rows.py lists the programs. CHECKOUTS holds:
 
     accelerate/, diffusers/, evaluate/, pytorch-lightning/, sentence-transformers/, transformers/,
-    examples/ (PyTorch's), nanoGPT/, pytorch-image-models/, vision/
+    examples/ (PyTorch's), minGPT/, nanoGPT/, pytorch-image-models/, tutorials/ (PyTorch's), vision/
                                their repositories; only the examples and evaluate's metrics are used
-    packages/common/           what the programs import and this Python lacks, such as diffusers and evaluate
+    packages/common/           what the programs import and this Python lacks, such as diffusers, evaluate and minGPT
     packages/old-accelerate/   Accelerate 0.34
     packages/audio/            datasets 3.6 and librosa, which read audio without FFmpeg
     packages/llamafactory/     LLaMA-Factory, and the versions that it requires
+    packages/ultralytics/      ultralytics, and what it imports. Only --start runs it, minGPT and the tutorial
 
 WORK/PROGRAM/{alone,ddp,join,start}/ holds each machine's log, files and recorded steps. Only the last two are
 repeated. Delete WORK after changing programs/inputs.py or the recorder.
@@ -27,7 +28,7 @@ from programs.checkouts import Checkouts
 from programs.comparison import Finding, check_ddp, compare, compare_split
 from programs.processes import RunError
 from programs.records import read_machine
-from programs.report import is_right, report
+from programs.report import is_right, report, verdict
 from programs.rows import PROGRAMS
 from programs.runs import Runs
 
@@ -84,6 +85,10 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the programs end too
     checkouts = Checkouts(arguments.checkouts.resolve())
     programs = [program for program in PROGRAMS if program.name in arguments.only]
+    if arguments.start:
+        programs = [program.for_start() for program in programs]
+    else:
+        programs = [program for program in programs if not program.only_start]
     if missing := {each for program in programs for each in checkouts.missing(program)}:
         sys.exit(f"Cannot find {', '.join(sorted(missing))}. See --help for the folder of checkouts.")
     flags = ["--method", arguments.method] if arguments.method else ["--method", "local_sgd", "--set", "period=4"]
@@ -95,7 +100,7 @@ def main() -> int:
         runs = Runs(program, checkouts, arguments.work.resolve(), arguments.limit_s)
         results[program.name] = (check_split if arguments.start else check)(runs, None if arguments.no_join else flags)
         wrong = [f"{column}: {each.text}" for column, each in results[program.name].items() if not each.is_right]
-        print(f"{runs.work / program.name}:", "; ".join(wrong) or "right", file=sys.stderr)
+        print(f"{runs.work / program.name}:", "; ".join(wrong) or verdict(results[program.name]), file=sys.stderr)
     setup = f"Tiny models on CPUs, with torch {importlib.metadata.version('torch')} and `{' '.join(flags)}`."
     text = report(setup, results, {program.name: checkouts.versions(program) for program in programs})
     print(text, end="")

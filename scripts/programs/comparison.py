@@ -12,6 +12,8 @@ LR_TOLERANCE = 0.001  # of the highest rate
 NEW_SHARE = 0.6  # of the samples read; a kill and a return each repeat up to two rounds
 MOST_READ = 1.3  # times the samples alone. A kill repeats a step, and loaders read ahead
 ROUNDING = 0.01  # Adam turns a gradient that should be 0 into a step of full size
+SAME_SIZE = 1.4  # the largest factor between two numbers; a sum over half of the samples is off by 2
+MOST = 2 / 3  # of a name's numbers. Single ones can be far off, such as the accuracy of one batch
 STEP_IN_NAME = re.compile(r"(?:checkpoint|steps?)[-_=](\d+)")
 
 
@@ -21,6 +23,7 @@ class Finding:
 
     is_right: bool
     text: str
+    helps: bool = True  # False if one machine does all the work, and distsgd says why
 
 
 def check_ddp(ddp: Machine, *, ends_equal: bool = True) -> Finding:
@@ -59,6 +62,7 @@ def compare_split(alone: Machine, survivor: Machine, killed: Machine, *, stops_e
         "final weights": comparison.weights(),
         "difference from alone": comparison.difference(),
         "saved files": comparison.files(),
+        "printed and logged": comparison.printed(),
     }
 
 
@@ -123,12 +127,16 @@ class Comparison:
         if not _samples(self.expected):
             return self._drawn_samples()
         expected = Counter(_samples(self.expected[: len(self.steps) - 1]))
-        second = _samples(self.before + self.after)
+        no_help = self.survivor.output.no_help
+        second = [] if no_help else _samples(self.before + self.after)  # an idle machine reads only stand-ins
         read = Counter(_samples(self.steps) + second)
         whole_epochs = min(expected.values())
         lacking = sum(read[each] < (whole_epochs if self._draws else count) for each, count in expected.items())
-        is_right = not lacking and bool(second) and expected.total() <= read.total() < MOST_READ * expected.total()
-        return Finding(is_right, f"{lacking or 'none'} left out, {len(second) / read.total():.0%} on machine 1")
+        is_right = not lacking and expected.total() <= read.total() < MOST_READ * expected.total()
+        text = f"{lacking or 'none'} left out"
+        if no_help:
+            return Finding(is_right, f"{text}, all on machine 0, because {no_help}", helps=False)
+        return Finding(is_right and bool(second), f"{text}, {len(second) / read.total():.0%} on machine 1")
 
     def difference(self) -> Finding:
         """Compare some of the final weights, relative to their change since the first step."""
@@ -137,6 +145,27 @@ class Comparison:
             return Finding(True, "other random numbers" if self._draws else "stops at another step")
         found = math.dist(self.survivor.lives[0].change, alone.change) / math.hypot(*alone.change)
         return Finding(found < ROUNDING, f"{found:.0e}")
+
+    def printed(self) -> Finding:
+        """Compare the first machine's losses and scores with those alone. Any other size needs distsgd's word."""
+        ours = self.survivor.output
+        alone = self.reference.output.numbers
+        if missing := alone.keys() - ours.numbers.keys():
+            return Finding(False, f"missing: {_listed(sorted(missing))}")
+        pairs = {name: [*zip(ours.numbers[name], values, strict=False)] for name, values in alone.items()}
+        short = [name for name in alone if len(pairs[name]) < len(alone[name]) and not self.stops_early]
+        if short:
+            return Finding(False, f"too few: {_listed(short)}")
+        unequal = [name for name in alone if not all(_is_close(*pair, 1 + ROUNDING) for pair in pairs[name])]
+        if not unequal:
+            return Finding(True, f"{sum(map(len, pairs.values()))} as alone" if alone else "none")
+        other_size = [name for name in unequal if _has_other_size(pairs[name])]
+        if self._draws and not other_size:
+            return Finding(True, f"{sum(map(len, pairs.values()))} of the same size")
+        text = f"another size: {_listed(other_size)}" if other_size else f"other values: {_listed(unequal)}"
+        if ours.partial:
+            return Finding(True, f"{text}. Named as partial: {ours.partial}")
+        return Finding(True, f"{text}. Not exact, because {ours.inexact}") if ours.inexact else Finding(False, text)
 
     @property
     def _draws(self) -> bool:
@@ -173,6 +202,21 @@ class Comparison:
         if texts := [f"{len(names)} {what} (`{max(names)}`)" for what, names in problems.items() if names]:
             return Finding(False, "; ".join(texts))
         return Finding(True, f"{self.alike}, {len(models)} with equal tensors" if expected else "none")
+
+
+def _is_close(ours: float, alone: float, factor: float) -> bool:
+    return math.isclose(ours, alone, rel_tol=1 - 1 / factor) or (math.isnan(ours) and math.isnan(alone))
+
+
+def _has_other_size(pairs: list[tuple[float, float]]) -> bool:
+    """Return whether most numbers are too small, or most are too large. Zeros on both sides say nothing."""
+    telling = [pair for pair in pairs if any(pair)]
+    sides = Counter(ours < alone for ours, alone in telling if not _is_close(ours, alone, SAME_SIZE))
+    return max(sides.values(), default=0) > MOST * len(telling)
+
+
+def _listed(names: list[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names[:3]) + (f" and {len(names) - 3} more" if names[3:] else "")
 
 
 def _samples(steps: list[Step]) -> list[int]:

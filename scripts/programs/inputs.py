@@ -89,11 +89,47 @@ def few_digits() -> None:
     digits(2 * SAMPLES)
 
 
-def pictures() -> None:
-    for split, count in ("train", SAMPLES), ("val", 8):
+def pictures(images_to_train: int = SAMPLES) -> None:
+    for split, count in ("train", images_to_train), ("val", 8):
         for number in range(count):
             image = Image.frombytes("RGB", (16, 16), random.randbytes(16 * 16 * 3))
             image.save(_file(f"pictures/{split}/{number % 8}/{number}.png"))
+
+
+def many_pictures() -> None:
+    pictures(4 * SAMPLES)
+
+
+def insects() -> None:
+    """Make one batch, because the tutorial trains a ResNet for 50 epochs. Its older versions have no `data/`."""
+    torchvision = import_module("torchvision")
+    images = {"ants": Image.new("RGB", (16, 16), "brown"), "bees": Image.new("RGB", (16, 16), "yellow")}
+    for folder in "hymenoptera_data", "data/hymenoptera_data":
+        for kind, image in images.items():
+            for name in f"train/{kind}/0", f"train/{kind}/1", f"val/{kind}/72100438_73de9f17af":  # it shows that bee
+                image.save(_file(f"{folder}/{name}.jpg"))
+    model = torchvision.models.resnet18()
+    prepare = torchvision.models.ResNet18_Weights.IMAGENET1K_V1.transforms()
+    batch = torch.stack([prepare(image) for image in images.values()])
+    torch.optim.swa_utils.update_bn([batch], model)  # or its evaluations would be noise
+    torch.save(model.state_dict(), _file("torch_home/hub/checkpoints/resnet18-f37072fd.pth"))
+
+
+def boxes() -> None:
+    for split, count in ("train", 2 * SAMPLES), ("val", 8):
+        for number in range(count):
+            left, top = random.choices(range(32), k=2)
+            image = Image.frombytes("RGB", (64, 64), random.randbytes(64 * 64 * 3))
+            image.paste(("red", "blue")[number % 2], (left, top, left + 32, top + 32))
+            image.save(_file(f"images/{split}/{number}.png"))
+            label = f"{number % 2} {(left + 16) / 64} {(top + 16) / 64} 0.5 0.5\n"
+            _file(f"labels/{split}/{number}.txt").write_text(label)
+    _file("boxes.yaml").write_text("train: images/train\nval: images/val\nnames: [red, blue]\n")
+    _file("Ultralytics/Arial.ttf").touch()  # or it downloads that font
+
+
+def nothing() -> None:
+    """The program makes its own data."""
 
 
 def letters() -> None:

@@ -1,6 +1,6 @@
 """The programs. Adding one is a row in `PROGRAMS`, and perhaps a function in `inputs.py`."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -26,6 +26,14 @@ class Program:
     kill_at: int = 14  # after the first checkpoint, and between two rounds
     stops_early: bool = False  # its losses decide the number of steps
     is_like_ddp: bool = True  # otherwise its run with DDP is no reference, and only the machines are compared
+    has_small_batch_norm: bool = False  # its batches of pictures are too small to be cut
+    only_start: bool = False  # it is not run under `join`
+
+    def for_start(self) -> "Program":
+        """A batch is only cut if BatchNorm still sees 8 samples in each part."""
+        if not self.has_small_batch_norm:
+            return self
+        return replace(self, arguments=f"{self.arguments} --batch-size 16", inputs="many_pictures")
 
 
 TRAINER = (
@@ -165,6 +173,7 @@ PROGRAMS = (
         ddp_start="",
         saves_here=True,
         inputs="pictures",
+        has_small_batch_norm=True,
         libraries="torchvision",
     ),
     Program(
@@ -175,6 +184,7 @@ PROGRAMS = (
         "--lr-warmup-epochs 1 --clip-grad-norm 1 --train-crop-size 64 --val-crop-size 64 --val-resize-size 64",
         ddp_start="",
         inputs="pictures",
+        has_small_batch_norm=True,
         libraries="torchvision",
     ),
     Program(
@@ -184,6 +194,7 @@ PROGRAMS = (
         "--experiment run --warmup-epochs 1 --sched-on-updates --model-ema-decay 0.9",
         ddp_start="",
         inputs="pictures",
+        has_small_batch_norm=True,
         libraries="timm",
     ),
     Program(
@@ -206,5 +217,35 @@ PROGRAMS = (
         saves_here=True,
         inputs="few_digits",
         libraries="lightning",
+    ),
+    Program(
+        name="ultralytics",
+        start="yolo train",
+        arguments="model=yolo11n.yaml data=boxes.yaml imgsz=64 epochs=12 device=cpu workers=0 plots=False "
+        "exist_ok=True "  # with augmentation, its scores on so few images would be noise
+        "mosaic=0 hsv_h=0 hsv_s=0 hsv_v=0 translate=0 scale=0 fliplr=0",
+        ddp_start="",
+        inputs="boxes",
+        packages="ultralytics",
+        libraries="ultralytics",
+        only_start=True,
+    ),
+    Program(
+        name="adder",
+        script="minGPT/projects/adder/adder.py",
+        arguments="--trainer.max_iters=51 --trainer.num_workers=0 "  # without dropout, its numbers must be as alone
+        "--model.embd_pdrop=0.0 --model.resid_pdrop=0.0 --model.attn_pdrop=0.0",
+        ddp_start="",
+        inputs="nothing",
+        libraries="minGPT",
+        only_start=True,
+    ),
+    Program(
+        name="transfer_learning",
+        script="tutorials/beginner_source/transfer_learning_tutorial.py",
+        ddp_start="",
+        inputs="insects",
+        libraries="torchvision",
+        only_start=True,
     ),
 )

@@ -23,6 +23,11 @@ VARIABLES = {
     "HF_HUB_OFFLINE": "1",
     "HF_DATASETS_OFFLINE": "1",
     "HF_EVALUATE_OFFLINE": "1",
+    "TORCH_HOME": "torch_home",
+    "YOLO_CONFIG_DIR": ".",
+    "YOLO_OFFLINE": "true",
+    "YOLO_AUTOINSTALL": "false",
+    "MPLBACKEND": "agg",
     "WANDB_MODE": "disabled",
     "PYTHONUNBUFFERED": "1",
 }

@@ -1,7 +1,7 @@
 """Records a program's optimizer steps from outside, kills it once, or paces it until the killed one is back.
 
 Python runs this file at its start. It watches only torch, so it trusts neither distsgd nor a framework.
-It sees the optimizers of `torch.optim`, and loaders with numbered samples and no worker processes.
+It sees the optimizers of `torch.optim`, and loaders with numbered samples.
 """
 
 import atexit
@@ -73,6 +73,8 @@ class Recorder:
         call_after(optim.Optimizer, "__init__", self.note_optimizer)
         call_after(self.torch.autograd, "backward", self.note_backward)
         call_after(self.torch.utils.data._utils.fetch._MapDatasetFetcher, "fetch", self.note_batch)
+        with_workers = self.torch.utils.data.dataloader._MultiProcessingDataLoaderIter
+        with_workers._next_index = self._ordering(with_workers._next_index)
         for kind in optim.Optimizer.__subclasses__():
             if kind.__module__.startswith("torch.optim."):
                 kind.step = self._recorded(kind.step)
@@ -87,6 +89,17 @@ class Recorder:
 
         return step
 
+    def _ordering(self, original: Callable[[Any], Any]) -> Callable[[Any], Any]:
+        """Workers fetch in other processes, so note the indices that they are sent."""
+
+        def next_index(iterator: Any) -> Any:
+            indices = original(iterator)
+            if indices is not None:
+                self._note_samples(iterator._dataset, indices)
+            return indices
+
+        return next_index
+
     def note_optimizer(self, optimizer: Any, *_: object) -> None:
         self.optimizers.add(optimizer)
         if self.outage:
@@ -96,15 +109,20 @@ class Recorder:
         self.noise = zlib.crc32(self.torch.get_rng_state().numpy())
 
     def note_batch(self, fetcher: Any, indices: Any) -> None:
-        self.last_dataset = id(fetcher.dataset)
-        self.samples.setdefault(self.last_dataset, []).extend(self.torch.as_tensor(indices).flatten().tolist())
+        self._note_samples(fetcher.dataset, indices)
+
+    def _note_samples(self, dataset: Any, indices: Any) -> None:
+        if self.torch.is_grad_enabled():  # a script may also evaluate on its training data
+            self.last_dataset = id(dataset)
+            self.samples.setdefault(self.last_dataset, []).extend(self.torch.as_tensor(indices).flatten().tolist())
 
     def note_step(self, optimizer: Any) -> None:
         """An optimizer's training data is the dataset that was read last before its first step."""
+        is_first = optimizer not in self.datasets
         samples = self.samples.get(self.datasets.setdefault(optimizer, self.last_dataset), [])
         self._write(lr=float(optimizer.param_groups[0]["lr"]), samples=samples, noise=self.noise)
         self.parameters = [each for group in optimizer.param_groups for each in group["params"]]
-        self.first_weights = self.first_weights if self.steps else self._weights()
+        self.first_weights = self._weights() if is_first else self.first_weights
         self.samples = {}
         self.noise = None
         self.steps += 1
