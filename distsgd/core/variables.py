@@ -16,9 +16,12 @@ DICTS = dict, OrderedDict, defaultdict
 
 
 def variables(frames: Sequence[FrameType] = ()) -> dict[str, Any]:
-    """Return those of all the script's running functions. Of two with one name, the inner one counts."""
+    """Return those of all the script's running functions. Of two with one name, the inner one counts.
+
+    The functions of an iterator come last, so that a loader's `self` does not hide that of a trainer.
+    """
     found: dict[str, Any] = {}
-    for frame in frames or script_frames():
+    for frame in frames or sorted(script_frames(), key=lambda each: each.f_code.co_name in ("__iter__", "__next__")):
         with _locals_of(frame) as own:
             found = dict(own) | found
     return {name: found[name] for name in sorted(found) if not name.startswith(("__", "."))}

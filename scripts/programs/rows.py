@@ -222,6 +222,7 @@ PROGRAMS = (
         name="ultralytics",
         start="yolo train",
         arguments="model=yolo11n.yaml data=boxes.yaml imgsz=64 epochs=12 device=cpu workers=0 plots=False "
+        "nbs=16 "  # accumulating changes the rounding, and this training turns 1e-7 into other weights
         "exist_ok=True "  # with augmentation, its scores on so few images would be noise
         "mosaic=0 hsv_h=0 hsv_s=0 hsv_v=0 translate=0 scale=0 fliplr=0",
         ddp_start="",

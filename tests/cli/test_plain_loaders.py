@@ -34,11 +34,11 @@ class Again:
         while True:
             yield from self.sampler
 
-def learn(x, y, numbers):
+def learn(x, y, numbers, forward=lambda x: model(x)):
     print(json.dumps(numbers.tolist()), file=open("batches", "a"))
     time.sleep(0.02 * os.path.exists("../slow"))
     optimizer.zero_grad()
-    torch.nn.functional.cross_entropy(model(x), y).backward()
+    torch.nn.functional.cross_entropy(forward(x), y).backward()
     optimizer.step()
 
 {before}
@@ -100,6 +100,19 @@ KINDS = {
         EPOCHS,
     ),
     "a repeating sampler that starts anew": (REPEATING, f"{EPOCHS}\n    if epoch == 1: loader.iterator = None"),
+    "a subclass inside a trainer": (
+        REPEATING,
+        """
+        class Trainer:
+            def train(self):
+                self.model = globals().pop("model")
+                for epoch in range(4):
+                    for batch in loader:
+                        learn(*batch, lambda x: self.model(x))
+                return self.model
+        model = Trainer().train()
+        """,
+    ),
     "a huge sampler": ("loader = DataLoader(data, 6, sampler=RandomSampler(data, True, 10**12))", UNTIL),
     "a sampler without an end": ("loader = DataLoader(data, 6, sampler=Endless())", UNTIL),
     "a sampler that goes on beyond its length": (

@@ -10,7 +10,7 @@ from test_split_adapters import EXACT, alone, assert_own_result
 pytestmark = [pytest.mark.multiproc, pytest.mark.slow]
 PAIR = *EXACT, "--machines", "2", "--set", "quotas=[2,1]"
 SCRIPT = """
-import json, torch
+import itertools, json, torch
 from torch import nn
 from torch.nn.functional import cross_entropy
 from torch.utils.data import DataLoader, TensorDataset
@@ -115,3 +115,16 @@ def test_an_end_inside_an_accumulation_is_no_failure(machines):
         file.write("import os, time\ntime.sleep(4 * os.getcwd().endswith('machine-2'))")
     pair_with_own_result(machines, words)
     assert not re.search("left out|joins again|1 of 2 machines|MISSING", machines.outputs)
+
+
+def test_a_step_that_makes_up_samples_shows_their_mean_loss(machines):
+    """This script reads ahead, so its samples come late when the quotas change. Each has the loss 1."""
+    step = "loss = (1 + 0 * model(x)).mean()\nloss.backward()\noptimizer.step()\nlosses.append(loss.item())"
+    words = written(machines, step)
+    file = machines.folder / "train.py"
+    ahead = "for (x, y), _ in itertools.pairwise(batches()):"
+    file.write_text(file.read_text().replace("for x, y in batches():", ahead))
+    first, second = (machines.join(words, *PAIR) for _ in range(2))
+    assert machines.ends(first, second) == [0, 0], machines.outputs
+    assert "some samples have missed their step" in first.output
+    assert first.result[1] == pytest.approx([1] * len(first.result[1]))

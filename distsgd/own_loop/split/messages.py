@@ -40,7 +40,8 @@ class Announcer:
         quota = deal.quotas()[self.rank]
         if abs(quota - self._quota) > NOTABLE or (quota == 1) != (self._quota == 1):
             self._quota = quota
-            self.say(f"computes {quota:.0%} of {IN_TURN if deal.step.units == 1 and quota < 1 else 'each step'}")
+            takes_turns = deal.step.units == 1 and max(deal.quotas().values()) < 1
+            self.say(f"computes {quota:.0%} of {IN_TURN if takes_turns else 'each step'}")
         if joins_batches:
             self._say_once(JOINS)
         if deal.step.is_one_pass and deal.spare_samples < 0:

@@ -334,7 +334,7 @@ class Split:
         is_one_mean = len(attempt.losses) == 1 and self.dealer.agreed.cutting.loss != Loss.SUM
         is_known = is_one_mean and self._shares_gradients and not (self.is_alone or self.terms.is_free)
         if is_known:
-            attempt.losses[0][0].fill_(self.loss)
+            attempt.losses[0][0].fill_(self.loss * attempt.new_samples / attempt.samples)  # others may be made up
         return is_known
 
     def _name_partial(self, names: Sequence[str]) -> None:
