@@ -21,7 +21,7 @@ from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.pytorch import finding
 from distsgd.integrations.pytorch.drawing import Drawn, NoBatches
 from distsgd.integrations.pytorch.earlier import was_stream
-from distsgd.integrations.pytorch.loaders import ENDLESS, Measured, has_own_iterator, readable
+from distsgd.integrations.pytorch.loaders import Source, source_of
 from distsgd.integrations.pytorch.loops import SETS_RATE, Loop
 from distsgd.integrations.pytorch.progress import Progress
 from distsgd.integrations.pytorch.reading import FromLoader
@@ -74,20 +74,18 @@ def assemble(found: Found) -> Parts:
     keeps_steps = sets_rate and found.loop.takes_epoch and team.machines > 1 and not team.has_own_data
     if keeps_steps or not found.loop.takes_epoch:
         team.machines = 1
-    source = None if found.loader is None else readable(found.loader, team.splits and not was_stream())
-    loader = None if source is None else SharedLoader(source, team, seed=0)
-    measured = source.batch_sampler if source is not None and isinstance(source.batch_sampler, Measured) else None
-    is_endless = measured is not None and measured.length == ENDLESS
-    counts_batches = found.loader is not None and has_own_iterator(found.loader)  # its class may end the epochs
+    source = Source() if found.loader is None else source_of(found.loader, team.splits and not was_stream())
+    loader = None if source.loader is None else SharedLoader(source.loader, team, seed=0)
     if passes := loader.passes if loader else None:
         passes.terms.is_free = False
-        passes.terms.may_repeat = found.loop.takes_epoch and not (sets_rate or is_endless or counts_batches)
+        counts_batches = sets_rate or source.is_endless or source.has_own_iterator
+        passes.terms.may_repeat = found.loop.takes_epoch and not counts_batches
         passes.terms.needs_graph = found.loop.needs_graph
     if passes and passes.data.order:
         passes.data.order.sets_epochs = False
-        passes.data.order.window = length_of(found.loader) if is_endless and counts_batches else None
+        passes.data.order.window = source.per_epoch
     feed: Feed = feed_of(loader) if loader else NoBatches()
-    per_epoch = feed.length if not is_endless else length_of(found.loader) if counts_batches else None
+    per_epoch = source.per_epoch if source.is_endless else feed.length
     total = team.total_steps or finding.length_of_training(per_epoch)
     never_ends = loader is not None and feed.length is None and found.loop.takes_epoch
     require(team.total_steps or not never_ends, "the training data", ..., "has no length, so it would never end", TOTAL)
@@ -121,7 +119,8 @@ def assemble(found: Found) -> Parts:
         reading = Drawn(stepping, found.is_vouched or team.has_own_data, progress.note)
     ending.watch(loop, optimizer)
     schedules = Schedules(loop, schedulers, 1.0 if team.splits else _shortening(found, feed, total), total or 0)
-    return Parts(reading, stepping, schedules, Showing(stepping, total), scalers, wish_to_save, measured is None)
+    showing = Showing(stepping, total)
+    return Parts(reading, stepping, schedules, showing, scalers, wish_to_save, source.has_stated_length)
 
 
 def _shortening(found: Found, feed: Feed, total: int | None) -> float:

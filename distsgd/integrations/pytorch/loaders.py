@@ -3,7 +3,7 @@
 import copy
 import operator
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 from torch import Tensor
@@ -34,20 +34,29 @@ class Measured:
         return iter(self.batch_sampler)
 
 
-def has_own_iterator(loader: DataLoader[Any]) -> bool:
-    return type(loader).__iter__ is not DataLoader.__iter__
+class Source(NamedTuple):
+    """The loader that distsgd reads in place of the script's, and what it knows of that."""
+
+    loader: DataLoader[Any] | None = None
+    has_own_iterator: bool = False  # the script's class has an `__iter__`, which may count the batches
+    has_stated_length: bool = True
+    is_endless: bool = False
+    per_epoch: int | None = None  # the batches of an endless sampler that such a class hands out at a time
 
 
-def readable(loader: DataLoader[Any], measures: bool) -> DataLoader[Any]:
-    """Return the loader or a copy. The `__iter__` of a subclass runs around our batches, so the copy must lack it."""
+def source_of(loader: DataLoader[Any], measures: bool) -> Source:
+    """The `__iter__` of a subclass runs around our batches, so we read a copy without it."""
     kind = type(loader)
+    has_own_iterator = kind.__iter__ is not DataLoader.__iter__
     is_needed = reads_by_hand(kind) or kind._get_iterator is not DataLoader._get_iterator
     measured = _measured(loader) if measures else None
-    if measured is None and (is_needed or not has_own_iterator(loader)):
-        return loader
+    if measured is None and (is_needed or not has_own_iterator):
+        return Source(loader, has_own_iterator)
     twin: DataLoader[Any] = shallow_copy(loader, kind if is_needed else DataLoader)
     vars(twin).update(batch_sampler=loader.batch_sampler if measured is None else measured, _iterator=None)
-    return twin
+    is_endless = measured is not None and measured.length == ENDLESS
+    per_epoch = length_of(loader) if is_endless and has_own_iterator else None
+    return Source(twin, has_own_iterator, measured is None, is_endless, per_epoch)
 
 
 def _measured(loader: DataLoader[Any]) -> Measured | None:
