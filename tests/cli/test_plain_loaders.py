@@ -125,6 +125,19 @@ KINDS = {
         "loader = DataLoader(data, 6, sampler=Endless())",
         EPOCHS,
     ),
+    "a sampler with a shared generator": (
+        """
+        import numpy
+        shared = numpy.random.default_rng(0)
+        class Shuffled:
+            def __len__(self):
+                return 30
+            def __iter__(self):
+                return iter(shared.permutation(30).tolist())
+        loader = DataLoader(data, 6, sampler=Shuffled())
+        """,
+        EPOCHS,
+    ),
     "an early iterator with workers": (
         "batches = iter(DataLoader(data, 6, sampler=RandomSampler(data, True, 900), num_workers=1))",
         STEPS,
@@ -215,3 +228,15 @@ def test_an_epoch_with_another_length_than_its_sampler_says_is_not_exact(machine
     only = machines.join(words, *EXACT)
     assert machines.ends(only) == [0], only.output
     assert "because the sampler has given an epoch another number of batches" in only.output
+
+
+def test_a_dataset_that_ignores_its_indices_is_named(machines):
+    before = """
+        class Drawing(TensorDataset):
+            def __getitem__(self, _):
+                return data[int(torch.randint(30, (), generator=own))]
+        loader = DataLoader(Drawing(points), 6)
+    """
+    pair = [machines.join(written(machines, before, EPOCHS), *PAIR) for _ in range(2)]
+    assert machines.ends(*pair) == [0, 0], machines.outputs
+    assert all("because the dataset has given two machines the same samples" in each.output for each in pair)

@@ -22,6 +22,7 @@ optimizer = torch.optim.SGD(model.parameters(), 0.1)
 scaler = torch.amp.GradScaler("cpu")
 losses = []
 hits = 0
+backbone = nn.BatchNorm1d(4, affine=False)
 def batches():
     for x, y in DataLoader(data, {size}, shuffle=True):
         print(json.dumps(y.tolist()), file=open("batches", "a"))
@@ -128,3 +129,21 @@ def test_a_step_that_makes_up_samples_shows_their_mean_loss(machines):
     assert machines.ends(first, second) == [0, 0], machines.outputs
     assert "some samples have missed their step" in first.output
     assert first.result[1] == pytest.approx([1] * len(first.result[1]))
+
+
+def test_a_loss_that_changes_is_examined_again(machines):
+    step = STEP.replace(", y)", ", y) + (model(x).std() if epoch == 2 else model(x).mean() if epoch else 0)")
+    first, second = (machines.join(written(machines, step), *PAIR) for _ in range(2))
+    machines.one_result(first, second)
+    assert [len(each) for each in first.batches[1:]] == [8] * 16 + [12] * 7
+    assert "because one step was cut although its loss had a term" in first.output
+
+
+@pytest.mark.parametrize("kind", ["scripted", "outside the model"])
+def test_a_hidden_batch_norm_keeps_small_batches_whole(machines, kind):
+    is_scripted = kind == "scripted"
+    layer = "torch.jit.script(nn.BatchNorm1d(8))" if is_scripted else "nn.Identity()"
+    words = written(machines, STEP if is_scripted else STEP.replace("model(x)", "model(backbone(x))"), layer, size=4)
+    first, second = (machines.join(words, *PAIR) for _ in range(2))
+    assert machines.ends(first, second) == [0, 0], machines.outputs
+    assert {*map(len, first.batches + second.batches)} == {4}

@@ -10,7 +10,7 @@ import collections, time, torch
 from distsgd.integrations.split.partial_values import partial_values
 found = []
 class Loss(float):
-    backward = eval("lambda _: found.append(partial_values())")  # it has no source, so it is no part of the script
+    backward = eval("lambda _: found.append(partial_values(2))")  # it has no source, so it is no part of the script
     item = float.conjugate
     def __truediv__(self, _):
         return self
@@ -79,6 +79,31 @@ CASES = {  # a loop, its partial values, and those that follow from its loss
         """,
         "loss",
         "",
+    ),
+    "other ways to add up": (
+        """
+        def get_batch():
+            return loader[0]
+        class Metric:
+            def update(self, *_):
+                pass
+            __call__ = update
+        metric = Metric()
+        for step in range(1):
+            if step % 9 == 0:
+                total = 0
+            x, y = get_batch()
+            loss = model(x)
+            loss.backward()
+            optimizer.step()
+            total += len(x)
+            metric(x, y)
+            meter.add_(y.sum())
+            for label in y:
+                history[label] += [1]
+        """,
+        "total metric meter history",
+        "loss",
     ),
     "a step in a function": (
         """

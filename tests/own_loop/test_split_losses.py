@@ -6,10 +6,18 @@ from contextlib import nullcontext
 import pytest
 import torch
 from torch import nn
-from torch.nn.functional import cosine_similarity, cross_entropy, logsigmoid, mse_loss, normalize
+from torch.nn.functional import (
+    binary_cross_entropy_with_logits,
+    cosine_similarity,
+    cross_entropy,
+    logsigmoid,
+    mse_loss,
+    normalize,
+)
 
 from distsgd.own_loop.split.activations import release
 from distsgd.own_loop.split.gradient_check import Measured, best_way
+from distsgd.own_loop.split.looks import Looks
 from distsgd.own_loop.split.loss_graph import by_its_graph
 from distsgd.own_loop.split.losses import by_trying, tokens_of, weights_by_way
 from distsgd.own_loop.split.terms import Cutting, Loss
@@ -120,3 +128,41 @@ def test_a_pass_without_samples_frees_its_activations_and_computes_no_gradient(h
     release(loss)
     assert all(each() is None for each in kept)
     assert all(each.grad is None for each in model.parameters())
+
+
+WEIGHTS = torch.tensor([0.3, 1.0, 4.0])
+
+
+def each_loss(y, labels, weights=None):
+    return cross_entropy(y, labels, weights, reduction="none")
+
+
+def binary(y, labels, weight):
+    return binary_cross_entropy_with_logits(y[:, 0], labels.gt(0).float(), pos_weight=weight)
+
+
+WEIGHTED = {  # whether it can be cut, and the loss from the outputs, the labels and the model's weight
+    "fixed weights": (True, lambda y, labels, _: (WEIGHTS[labels] * each_loss(y, labels)).mean()),
+    "a fixed pos_weight": (True, lambda y, labels, _: binary(y, labels, torch.tensor(3.0))),
+    "a mean and a penalty": (True, lambda y, labels, weight: cross_entropy(y, labels) + weight.abs().sum()),
+    "a sum and a penalty": (False, lambda y, labels, weight: each_loss(y, labels).sum() + weight.abs().sum()),
+    "a mean times the size": (False, lambda y, labels, _: cross_entropy(y, labels) * len(y)),
+    "weights with the sum 1": (False, lambda y, labels, _: (WEIGHTS[labels].softmax(0) * each_loss(y, labels)).sum()),
+    "a small sum of weights": (False, lambda y, labels, _: each_loss(y, labels).sum() / (WEIGHTS[labels] / 40).sum()),
+    "centred advantages": (False, lambda y, labels, _: ((labels - labels.float().mean()) * y[:, 0]).mean()),
+    "the batch's pos_weight": (False, lambda y, labels, _: binary(y, labels, 1 / labels.float().mean())),
+    "the batch's classes": (
+        False,
+        lambda y, labels, _: each_loss(y, labels, 1 / (1 + labels.bincount(minlength=3))).mean(),
+    ),
+}
+
+
+@pytest.mark.parametrize(("is_cuttable", "loss"), WEIGHTED.values(), ids=WEIGHTED)
+def test_weights_that_depend_on_the_batch_keep_it_whole(is_cuttable, loss):
+    torch.manual_seed(0)
+    model = nn.Linear(4, 3)
+    looks = Looks()
+    for labels in torch.randint(3, (4, 16)):
+        looks.look_at(loss(model(torch.randn(16, 4)), labels, model.weight), [labels], 16, may_differentiate=True)
+    assert looks.cutting == Cutting(Loss.MEAN if is_cuttable else Loss.JOINT)

@@ -80,6 +80,7 @@ def assemble(found: Found) -> Parts:
         passes.terms.is_free = False
         counts_batches = sets_rate or source.is_endless or source.has_own_iterator
         passes.terms.may_repeat = found.loop.takes_epoch and not counts_batches
+        passes.terms.other_modules = [*finding.named(nn.Module).values()]
         passes.terms.needs_graph = found.loop.needs_graph
     if passes and passes.data.order:
         passes.data.order.sets_epochs = False

@@ -1,8 +1,11 @@
 """Makes a plain script's training loader one that distsgd can read: with torch's own iterator, and a true length."""
 
 import copy
+import inspect
 import operator
+import re
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -17,6 +20,8 @@ from distsgd.integrations.split.order import LONGEST_WHOLE
 ENDLESS = 10**12  # batches
 MOST_LAPS = 4  # through the dataset. A sampler without a length that goes on after them counts as endless
 LEAST_TRIED = 4096  # samples
+MOST_TRIED = 1 << 20  # of a sampler whose source shows no endless loop
+FOR_EVER = re.compile(r"while (True|1)\b|\bcycle\(|itertools\.(count|repeat)\(|in count\(")
 
 
 class Measured:
@@ -67,25 +72,35 @@ def _measured(loader: DataLoader[Any]) -> Measured | None:
     parts = [*parts_of(sampler)]
     stated = length_of(sampler)
     size = next((each for part in parts if isinstance(each := getattr(part, "batch_size", None), int)), 0)
-    is_torchs = all(type(each).__module__.startswith(("torch.", "builtins")) for each in parts)
-    if stated is not None and (is_torchs or stated * (size or 1) > LONGEST_WHOLE):
+    may_go_on = any(map(_may_go_on, parts))
+    if stated is not None and (not may_go_on or stated * (size or 1) > LONGEST_WHOLE):
         return None
+    most = max(LEAST_TRIED, MOST_LAPS * (length_of(loader.dataset) or 0)) if may_go_on else MOST_TRIED
     try:
-        sizes, has_ended = _tried(loader, stated or length_of(loader))
+        sizes, has_ended = _tried(loader, stated or length_of(loader), most)
     except Exception:  # such as a generator, which cannot be copied
-        is_one_way = stated is None and size and any(isinstance(each, Iterator) for each in parts)
+        held = (each for part in parts for each in (part, *getattr(part, "__dict__", {}).values()))
+        is_one_way = size and any(isinstance(each, Iterator) for each in held)
         return Measured(sampler, ENDLESS, size) if is_one_way else None
     if not sizes or (has_ended and stated is not None):
         return None
     return Measured(sampler, len(sizes) if has_ended else ENDLESS, size or -(-sum(sizes) // len(sizes)))
 
 
-def _tried(loader: DataLoader[Any], length: int | None) -> tuple[list[int], bool]:
+def _may_go_on(sampler: object) -> bool:
+    """Return whether it might never end. Trying out any other could only disturb the generators that it shares."""
+    for kind in type(sampler).__mro__:
+        with suppress(OSError, TypeError):
+            if not kind.__module__.startswith(("torch.", "typing")) and FOR_EVER.search(inspect.getsource(kind)):
+                return True
+    return isinstance(sampler, Iterator)
+
+
+def _tried(loader: DataLoader[Any], length: int | None, most: int) -> tuple[list[int], bool]:
     """Read a copy of the sampler. Return the sizes of its batches, and whether it has ended."""
     sampler: Any = loader.batch_sampler
     values = (each for part in parts_of(sampler) for each in getattr(part, "__dict__", {}).values())
     uncopied = {id(each): each for each in values if each is loader.dataset or _is_data(each)}
-    most = max(LEAST_TRIED, MOST_LAPS * (length_of(loader.dataset) or 0))
     sizes: list[int] = []
     samples = 0
     with seeded(0):

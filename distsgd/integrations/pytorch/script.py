@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 ENDLESS = 10**9  # samples of a sampler that draws at random for ever. With a growing batch, each machine has its own
 ALONE = "takes optimizer steps that distsgd cannot average, so this machine would train alone"
-OUTSIDE = "It does not read its loader inside its loop, or takes the first batch before that loop"
+OUTSIDE = "It does not read its loader inside its loop, reads it in a thread, or takes the first batch before that loop"
 
 
 class Script:

@@ -113,7 +113,7 @@ class Order:
         self._numbers = split.of_first(torch.tensor([*borders, *itertools.chain(*batches)], device=CPU))
         self.epoch = epoch
         end = self._end(shape.processes)
-        problem = f"has ended after {end:,} batches, which its length does not say"
+        problem = f"has ended after {end:,} batches, although it had seemed to go on"
         require(self.has(places, shape.processes), "the sampler", ..., problem, "give it a true __len__")
         if not is_long and (end < length or (end > length and not split.terms.is_free)):  # frameworks end at the length
             split.note_inexact(Inexact.OTHER_LENGTH)

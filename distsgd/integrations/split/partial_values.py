@@ -7,12 +7,13 @@ import ast
 from collections.abc import Iterator, Sequence
 from enum import IntEnum
 from types import FrameType
+from typing import Any
 
 from distsgd.core.source import blocks_around
 from distsgd.core.variables import script_frames, variables
 from distsgd.own_loop.split.losses import tensors_in
 
-COLLECTS = {"append", "extend", "update", "add", "add_batch"}
+COLLECTS = {"append", "extend", "update", "add", "add_", "add_batch"}
 LOGS = {"print", "log", "info", "write", "add_scalar", "add_scalars", "log_metric", "set_description", "set_postfix"}
 COUNTS = {"range", "trange", "count"}
 
@@ -25,9 +26,9 @@ class Cover(IntEnum):
     OWN = 2
 
 
-def partial_values() -> tuple[list[str], list[str]]:
+def partial_values(samples: int) -> tuple[list[str], list[str]]:
     """Call this inside `backward`. Return the values that stay partial, and those that only follow from the loss."""
-    flow = _Flow()
+    flow = _Flow(samples)
     for frame in script_frames():
         blocks = blocks_around(frame.f_code.co_filename, frame.f_lineno)
         if blocks and not flow.follow(blocks[0], frame):
@@ -39,7 +40,9 @@ def partial_values() -> tuple[list[str], list[str]]:
 class _Flow:
     """What is known of a function's variables, at one statement after the other."""
 
-    def __init__(self) -> None:
+    def __init__(self, samples: int) -> None:
+        self.samples = samples  # of the running pass
+        self._values: dict[str, Any] = {}  # of the function's variables, now
         self.named: dict[str, Cover] = {}
         self._covers: dict[str, Cover] = {}
         self._loss: str | None = None  # the variable whose backward pass has run
@@ -52,15 +55,15 @@ class _Flow:
         self._line = frame.f_lineno
         self._loss = None
         self._covers = {}
+        self._values = frame.f_globals | variables([frame])
         if isinstance(block, ast.FunctionDef):
-            own = variables([frame])
             names = (each.arg for each in ast.walk(block.args) if isinstance(each, ast.arg))
-            self._covers = {name: Cover.OWN for name in names if tensors_in(own.get(name))}
+            self._covers = {name: Cover.OWN for name in names if tensors_in(self._values.get(name))}
         elif isinstance(block, ast.For):
             self._assign(block.target, self._of_items(block.iter, block.target))
         returned = Cover.ALL
-        for statement in _in_order(getattr(block, "body", [])):
-            self._take(statement)
+        for statement, is_conditional in _in_order(getattr(block, "body", [])):
+            self._take(statement, is_conditional)
             if isinstance(statement, ast.Return) and statement.value:
                 returned = max(returned, self._cover(statement.value))
         self._returned = returned
@@ -76,7 +79,10 @@ class _Flow:
             return Cover.ALL
         return Cover.ALL if is_counted else Cover.OWN
 
-    def _take(self, statement: ast.stmt) -> None:
+    def _take(self, statement: ast.stmt, is_conditional: bool) -> None:
+        if isinstance(statement, ast.For):
+            self._covers |= dict.fromkeys(_names_in(statement.target), self._cover(statement.iter))
+            return
         for call in (each for each in ast.walk(statement) if isinstance(each, ast.Call)):
             self._take_call(call)
         if not isinstance(statement, ast.Assign | ast.AugAssign | ast.AnnAssign) or statement.value is None:
@@ -88,11 +94,17 @@ class _Flow:
             name = ast.unparse(target.value if isinstance(target, ast.Subscript) else target)
             adds = isinstance(statement, ast.AugAssign) or name in map(ast.unparse, ast.walk(statement.value))
             if name not in self._covers and (adds or isinstance(target, ast.Subscript)):
-                self._name(name, cover)
+                self._name(name, max(cover, self._cover(target)))
             elif isinstance(statement, ast.AugAssign) or isinstance(target, ast.Subscript):
                 self._covers[name] = max(cover, self._covers[name])
-            else:
-                self._covers |= dict.fromkeys(_names_in(target), cover)
+            elif cover or not is_conditional or any(map(self._is_of_batch, _names_in(target))):  # or it resets a sum
+                self._covers |= {each: Cover.OWN if self._is_of_batch(each) else cover for each in _names_in(target)}
+
+    def _is_of_batch(self, name: str) -> bool:
+        """The batch may come from a function whose source we do not read."""
+        return self._loss is None and any(
+            each.shape[:1] == (self.samples,) for each in tensors_in(self._values.get(name))
+        )
 
     def _take_call(self, call: ast.Call) -> None:
         called = _called(call)
@@ -107,6 +119,8 @@ class _Flow:
                 owner = owner.value
             if not self._covers.get(ast.unparse(owner)):
                 self._name(ast.unparse(owner), max(map(self._cover, arguments), default=Cover.ALL))
+        elif owner is None and callable(getattr(type(self._values.get(called)), "update", None)):  # as in torchmetrics
+            self._name(called, max(map(self._cover, arguments), default=Cover.ALL))
         elif called in LOGS:
             for name, cover in (pair for each in arguments for pair in self._mentioned(each)):
                 self._name(name, cover)
@@ -140,14 +154,14 @@ class _Flow:
             yield from (pair for each in ast.iter_child_nodes(value) for pair in self._mentioned(each))
 
 
-def _in_order(body: Sequence[ast.AST]) -> Iterator[ast.stmt]:
-    """Yield the simple statements, also those inside others."""
+def _in_order(body: Sequence[ast.AST], is_conditional: bool = False) -> Iterator[tuple[ast.stmt, bool]]:
+    """Yield the simple statements and the heads of inner loops. Say of each whether it lies inside an `if`."""
     for node in body:
         inner = [each for each in ast.iter_child_nodes(node) if isinstance(each, ast.stmt | ast.ExceptHandler)]
-        if isinstance(node, ast.stmt) and not inner:
-            yield node
-        elif not isinstance(node, ast.FunctionDef | ast.ClassDef):
-            yield from _in_order(inner)
+        if isinstance(node, ast.stmt) and (not inner or isinstance(node, ast.For)):
+            yield node, is_conditional
+        if not isinstance(node, ast.FunctionDef | ast.ClassDef):
+            yield from _in_order(inner, is_conditional or isinstance(node, ast.If))
 
 
 def _names_in(target: ast.expr) -> list[str]:

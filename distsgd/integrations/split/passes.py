@@ -3,6 +3,7 @@
 import itertools
 import math
 import sys
+import zlib
 from collections import deque
 from collections.abc import Callable, Generator, Iterator
 from contextlib import nullcontext
@@ -19,12 +20,13 @@ from distsgd.errors import LoopError, require
 from distsgd.integrations.elastic.sources import Indexed, length_of
 from distsgd.integrations.split.data import IndexedData, StreamedData
 from distsgd.integrations.split.partial_values import partial_values
+from distsgd.own_loop.fingerprints import fingerprint
 from distsgd.own_loop.participant.participant import Participant
 from distsgd.own_loop.split import losses
 from distsgd.own_loop.split.activations import release
 from distsgd.own_loop.split.exactness import Inexact
 from distsgd.own_loop.split.looks import Looks
-from distsgd.own_loop.split.loss_graph import class_weights_of, is_sum_divided_by
+from distsgd.own_loop.split.loss_graph import class_weights_of, has_penalty, is_sum_divided_by
 from distsgd.own_loop.split.settings import Settings
 from distsgd.own_loop.split.shape import Shape, agreed_shape
 from distsgd.own_loop.split.terms import Cutting, Loss, Terms
@@ -32,6 +34,8 @@ from distsgd.own_loop.split.work import Work
 
 TRIAL_PASSES = 2  # the first one loads kernels
 MOST_STAND_INS = 20
+MARKED_STEPS = 16  # in which the machines compare their first samples
+LEAST_MARKED = 4  # values of a sample. Fewer may be equal by chance
 DROPPED = "the script has dropped a batch that the other machines wait for; run backward on 0 times its loss instead"
 SKIPS = "has skipped its part of a batch. The step is still taken, so the result MAY DIFFER. This is said once"
 GATHERS = (
@@ -66,8 +70,8 @@ class Passes:
         self.own = Shape(length, self.data.batch_size, accumulation, processes)
         self.shape = agreed_shape(self.own, launcher)
         self.length = self.shape.length_with(accumulation)
-        self._looks = Looks()
-        self.terms = Terms(shape=self.shape, own=self.own, is_free=True, find_cutting=lambda: self._looks.cutting)
+        self.looks = Looks()
+        self.terms = Terms(shape=self.shape, own=self.own, is_free=True, find_cutting=lambda: self.looks.cutting)
         self.scale = accumulation / self.shape.accumulation  # the framework divides each loss by its own accumulation
         self.current: Pass | None = None
         self.work = Work([], [], [], 0.0)
@@ -80,6 +84,7 @@ class Passes:
         self._has_gap = False  # the script has left a pass of this step without computing it
         self._has_skipped = False
         self._has_read_script = False
+        self._marked_steps = 0
         self._divides_by_setting: bool | None = None  # only a part of a batch shows that
         self._place = 0, 0, 0
         self._forecast: Callable[[], Iterator[Batch]] = lambda: iter(())
@@ -163,6 +168,9 @@ class Passes:
         self._look_for_gap()
         self.current = Pass(self._read.popleft(), len(self.work.batches[number]), number)
         self._latest.append(self.current)
+        if not (number or self.split.is_alone or self.is_idle) and self._marked_steps < MARKED_STEPS:
+            self._marked_steps += 1
+            self.split.dealer.mark = _mark_of(self.current)
         return self.current.batch
 
     def stand_ins(self) -> Iterator[Any]:
@@ -240,16 +248,33 @@ class Passes:
         if (current := self.current) is None or not loss.grad_fn:
             return
         size = self.shape.batch_size
-        self._looks.look_at(loss, current.batch, current.samples, not self.participant.processes.are_sharded)
+        self.looks.look_at(loss, current.batch, current.samples, self._may_differentiate)
         if self._cutting.loss == Loss.MEAN and current.samples != size and self._divides_by_setting is None:
             self._divides_by_setting = is_sum_divided_by(loss, size)
             self._weights = []
+            if self._divides_by_setting and has_penalty(loss) and self._is_cut:
+                self.split.note_inexact(Inexact.OTHER_LOSS)
+
+    @property
+    def _may_differentiate(self) -> bool:
+        return not self.participant.processes.are_sharded
+
+    @property
+    def _is_cut(self) -> bool:
+        return self.split.deal.step.grain > 0 and 0 < self.work.fraction < 1
+
+    def _check_loss(self, loss: Tensor, current: Pass) -> None:
+        """Under DataParallel, the loss has another form than when it was examined."""
+        is_checked = self._is_cut and not (self.terms.needs_multiples or self._settings.cut) and loss.grad_fn
+        given = self._cutting, loss, current.batch, current.samples, self._may_differentiate
+        if is_checked and not self.looks.still_fits(*given):
+            self.split.note_inexact(Inexact.OTHER_LOSS)
 
     def find_partial_values(self) -> None:
         """Call this inside the `backward` of a script that has its own loop."""
-        if not self._has_read_script:
-            self.terms.partial, self.terms.of_loss = partial_values()
-        self._has_read_script = True
+        if self.current and not self._has_read_script:
+            self.terms.partial, self.terms.of_loss = partial_values(self.current.samples)
+            self._has_read_script = True
 
     def backward(self, backward: Callable[[Tensor], object], loss: Tensor, unscaled: Tensor | None = None) -> None:
         """Run the current pass's `backward` on its weighted loss. A GradScaler may have scaled the script's own."""
@@ -261,6 +286,7 @@ class Passes:
         if self.current.has_backward and not (self._latest[0].has_backward or self._gathers):
             self._refuse_other_machines()
         self.current.has_backward = True
+        self._check_loss(loss, self.current)
         if self._cutting.has_class_weights and loss.grad_fn:
             self._class_weights = class_weights_of(loss)
         weight = self._weight_of(self.current.number)
@@ -268,7 +294,7 @@ class Passes:
             if self.is_idle and self.terms.needs_graph:
                 backward(loss * 0)
             elif self.is_idle:
-                release(loss, may_differentiate=not self.participant.processes.are_sharded)
+                release(loss, self._may_differentiate)
                 backward(torch.zeros((), device=loss.device, requires_grad=True))
                 self.split.pass_without_samples()
             else:
@@ -301,3 +327,12 @@ class Passes:
 
 def _is_known(batches: list[Batch] | None) -> bool:
     return batches is not None
+
+
+def _mark_of(taken: Pass) -> int:
+    """Return a checksum of the first two samples, or 0 if they would prove nothing."""
+    tensors = [each for each in losses.tensors_in(taken.batch) if each.layout is torch.strided]
+    tensors = [each.detach() for each in tensors if each.shape[:1] == (taken.samples,) and taken.samples > 1]
+    first, second = ([fingerprint(each[row].contiguous()) for each in tensors] for row in (0, 1))
+    is_telling = first != second and sum(each[0].numel() for each in tensors) >= LEAST_MARKED
+    return zlib.crc32(repr([first, second]).encode()) if is_telling else 0

@@ -14,7 +14,7 @@ from distsgd.integrations.seeding import seeded
 from distsgd.integrations.split.passes import Passes
 from distsgd.own_loop.split import losses
 from distsgd.own_loop.split.gradient_check import Measured, best_way
-from distsgd.own_loop.split.loss_graph import class_weights_of
+from distsgd.own_loop.split.loss_graph import class_weights_of, form_of
 from distsgd.own_loop.split.terms import Cutting, Loss
 
 MOST_TRIED = 8  # samples
@@ -104,6 +104,7 @@ class CuttingCheck:
             if loss.grad_fn is None:
                 return Measured(float(loss), [])
             self._class_weights = class_weights_of(loss)
+            self.passes.looks.forms.add(form_of(loss))
             gradients = torch.autograd.grad(loss * FACTOR, last, materialize_grads=True)
         values = [each.flatten()[:: each.numel() // MOST_VALUES | 1].to("cpu", torch.float32) for each in gradients]
         return Measured(float(loss.detach()), values)

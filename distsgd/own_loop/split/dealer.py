@@ -43,6 +43,7 @@ class Report(NamedTuple):
     lr: float
     inexact: float  # only a machine whose script has skipped a batch knows of that at first
     has_batch_norm: float
+    mark: float = 0.0  # a checksum of its last step's first samples, if it has one
 
 
 @dataclass
@@ -97,7 +98,9 @@ class Dealer:
         self.met_at = -1  # the completed steps when the members last changed
         self.changes = 0  # of the deal or the members
         self.blames_link = False  # for the last machine that got no work
-        self.batch_norms = BatchNorms(stepper.flat.model)
+        self.batch_norms = BatchNorms(stepper.flat.model, terms.other_modules)
+        terms.other_modules = ()  # the script may want to free them
+        self.mark = 0
         self._life: object = None
         self._announced: Deal | None = None
         self._announcer = messages.Announcer(lambda text: say(stepper, text), stepper.worker.rank)
@@ -197,6 +200,10 @@ class Dealer:
         reports = self._reports()
         agreed.inexact = reduce(or_, (int(each.inexact) for each in reports.values()))
         agreed.has_batch_norm = any(each.has_batch_norm for each in reports.values())
+        self._compare_marks([each.mark for each in reports.values() if each.mark])
+        if agreed.inexact & Inexact.OTHER_LOSS and agreed.cutting.loss != Loss.JOINT and not self.settings.cut:
+            agreed.cutting = Cutting(Loss.JOINT)
+            self._announcer.keep_whole(messages.OTHER_LOSS)
         are_new = self._note_members(reports)
         self.met_at = self.stepper.worker.step if are_new else self.met_at
         machines = self._with_speeds(reports)
@@ -231,7 +238,8 @@ class Dealer:
         life = stepper.reduction.transport.membership.name
         spent_s = sum(self.spent_s) / max(1, len(self.spent_s))
         is_new = life != self._life
-        state = stepper.inner.lr, self.agreed.inexact, self.batch_norms.are_live
+        state = stepper.inner.lr, self.agreed.inexact, self.batch_norms.are_live, self.mark
+        self.mark = 0
         own = Report(*self.own[1:], self.speed.is_settled, is_new, spent_s, *state)
         self._life = life
         self.spent_s = []
@@ -243,6 +251,11 @@ class Dealer:
                 remedy = "let the schedule count optimizer steps alike on all machines, or use --batch grow"
                 require(math.isclose(own.lr, reports[first].lr, rel_tol=1e-5), "lr", own.lr, problem, remedy)
         return reports
+
+    def _compare_marks(self, marks: list[float]) -> None:
+        if len({*marks}) < len(marks):
+            self.agreed.inexact |= int(Inexact.SAME_SAMPLES)
+            self._announcer.name_same_samples()
 
     def _note_members(self, reports: dict[int, Report]) -> bool:
         """Return whether they have changed. Machines that resume together still have their unmerged steps."""

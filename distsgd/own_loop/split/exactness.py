@@ -18,6 +18,8 @@ class Inexact(IntFlag):
     REPEATED = 512
     CLEARED = 1024
     OTHER_LENGTH = 2048
+    OTHER_LOSS = 4096
+    SAME_SAMPLES = 8192
 
     @property
     def texts(self) -> list[str]:
@@ -37,5 +39,7 @@ TEXTS = {
     Inexact.DELAYED: "some samples have missed their step",
     Inexact.REPEATED: "a step was repeated after a failure, and the script has counted its batches twice",
     Inexact.CLEARED: "the script calls zero_grad() before backward() inside accumulate()",
-    Inexact.OTHER_LENGTH: "the sampler has given an epoch another number of batches than its length says",
+    Inexact.OTHER_LENGTH: "the sampler has given an epoch another number of batches than was expected",
+    Inexact.OTHER_LOSS: "one step was cut although its loss had a term that needs the whole batch",
+    Inexact.SAME_SAMPLES: "the dataset has given two machines the same samples",
 }

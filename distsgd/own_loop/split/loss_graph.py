@@ -38,7 +38,7 @@ def by_its_graph(loss: Tensor, batch: Any, samples: int, may_differentiate: bool
         terms = [(node, divisor) for node, divisor in _terms(loss) if _is_computed(node)]
         kinds = {_kind_of(node, divisor, batch, samples) for node, divisor in terms} or {Cutting(Loss.MEAN)}
         weighted = [node for node, _ in terms if _class_weights(node) is not None]
-        if len(kinds) > 1 or len(weighted) > 1 or JOINT in kinds:
+        if len(kinds) > 1 or len(weighted) > 1 or JOINT in kinds or (Cutting(Loss.SUM) in kinds and has_penalty(loss)):
             return JOINT
         if may_differentiate and any(_couples_samples(node, samples, loss.device) for node, _ in terms):
             return JOINT
@@ -51,6 +51,47 @@ def class_weights_of(loss: Tensor) -> Tensor | None:
     with suppress(AttributeError, RuntimeError):
         return next((each for node, _ in _terms(loss) if (each := _class_weights(node)) is not None), None)
     return None
+
+
+def form_of(loss: Tensor) -> tuple[tuple[str, bool], ...]:
+    """Return the last operation of each term, and whether it has class weights. That is quick to read."""
+    with suppress(AttributeError, RuntimeError):
+        return tuple((node.name(), _class_weights(node) is not None) for node, _ in _terms(loss))
+    return ()
+
+
+def has_penalty(loss: Tensor) -> bool:
+    """Each part of a sum would add such a term in full."""
+    return not all(_is_computed(node) for node, _ in _terms(loss))
+
+
+def constants_of(loss: Tensor) -> list[Tensor]:
+    """Return the weights for classes that torch's loss functions have got. A script may compute them from its batch."""
+    names = {"NllLoss": "_saved_weight", "BinaryCrossEntropyWithLogits": "_saved_pos_weight"}
+    with suppress(AttributeError, RuntimeError):
+        nodes = _nodes(loss.grad_fn)
+        found = [getattr(node, name) for node in nodes for kind, name in names.items() if node.name().startswith(kind)]
+        return [each for each in found if each is not None]
+    return []
+
+
+def looks_normalized(loss: Tensor, samples: int) -> bool:
+    """Return whether a factor for each sample has the sum, mean or maximum 1, or the mean 0."""
+    with suppress(AttributeError, RuntimeError):
+        for factor in (each.detach().float() for each in _factors(loss) if each.numel() == samples):
+            if not ((factor == 0) | (factor == 1)).all():
+                figures = torch.stack([factor.sum(), factor.mean(), factor.max(), 1 + factor.mean() / factor.norm()])
+                if ((figures - 1).abs() < 1e-5).any():
+                    return True
+    return False
+
+
+def _factors(loss: Tensor) -> Iterator[Tensor]:
+    for node in _nodes(loss.grad_fn, ends_at_outputs=True):
+        if node.name().startswith("MulBackward") and len(_inputs(node)) == 1:
+            yield node._saved_other if node.next_functions[0][0] else node._saved_self
+        elif node.name().startswith("BinaryCrossEntropy") and node._saved_weight is not None:
+            yield node._saved_weight
 
 
 def targets_of(loss: Tensor) -> list[Tensor]:
@@ -91,13 +132,14 @@ def _shape(node: Any) -> tuple[int, ...]:
     return tuple(node._input_metadata[0].shape)
 
 
-def _nodes(last: Any) -> Iterator[Any]:
+def _nodes(last: Any, ends_at_outputs: bool = False) -> Iterator[Any]:
     seen = set()
     layer = [last]
     for _ in range(NEAR):
         layer = [each for each in dict.fromkeys(layer) if each not in seen]
         seen.update(layer)
         yield from layer
+        layer = [each for each in layer if not (ends_at_outputs and OUTPUT.match(each.name()))]
         layer = [earlier for each in layer for earlier in _inputs(each)]
 
 
@@ -163,7 +205,8 @@ def _terms(loss: Tensor) -> Iterator[tuple[Any, float]]:
             edges = edges[output : output + 1]
         elif name.startswith("DivBackward") and edges[0][0] and len(_inputs(node)) == 1:
             divisor = abs(float(node._saved_other))
-            if node._saved_other.dtype not in OF_PYTHON and _is_mean(edges[0][0]):  # as by the mean of a mask
+            is_no_count = _is_mean(edges[0][0]) or not divisor.is_integer()  # as a mask's mean, or a sum of weights
+            if node._saved_other.dtype not in OF_PYTHON and is_no_count:
                 yield node, divisor
                 continue
         elif name.startswith("MulBackward") and len(_inputs(node)) == 1:
@@ -187,6 +230,8 @@ def _kind_of(node: Any, divisor: float, batch: Any, samples: int) -> Cutting:
     is_nll = name.startswith("NllLoss")
     ignored = (node._saved_ignore_index + 2**63) % 2**64 - 2**63 if is_nll else -100
     values = node._saved_target.numel() if is_nll else math.prod(_shape(_inputs(node)[0]))
+    if _is_mean(node) and math.isclose(divisor * samples, 1):  # times the size of this batch, or of any
+        return JOINT
     if _class_weights(node) is not None:
         target = node._saved_target.flatten().cpu()
         ways = ways_to_count(batch, ignored, has_class_weights=True)

@@ -8,6 +8,11 @@ from distsgd.own_loop.split.terms import Cutting, Loss
 
 NOTABLE = 0.15  # a smaller change of the quota only shows in `distsgd status`
 SMALL_FOR_BATCH_NORM = f"BatchNorm would see fewer than {LEAST_SAMPLES} samples in a part"
+OTHER_LOSS = "its loss has a term that needs all samples, and that was not there when it was examined"
+SAME_SAMPLES = (
+    "gets THE SAME SAMPLES as another machine for other indices, so its dataset probably draws them by itself. "
+    "Let it use the index, or the global generators without a fixed seed in worker_init_fn"
+)
 NEEDS_MEMORY = (
     "computes more samples in one pass than its script's batch has, because the first machine had more processes. "
     "That needs MORE MEMORY"
@@ -32,6 +37,9 @@ class Announcer:
 
     def name_broken_quotas(self) -> None:
         self._say_once(NO_QUOTAS)
+
+    def name_same_samples(self) -> None:
+        self._say_once(SAME_SAMPLES)
 
     def keep_whole(self, why: str) -> None:
         self._say_once(f"keeps each batch whole, because {why}. --set cut=true cuts it anyway")

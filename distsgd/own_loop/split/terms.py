@@ -1,9 +1,9 @@
 """What an adapter and a `Split` tell each other."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from distsgd.own_loop.split.shape import Shape
 
@@ -44,5 +44,6 @@ class Terms:
     needs_multiples: bool = False  # of the grain in each part, as DataParallel does
     may_grow: bool = True  # a pass, beyond this machine's batch size
     why_whole: str = "cutting it may change its gradient, as with in-batch negatives or a Dice loss"
+    other_modules: Sequence[Any] = ()  # that the script may run beside its model, such as a frozen backbone
     partial: list[str] = field(default_factory=list)  # the script's values that cover only this machine's samples
     of_loss: list[str] = field(default_factory=list)  # and those that do unless it gets the whole batch's loss
