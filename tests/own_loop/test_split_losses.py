@@ -149,6 +149,7 @@ WEIGHTED = {  # whether it can be cut, and the loss from the outputs, the labels
     "a mean times the size": (False, lambda y, labels, _: cross_entropy(y, labels) * len(y)),
     "weights with the sum 1": (False, lambda y, labels, _: (WEIGHTS[labels].softmax(0) * each_loss(y, labels)).sum()),
     "a small sum of weights": (False, lambda y, labels, _: each_loss(y, labels).sum() / (WEIGHTS[labels] / 40).sum()),
+    "a mean of weights": (False, lambda y, labels, _: (each_loss(y, labels) / WEIGHTS[labels].mean()).mean()),
     "centred advantages": (False, lambda y, labels, _: ((labels - labels.float().mean()) * y[:, 0]).mean()),
     "the batch's pos_weight": (False, lambda y, labels, _: binary(y, labels, 1 / labels.float().mean())),
     "the batch's classes": (

@@ -66,13 +66,22 @@ def has_penalty(loss: Tensor) -> bool:
 
 
 def constants_of(loss: Tensor) -> list[Tensor]:
-    """Return the weights for classes that torch's loss functions have got. A script may compute them from its batch."""
+    """Return the weights for classes, and what divides each summand. A script may compute them from its batch."""
     names = {"NllLoss": "_saved_weight", "BinaryCrossEntropyWithLogits": "_saved_pos_weight"}
     with suppress(AttributeError, RuntimeError):
         nodes = _nodes(loss.grad_fn)
         found = [getattr(node, name) for node in nodes for kind, name in names.items() if node.name().startswith(kind)]
-        return [each for each in found if each is not None]
+        return [each for each in (*found, *_divisors(loss)) if each is not None]
     return []
+
+
+def _divisors(loss: Tensor) -> Iterator[Tensor]:
+    """Plain numbers and counts are left out."""
+    for node in _nodes(loss.grad_fn, ends_at_outputs=True):
+        if node.name().startswith("DivBackward") and _shape(node) and _inputs(node) == [node.next_functions[0][0]]:
+            divisor = node._saved_other
+            if divisor.numel() == 1 and divisor.dtype not in OF_PYTHON and not float(divisor).is_integer():
+                yield divisor
 
 
 def looks_normalized(loss: Tensor, samples: int) -> bool:

@@ -18,6 +18,7 @@ NEEDS_MEMORY = (
     "That needs MORE MEMORY"
 )
 IN_TURN = "the steps. Splitting them is impossible or slower, so the machines take WHOLE STEPS, which is not exact"
+PLACEHOLDERS = ". Its script still gets batches, which train nothing, so ignore the losses that it prints"
 JOINS = "finds that one pass must hold samples of several of the script's batches. With its loss, that is NOT EXACT"
 NO_QUOTAS = (
     "CANNOT KEEP THE QUOTAS, because a step cannot be split. So one machine does all the work. "
@@ -49,7 +50,8 @@ class Announcer:
         if abs(quota - self._quota) > NOTABLE or (quota == 1) != (self._quota == 1):
             self._quota = quota
             takes_turns = deal.step.units == 1 and max(deal.quotas().values()) < 1
-            self.say(f"computes {quota:.0%} of {IN_TURN if takes_turns else 'each step'}")
+            effect = PLACEHOLDERS * (quota == 0 and deal.step.is_one_pass)
+            self.say(f"computes {quota:.0%} of {IN_TURN if takes_turns else 'each step'}{effect}")
         if joins_batches:
             self._say_once(JOINS)
         if deal.step.is_one_pass and deal.spare_samples < 0:
