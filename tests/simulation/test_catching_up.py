@@ -94,7 +94,7 @@ def test_a_worker_that_is_too_far_behind_downloads_the_model_instead():
 
 @pytest.mark.slow
 def test_the_full_handover_sends_the_optimizer_too_and_all_wait():
-    training, models, longest = trained(replace(SLOW, faults=[KILL], full_handover=True, steps=30))
+    training, models, longest = trained(replace(SLOW, faults=[KILL], full_handover=True, steps=34))
     assert 3 < models < 3.1  # the shared model, the donor's own, and SGD's momentum
     assert longest > 10
     assert not said(training, "train on")
