@@ -17,8 +17,10 @@ ROOT = Path(__file__).parents[2]
 OPTIONAL = "_drop_last _sampler _iterator _milestones _on_before_batch_transfer"  # they have a fallback, or are torch's
 OPTIONAL += " _metrics _total_train_tokens _buffered_inputs _step"  # only some of TRL's trainers have these
 OPTIONAL += " _call_impl _found_inf_per_device"  # torch's; core/torch_names.py checks them
+OPTIONAL += " _get_iterator _next_data _num_yielded _reset _shutdown_workers"  # also torch's
+OPTIONAL += " _n_gpu"  # it is only set, and then restored
 OPTIONAL += " _save_distributed_checkpoint"  # only Lightning's ModelParallelStrategy has it
-PYTHONS = "_getframe _current_frames"
+PYTHONS = "_getframe _current_frames _fields _replace"
 
 
 def test_each_private_name_of_a_framework_is_listed():

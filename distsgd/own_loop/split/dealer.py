@@ -1,7 +1,7 @@
 """Lets the members agree on a deal: before each step, or with local steps after each mean."""
 
 import math
-from dataclasses import KW_ONLY, InitVar, dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from functools import reduce
 from operator import or_
 from typing import Any, NamedTuple
@@ -59,14 +59,14 @@ class Agreed:
     balance: Balance = field(default_factory=Balance)
     waiting_s: float = math.inf  # in a step of the present members, on average
     earlier_waiting_s: float = math.inf  # the same before the newest one came
-    was_exact: InitVar[bool] = True  # all that f0c11475 has stored
+    was_exact: bool = True  # all that f0c11475 has stored
     _: KW_ONLY
     inexact: int = 0  # the `Inexact` of all steps so far
     has_batch_norm: bool = False  # that is not frozen
     is_forced: bool = False  # batches are cut although their loss speaks against it
 
-    def __post_init__(self, was_exact: bool) -> None:
-        self.inexact = self.inexact or (0 if was_exact else int(Inexact.UNRECORDED))
+    def __post_init__(self) -> None:
+        self.inexact = self.inexact or (0 if self.was_exact else int(Inexact.UNRECORDED))
 
     def state_dict(self) -> dict[str, Any]:
         deal = self.deal and [[*map(list, self.deal.machines)], [*self.deal.step]]

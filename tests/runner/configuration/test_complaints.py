@@ -119,7 +119,7 @@ MISTAKES = {  # command line -> the key or key=value that is refused, then facts
     "evaluation.evry=1": ["evaluation.evry", "every or every_steps?", "batch_norm"],
     "optimizer.momentun=0": ["optimizer.momentun", "momentum?"],
     "algorithm.overlap=1": ["algorithm.overlap", "_target_, worker"],
-    "-m algorithm=diloco,sparta algorithm.period=20": ["algorithm.period", "algorithm=sparta", "share, worker"],
+    "-m algorithm=sparta,allreduce algorithm.period=20": ["algorithm.period", "algorithm=sparta", "share, worker"],
     "nodes=many": ["nodes=many", "whole number"],
     "epochs=2.5": ["epochs=2.5", "whole number"],
     "-m seed=0-2": ["seed=0-2", "whole number", "-m key=0,1,2", "range(0,3)"],
