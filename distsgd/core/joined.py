@@ -154,6 +154,12 @@ def joined() -> Joined | None:
     return Joined(**json.loads(text)) if (text := os.environ.get(VARIABLE)) else None
 
 
+def splits() -> bool:
+    """Return whether this process belongs to a run with a split batch."""
+    launcher = joined()
+    return launcher is not None and launcher.batch == SPLIT
+
+
 def note_refusal(error: BaseException) -> None:
     """Tell the launcher if another start would end in the same way."""
     if isinstance(error, ConfigError) and (launcher := joined()):

@@ -87,6 +87,14 @@ def test_a_frozen_batch_norm_is_exact(machines):
     assert len(second.batches[-1]) == 4
 
 
+def test_a_batch_norm_that_never_runs_is_exact(machines):
+    words = written(machines, layer="nn.Identity()")
+    file = machines.folder / "train.py"
+    file.write_text(file.read_text().replace("optimizer = ", "model[0].spare = nn.BatchNorm1d(2)\noptimizer = "))
+    _, second = pair_with_own_result(machines, words)
+    assert len(second.batches[-1]) == 4
+
+
 def test_small_batches_stay_whole_for_batch_norm(machines):
     words = written(machines, layer="nn.BatchNorm1d(8)", size=4)
     expected = alone(machines, words)

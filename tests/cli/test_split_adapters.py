@@ -104,6 +104,16 @@ def test_measured_speeds_and_another_batch_size(machines, adapter):
     assert len(first.samples) > len(second.samples) > 20
 
 
+@pytest.mark.parametrize("adapter", FRAMEWORKS)
+def test_the_batches_of_an_endless_sampler_are_cut(machines, adapter):
+    words = command(adapter, batch=6, accumulation=1, endless=80)
+    expected = alone(machines, words)
+    pair = [machines.join(words, *EXACT, "--machines", "2", "--set", "quotas=[2,1]") for _ in range(2)]
+    assert_own_result(machines, expected, *pair)
+    assert len(pair[1].samples) > 140
+    assert "not exact" not in machines.outputs.lower()
+
+
 def test_without_accumulation_a_script_sees_the_loss_of_the_whole_batch(machines):
     words = command("by_hand", batch=6, accumulation=1, keeps_losses=True)
     expected = alone(machines, words)

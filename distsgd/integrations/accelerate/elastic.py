@@ -120,13 +120,15 @@ class ElasticAccelerator:
             length = fit_schedules(accelerator, self.team, schedulers, self._found.measured_batches, loader.length)
         if length.steps is None and self.team.method == "auto":
             log.warning('distsgd: "auto" assumes %d steps. To tell it better, %s', USUAL_STEPS, TOTAL)
-        require(length.steps or loader.length, "the training data", ..., "has no length, so it would never end", TOTAL)
+        has_end = length.steps or loader.length or loader.has_endless_sampler  # the script then ends by itself
+        require(has_end, "the training data", ..., "has no length, so it would never end", TOTAL)
         optimizer = self.team.wrap(outer.optimizer, model, length.steps or USUAL_STEPS)
         _refuse_other_optimizers(optimizer, objects)
         put_inside(outer, optimizer)
         accumulation = accelerator.gradient_accumulation_steps
         feed = feed_of(loader)
         self.loop = loop = ScriptLoop(participant_of(optimizer), feed, length, accumulation)
+        loop.ends_at_total = loader.length is None
         loop.on_batch = partial(setattr, loader.loader, "end_of_dataloader")  # a stream ends elsewhere
         if isinstance(feed, SplitBatches):
             self._split = SplitAccelerator(accelerator, outer, loop, feed, schedulers)

@@ -13,6 +13,8 @@ import torch
 from distsgd.integrations.elastic.sources import Indexed, Peekable, Streamed, length_of
 from distsgd.integrations.elastic.team import Team
 from distsgd.integrations.patching import pickled_as
+from distsgd.integrations.pytorch.earlier import was_stream
+from distsgd.integrations.pytorch.loaders import if_endless
 from distsgd.integrations.schedule_lengths import check_ends
 from distsgd.integrations.seeding import seeded
 from distsgd.integrations.split.passes import Passes
@@ -44,9 +46,12 @@ class SharedLoader:
         batches, drops_last = length_of(loader), _drops_last(loader)
         self.length = team.epoch_length(batches, drops_last) if batches else batches
         self._source: Indexed | Streamed = Streamed(loader, is_shared=not self.has_own_data)
-        self.passes = Passes(loader, accumulation, team.joined) if team.joined and team.splits else None
+        endless = if_endless(loader) if team.splits and not was_stream() else None
+        self.has_endless_sampler = endless is not None
+        self._read = loader if endless is None else endless
+        self.passes = Passes(self._read, accumulation, team.joined) if team.joined and team.splits else None
         if self.passes:
-            self.length = self.passes.length
+            self.length = None if self.has_endless_sampler else self.passes.length
         elif batches and self.length and Indexed.fits(loader):
             self._source = Indexed(loader, seed, batches if self.has_own_data else self.length * team.machines)
 
@@ -123,7 +128,7 @@ class SharedLoader:
     def described(self) -> dict[str, str]:
         """Return what must be the same on all machines."""
         if self.passes:
-            return {"data": _described(self.loader.dataset) if Indexed.fits(self.loader) else "a stream"}
+            return {"data": _described(self.loader.dataset) if Indexed.fits(self._read) else "a stream"}
         epoch = {"epoch": "no end" if self.length is None else f"{self.length:,} batches"}
         if self.has_own_data:
             return {"data": "data of its own"} | epoch

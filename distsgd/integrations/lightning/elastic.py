@@ -109,6 +109,7 @@ class ElasticFit:
         require(len(loaders) == 1 and self._loader, "train_dataloaders", len(loaders), problem, remedy)
         assert self._loader is not None
         has_end = self._loader.length or trainer.max_steps > 0 or isinstance(trainer.limit_train_batches, int)
+        has_end = has_end or self._loader.has_endless_sampler  # a callback then ends it
         require(has_end, "the training data", ..., "has no length, so it would never end", "set max_steps")
         schedules = trainer.lr_scheduler_configs
         scalers = filter(None, [getattr(trainer.precision_plugin, "scaler", None)])

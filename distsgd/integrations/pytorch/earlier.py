@@ -3,14 +3,13 @@
 from pathlib import Path
 
 from distsgd.core.files import Row, read_json
-from distsgd.core.joined import SPLIT, joined
+from distsgd.core.joined import joined, splits
 from distsgd.core.script_process import training_number
 
 
 def may_split() -> bool:
     """Return whether the coming training has a split batch, and has not saved without one."""
-    launcher = joined()
-    return launcher is not None and launcher.batch == SPLIT and "step" in (_saved() or ["step"])
+    return splits() and "step" in (_saved() or ["step"])
 
 
 def was_stream() -> bool:

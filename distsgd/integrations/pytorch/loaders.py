@@ -1,4 +1,4 @@
-"""Makes a plain script's training loader one that distsgd can read: with torch's own iterator, and a true length."""
+"""Makes a script's training loader one that distsgd can read: with torch's own iterator, and a true length."""
 
 import copy
 import inspect
@@ -62,6 +62,21 @@ def source_of(loader: DataLoader[Any], measures: bool) -> Source:
     is_endless = measured is not None and measured.length == ENDLESS
     per_epoch = length_of(loader) if is_endless and has_own_iterator else None
     return Source(twin, has_own_iterator, measured is None, is_endless, per_epoch)
+
+
+def if_endless(loader: Any) -> Any:
+    """Return a framework's loader with a length, if only its sampler keeps it from having one. Otherwise None."""
+    inner = getattr(loader, "base_dataloader", loader)  # Accelerate's wraps one
+    if not isinstance(inner, DataLoader) or length_of(loader) is not None:
+        return None
+    source = source_of(inner, measures=True)
+    if source.has_own_iterator or not source.is_endless:
+        return None
+    if inner is loader:
+        return source.loader
+    outer = shallow_copy(loader)
+    outer.base_dataloader = source.loader
+    return outer
 
 
 def _measured(loader: DataLoader[Any]) -> Measured | None:

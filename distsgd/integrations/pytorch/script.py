@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from distsgd.core.joined import SPLIT, TAKES_PART, joined, noting_refusals
+from distsgd.core.joined import TAKES_PART, joined, noting_refusals, splits
 from distsgd.core.variables import script_frames
 from distsgd.integrations.patching import surround_in_class
 from distsgd.integrations.pytorch.calls import for_script, is_scripts
@@ -100,12 +100,12 @@ class Script:
     def make_loader(self, make: Callable[..., None], loader: Any, *arguments: Any, **options: Any) -> None:
         make(loader, *arguments, **options)
         kind = type(loader)
-        if reads_by_hand(kind) and not hasattr(kind.__iter__, "__wrapped__") and _splits():
+        if reads_by_hand(kind) and not hasattr(kind.__iter__, "__wrapped__") and splits():
             surround_in_class(kind, "__iter__", for_script(self._iterate_by_hand))
 
     def iterate(self, plain: Make, loader: Any) -> Iterator[Any]:
         """An iterator that is made before the training loop draws its seed at once, as without distsgd."""
-        is_early = _splits() and not any(each.trains for each in running_loops())
+        is_early = splits() and not any(each.trains for each in running_loops())
         if self.training or (self._optimizers and not is_early):
             return LazyBatches(loader, partial(self._batches, plain, loader))
         if self._is_plain is False:
@@ -220,11 +220,6 @@ class Script:
         from distsgd.integrations.pytorch.training import Training
 
         self.training = Training(Found(optimizers, models, loader, loop, is_vouched), self.stop_watching_forward)
-
-
-def _splits() -> bool:
-    launcher = joined()
-    return launcher is not None and launcher.batch == SPLIT
 
 
 def _setting(key: str) -> str | None:

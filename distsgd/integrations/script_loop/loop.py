@@ -68,6 +68,7 @@ class ScriptLoop:
         self.jumped_to: int | None = None  # the step of its last return
         self.counters: tuple[str, ...] = COUNTERS  # the names under which the script may count its steps
         self.sees_all_saves = False  # its adapter shows the average before each
+        self.ends_at_total = feed.length is None  # because its data does not
         self._replay = replay
         self._idle_batch: Any = None
         self._accumulation = accumulation
@@ -299,7 +300,7 @@ class ScriptLoop:
 
     def _may_exceed_total(self) -> bool:
         """End a script at the total if it has missed steps, or if its schedule was shortened to end there."""
-        if self.jumped_to is not None or self.feed.length is None:
+        if self.jumped_to is not None or self.ends_at_total:
             return False
         if self.length.is_guess:
             if self.position.batches == self._epoch * self._per_epoch:

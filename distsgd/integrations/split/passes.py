@@ -102,7 +102,7 @@ class Passes:
         require(fits, "accumulation", self.own.accumulation, problem, "use the same batch size on all machines")
         together = math.lcm(data.repeats, accumulation) // accumulation if data.repeats > 1 or data.has_groups else 0
         self.terms.grain *= not self._is_stream
-        self.terms.may_grow = False
+        self.terms.allows_larger_pass = False
         self.terms.together = together
         self.participant = participant
         self.split = participant.split(self.terms, self._settings)

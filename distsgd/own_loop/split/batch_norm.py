@@ -1,7 +1,7 @@
 """Tells whether a model's BatchNorm layers depend on the batch. They never exchange anything between machines."""
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, NamedTuple
 
 from torch import jit, nn
 from torch.nn.modules.batchnorm import _BatchNorm
@@ -15,25 +15,42 @@ class BatchNorms:
     """A model's BatchNorm layers. A frozen one uses its running statistics, so it treats each sample by itself."""
 
     def __init__(self, model: nn.Module, others: Iterable[nn.Module] = ()) -> None:
-        self._layers = _layers_of(model)
-        outside = {each for other in others for each in _layers_of(other)} - {*self._layers}
-        outside = {each for each in outside if hasattr(each, "num_batches_tracked")}
-        self._outside = {each: version(each.num_batches_tracked) for each in outside}  # they count only if they run
+        self._layers = {*_layers_of(model)}
+        found = self._layers.union(*map(_layers_of, others))
+        counted = [each for each in found if getattr(each, "num_batches_tracked", None) is not None]
+        self._unused = {each: _Count.of(each) for each in counted}
+        self._used = self._layers - self._unused.keys()  # as far as one can tell
         self._were_live: bool | None = None
 
     @property
     def are_live(self) -> bool:
         """Whether any has used the batch's statistics in the last pass. Between steps, the script may evaluate."""
-        return self._are_live_now() if self._were_live is None else self._were_live
+        return any(map(_is_live, self._layers)) if self._were_live is None else self._were_live
 
     def note_pass(self) -> None:
-        before = self._outside
-        self._outside = {each: version(each.num_batches_tracked) for each in before}
-        has_run = any(each.training and self._outside[each] != before[each] for each in before)
-        self._were_live = has_run or self._are_live_now()
+        for layer, before in [*self._unused.items()]:
+            if version(layer.num_batches_tracked) == before.version:
+                continue
+            self._unused[layer] = now = _Count.of(layer)
+            if now.batches != before.batches:
+                self._used.add(layer)
+                del self._unused[layer]
+        self._were_live = any(map(_is_live, self._used))
 
-    def _are_live_now(self) -> bool:
-        return any(each.training or getattr(each, "running_mean", 0) is None for each in self._layers)
+
+class _Count(NamedTuple):
+    """The batches that a layer has normalized. Reading them waits for a GPU, so the version is compared first."""
+
+    batches: int
+    version: object
+
+    @classmethod
+    def of(cls, layer: Any) -> "_Count":
+        return cls(int(layer.num_batches_tracked), version(layer.num_batches_tracked))
+
+
+def _is_live(layer: Any) -> bool:
+    return layer.training or getattr(layer, "running_mean", 0) is None
 
 
 def _layers_of(model: nn.Module) -> list[Any]:

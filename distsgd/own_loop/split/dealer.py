@@ -122,7 +122,8 @@ class Dealer:
         terms = self.terms
         batches = terms.shape.processes * (terms.shape.accumulation if terms.is_free else 1)
         step = Step(batches, terms.shape.batch_size, self._grain, self.rounds[0], terms.together, terms.is_free)
-        step = step._replace(needs_multiples=terms.needs_multiples, is_one_pass=not (terms.is_free or terms.may_grow))
+        is_one_pass = not (terms.is_free or terms.allows_larger_pass)
+        step = step._replace(needs_multiples=terms.needs_multiples, is_one_pass=is_one_pass)
         turns = max(step.turns, USUAL_TURNS, 2 * terms.together)
         return step._replace(turns=turns) if self.chooser and step.units == 1 else step
 

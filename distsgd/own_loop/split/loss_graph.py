@@ -175,7 +175,8 @@ def _couples_samples(reduction: Any, samples: int, device: torch.device) -> bool
     if node is None or isinstance(reduction, BackwardCFunction) or OUTPUT.match(node.name()):
         return False
     form = node._input_metadata[number]
-    outputs = [each for each in _outputs_before(node) if _shape(each)[:1] > (1,)]
+    nodes = _nodes(node, ends_at_outputs=True)
+    outputs = [each for each in nodes if OUTPUT.match(each.name()) and _shape(each)[:1] > (1,)]
     count = math.prod(form.shape)
     for place in {(count - 1) * each // (TRIED_SUMMANDS - 1) for each in range(TRIED_SUMMANDS)} if outputs else ():
         summand = torch.zeros(count, dtype=form.dtype, device=device)
@@ -187,16 +188,6 @@ def _couples_samples(reduction: Any, samples: int, device: torch.device) -> bool
         if any(int(each.count_nonzero()) * samples > each.numel() for each in reached if each is not None):
             return True
     return False
-
-
-def _outputs_before(last: Any) -> set[Any]:
-    outputs = set()
-    layer = {last}
-    for _ in range(NEAR):
-        layer = {earlier for each in layer for earlier in _inputs(each)}
-        outputs |= {each for each in layer if OUTPUT.match(each.name())}
-        layer -= outputs
-    return outputs
 
 
 def _terms(loss: Tensor) -> Iterator[tuple[Any, float]]:

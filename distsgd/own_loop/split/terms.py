@@ -42,7 +42,7 @@ class Terms:
     grain: int = 1  # see `quotas.Step` for these two
     together: int = 0
     needs_multiples: bool = False  # of the grain in each part, as DataParallel does
-    may_grow: bool = True  # a pass, beyond this machine's batch size
+    allows_larger_pass: bool = True  # than this machine's batch size
     why_whole: str = "cutting it may change its gradient, as with in-batch negatives or a Dice loss"
     other_modules: Sequence[Any] = ()  # that the script may run beside its model, such as a frozen backbone
     partial: list[str] = field(default_factory=list)  # the script's values that cover only this machine's samples

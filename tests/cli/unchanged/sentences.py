@@ -13,6 +13,7 @@ OPTIONS = json.loads(sys.argv[1]) if len(sys.argv) > 1 else {}
 BATCH = OPTIONS.get("batch", 3)
 ACCUMULATION = OPTIONS.get("accumulation", 4)
 EPOCHS = OPTIONS.get("epochs", 3)
+STEPS = OPTIONS.get("endless", 0)  # with a sampler that never ends
 CLIP = 0.2
 torch.manual_seed(0)
 WORDS = torch.randint(1, 16, (OPTIONS.get("samples", 77), 10))
@@ -50,7 +51,16 @@ def optimizer_of(model):
     return torch.optim.SGD(model.parameters(), 0.3, momentum=0.5, weight_decay=0.01)
 
 
+class Endless(torch.utils.data.Sampler):
+    def __iter__(self):
+        order = torch.Generator().manual_seed(1)
+        while True:
+            yield from torch.randperm(len(DATA), generator=order).tolist()
+
+
 def loader():
+    if STEPS:
+        return torch.utils.data.DataLoader(DATA, BATCH, sampler=Endless())
     return torch.utils.data.DataLoader(DATA, BATCH, shuffle=True, num_workers=OPTIONS.get("loaders", 0))
 
 

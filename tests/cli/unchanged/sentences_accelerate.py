@@ -37,6 +37,8 @@ def inside_accumulate():
                 optimizer.step()
                 (prepared.scheduler if OPTIONS.get("schedule_by_batch") else prepared).step()
                 optimizer.zero_grad()
+            if completed_steps == sentences.STEPS > 0:
+                return completed_steps
     return completed_steps
 
 

@@ -29,6 +29,7 @@ module = Module()
 scaler = torch.GradScaler("cpu", 2.0**50, backoff_factor=2.0**-20)  # two steps overflow
 trainer = lightning.Trainer(
     max_epochs=sentences.EPOCHS,
+    max_steps=sentences.STEPS or -1,
     accumulate_grad_batches=sentences.ACCUMULATION,
     gradient_clip_val=sentences.CLIP,
     devices=sentences.OPTIONS.get("devices", 1),

@@ -10,6 +10,7 @@ settings = {
     "per_device_train_batch_size": sentences.BATCH,
     "gradient_accumulation_steps": sentences.ACCUMULATION,
     "num_train_epochs": sentences.EPOCHS,
+    "max_steps": sentences.STEPS or -1,
     "max_grad_norm": 3 * sentences.CLIP,
     "use_cpu": True,
     "report_to": [],
@@ -48,5 +49,7 @@ elif OPTIONS.get("trl"):
 else:
     arguments = transformers.TrainingArguments("out", **settings)
     trainer = transformers.Trainer(model, arguments, train_dataset=sentences.DATA, optimizers=optimizers)
+if sentences.STEPS:
+    trainer._get_train_sampler = lambda *_: sentences.Endless()
 trainer.train()
 sentences.save_result(model, step=trainer.state.global_step, last_loss=trainer.state.log_history[-2]["loss"])
